@@ -67,14 +67,16 @@ impl Mount {
     /// # Errors
     /// `NotFound`.
     pub fn node(&self, id: NodeId) -> Result<Node> {
+        // Read the catalog before `live_node` confirms that the file is not open. In the opposite
+        // order, the file could be opened and replaced in between, and the result would describe
+        // newer content than the new handle has.
         let committed_node = match self.table.find(id) {
             Some(_) => None,
             None => Some(self.drive.catalog().node(id)),
         };
         match self.table.live_node(id) {
             Ok(Some(node)) => Ok(node),
-            // The node was read from the catalog before the table of open files was consulted, so
-            // no handle can have older content open.
+            // The file is not open. If it was closed just now, the catalog has not been read yet.
             Ok(None) => committed_node.unwrap_or_else(|| self.drive.catalog().node(id)),
             Err(error) if error.kind() == ErrorKind::NotFound => match self.table.find(id) {
                 Some(file) => Ok(file.live.lock().unlinked_node()),

@@ -26,7 +26,8 @@ const MAX_RETAINED_TAIL_BYTES: u64 = 64 * 1024;
 /// Maximum number of commit attempts if the file's name keeps being removed or taken.
 const MAX_PUBLISH_ATTEMPTS: u32 = 100;
 
-/// How a commit handles existing content that is only on the server.
+/// How a commit handles existing content that may be unreadable, for example because it is only on
+/// the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RemoteContent {
     /// Fetch whatever normal rechunking needs.
@@ -172,6 +173,8 @@ impl WorkingFile {
 
         *self.pin.lock() = pin;
         self.finish_commit(snapshot, manifest, root);
+        // A version that fsync published is interim: if the next commit follows soon, the history
+        // does not keep it.
         let is_fsync = durability == Durability::Power;
         self.data.lock().interim_since = is_fsync.then(|| self.shared.drive.now());
         Ok(true)
@@ -432,6 +435,7 @@ impl WorkingFile {
         let manifest = Arc::new(manifest);
         let mut data = self.data.lock();
         let has_newer_changes = data.generation != snapshot.generation;
+        // The file may have been truncated while the snapshot was being stored.
         data.limit = snapshot.size.min(data.min_size);
         data.set_manifest(manifest.clone().into());
         data.frozen = None;

@@ -128,14 +128,17 @@ impl Mount {
             }
 
             // Such a commit may also have removed the file or an ancestor, in which case later
-            // writes would be lost. A device only finds out later, and then revives the file. Read
-            // `unlinked_locally` last, because that flag is set before this mount removes the file.
+            // writes would be lost. A device (`is_mirror`) need not check the ancestors, because it
+            // revives a file that the server has removed.
             let is_gone = file.is_removed()?
                 || (!self.shared.is_mirror && !is_in_tree(self.drive.catalog(), file.id)?);
+            // A file that this mount has unlinked may still be opened. Read the flag last, because
+            // it is set before the removal is committed.
             if is_gone && !file.unlinked_locally.load(Ordering::Acquire) {
                 return Err(Error::conflict(format!("node {} was removed", file.id)));
             }
 
+            // Make the next access pick up the latest version from the catalog.
             file.stale.store(true, Ordering::Release);
             file.writer_uid.store(actor.uid, Ordering::Relaxed);
         }

@@ -191,8 +191,8 @@ impl Mount {
     }
 
     /// Deletes the file or folder that a desktop wants to move to `to` in its
-    /// [trash](desktop_trash), along with the desktop's record of it. Returns the names that a real
-    /// move would have left, and their nodes. The caller must check
+    /// [trash](desktop_trash), along with the desktop's record of it. Returns the names that would
+    /// exist in the trash after a real move, each with its node. The caller must check
     /// [`desktop_trash::should_delete`] first.
     ///
     /// # Errors

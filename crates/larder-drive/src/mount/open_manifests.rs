@@ -99,6 +99,8 @@ impl WorkingFile {
         context: ReadContext,
     ) -> Result<OpenFileGuard<'_>> {
         let mut data = self.lock_current()?;
+        // To save memory, a reader may drop all loaded pages and start over, but only once, so that
+        // the loop ends.
         let mut has_unloaded = false;
         loop {
             let Some(manifest) = data.manifest.clone() else {
@@ -129,8 +131,8 @@ impl WorkingFile {
                 self.with_source_node(|node| contents.pages(node, &manifest, range, context))
             });
 
-            // The lock was released in the meantime, so the file may have switched to another
-            // version, or more of its pages may have been loaded.
+            // Expand `data.manifest`, which may have changed while the lock was released. Drop the
+            // old reference first, so that `make_mut` need not copy the manifest.
             drop(manifest);
             let expanded = pages.and_then(|pages| match &mut data.manifest {
                 Some(manifest) => {
@@ -177,8 +179,8 @@ impl WorkingFile {
             return Ok(false);
         }
 
-        // Exceed the budget, because written bytes must be saved, and because a read needs only a
-        // few pages.
+        // Exceed the budget. Either the file has changes, which must be saved, or a reader has
+        // already started over and needs only a few pages.
         data.manifest_memory.set(bytes);
         Ok(true)
     }

@@ -179,7 +179,8 @@ impl WorkingFile {
         if read.missing.is_empty() {
             return self.complete(read, context).map(StartedRead::Done);
         }
-        // A replaced file's content may belong to either of two nodes, which must be tried in turn.
+        // If changes went to a separate file, the server may have the chunks under either file's
+        // id. Only a blocking read tries both.
         let has_single_source = self.separate_file.lock().is_none();
         Ok(if has_single_source {
             StartedRead::Partial(read)
@@ -277,6 +278,7 @@ impl WorkingFile {
         );
 
         if let Some(fetcher) = fetcher {
+            // Once enough of a remote file has been read, its neighbors may be prefetched.
             let is_remote = was_prefetched || !read.missing.is_empty();
             let len = end.saturating_sub(offset);
             let counts_as_read = self.read_progress.lock().record(len, file_bytes, is_remote);

@@ -173,7 +173,8 @@ impl Mount {
             if self.inodes().current(id) == inode {
                 return Ok(handle);
             }
-            // The handle could refer to either the old or the new content.
+            // The file was replaced during the open, so the handle could refer to either content.
+            // Release it, and open the old content below.
             let _ = self.release(handle);
         }
         if flags.is_modifying() {

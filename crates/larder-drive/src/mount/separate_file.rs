@@ -64,8 +64,9 @@ impl WorkingFile {
         Ok(self.replaced.load(Ordering::Acquire))
     }
 
-    /// For a file missing from the catalog, returns true if it was purged rather than unlinked.
-    /// Unlinking a draft deletes it outright, possibly before its creator has opened it.
+    /// Assuming that the file is missing from the catalog, returns true if a purge is the reason. A
+    /// missing draft always counts as unlinked: that deletes it outright, and can happen before its
+    /// creator has opened it, in which case `unlinked_locally` is not set.
     pub(super) fn was_purged(&self) -> bool {
         !self.unlinked_locally.load(Ordering::Acquire) && !self.live.lock().was_draft()
     }

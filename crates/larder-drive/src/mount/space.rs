@@ -145,7 +145,8 @@ impl Mount {
             return Ok(confirmed);
         }
 
-        // The server may merely have cached the chunks of a published file.
+        // If a device hosts the file, the server may only have cached its chunks, and could evict
+        // them.
         if let Some(source) = existing(drive.catalog().node(source))?
             && !drive.host_names(&source)?.is_empty()
         {
@@ -153,7 +154,8 @@ impl Mount {
         }
 
         for ids in remote.chunks(MAX_MISSING_QUERY_IDS) {
-            // If the server is unreachable, the read that replaces the copy reports the error.
+            // If the server is unreachable, the kernel falls back to reading the source, and that
+            // read reports the error.
             let has_all = server.missing(ids).is_ok_and(|missing| missing.is_empty());
             if !has_all {
                 return Ok(HashSet::new());
@@ -214,6 +216,7 @@ impl WorkingFile {
             data.resize(end)?;
         }
 
+        // Clearing changes the whole range, whereas allocating changes only the holes in it.
         let mut ranges = Vec::new();
         let end_in_file = end.min(data.size);
         if clears && offset < end_in_file {
@@ -246,7 +249,7 @@ impl WorkingFile {
     }
 
     fn seek(&self, offset: u64, target: Seek, context: ReadContext) -> Result<u64> {
-        // If there are no holes, the manifest pages are not needed.
+        // An empty range loads no manifest pages. They are needed only if the file has holes.
         let mut data = self.lock_range(&(0..0))?;
         if data.hole_bytes > 0 {
             drop(data);

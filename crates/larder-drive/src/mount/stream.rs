@@ -190,6 +190,7 @@ impl AppendStream {
     /// Drops everything after `end`, which must not be before the start. No block may be in the
     /// middle of chunking.
     pub fn truncate(&mut self, end: u64) {
+        // If `end` is inside a full block whose chunking failed, go back to filling that block.
         if end < self.filling_start()
             && let Some(block) = self.chunking.take()
         {

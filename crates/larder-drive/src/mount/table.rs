@@ -46,6 +46,7 @@ impl Slot {
         if saved {
             self.write_guard = None;
             *self.file.separate_file_guard.lock() = None;
+            // Clear any earlier failure to save the file.
             self.file.record_outcome(None);
         }
         saved && self.handles == 0
@@ -145,11 +146,11 @@ impl OpenFileTable {
     }
 
     /// Returns true if the file may have been modified and closed since
-    /// [`OpenFileTable::close_count`] returned `closes`. If so, a node read from the catalog in
-    /// between may be missing changes that processes have already seen.
-    pub fn was_closed(&self, id: NodeId, closes: u64) -> bool {
+    /// [`OpenFileTable::close_count`] returned `earlier_count`. If so, a node read from the catalog
+    /// in between may be missing changes that processes have already seen.
+    pub fn was_closed(&self, id: NodeId, earlier_count: u64) -> bool {
         let closed = self.closed.lock();
-        let newly_closed = (closed.count - closes) as usize;
+        let newly_closed = (closed.count - earlier_count) as usize;
         newly_closed > closed.recent.len()
             || closed
                 .recent
@@ -241,8 +242,8 @@ impl OpenFileTable {
         files_in_use: Option<&FilesInUse>,
         load_file: impl FnOnce() -> Result<Arc<WorkingFile>>,
     ) -> Result<Arc<WorkingFile>> {
-        // `load_file` reads the node under the lock, and from now on every lookup takes the lock. A
-        // later commit therefore finds the file in this table and marks it as stale.
+        // Hold the lock while `load_file` reads the node. A commit after that read then waits for
+        // the lock, finds the file in this table and marks it as stale.
         let mut files = self.shard(id).lock();
 
         // A read-only open is allowed to get the old content until the other frontend's commit
@@ -262,6 +263,7 @@ impl OpenFileTable {
                 slot.into_mut()
             }
             Entry::Vacant(vacant) => {
+                // Count the file before loading it, because lookups skip the lock at a count of 0.
                 self.count.fetch_add(1, Ordering::SeqCst);
                 let file = load_file().inspect_err(|_| {
                     self.count.fetch_sub(1, Ordering::SeqCst);
@@ -310,10 +312,12 @@ impl OpenFileTable {
         };
         slot.handles = slot.handles.saturating_sub(1);
         let can_drop = slot.release_if_saved();
+        if slot.handles > 0 {
+            return;
+        }
+
         if !can_drop {
-            if slot.handles > 0 {
-                return;
-            }
+            // Keep the slot so that saving can be retried, unless too many files are waiting.
             let other_unsaved = self.unsaved.fetch_add(1, Ordering::Relaxed);
             if other_unsaved < MAX_UNSAVED_FILES {
                 return;

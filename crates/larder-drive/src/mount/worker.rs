@@ -19,7 +19,8 @@ impl<Job: Send + 'static> Queue<Job> {
         let (sender, receiver) = sync_channel(QUEUE_CAPACITY);
         let queue = Arc::new(Queue(sender));
         let run = move |_: &Self| {
-            // Queued blocks do not make this worker busy, but closing their file waits for them.
+            // The worker counts as idle until `recv` returns, even if a block is already queued.
+            // That is harmless, because closing a file waits for its blocks.
             while let Ok(Some(job)) = workers::idle(|| receiver.recv()) {
                 process(job);
             }

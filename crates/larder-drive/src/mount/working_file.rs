@@ -296,9 +296,12 @@ impl WorkingFile {
         Ok(written)
     }
 
+    /// Writes at most [`MAX_WRITE_BYTES`]. Bytes at the end of the file go to the append stream,
+    /// and all others to the staging area. Preparing the stream may release the lock, so each such
+    /// step is followed by another round of the loop, which examines the file again.
     fn write_one(self: &Arc<Self>, at: Option<u64>, bytes: &[u8]) -> Result<()> {
         let data = &mut self.lock_for_change()?;
-        let mut has_memory = true;
+        let mut may_start_stream = true;
         loop {
             let at = at.unwrap_or(data.size);
             let end = at
@@ -306,6 +309,7 @@ impl WorkingFile {
                 .filter(|end| *end <= MAX_FILE_BYTES)
                 .ok_or_else(|| too_large_error("write"))?;
 
+            // A write beyond the end leaves a hole, which the stream cannot hold.
             if at > data.size {
                 self.wait_for_chunking(data);
                 // Waiting releases the lock, so the file may have grown.
@@ -317,8 +321,8 @@ impl WorkingFile {
             }
 
             let Some(stream) = &data.stream else {
-                if has_memory && at == data.size {
-                    has_memory = self.start_stream(data)?;
+                if may_start_stream && at == data.size {
+                    may_start_stream = self.start_stream(data)?;
                     continue;
                 }
                 return self.stage(data, at, bytes);
@@ -329,6 +333,7 @@ impl WorkingFile {
 
             let overflows = stream.is_full() && end > stream.end();
             if stream.is_chunking() && (at < stream.filling_start() || overflows) {
+                // The write changes the block that is being chunked, or needs a new block.
                 self.flush_stream(data)?;
             } else if overflows {
                 self.chunk_full_block(data)?;
@@ -347,7 +352,7 @@ impl WorkingFile {
                 // The memory budget is exhausted, so the next round stages the bytes.
                 self.flush_stream(data)?;
                 data.close_stream()?;
-                has_memory = false;
+                may_start_stream = false;
             }
         }
     }
@@ -358,7 +363,7 @@ impl WorkingFile {
         Ok(())
     }
 
-    /// Chunks a full block on the worker if it is idle, or else on this thread.
+    /// Chunks a full block on the worker if its queue has room, or else on this thread.
     fn chunk_full_block(self: &Arc<Self>, data: &mut OpenFileGuard<'_>) -> Result<()> {
         // Chunking releases the lock. Bump the generation so that a commit in progress does not
         // assume that the stream is unchanged.
@@ -405,19 +410,18 @@ impl WorkingFile {
             self.with_source_node(|node| self.shared.drive.contents().chunk(node, &id))
         });
 
-        // If the file changed while the lock was released, the caller starts over.
         let is_unchanged =
             data.stream.is_none() && data.size == size && data.last_chunk() == Some(last);
-        if is_unchanged {
-            data.stream = match body {
-                Err(error) if is_unreadable_content(&error) => {
-                    AppendStream::new(&budget, size, &[])
-                }
-                body => AppendStream::new(&budget, last.offset, &body?),
-            };
-            return Ok(data.stream.is_some());
+        if !is_unchanged {
+            // The file changed while the lock was released. The caller examines it again.
+            return Ok(true);
         }
-        Ok(true)
+
+        data.stream = match body {
+            Err(error) if is_unreadable_content(&error) => AppendStream::new(&budget, size, &[]),
+            body => AppendStream::new(&budget, last.offset, &body?),
+        };
+        Ok(data.stream.is_some())
     }
 
     /// Sets the size of the file.

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 /// The changed ranges. They do not overlap.
 #[derive(Clone, Debug, Default)]
 pub(in crate::mount) struct Layer {
-    /// The length and backing of each range, by its offset.
+    /// The length and backing of each changed range, called a run, by its offset.
     runs: BTreeMap<u64, (u64, BackingStore)>,
 }
 
@@ -71,7 +71,8 @@ impl Layer {
 
     /// Inserts `fragment` over any existing ranges, merging it with contiguous neighbors.
     pub fn insert(&mut self, mut fragment: Fragment) {
-        // Nothing changes if a run with the same backing already covers the fragment.
+        // Nothing changes if a run with the same backing already covers the fragment. Chunks are
+        // excluded, because the same chunk backing at another offset means other bytes.
         if let Some((at, (len, backing))) = self.runs.range(..=fragment.offset).next_back()
             && *backing == fragment.backing
             && !matches!(backing, BackingStore::Chunk { .. })
