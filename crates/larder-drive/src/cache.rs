@@ -8,7 +8,7 @@ use quick_cache::sync::Cache;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// However much memory the cache lends, it keeps its configured size divided by this.
+/// [`Caches::lend`] never shrinks the cache below its configured size divided by this.
 const MIN_CAPACITY_DIVISOR: usize = 4;
 /// Estimated memory use of a cache entry, in addition to its chunk.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;

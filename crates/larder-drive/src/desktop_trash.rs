@@ -73,7 +73,8 @@ fn is_move_to_trash(drive: &Drive, actor: &Actor, from: &Location, to: &Location
         _ => return Ok(false),
     };
 
-    // A WebDAV client can mount any folder, and its uid is unknown.
+    // In a mount, only the caller's own Linux trash in the root folder counts. Elsewhere any trash
+    // counts, because a WebDAV client can mount any folder, and its uid is unknown.
     let is_own_trash = actor.frontend != Frontend::Mount
         || (is_linux_trash && volume.is_empty() && uid == actor.uid.to_string().as_bytes());
     if !is_uid(uid) || !is_own_trash {

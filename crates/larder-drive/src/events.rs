@@ -29,6 +29,7 @@ type SettleFn = Arc<dyn Fn() + Send + Sync>;
 type ExpectAttrsFn = Box<dyn Fn(NodeId, &Attrs) + Send + Sync>;
 
 struct Subscriber {
+    /// Identifies the subscriber. For a mount, this is also the mount's number.
     number: u64,
     callback: Callback,
     /// Returns once earlier notifications have taken effect.

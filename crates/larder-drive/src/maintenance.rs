@@ -191,7 +191,7 @@ impl Maintenance {
         if accept_clock {
             self.drive.retention().accept_clock()?;
         }
-        // Check this before purging too, because an unreadable record may have restored something
+        // Do not purge if part of the log is unreadable. A lost record may have restored something
         // that now appears deleted.
         self.store.check_complete()?;
 
@@ -262,6 +262,7 @@ impl Maintenance {
 
         let projects: BTreeSet<_> = nodes.iter().map(|(project, _)| *project).collect();
         for project in projects {
+            // A damaged chunk counts as missing until it has been healed.
             for id in self.store.missing(&stats.damaged)? {
                 stop::check()?;
                 // Only ask the devices of a project that possesses the chunk, because devices must

@@ -50,8 +50,8 @@ impl<'a> NodeSnapshot<'a> {
         let Node { id, version, .. } = self.node;
         let (parent, name) = self.location.clone();
 
-        // The commit checks again. Checking here first catches up with the change feed without
-        // blocking others.
+        // Computing a token first reads all new entries of the change feed. Do that here, so that
+        // little is left when the commit repeats this check while blocking other commits.
         if self.drive.change_tokens(&[id])? != self.change_tokens {
             return Err(Error::conflict(format!(
                 "{name} changed while it was being copied"

@@ -33,7 +33,7 @@ pub(crate) fn is_reachable(
         let Some(node) = existing(catalog.node(current))?.filter(|node| node.nlink > 0) else {
             break;
         };
-        // A linked node without a name has lost its newest hard link.
+        // `node.name` holds the newest hard link. If that link was removed, only older ones remain.
         let has_other_links = node.name.is_none() || (!node.is_folder() && node.nlink > 1);
         if has_other_links {
             return has_name_in_tree(catalog, &node);
@@ -72,6 +72,7 @@ fn has_name_in_tree(catalog: &dyn Catalog, file: &Node) -> Result<bool> {
 /// Returns true if the node or one of its ancestors was permanently deleted. The node stays in the
 /// catalog until the next purge, but no frontend may show it under any path.
 pub fn is_purged(catalog: &dyn Catalog, node: &Node) -> Result<bool> {
+    // Deleting a node permanently sets its parent to `NOWHERE`.
     let mut purged = HashSet::from([NodeId::NOWHERE]);
     if node.is_folder() || node.name.is_some() {
         if !is_below_purged(catalog, node.parent, &mut purged)? {

@@ -73,7 +73,7 @@ impl RemovedNames {
         })
     }
 
-    /// Returns at least the names that `node` has lost according to the history.
+    /// Returns the names that `node` has lost. May include names that are no longer in the history.
     ///
     /// # Errors
     /// `Unavailable` while the index is being built, or while other projects need the memory;
@@ -136,8 +136,8 @@ impl RemovedNames {
                     }
                 }
 
-                // The feed has a gap, or the index is full. A new scan omits the names that have
-                // been purged.
+                // The feed no longer reaches back to the cursor, or the index is full, so scan
+                // again. The new index may be smaller, because it omits names that were purged.
                 self.clear(index);
             }
         }

@@ -110,6 +110,7 @@ impl RunWriter {
             return Ok(());
         }
 
+        // The run is full, or there is none, so store the collected chunks and then this one.
         let _turn = self.runs.turn.try_lock_for(TURN_TIMEOUT);
         if let Some(run) = &mut self.run {
             run.drain(&mut store)?;

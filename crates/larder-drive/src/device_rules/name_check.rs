@@ -137,20 +137,21 @@ impl NameCheck<'_> {
         }
     }
 
-    /// Checks the operations in order. A newly created folder cannot have hidden contents, so names
-    /// inside it are not rechecked when the commit is applied.
+    /// Checks the operations in order.
     pub(super) fn check_all(&mut self, ops: &[Op]) -> Result<()> {
         for op in ops {
-            let Op::Create { parent, name, node } = op else {
-                self.check(op)?;
-                continue;
-            };
-            let is_already_checked =
-                self.phase == Phase::Apply && self.match_cache.is_pending(*parent);
-            if !is_already_checked {
+            // If the same commit creates the parent folder, the check in `Phase::Prepare` is
+            // enough, because no hidden node can have appeared in that folder since.
+            let is_in_new_folder =
+                matches!(op, Op::Create { parent, .. } if self.match_cache.is_pending(*parent));
+            if self.phase == Phase::Prepare || !is_in_new_folder {
                 self.check(op)?;
             }
-            if node.kind == NodeKind::Folder {
+
+            // A new folder is not in the catalog yet, but later operations may need its path.
+            if let Op::Create { parent, name, node } = op
+                && node.kind == NodeKind::Folder
+            {
                 self.match_cache.add_pending(node.id, *parent, name.clone());
             }
         }

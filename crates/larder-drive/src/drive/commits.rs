@@ -139,8 +139,8 @@ impl Commits {
         self.locks.check_early(actor, ops)
     }
 
-    /// Returns true if only the device that published `state` could supply its content. Such a
-    /// device keeps no earlier versions.
+    /// Returns true if the content of the file version `state` could come only from the device that
+    /// published the file. Note that such a device keeps no earlier versions.
     pub(crate) fn needs_host(&self, state: &Node) -> Result<bool> {
         match (state.manifest_root(), self.hosted.record(state)?) {
             (Some(root), Some(_)) => self.hosted.needs_host(root),
@@ -246,6 +246,7 @@ impl Commits {
         expect.extend(permit.precondition(actor));
 
         let (privileges_guard, ops) = self.privileges.filter_ops(actor, restored, ops)?;
+        // Until `notify_commit` below, let mounts know that their kernel caches may be stale.
         let _pending = match actor.frontend {
             Frontend::Mount => None,
             Frontend::Dav | Frontend::Api => Some(self.subscribers.pending_notification()),
@@ -314,8 +315,8 @@ impl Commits {
         Ok(committed)
     }
 
-    /// Returns the old files that `ops` are about to overwrite, or `None` if the commit is not
-    /// observed.
+    /// Returns the [`Losses`] that `ops` are about to cause by overwriting files, or `None` if the
+    /// commit will not be reported to the loss observer.
     fn find_overwrites(&self, actor: &Actor, ops: &[Op]) -> Option<Losses> {
         if self.loss_observer.get().is_none() || actor.suppresses_loss_alerts {
             return None;

@@ -56,6 +56,7 @@ impl Contents {
 
     /// Hints that a reader of `file` will probably need `upcoming` next.
     pub(crate) fn read_ahead(&self, file: NodeId, upcoming: Chunks, context: ReadContext) {
+        // On a server, the store itself fetches chunks that were offloaded to the backup.
         if self.server_fetcher.is_none() {
             self.chunks
                 .read_ahead(&upcoming.iter().map(|(id, _)| *id).collect::<Vec<_>>());
@@ -177,7 +178,7 @@ impl Contents {
         self.caches.count_miss();
         self.read_stored(file, id)
             .or_else(|error| match self.fallback_fetcher(&error, file) {
-                // A remote error does not indicate local damage, so it is not logged as such.
+                // If the fetch fails too, no damage is logged: that error comes from the source.
                 Some(fetcher) => fetcher.chunk(file, id),
                 None => {
                     self.log_damage(file, &error);

@@ -31,7 +31,8 @@ pub struct Copier<'a> {
     /// For a cross-project copy: the source drive and the destination's chunk store.
     cross_project: Option<(&'a Drive, &'a dyn ChunkStore)>,
     actor: &'a Actor,
-    /// True if the copy keeps owners, ACLs, times and hard links.
+    /// True if the copy is part of a move ([`Drive::fill_from`]), and therefore keeps owners, ACLs,
+    /// times and hard links.
     is_move: bool,
     /// Optional permission check that runs before each commit.
     permission_check: Option<&'a dyn Fn() -> Result<()>>,
@@ -337,7 +338,7 @@ impl<'a> Copier<'a> {
         check: impl Fn(&Node) -> Result<()>,
     ) -> Result<()> {
         let mut folders = vec![(source.id, times_of(source), copy.draft.root())];
-        // The copies of moved files that have several names.
+        // In a move, maps each hard-linked source file to its copy, which gets the other names too.
         let mut linked: HashMap<NodeId, NodeId> = HashMap::new();
         while let Some((source_folder, times, to)) = folders.pop() {
             for entry in self.source_tree.entries(source_folder) {

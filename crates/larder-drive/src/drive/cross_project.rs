@@ -105,8 +105,9 @@ impl<'a> SharedChunks<'a> {
 }
 
 impl FileUpload {
-    /// Like [`FileUpload::append`], for content in the project of `from`, where a record keeps it
-    /// from being garbage collected. The caller must check afterward that the record still exists.
+    /// Like [`FileUpload::append`], for content in the project of `from`. A catalog record in that
+    /// project must protect the content from garbage collection throughout the call, so the caller
+    /// must check afterward that the record still exists.
     ///
     /// # Errors
     /// Errors from [`FileUpload::append`] and [`larder_store::ChunkStore::possess`].

@@ -74,6 +74,7 @@ impl<'a> DraftFolder<'a> {
                 self.commits.commit_copies(self.actor, ops)?;
                 return Ok(());
             }
+            // The first operation either creates the folder or restores it from the history.
             match &mut ops[0] {
                 Op::Create { node, .. } => node.draft = true,
                 _ => ops.push(Op::Conceal { node: self.root }),

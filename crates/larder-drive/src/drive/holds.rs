@@ -49,8 +49,8 @@ impl HistoryHolds {
         Ok(hold)
     }
 
-    /// Returns the cutoff for a purge of the history that ended before `wanted`, which is earlier
-    /// if that history is held. From now on, views of times before the cutoff fail.
+    /// Returns the time up to which a purge may remove history: `wanted`, or the oldest hold in the
+    /// [`MAX_PURGE_DELAY_NS`] before `wanted`. From now on, views of times before that cutoff fail.
     pub(super) fn begin_purge(&self, wanted: Timestamp) -> Timestamp {
         let mut table = self.0.lock();
         table.holds.retain(|_, hold| hold.strong_count() > 0);

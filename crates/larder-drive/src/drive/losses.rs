@@ -1,5 +1,6 @@
 //! Finds the old files that a commit replaces or deletes, so that a server can notice ransomware.
-//! Every frontend commits through the same path, so this sees all of them.
+//! A file is *old* if it has been neither created nor written recently (see [`is_old_file`]).
+//! Every frontend commits through the same path, so no commit is missed.
 //!
 //! Read errors are ignored here, because a commit must not fail for the sake of a notification.
 
@@ -8,7 +9,7 @@ use larder_policy::bursts::{BURST_FILES, is_old_file};
 use larder_store::catalog::{Author, entries};
 use larder_store::{Catalog, CatalogChange, Op};
 
-/// The search stops after this many old files, which is more than enough for a burst.
+/// The search stops after this many old files, which is more than enough to raise an alert.
 const MAX_LOST_FILES: usize = 2 * BURST_FILES;
 /// Maximum number of entries in deleted folders to examine per commit. The request waits for this
 /// search.
@@ -29,8 +30,8 @@ pub struct Losses {
 pub type LossObserver = Box<dyn Fn(Losses) + Send + Sync>;
 
 impl Losses {
-    /// Finds the old files that `ops` are about to overwrite. Afterward, those files are no longer
-    /// old.
+    /// Finds the old files that `ops` are about to overwrite. This must happen before the commit,
+    /// which makes those files count as recently written.
     pub(super) fn before_commit(
         catalog: &dyn Catalog,
         author: Author,

@@ -52,7 +52,7 @@ impl Retention {
     /// Like [`Retention::purge_history`], for history older than `age_ns`.
     pub fn purge_history_older_than(&self, age_ns: i64) -> Result<Purged> {
         self.commits.retry_rollbacks();
-        let (accepted_time, clock_ahead) = self.check_clock();
+        let (accepted_time, clock_ahead) = self.advance_known_time();
         if let Some(ahead) = clock_ahead {
             tracing::warn!(
                 days = ahead.as_secs() / (24 * 3600),
@@ -62,8 +62,8 @@ impl Retention {
         }
         self.known_time.store()?;
 
-        // Add an hour, because commits made while the clock is behind are recorded at most once an
-        // hour.
+        // After a commit made while the clock was behind, wait a full `age_ns`. Add an hour,
+        // because such commits are recorded at most once an hour.
         let Timestamp(slow_commit_ns) = self.known_time.last_slow_commit();
         let postponed_until = Timestamp(
             slow_commit_ns
@@ -92,6 +92,7 @@ impl Retention {
             .commits
             .cap_at_oldest_reader(Timestamp(time.0.saturating_sub(age_ns)));
         let before = self.holds.begin_purge(before);
+        // Intermediate states of a file are not listed as versions, so they have no retention.
         let interim_before = self.commits.cap_at_oldest_reader(time);
 
         let mut count = 0;
@@ -176,7 +177,7 @@ impl Retention {
     /// Returns the accepted time: the current time, to the extent that the clock is trusted. Use
     /// this for irreversible decisions, which a temporarily wrong clock must not trigger.
     pub fn accepted_now(&self) -> Timestamp {
-        let (accepted_time, _) = self.check_clock();
+        let (accepted_time, _) = self.advance_known_time();
         accepted_time
     }
 
@@ -187,11 +188,11 @@ impl Retention {
         accepted_time
     }
 
-    /// Returns the accepted time, or known time if the clock is behind. Base expiry times on this
-    /// value, because an expiry computed from a clock that is behind would pass as soon as the
-    /// clock is corrected.
+    /// Returns known time. Unlike the accepted time, it does not follow a clock that is behind.
+    /// Base expiry times on this value, because an expiry computed from such a clock would pass as
+    /// soon as the clock is corrected.
     pub fn known_now(&self) -> Timestamp {
-        self.check_clock();
+        self.advance_known_time();
         self.known_time.known_time()
     }
 
@@ -208,7 +209,7 @@ impl Retention {
     /// Persists known time for the next time the drive is opened. Call this on open, because
     /// nothing else records the passage of time while a drive is closed.
     pub fn record_time(&self) -> Result<()> {
-        self.check_clock();
+        self.advance_known_time();
         self.known_time.store_if_stale()
     }
 
@@ -216,12 +217,12 @@ impl Retention {
     /// the clock was corrected, or if the record is old compared with the retention period, so an
     /// idle disk can sleep.
     pub fn record_time_if_needed(&self) -> Result<()> {
-        self.check_clock();
+        self.advance_known_time();
         self.known_time.store_if_needed()
     }
 
     /// Updates known time from the clock. Returns the accepted time and [`Purged::clock_ahead`].
-    fn check_clock(&self) -> (Timestamp, Option<Duration>) {
+    fn advance_known_time(&self) -> (Timestamp, Option<Duration>) {
         self.known_time.compare(self.history_ns())
     }
 

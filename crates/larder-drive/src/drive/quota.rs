@@ -208,7 +208,8 @@ impl Quota {
         let free_bytes = self.free_bytes()?;
         let (used_bytes, available_bytes) = match self.space(audience)? {
             Some(space) => (space.used_bytes, space.available_bytes.min(free_bytes)),
-            // Report the same project size to every audience.
+            // A shared quota may apply that this audience does not see. Exclude deleted files here
+            // too, so that every audience gets the same project size.
             None if self.may_limit() => (self.estimated_used_bytes()?, free_bytes),
             None => (allocated_bytes, free_bytes),
         };
@@ -338,7 +339,8 @@ impl Quota {
             return Ok(None);
         }
 
-        // Folders and empty files take space too, although no quota counts them.
+        // A project that was granted no storage may not even create folders or empty files. They
+        // count as zero bytes, but still take up disk space.
         if ops.iter().any(|op| matches!(op, Op::Create { .. })) {
             self.require_storage()?;
         }
@@ -378,7 +380,7 @@ impl Quota {
             return Ok(self.own_limit());
         }
 
-        // The catalog remembers this count for the commit.
+        // Count this project's files. The catalog caches the result, which the commit then uses.
         self.catalog.used_bytes()?;
         self.size_limit()
     }

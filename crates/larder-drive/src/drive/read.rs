@@ -1,5 +1,8 @@
 //! Reads one committed version of a file. Chunks that are not stored locally are fetched by the
 //! `fetch` module.
+//!
+//! Chunks that were offloaded to the backup cost money to download. If the drive has a
+//! [meter](Drive::metered), each such chunk is first charged to the meter, which may refuse.
 
 use super::content::read_extent;
 use crate::fetch::{Chunks, PAGE_BYTES, ReadContext};
@@ -208,6 +211,7 @@ impl FileReader {
             return false;
         }
 
+        // The reader waits for the first `needed_count` chunks. The others are only read ahead.
         let mut ids: Vec<ChunkId> = Vec::new();
         let mut needed_count = 0;
         let mut needs_backup = false;
@@ -217,7 +221,8 @@ impl FileReader {
             && let Ok(Some(LocatedExtent { start, extent })) = self.extent(offset)
         {
             let is_needed = offset < range.start + WAKE_BYTES;
-            // The later chunks are fetched from the backup only if one of the first chunks is.
+            // Charge a read-ahead chunk only if a needed chunk is offloaded, because otherwise
+            // nothing is read ahead from the backup.
             if is_needed || needs_backup {
                 let Ok(is_charged) = self.charge(extent) else {
                     break;
@@ -281,8 +286,8 @@ impl FileReader {
             .read_ahead(self.node.id, upcoming, ReadContext::default());
     }
 
-    /// Charges an offloaded chunk to the drive's meter, unless the chunk is prepaid. Returns false
-    /// if there is no meter or the chunk is local.
+    /// Charges an offloaded chunk to the drive's meter and adds it to `prepaid`, unless it is
+    /// already there. Returns false if there is no meter or the chunk is local.
     fn charge(&self, Extent { id, len_bytes }: Extent) -> Result<bool> {
         let Some(meter) = self.drive.fetch_meter() else {
             return Ok(false);
@@ -301,8 +306,8 @@ impl FileReader {
         Ok(true)
     }
 
-    /// Charges a chunk that is read now. This uses up the payment, because a chunk that does not
-    /// fit on the disk is fetched again by every read.
+    /// Charges a chunk that is read now, and removes it from `prepaid`. If the chunk does not fit
+    /// on the disk, the next read downloads it again and must be charged again.
     fn charge_read(&self, extent: Extent) -> Result<()> {
         let is_charged = self.charge(extent)?;
         if is_charged {

@@ -1,10 +1,15 @@
 //! Opens a drive, constructs its services and provides accessors for them. The fields of `Drive`
 //! are private to this file.
 //!
-//! State has three scopes. `ServerState` is shared by all projects of a server. `ProjectState` is
-//! shared by all views of a project, where a view is the drive filtered by a device's rules. Each
-//! view has its own instances of only those services that read or change names. A view of the past
-//! counts as a project of its own, which shares only the content.
+//! One project can have several `Drive` values, called views. For example, [`Drive::filtered_by`]
+//! returns a view that hides what a device's rules exclude. State therefore has three scopes:
+//!
+//! - `ServerState` is shared by all projects of a server.
+//! - `ProjectState` is shared by the views of one project.
+//! - `Drive` itself holds the services that depend on which names are visible.
+//!
+//! A view of the past ([`Drive::at`]) is the exception. It shows a different tree, so it has its
+//! own `ProjectState`, but it reads the same chunks as the present.
 
 use super::commits::CommitDeps;
 use super::file_counter::FileCounter;
@@ -226,8 +231,12 @@ impl Drive {
             ..
         } = deps.clone();
 
-        let (accepted_time, _) = known_time.compare(settings.history_ns);
-        Locks::load(&deps, accepted_time)?;
+        // Restore the WebDAV locks of the previous process. They expire by the accepted time, which
+        // is the clock's time except for implausible jumps.
+        let (accepted_time, _clock_ahead) = known_time.compare(settings.history_ns);
+        Locks::load_into_catalog(&deps, accepted_time)?;
+
+        // Only a device has an outbox.
         let is_server = catalog.outbox().is_none();
         if is_server {
             background_hasher.register(&deps);

@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 const NEVER: Timestamp = Timestamp(i64::MIN);
-/// Known time is stored once the record is older than the jump limit divided by this, because after
-/// a power failure the unrecorded time counts as a clock jump. By default that is 45 hours, so the
-/// record that the daily purge writes is enough.
+/// After a power failure, the time since known time was last stored counts as a clock jump. To keep
+/// that jump small, known time is stored again after `jump_limit_ns` divided by this. By default
+/// that is 45 hours, so the record that the daily purge writes is enough.
 const UNRECORDED_TIME_DIVISOR: i64 = 8;
 /// An accepted clock jump below this is drift, which is not worth a write.
 const MIN_RECORDED_JUMP_NS: i64 = MINUTE_NS;
@@ -91,8 +91,8 @@ impl SharedTime {
         let now = self.clock.now();
         let ahead_ns = known_time.advance(now, self.clock.uptime_ns(), self.jump_limit_ns);
 
-        // The accepted clock jump may be too large for a project whose retention period is shorter
-        // than the first project's.
+        // Known time follows a clock jump up to the first project's limit. A shorter retention
+        // period has a lower limit, so subtract the part of the jump that exceeds it.
         let unconfirmed_jump_ns = known_time.jumped_ns.min(self.jump_limit_ns)
             - self.confirmed_ns.load(Ordering::Relaxed);
         let excess_ns = unconfirmed_jump_ns
@@ -125,8 +125,8 @@ impl SharedTime {
         // The stored value must be from this boot, so that a process that restarts without a reboot
         // sees that the clock has already been compared.
         let is_recent = TimeRecord::load(&*self.catalog, &self.clock)?.is_some_and(|stored| {
-            stored.known_time.uptime_ns.is_some()
-                && self.known_time().0.saturating_sub(stored.known_time.at.0) < HOUR_NS
+            let is_same_boot = stored.known_time.uptime_ns.is_some();
+            is_same_boot && self.known_time().0.saturating_sub(stored.known_time.at.0) < HOUR_NS
         });
         if is_recent { Ok(()) } else { self.store() }
     }

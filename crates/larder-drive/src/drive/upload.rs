@@ -49,6 +49,7 @@ struct UploadIo {
     /// The reader of the version whose chunks are being reused. It protects those chunks from being
     /// purged.
     source_reader: Option<Arc<FileReader>>,
+    /// Bytes read since the last `append_range` call began.
     read_bytes: u64,
 }
 
@@ -204,8 +205,8 @@ impl FileUpload {
 
             let fragment = Fragment::from_extent(located.start, located.extent);
             match fragment.chunk() {
-                // This is the short final chunk of a part. Rechunk it, because many short chunks
-                // make a file slow.
+                // Content often ends with a short chunk. Merge it with the bytes that follow, or a
+                // file built by many appends would have many short chunks, which make it slow.
                 Some(id) if fragment.len < MIN_BYTES as u64 => {
                     let mut bytes = Vec::new();
                     append_fragment(&id, &drive.chunks().get(&id)?, fragment, &mut bytes)?;

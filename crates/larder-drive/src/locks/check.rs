@@ -65,7 +65,7 @@ impl Locks {
     /// # Errors
     /// `Locked`; catalog errors.
     pub(crate) fn check_early(&self, actor: &Actor, ops: &[Op]) -> Result<()> {
-        // Only the checks that come with a permit are needed here.
+        // Getting a permit checks that no mount is using the files. The permit itself is not used.
         let permit = self.permit(actor, ops)?;
         drop(permit);
 

@@ -78,7 +78,7 @@ impl Locks {
 
     /// Loads the locks left by a previous process. Within the same boot, their monotonic deadlines
     /// still apply. After a reboot, expiry is based on `now`, the accepted wall-clock time.
-    pub(crate) fn load(deps: &DriveDeps, now: Timestamp) -> Result<()> {
+    pub(crate) fn load_into_catalog(deps: &DriveDeps, now: Timestamp) -> Result<()> {
         let catalog = &*deps.catalog;
         let uptime = deps.clock.monotonic();
         let boot_id = deps.clock.boot_id();
@@ -95,7 +95,8 @@ impl Locks {
                 Duration::from_nanos(remaining_ns.unsigned_abs())
             };
             let remaining = remaining.min(Duration::from_secs(held.lock.timeout_s));
-            // `acquire` never finished for an unconfirmed lock, so no client has its token.
+            // `acquire` confirms a lock before it returns, so no client has the token of an
+            // unconfirmed lock. After a reboot, though, the confirmation may just have been lost.
             let is_unconfirmed = boot_id.is_some() && held.unconfirmed_boot_id == boot_id;
             if is_unconfirmed || remaining.is_zero() {
                 expired.push(held.lock.token);

@@ -176,7 +176,7 @@ impl StringTable {
         let start = self.start(index);
         self.bytes
             .splice(start..start, text.iter().copied().chain([0]));
-        // The loop also moves the new entry from the start of its string to the end.
+        // Insert the string as empty, and then move its end and all later ends by its length.
         self.ends.insert(index, start as u16);
         for end in &mut self.ends[index..] {
             *end += text.len() as u16 + 1;

@@ -112,8 +112,8 @@ impl NameIndex {
             *state = IndexState::default();
         }
 
-        // The project was too large last time and has not shrunk by a tenth. Another attempt would
-        // be slow, fail again, and evict the indexes of other projects.
+        // If the project was too large last time and has not shrunk by a tenth, fail at once.
+        // Another attempt would be slow, fail again, and evict the indexes of other projects.
         if state.nodes_when_too_large > 0 && nodes > state.nodes_when_too_large / 10 * 9 {
             return Err(memory::too_many_names());
         }
@@ -131,7 +131,8 @@ impl NameIndex {
 
             if let Err(error) = self.memory.make_room(self) {
                 let is_too_large = error.kind() == ErrorKind::Unsupported;
-                // An index built by incremental inserts is less compact than a freshly built index.
+                // If a complete index has outgrown the limit, the loop rebuilds it. It may then
+                // fit, because incremental inserts leave an index less compact than a fresh one.
                 let can_shrink = is_too_large && state.is_complete;
                 *state = IndexState::default();
                 if is_too_large && !can_shrink {

@@ -80,7 +80,9 @@ impl<M: ChunkIo> Rechunker<M> {
             Some(id) if self.is_buffer_empty() || fragment.len >= MIN_HOLE_BYTES => {
                 self.add_hole(id, fragment.len)
             }
+            // New bytes, part of an old chunk, or a short hole after data.
             _ if !fragment.is_whole_chunk() => self.feed(fragment),
+            // An unchanged chunk, either right at a cut or after buffered bytes.
             _ if self.is_buffer_empty() => self.reuse_or_defer(fragment),
             _ => self.resync(fragment),
         }
@@ -219,10 +221,11 @@ impl<M: ChunkIo> Rechunker<M> {
         self.io.read(fragment, &mut self.pending)?;
         let old_boundary = self.pending.len() - fragment.len as usize;
 
-        // A cut before the end of the buffer does not depend on the bytes that follow.
+        // Cut chunks until a cut falls on or after the start of the unchanged chunk.
         while self.cut < old_boundary {
             let len = chunker::first_chunk_len(&self.pending[self.cut..]);
             if self.cut + len == self.pending.len() && len < MAX_BYTES {
+                // The chunker may only have stopped because the buffer ends, so wait for more.
                 return Ok(());
             }
             store(&mut self.io, &self.pending[self.cut..self.cut + len])?;

@@ -113,16 +113,16 @@ impl Project {
         }
 
         if self.current.is_none() {
-            match self.backlog.step(&*catalog, &self.clock) {
-                Ok(is_caught_up) if self.backlog.is_empty() => {
-                    let is_idle = is_caught_up && self.backlog.media_files.is_empty();
-                    return if is_idle { Turn::Idle } else { Turn::Busy };
-                }
-                Ok(_) => {}
+            let is_caught_up = match self.backlog.step(&*catalog, &self.clock) {
+                Ok(is_caught_up) => is_caught_up,
                 Err(error) => {
                     tracing::debug!(%error, "failed to scan for unhashed content");
                     return Turn::Idle;
                 }
+            };
+            if self.backlog.is_empty() {
+                let is_idle = is_caught_up && self.backlog.media_files.is_empty();
+                return if is_idle { Turn::Idle } else { Turn::Busy };
             }
         }
 

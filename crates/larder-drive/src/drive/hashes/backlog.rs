@@ -44,7 +44,7 @@ pub(super) struct HashBacklog {
     pass: Option<Pass>,
     /// The time of the next pass, by the monotonic clock.
     next_pass: Duration,
-    /// Start of the digest range that the next pass checks for stale hashes.
+    /// Start of the digest range that the next pass checks for stale hashes. See [`SeenDigests`].
     next_digest: u64,
 }
 
@@ -148,19 +148,19 @@ impl HashBacklog {
             if added.is_err()
                 && let Some(pass) = &mut self.pass
             {
-                pass.is_complete = false;
+                pass.has_read_errors = true;
             }
             added?;
-        } else if pass.is_complete {
+        } else if pass.has_read_errors {
+            // Content that could not be read would look unused, so no record is removed.
+            self.pass = None;
+        } else {
             let is_finished = pass.remove_stale_records(catalog, clock)?;
             if is_finished {
                 // The next pass covers the following digests, and wraps around after the last.
                 self.next_digest = pass.seen.last.wrapping_add(1);
                 self.pass = None;
             }
-        } else {
-            // Content that could not be read would look unused, so no record is removed.
-            self.pass = None;
         }
         Ok(false)
     }
@@ -189,14 +189,15 @@ fn changed_node(change: &CatalogChange) -> Option<NodeId> {
     }
 }
 
-/// A pass over all nodes of a project and their earlier versions.
+/// A pass first reads all nodes of a project and their earlier versions, and notes their content in
+/// `seen`. It then removes the records of content that it has not seen.
 struct Pass {
     /// The lowest node id still to be read. `None` once all nodes have been read.
     next_node: Option<NodeId>,
     /// The last version of the current node that has been read so far.
     last_version: Option<OldVersion>,
-    /// False after any read failure, in which case the pass removes no hashes.
-    is_complete: bool,
+    /// True after any read failure, in which case the pass removes no hashes.
+    has_read_errors: bool,
     seen: SeenDigests,
     /// The number of [`DERIVED_TABLES`] that were checked against `seen`.
     checked_tables: usize,
@@ -214,7 +215,7 @@ impl Pass {
         Self {
             next_node: Some(NodeId::ROOT),
             last_version: None,
-            is_complete: true,
+            has_read_errors: false,
             seen,
             checked_tables: 0,
             last_checked_key: None,
@@ -260,7 +261,7 @@ impl Pass {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => {
                     tracing::debug!(%error, node = %id, "failed to read the versions of a node");
-                    self.is_complete = false;
+                    self.has_read_errors = true;
                 }
             }
 

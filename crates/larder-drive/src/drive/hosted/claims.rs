@@ -44,6 +44,8 @@ impl HostedContents {
             return commit(expect, ops);
         }
 
+        // Set if the last attempt failed and a record has changed since the attempt read it. Only
+        // then can a retry help, because the caller's own preconditions stay the same.
         let is_outdated = Cell::new(false);
         let attempt = || {
             is_outdated.set(false);
@@ -109,7 +111,7 @@ impl HostedContents {
                 continue;
             }
 
-            // Allow cancellation only between files.
+            // Allow cancellation only between files. Each scanned file adds a precondition.
             if !updates.preconditions.is_empty() {
                 stop::check()?;
             }
@@ -171,7 +173,10 @@ impl HostedContents {
         })
     }
 
-    /// Returns a new record for content that has no known host devices, if it needs a record.
+    /// Creates the record for content that has none yet, or returns `None` if all its chunks are
+    /// local. Chunks are missing if a device-hosted file was partly modified, so the record takes
+    /// over the host devices of that file.
+    ///
     /// `modified_file` is the file being modified, or `None` for a new file. `lease` protects any
     /// device-hosted chunks that the old and new content share.
     fn record_for_derived_content(
@@ -228,7 +233,8 @@ impl HostedContents {
                 continue;
             }
 
-            // Each page at this level covers about a thousand lower pages.
+            // This page has changed, but most of the pages that it lists (about a thousand) have
+            // probably not.
             if let Ok(body) = self.deps.chunks.get(&page.id)
                 && let Ok(children) = manifest::decode_page(&body, page.len_bytes)
             {

@@ -5,6 +5,9 @@
 //! with the same id may belong to another project. The drive therefore reads only chunks that its
 //! project possesses, and fetches all others from a host device.
 //!
+//! A folder on the server's own disk can take the role of the host device. Such a folder is *shown
+//! in place*.
+//!
 //! See `docs/design/published-folders.md` and `docs/decisions/0320-device-hosted-content.md`.
 
 mod availability;
@@ -33,7 +36,7 @@ const READ_DEADLINE: Duration = Duration::from_secs(30);
 /// How long the server keeps trying to fetch the rest of a modified file. Devices may be off over a
 /// weekend.
 const REMAINDER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Assumed chunk length in bytes (the average chunk size).
+/// The length in bytes to assume when requesting a chunk of which only the id is known.
 const ASSUMED_CHUNK_BYTES: u32 = chunker::AVG_BYTES as u32;
 /// Number of chunks to read ahead in a folder that is shown in place, about 2 MiB. A local disk
 /// outruns most clients, so a longer read-ahead would overflow the fetch buffer and be read
@@ -196,11 +199,11 @@ impl HostedContents {
         if self.record(file)?.is_none() {
             return Ok(());
         }
-        let Some(rejection) = fetcher.source().rejection(file.id) else {
+        let Some(hosts_unavailable) = fetcher.source().rejection(file.id) else {
             return Ok(());
         };
         if self.needs_host(root)? {
-            Err(rejection)
+            Err(hosts_unavailable)
         } else {
             Ok(())
         }
@@ -360,7 +363,8 @@ impl HostedContents {
         root: &ManifestRoot,
         hosts: impl Fn() -> Result<Vec<HostDevice>>,
     ) -> Result<()> {
-        // As in a commit, finish the scan even if the client gives up.
+        // Scanning a large file can outlast the client's timeout. Finish the scan anyway, or every
+        // retry would start over.
         if !self.is_enabled() || !stop::finish(|| self.is_incomplete(root))? {
             return Ok(());
         }

@@ -2,7 +2,8 @@
 //!
 //! This code parses untrusted input in the server process. It decodes no pixels, does not recurse,
 //! and gets all input from [`Parser::bytes`], which limits the number and size of reads. Its
-//! functions return `None` when the input ends or is invalid, and keep what they have found so far.
+//! functions store what they find in `Parser::info`, and return `None` when the input ends or is
+//! invalid. Callers often ignore that `None`, because partial metadata is still useful.
 //!
 //! Sources: ITU-T T.81 annex B; ISO/IEC 14496-12 and 23008-12; Apple's QuickTime File Format.
 
@@ -81,6 +82,7 @@ impl Parser<'_> {
             match marker {
                 // A fill byte.
                 0xff => end = offset + 1,
+                // The first APP1 segment that holds Exif data.
                 0xe1 if orientation.is_none() && self.bytes(offset + 4, 5)? == b"Exif\0" => {
                     orientation = Some(self.exif(offset + 10..end).unwrap_or(UPRIGHT));
                 }
@@ -147,6 +149,7 @@ impl Parser<'_> {
             // The first element of the matrix is the cosine of the rotation.
             let is_sideways = self.number(matrix, 4)? == 0;
             let size = (self.number(matrix + 36, 2)?, self.number(matrix + 40, 2)?);
+            // An audio track has a size of zero, which leaves the dimensions unset.
             self.set_dimensions(size, is_sideways);
         }
         Some(())
@@ -190,6 +193,7 @@ impl Parser<'_> {
         let mut is_sideways = false;
         while let Some((kind, body)) = self.next_box(&mut rest) {
             match &kind {
+                // The width and height of one image.
                 b"ispe" => {
                     size = size.max((
                         self.number(body.start + 4, 4)?,

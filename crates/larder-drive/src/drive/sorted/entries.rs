@@ -171,6 +171,7 @@ impl SortedEntries {
             bytes: name.as_bytes(),
             folded: &folded,
         };
+        // Files and folders are sorted separately, and the entry could be either.
         [true, false].into_iter().find_map(|is_file| {
             let key = SortKey {
                 is_file,

@@ -49,8 +49,9 @@ impl IndexQuery<'_> {
         let total = entries.len();
         let folders = entries.folder_count();
 
-        // Descending order mirrors the folders and the files separately, so that the folders stay
-        // first.
+        // Descending order reverses the folders and the files separately, so that the folders stay
+        // first: `A/ B/ x y z` becomes `B/ A/ z y x`. `mirror` converts a boundary between entries,
+        // given as the number of entries before it. Between `x` and `y`, 3 becomes 4.
         let mirror = |is_file: bool, before: usize| {
             if is_file {
                 folders + total - before
