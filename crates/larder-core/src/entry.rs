@@ -54,8 +54,9 @@ impl QueuedEntry {
                     head: root,
                     ..
                 } => (Some(root), Some(was)),
-                // A content change without a precondition usually restores the server's own content
-                // after a conflict, which adds no data.
+                // The size of the replaced content is unknown. Counting the new content in full
+                // would overestimate: such a step usually restores the server's own content after a
+                // conflict.
                 OutboxStep::Content { was: None, .. } => return None,
                 OutboxStep::Unlink { was: Some(was), .. }
                 | OutboxStep::Rename {

@@ -20,8 +20,8 @@ pub const MAX_ROOT_EXTENTS: usize = 64;
 pub const PAGE_EXTENTS: usize = 1024;
 /// The size of one extent in a page, in bytes.
 pub const EXTENT_BYTES: usize = 40;
-/// The maximum number of page levels below a valid manifest root. Two levels hold [`MAX_EXTENTS`]
-/// extents.
+/// The maximum number of page levels below a valid manifest root. Larder itself writes at most two
+/// levels, because they already hold [`MAX_EXTENTS`] extents.
 pub const MAX_DEPTH: u8 = 4;
 
 /// The maximum number of extents in a file. This is the capacity of two page levels, or 16 TiB at

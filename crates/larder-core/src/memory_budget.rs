@@ -249,7 +249,7 @@ impl Drop for Account {
             return;
         };
 
-        // The user may already have a new share.
+        // `share` may already have replaced this dying share with a live one, which must stay.
         let mut shares = parent.shares.lock();
         if shares
             .get(user)

@@ -42,9 +42,9 @@ pub enum NodeContent {
     Device(u32),
 }
 
-/// A purge is signaled by advancing a node's creation time by one nanosecond. If the creation time
-/// has advanced by this much or more, the change is assumed to come from a client setting the time
-/// instead.
+/// Tells purge markers from other changes of the creation time. [`Node::with_purge_marker`]
+/// advances that time by only one nanosecond, so an advance of this much or more is assumed to come
+/// from a client that set the time.
 const MAX_PURGE_OFFSET_NS: i64 = 1_000_000;
 
 /// A file, folder, symlink or special file in its last committed state.

@@ -142,7 +142,7 @@ impl Stop {
 
 fn run_in_context<T>(context: WorkContext, work: impl FnOnce() -> T) -> T {
     let previous_context = CURRENT.replace(Some(context));
-    let _previous = RestoreOnDrop(previous_context);
+    let _restore = RestoreOnDrop(previous_context);
     work()
 }
 
