@@ -161,7 +161,7 @@ pub struct WirePushResponse {
     /// The current state of everything touched by the applied entries and the rejected entry.
     pub changes: Vec<WireChange>,
     /// A change feed position after the applied entries. If none were applied, it only identifies
-    /// the run of the server.
+    /// the server process, so that a device can detect a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }

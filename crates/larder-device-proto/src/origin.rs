@@ -107,7 +107,7 @@ pub struct PushOutcome {
     /// The current state of everything touched by the applied entries and the rejected entry.
     pub changes: Vec<RemoteChange>,
     /// A change feed position after the applied entries. If none were applied, it only identifies
-    /// the run of the server.
+    /// the server process, so that a device can detect a restart.
     pub cursor: Option<Cursor>,
 }
 

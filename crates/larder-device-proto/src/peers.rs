@@ -86,7 +86,7 @@ impl WireListener {
     /// fingerprint is invalid.
     pub fn validated(mut self, is_allowed: &dyn Fn(IpAddr) -> bool) -> Option<Self> {
         self.addresses.retain(|address| is_allowed(address.ip()));
-        // Unlike `truncate`, this also frees the memory of an overlong list.
+        // Copy into a new vector, because `truncate` would keep the capacity of an overlong list.
         self.addresses = self.addresses.iter().copied().take(MAX_ADDRESSES).collect();
         let digits = self.fingerprint.as_bytes();
         let is_fingerprint =

@@ -173,12 +173,14 @@ impl<'a> SliceResponse<'a> {
         );
         let id = ChunkId::from_body(&body);
         match self.missing.remove(&id) {
-            Some(index) if self.missing.is_empty() => self.withheld = Some((index, body)),
-            Some(index) => return Ok(Some((index, body))),
-            None if self.all_slices.contains(&id) => {}
-            None => return Err(wrong_file_error()),
+            Some(index) if self.missing.is_empty() => {
+                self.withheld = Some((index, body));
+                Ok(None)
+            }
+            Some(index) => Ok(Some((index, body))),
+            None if self.all_slices.contains(&id) => Ok(None),
+            None => Err(wrong_file_error()),
         }
-        Ok(None)
     }
 
     /// Verifies the final frame of the response. Returns the slice that completes the file, if that
