@@ -250,7 +250,8 @@ impl Round<'_> {
         let to = &self.unused_copy_path(row, to);
         self.record_conflict(path, to)?;
 
-        // If the common state kept the id of the item, the new name would look like a rename.
+        // Mark the item's last synced state (`base`) as gone, or forget it. Otherwise the next scan
+        // would find the item's id at `to`, and take the conflict copy for a rename.
         let record = match &row.base {
             Some(base) if row.remote == SideState::Same => {
                 JournalRecord::Synced(path.clone(), base.clone().mark_gone(Side::Local))
@@ -258,9 +259,9 @@ impl Round<'_> {
             _ => JournalRecord::Forgotten(path.clone()),
         };
 
-        // A previous item with the copy's name is gone locally, and this run may delete it on the
-        // server. If the run is then interrupted, the next run must not mistake the copy for that
-        // item and delete it too.
+        // Forget any earlier item at `to`. Such an item is gone locally, so this run may delete it
+        // on the server. After an interruption, the next run would otherwise mistake the copy for
+        // that item and delete the copy too.
         let mut gone: Vec<_> = self
             .rows
             .range(below(to))

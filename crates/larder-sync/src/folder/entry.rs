@@ -45,7 +45,7 @@ pub(super) struct EntryStat {
     pub(super) is_linked: bool,
     /// The major and minor device numbers of the file system.
     pub(super) device: [u32; 2],
-    /// The inode number. Unlike the one in `change_token`, this is also set without a birth time.
+    /// The inode number. `change_token` includes it only if the file system records birth times.
     pub(super) inode: u64,
     /// The mount id, or 0 on older kernels.
     pub(super) mount_id: u64,
@@ -174,8 +174,8 @@ impl LocalEntry {
         //
         // SAFETY: both calls take only integers, and the file stays open for their duration.
         let has_failed = unsafe {
-            // If another process opens the file meanwhile, the kernel sends a signal. The default
-            // signal would kill this process.
+            // The kernel signals the lease holder if another process opens the file for writing.
+            // The default signal, SIGIO, would kill this process, whereas SIGURG is ignored.
             libc::fcntl(file.as_raw_fd(), F_SETSIG, libc::SIGURG);
             libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_RDLCK) != 0
         };

@@ -150,8 +150,7 @@ pub(super) fn is_ignore_file(path: &[u8]) -> bool {
 /// `Invalid` for a bad pattern, invalid UTF-8 or a symlink. `TooLarge` for more than 1 MiB. Any
 /// local I/O error.
 pub(super) fn check_patterns(path: &Path) -> Result<()> {
-    let no_user_patterns = "";
-    compile(&read_ignore_file(path)?, no_user_patterns)?;
+    compile(&read_ignore_file(path)?, "")?;
     Ok(())
 }
 
@@ -217,10 +216,11 @@ fn compile(ignore_file_text: &str, excluded: &str) -> Result<Gitignore> {
 /// Makes sure that the ignore file is updated before anything else, since it affects all other
 /// paths.
 ///
-/// If the plan changes the local ignore file, this drops all other actions and returns true. If
-/// that change already failed in this run, the plan is left as it is. The exception is a device
-/// with no ignore file of its own, which then does nothing else, because it would upload files that
-/// the server's patterns exclude.
+/// If the plan changes the local ignore file, this drops all other actions and returns true.
+///
+/// Once the ignore file has failed to sync in this run, this returns false, and normally leaves the
+/// plan as it is. But if only the server has an ignore file, the other actions are still dropped,
+/// because they would upload files that the server's patterns exclude.
 pub(super) fn sync_ignore_file_first(
     plan: &mut SyncPlan,
     rows: &Rows,

@@ -36,8 +36,8 @@ pub(super) struct Original<'a> {
 /// `advance` receives the number of bytes compared.
 ///
 /// [`Origin::file_chunks`] returns only chunks that the server stores itself, so device-hosted
-/// content does not pass. Shown folders are an exception, but they are read-only, so a move never
-/// gets this far.
+/// content counts as different. It also returns chunks of the server's shown folders, which it
+/// serves in place, but those are read-only, so a move into one fails before this check.
 ///
 /// # Errors
 /// Errors from the server that affect all files.
@@ -51,8 +51,8 @@ pub(super) fn read_back(
         return Ok(is_equal);
     }
 
-    // The server aborts its response at a damaged chunk, which looks like a lost connection. If the
-    // server still responds, find the files that are affected.
+    // The server aborts its response at a damaged chunk, which looks like a lost connection. Check
+    // that the server still responds, and then bisect the list to find the damaged files.
     origin.project()?;
     if originals.len() <= 1 {
         return Ok(vec![false; originals.len()]);

@@ -181,7 +181,7 @@ impl Round<'_> {
                 }
                 Err(error) => {
                     if staged.remote.has_hard_links {
-                        // Other hard links were waiting for this file.
+                        // `receive` left this file's other hard links for the next round.
                         self.tracker.request_another_round();
                     }
                     self.tracker.record_failure(&staged.path, error)?;
@@ -231,7 +231,8 @@ impl Round<'_> {
     /// responding.
     fn record_download_failure(&self, path: &[u8], mut error: Error) -> Result<()> {
         if is_server_failure(&error) && self.origin.project().is_ok() {
-            // Change the kind, so that the error no longer counts as a server failure.
+            // A server failure would abort the run. With `Locked`, the tracker retries only this
+            // item, and finally reports it as waiting.
             error = Error::new(ErrorKind::Locked, error.to_string());
         }
         self.tracker.record_failure(path, error)
@@ -337,7 +338,8 @@ impl Round<'_> {
             ItemContent::File(manifest_root) => {
                 // The name depends on the content, so that only the same version is resumed.
                 staged.name = format!("{path_hash:016x}-{}", &manifest_root.etag()[..16]).into();
-                // An interrupted run may have completed the file and made it read-only.
+                // An interrupted run may have completed the file and made it read-only. Opening it
+                // then fails, so remove it and start over.
                 let open = || PartFile::open_in(&staged.folder, &staged.name);
                 let partial = open()
                     .or_else(|_| staged.remove().and_then(|()| open()))
@@ -400,8 +402,8 @@ impl Round<'_> {
         };
 
         let found = target.stat().map_err(io_error)?.change_token;
-        // The rename should have changed only the ctime. If anything else differs, the next run
-        // must detect it.
+        // The rename should have changed only the ctime. If anything else differs, return the token
+        // from before the rename, so that the next scan sees the item as changed.
         let renamed = ChangeToken {
             ctime: found.ctime,
             ..staged.change_token

@@ -193,13 +193,13 @@ impl RemoteTree<'_> {
                 match change {
                     RemoteChange::Name { parent, name, node } => {
                         let id = node.as_ref().map(|node| node.node.id);
-                        // A moved folder keeps its old path until the move is reported. Unknown
-                        // folders are either not synced or new, and new folders are listed later.
+                        // `node_paths` has the parent's path from before these changes. It has no
+                        // path if the parent is not synced, or is new and will be listed later.
                         let folders = node_paths.get(parent);
                         names.extend(folders.map(|folder| (join(folder, name.as_bytes()), id)));
-                        // The node may also exist under another path that is already known. The
-                        // feed does not report the node a second time for that path, so record its
-                        // state here.
+                        // Record the node's state even if the parent is unknown, provided that the
+                        // node is known under another path. The feed does not report the node again
+                        // for that path.
                         if let Some(node) = node {
                             let is_known =
                                 node_paths.contains(parent) || node_paths.contains(node.node.id);
@@ -231,6 +231,8 @@ impl RemoteTree<'_> {
             feed = self.origin.changes(&state.cursor, PAGE_SIZE)?;
         }
 
+        // Combine both maps into one item per path. A reported name takes precedence over the node
+        // that used to be at that path.
         let item = |id: Option<NodeId>| id.and_then(|id| nodes.get(&id).cloned().flatten());
         let mut reported: ReportedItems = names
             .into_iter()
@@ -258,7 +260,7 @@ impl RemoteTree<'_> {
         reported: &ReportedItems,
         state: &mut RemoteState,
     ) -> Result<()> {
-        let mut corrected: HashSet<&[u8]> = HashSet::new();
+        let mut replaced: HashSet<&[u8]> = HashSet::new();
         let mut new_folders = Vec::new();
         for (path, item) in reported {
             let folder = item.as_ref().filter(|item| {
@@ -267,11 +269,11 @@ impl RemoteTree<'_> {
             });
             let id = folder.map(|folder| NodeId(folder.id.number));
             let is_same = folder.is_some_and(|folder| self.known_id(path) == Some(folder.id));
-            if is_same || ancestors(path).any(|ancestor| corrected.contains(ancestor)) {
+            if is_same || ancestors(path).any(|ancestor| replaced.contains(ancestor)) {
                 continue;
             }
 
-            corrected.insert(path);
+            replaced.insert(path);
             self.record_gone_below(path, &mut state.changes);
             match id {
                 Some(id) if node_paths.contains(id) => state.moved.push((path.clone(), id)),
@@ -429,6 +431,7 @@ fn list_batch(
                 continue;
             }
             if is_folder {
+                // A subfolder that this response does not include needs another request.
                 let queue = if pages.contains_key(&node.node.id) {
                     &mut folders
                 } else {

@@ -71,8 +71,8 @@ pub(super) struct LocalRoot {
     times_lock: Mutex<()>,
     /// The old and new ctime of each hard-linked file that this run has renamed.
     renamed_ctimes: Mutex<HashMap<ItemId, [Timestamp; 2]>>,
-    /// The cross-folder changes found by this run's last scan. A full scan has been done since they
-    /// appeared.
+    /// The cross-folder changes found by this run's last scan. Finding them again does not require
+    /// another full scan.
     pub(super) cross_folder_changes: Mutex<HashSet<CrossFolderChange>>,
     /// Whether the file system stores names verbatim.
     stores_names_verbatim: bool,
@@ -336,8 +336,8 @@ impl LocalRoot {
         candidates.find(
             |disk_path| match self.entry(disk_path).and_then(|entry| entry.stat()) {
                 Ok(_) => false,
-                // `NotADirectory` means that this run already trashed a file with the name of one
-                // of the path's folders.
+                // The path is free, unless a file is in the way of one of its folders: for example,
+                // this run has trashed the file `a`, and `path` is `a/b`.
                 Err(e) => e.kind() != io::ErrorKind::NotADirectory,
             },
         )

@@ -59,8 +59,8 @@ impl Round<'_> {
         let base_id = base_item.map(|item| item.id);
         let has_current_base = |row: &Row| row.base.as_ref().map(|base| base.remote.id) == base_id;
         let found = match self.rows.get(path) {
-            // The server may have a different folder here by now, and the folder from the common
-            // state may have moved.
+            // The path has changed on the server, so use the item that is there now. The folder in
+            // the journal may have moved elsewhere.
             Some(row) if row.remote != SideState::Same && has_current_base(row) => {
                 row.remote_item()
             }

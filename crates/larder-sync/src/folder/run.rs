@@ -217,10 +217,12 @@ impl FolderSync {
             }
 
             let mut comparison = self.compare(round.root, filter, folder, round.tracker)?;
-            let Some(commits_before) = self.follow_renames(&round, filter, &mut comparison)? else {
-                // Something was renamed, so the comparison is out of date.
+            let has_renamed = self.follow_renames(&round, filter, &mut comparison)?;
+            if has_renamed {
+                // The comparison is now out of date.
                 continue;
-            };
+            }
+            let commits_before = self.journal.lock().commit_count();
 
             let mut plan = plan(&comparison.rows, round.options);
             let mut deletion_warnings = Vec::new();
@@ -259,17 +261,19 @@ impl FolderSync {
         Ok(())
     }
 
-    /// Applies the renames in `comparison`. Returns `None` if that changed anything, because the
-    /// comparison is then out of date. Otherwise, completes the comparison of moved folders, and
-    /// returns the journal's commit count.
+    /// Applies the renames in `comparison`, and returns true if that changed anything.
+    ///
+    /// A comparison leaves out the contents of folders that were moved on the server, because a
+    /// rename usually takes care of them. If nothing can be renamed, this adds those contents to
+    /// `comparison` and looks for renames once more, so the loop runs at most twice.
     fn follow_renames(
         &self,
         round: &Round<'_>,
         filter: &Filter,
         comparison: &mut Comparison,
-    ) -> Result<Option<u64>> {
+    ) -> Result<bool> {
         loop {
-            // Do this first, because the run itself changes these mtimes.
+            // Record the folder mtimes before the renames below can change them.
             let times = std::mem::take(&mut comparison.times);
             let folders = std::mem::take(&mut comparison.remote.folders);
             round
@@ -278,13 +282,15 @@ impl FolderSync {
 
             let is_fully_compared = comparison.remote.moved.is_empty();
             if is_fully_compared {
-                // From now on, the feed reports all changes.
+                // Later comparisons only read the feed after the saved position, so an incomplete
+                // comparison must not be saved.
                 self.save_position(&comparison.remote, filter)?;
             }
 
             let commits_before = self.journal.lock().commit_count();
             let actions = detect_renames(&comparison.rows);
-            // Other actions have to wait, because a folder counts as compared once it is created.
+            // The actions may also create folders to move items into. That must wait for the full
+            // comparison, because the contents of a folder count as compared once it is created.
             let has_only_renames = actions
                 .iter()
                 .all(|action| matches!(action, SyncAction::Rename { .. }));
@@ -295,14 +301,14 @@ impl FolderSync {
                 };
                 round.with_rows(&comparison.rows).execute(plan)?;
                 if self.journal.lock().commit_count() > commits_before {
-                    return Ok(None);
+                    return Ok(true);
                 }
             }
             if is_fully_compared {
-                return Ok(Some(commits_before));
+                return Ok(false);
             }
 
-            // The moved folders cannot be renamed here, so their contents are compared.
+            // No rename took care of the moved folders, so compare their contents.
             let journal = self.journal.lock();
             self.remote_tree(&journal, filter, round.writer.folder)
                 .list_moved(&mut comparison.remote)?;

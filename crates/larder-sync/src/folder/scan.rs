@@ -261,8 +261,9 @@ impl Scanner<'_> {
             }
         }
 
-        // A file that is replaced during the listing may be missing from that listing. Such a file
-        // must not count as deleted, and is compared by a later scan.
+        // A file that is replaced during the listing may be missing from that listing, but must not
+        // count as deleted. If a missing name exists after all, list the folder again, and leave
+        // the names that have reappeared to a later scan.
         let listed_as =
             |real_name: &[u8]| name(&self.root.disk_path(&join(folder, real_name))).to_vec();
         let mut gone: Vec<&[u8]> = base_entries

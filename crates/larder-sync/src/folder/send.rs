@@ -49,8 +49,8 @@ impl Round<'_> {
                 .content(Side::Local)
                 .map_or(0, ItemContent::size_bytes)
         };
-        // If a hard link now refers to a different file, unlink it on the server before modifying
-        // the old file.
+        // Suppose that `a` and `b` were hard links, and `a` has been replaced by a new file. Send
+        // `a` first, because a change to `b` would otherwise also change the server's `a`.
         let (replaced, others): (Vec<_>, Vec<_>) = to_upload
             .into_iter()
             .partition(|path| Self::would_affect_other_links(&self.rows[path]));
@@ -119,7 +119,7 @@ impl Round<'_> {
         if matches!(&row.local, SideState::Present(item) if item.has_hard_links)
             && row.remote_item().is_none()
         {
-            // Other hard links were waiting for this file.
+            // `send` left this file's other hard links for the next round.
             self.tracker.request_another_round();
         }
         self.tracker.record_failure(path, error)
@@ -156,7 +156,9 @@ impl Round<'_> {
         let synced = |remote: Item| row.synced_after_copy(Side::Remote, change_token, remote);
         if let ItemContent::Unread(_) | ItemContent::File(_) = local.content {
             match (self.synced_hard_link(path), remote) {
+                // The paths are linked on the server too, so the content is already there.
                 (Some(link), Some(remote)) if link.id == remote.id => local.content = link.content,
+                // The server has the file under its other path, so only the link is missing.
                 (Some(link), remote) => {
                     let node = NodeId(link.id.number);
                     // The new link may replace another file on the server, which must be unlinked

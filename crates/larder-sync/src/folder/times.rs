@@ -178,8 +178,8 @@ impl Round<'_> {
             }
         }
 
-        // This fails for a corrupt folder, in which case the next comparison picks up the new
-        // mtimes.
+        // Record the new mtimes only once they are durable. If the flush fails, as it does for a
+        // corrupt folder, the next comparison picks them up.
         if self.root.sync_names(paths_to_flush.iter()).is_ok() {
             self.record(records)?;
         }

@@ -117,7 +117,8 @@ impl TrashAges {
             .unwrap_or(now);
         let mut known_time = KnownTime::new(last);
         if boot_id.is_some() && boot_id == self.boot_id {
-            // A clock jump is accepted only in the first cleanup after a boot.
+            // Within one boot, the uptime measures the elapsed time. Mark the allowance for clock
+            // jumps as used up, because only the first cleanup after a boot may accept a jump.
             known_time = KnownTime {
                 at: last,
                 uptime_ns: Some(self.uptime_ns),
@@ -135,8 +136,8 @@ impl TrashAges {
             *age_ns = age_ns.saturating_add(elapsed_ns);
         }
 
-        // If the clock is set back and forth, the same period counts only once. After a jump far
-        // ahead, the correct clock is recognized again.
+        // Advance every tracked clock, not only the closest one. If the wall clock later returns to
+        // another of them, that clock is recognized, and this period is not counted a second time.
         let mut is_known_clock = false;
         for time in &mut self.clocks {
             time.0 = time.0.saturating_add(elapsed_ns);

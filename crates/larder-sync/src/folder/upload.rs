@@ -329,6 +329,7 @@ impl<'a> Upload<'a> {
             nodes.insert(path.clone(), found);
         }
 
+        // Find the sources that go directly into the destination. A single one needs only a lookup.
         let named: Vec<&TreePath> = sources
             .keys()
             .filter(|source| parent(source) == path)
@@ -445,7 +446,7 @@ impl UploadRound<'_> {
             !source.is_folder() && self.folders.contains_key(parent(path))
         });
         if self.upload.is_move {
-            // Each byte is counted twice: when it is sent, and when it is read back.
+            // Halve the progress, because a move reports each byte twice: sent, and read back.
             return self.move_files(files.collect(), &|bytes| advance(bytes / 2));
         }
 
@@ -634,8 +635,9 @@ impl UploadRound<'_> {
             }
             self.succeed(path, version)?;
 
-            // If the server already had the file, the source may be the destination itself, mounted
-            // over WebDAV or SMB. Stop before a second file ends up in the trash.
+            // If the server already had the file, the source may be a WebDAV or SMB mount of the
+            // destination, in which case the server's file has just been deleted. Check this after
+            // the first such file, so that no more files are deleted.
             if !has_checked_copy && self.remote.contains_key(path) {
                 has_checked_copy = true;
                 let copy = origin.lookup(self.folders[parent(path)], &node_name(path)?)?;
@@ -653,8 +655,8 @@ impl UploadRound<'_> {
         Ok(())
     }
 
-    /// Deletes the emptied folders of a move, and reports the named folders that still contain
-    /// something.
+    /// Deletes the emptied folders of a move, and reports each top-level source folder that is
+    /// not empty.
     fn delete_folders(&self) {
         let Upload {
             root,
@@ -677,8 +679,8 @@ impl UploadRound<'_> {
                     .and_then(|entry| entry.remove_folder());
             }
 
-            let is_named = parent(path) == destination;
-            if is_named
+            let is_top_level = parent(path) == destination;
+            if is_top_level
                 && let Ok((_, names)) = root.names(&source.absolute)
                 && !names.is_empty()
             {
@@ -739,6 +741,8 @@ impl UploadRound<'_> {
             originals::check_deletable(&entry)?;
             if let Some(remote) = &remote {
                 let content = Some(&remote.content);
+                // A move never replaces a different file. The server's file must be the one that an
+                // earlier round committed, or be identical to the source.
                 let is_own_copy = source.committed.as_ref() == content
                     || symlink.as_ref() == content
                     || (symlink.is_none() && self.has_same_content(&file, remote)?);

@@ -234,8 +234,8 @@ impl Journal {
         if changes.get(from) != Some(&SideState::Gone) {
             return rename(changes, from, to);
         }
-        // The server already had the item at its new path. Descendants that are not listed there
-        // were deleted.
+        // `from` is gone on the server, so the rename happened there, and `changes` already lists
+        // what the server has at and below `to`. Any other synced path there has been deleted.
         remove_subtree(changes, from);
         for path in self
             .synced

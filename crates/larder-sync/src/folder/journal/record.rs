@@ -27,7 +27,7 @@ pub(crate) enum JournalRecord {
     Pair(Pair),
     /// The position up to which the server's changes were read.
     FeedPosition(FeedPosition),
-    /// Never written. It keeps the indexes of the variants below.
+    /// Never written. Removing it would change the stored indexes of the variants below.
     Reserved(Vec<u8>),
     /// The on-disk alias for the last component of a path, or `None` if the real name is in use
     /// again.

@@ -28,8 +28,10 @@ impl Journal {
         self.times.insert(node, times);
     }
 
-    /// Returns the folders whose mtime has not been propagated yet. This also drops the times of
-    /// deleted or excluded folders, so all differences must be recorded first.
+    /// Returns the folders whose mtime has not been propagated yet.
+    ///
+    /// This also drops the times of folders that are neither synced nor among the unsynced changes,
+    /// so the caller must record the current feed position first.
     pub(crate) fn pending_folder_times(&mut self) -> Vec<PendingFolderTime> {
         let is_pending = |record: &FolderTimeRecord| {
             Side::BOTH
@@ -37,8 +39,8 @@ impl Journal {
                 .any(|side| record.times.needs_update(side))
         };
         let has_many_stale = self.times.len() > self.synced.len() + STALE_RECORD_SLACK;
-        // The common case. With a million files, scanning all paths would take longer than the rest
-        // of the run.
+        // Usually there is nothing to return or drop. Skip the pass over all paths, which for a
+        // million files would take longer than the rest of the run.
         if !has_many_stale && !self.times.values().any(is_pending) {
             return Vec::new();
         }

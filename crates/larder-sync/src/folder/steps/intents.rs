@@ -66,7 +66,8 @@ impl Round<'_> {
             records.push(JournalRecord::Ended(path.clone()));
             let on_success = step.on_completion;
             match step.kind {
-                // Resend with fresh timestamps, because the server may not have received the entry.
+                // Resend the entry under its old `op_id`. The server applies the entry if it never
+                // arrived, and otherwise only confirms it.
                 StepKind::Commit(op_id, steps) => {
                     changes.push(ServerChange {
                         path,
@@ -132,7 +133,8 @@ impl Round<'_> {
             return false;
         }
 
-        // The item has left its old path. Only a replacement can fail after that point.
+        // The item has left `from`. A plain move is then complete, but a replacement takes a second
+        // rename, which may not have happened or may have been undone.
         let Some(old) = replaces else { return true };
         let still_has_old_item = match found(path) {
             Some(current) if is_known_id(old.id) => current.change_token.id == old.id,

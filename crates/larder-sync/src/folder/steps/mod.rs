@@ -67,7 +67,7 @@ impl Round<'_> {
                 .add_planned_bytes(sizes.fold(0, u64::saturating_add));
         }
 
-        let [local, remote] = deletions;
+        let [local_deletions, remote_deletions] = deletions;
         // Delete hard links first. Otherwise a change made through another link would look like a
         // change to the deleted item.
         let is_linked = |path: &TreePath| {
@@ -75,18 +75,20 @@ impl Round<'_> {
                 .remote_item()
                 .is_some_and(|item| item.has_hard_links)
         };
-        let (linked, remote): (Vec<_>, Vec<_>) = remote.into_iter().partition(is_linked);
-        self.delete_remote(linked)?;
+        let (hard_link_deletions, other_remote_deletions): (Vec<_>, Vec<_>) =
+            remote_deletions.into_iter().partition(is_linked);
+        self.delete_remote(hard_link_deletions)?;
 
         let [to_receive, to_send] = copies;
-        // An item that was replaced on one side counts as gone there, like a deleted item.
+        // A copy means that the last synced item was replaced on the source side, which is recorded
+        // in the same way as a deletion on that side.
         self.record_gone(Side::Remote, &to_receive)?;
         self.record_gone(Side::Local, &to_send)?;
         self.send(to_send)?;
         self.receive(to_receive)?;
 
-        self.delete_remote(remote)?;
-        self.delete_local(local)
+        self.delete_remote(other_remote_deletions)?;
+        self.delete_local(local_deletions)
     }
 
     fn adoption_record(&self, path: TreePath) -> Option<JournalRecord> {
@@ -130,6 +132,7 @@ impl Round<'_> {
             .iter()
             .filter_map(|action| self.rename_intent(action))
             .collect();
+        // The final commit ends every intent, whether or not its rename succeeds.
         let ended = intents.iter().filter_map(|record| match record {
             JournalRecord::Begun(path, _) => Some(JournalRecord::Ended(path.clone())),
             _ => None,
@@ -358,6 +361,8 @@ impl Round<'_> {
 
             let mut gone = base.clone().mark_gone(side);
             if side == Side::Local {
+                // Remember the ctime of any item that has replaced the old one. As long as that
+                // ctime is unchanged, the user has not restored the old item.
                 gone.local.ctime = row.change_token.ctime;
             }
             // Avoid duplicate records. A folder with excluded contents is never deleted, so it
@@ -481,9 +486,10 @@ impl Round<'_> {
             .preserving_times([from, to], || self.create_new(to, rename))?;
 
         let after = new_entry.stat().map_err(io_error)?.change_token;
-        // The rename should have changed only the ctime. If anything else differs, the next round
-        // must detect it. An item that is marked as gone needs the new ctime too, or it would count
-        // as restored.
+        // Record the new ctime only if the item is otherwise untouched, so that the next round
+        // still detects a real change. `base.local` is compared by ctime alone, because
+        // `record_gone` may have put a marker in it. A marked item needs the new ctime too, or it
+        // would look as if the user had restored it.
         let ctime = after.ctime;
         let expected = ChangeToken { ctime, ..before };
         if before.ctime == base.local.ctime && after == expected {
