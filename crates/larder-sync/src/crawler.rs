@@ -149,8 +149,8 @@ impl CrawlTask {
             .collect();
         let done = match self.mirror.load_subtrees(&batch) {
             Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
-            // One folder in the response may be the cause, so make progress by listing the first on
-            // its own.
+            // A single bad folder can fail the whole batch. Move on by one folder, which `visit`
+            // then fetches on its own.
             Err(error) => {
                 tracing::debug!(%error, "cannot load subtrees");
                 1
@@ -177,7 +177,7 @@ impl CrawlTask {
         };
         let mut state = self.state.lock();
         state.seen.remove(&folder);
-        // Deleted in the meantime, or not a folder.
+        // There is nothing to retry if the node has been deleted or is not a folder.
         if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) {
             return Ok(());
         }

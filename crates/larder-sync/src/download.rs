@@ -84,7 +84,7 @@ impl<'a> Download<'a> {
         Ok(self.missing.lock().is_empty())
     }
 
-    /// Prepares `file` and determines which chunks it is missing.
+    /// Prepares `file`, and stores the chunks that it lacks in `self.missing`.
     ///
     /// This sets the file's size, punches holes where the content has holes or long runs of zeros,
     /// and hashes the remaining ranges.
@@ -181,7 +181,7 @@ impl<'a> Download<'a> {
             Ok(())
         });
 
-        // Do this even after an error, since the remaining chunks can still be downloaded.
+        // Put the remaining chunks back even after an error, because they can still be downloaded.
         *self.missing.lock() = missing.into_iter().flatten().collect();
         outcome
     }
@@ -305,7 +305,8 @@ impl<'a> Download<'a> {
             file.write_all_at(body, *offset).map_err(local_file_error)?;
         }
 
-        // Count the chunk only now. After an error it is written to all of its offsets again.
+        // Count the bytes only after the last write. A retry writes all offsets again, and would
+        // otherwise count some of them twice.
         let written_bytes = body.len() as u64 * wanted.offsets.len() as u64;
         self.done_bytes.fetch_add(written_bytes, Ordering::Relaxed);
         Ok(())

@@ -181,8 +181,8 @@ impl Evictor {
         let open: HashSet<NodeId> = drive.files_in_use().writers().into_iter().collect();
         let fetching: HashSet<NodeId> = fetcher.unfinished().into_iter().collect();
 
-        // Walking the server's state is sufficient, because a file that the server has not reported
-        // has no fetched chunks.
+        // The local catalog lacks the files that the server has not listed yet, but those files
+        // have no cached chunks to drop.
         let subtree = Subtree {
             catalog: local_catalog,
             root,
@@ -286,8 +286,8 @@ impl EvictionTask {
             .protected_set
             .as_ref()
             .is_some_and(|last| protected_set.is_same(last));
-        // A fetch checks the log's size before it stores its chunks, so the last fetch can exceed
-        // the limit without requesting an eviction.
+        // An unchanged protected set is not enough to skip the eviction. A fetch checks the log's
+        // size before it stores its chunks, so it can exceed the limit without making a request.
         if !is_requested && is_unchanged && !self.capacity.needs_eviction(log_bytes) {
             return Ok(());
         }
@@ -375,8 +375,8 @@ impl EvictionTask {
 
         let log_bytes = self.store.log_bytes()?;
         tracing::debug!(?evicted, before, log_bytes, "evicted");
-        // If nothing could be evicted, all remaining chunks have to stay, regardless of the
-        // estimate.
+        // `evicted.remaining_bytes` is only an estimate. If nothing could be evicted, the whole log
+        // has to stay.
         let is_stuck = evicted.gc.chunks == 0 && evicted.gc.segments == 0;
         let remaining_bytes = if is_stuck {
             log_bytes
@@ -384,8 +384,9 @@ impl EvictionTask {
             evicted.remaining_bytes
         };
         self.capacity.finish_eviction(Some(remaining_bytes));
-        // If eviction is no longer allowed, it may have been cut short.
-        Ok(self.may_evict(reason))
+        // `evict` stops early once `may_evict` turns false.
+        let is_complete = self.may_evict(reason);
+        Ok(is_complete)
     }
 
     /// Returns false after a shutdown, and while files are being recovered after a restore. A full

@@ -203,7 +203,8 @@ impl FollowTask {
     fn request_ids(&self) {
         let mut retry = Retry::new(MAX_SYNC_DELAY);
         loop {
-            // A read-only user needs no ids until they get write access.
+            // For a read-only user, this succeeds without getting ids. The loop then keeps polling,
+            // because the user may get write access later.
             let rejection = self.deps.mirror.require_ids().err();
             *self.last_id_error.lock() = rejection.as_ref().map(Error::to_string);
             let mut stopped = self.stopped.lock();
@@ -243,14 +244,15 @@ pub fn catch_up(deps: &SyncDeps) -> Result<()> {
     let SyncDeps { drive, mirror, .. } = deps;
     loop {
         match mirror.follow(CHANGES_PER_COMMIT) {
-            Ok((_, more)) => {
-                if !more {
-                    // A concurrent request may have reported the restore again after the recovery.
-                    mirror.is_recovering.store(false, Ordering::Relaxed);
-                    drive.quota().set_server_space(mirror.space());
-                    return Ok(());
-                }
+            Ok((_, more)) if more => {}
+            Ok(_) => {
+                // The mirror is up to date, so any recovery is over. The arm below clears this flag
+                // too, but a concurrent request may have set it again since then.
+                mirror.is_recovering.store(false, Ordering::Relaxed);
+                drive.quota().set_server_space(mirror.space());
+                return Ok(());
             }
+            // The feed cannot continue from the mirror's cursor, or the server has lost changes.
             Err(error) if error.kind() == ErrorKind::Conflict => {
                 tracing::info!(%error, "reconciling everything");
                 if mirror.was_server_restored()? {

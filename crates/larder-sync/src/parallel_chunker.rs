@@ -153,7 +153,8 @@ struct ParallelChunker<'a> {
     /// Whether `bytes` reaches the end of the stream.
     at_eof: bool,
     /// The number to add to an offset in the buffer, modulo 2⁶⁴, to get the offset of the same byte
-    /// in the known content.
+    /// in the known content. For example, if 10 bytes were inserted at the start of the file, and
+    /// the buffer begins at byte 1000 of the file, the shift is 990.
     shift: u64,
 }
 
@@ -218,6 +219,9 @@ impl<'a> ParallelChunker<'a> {
         let mut found = parallel_map(ranges, |range| Ok(self.search(range)))?;
         found.sort_unstable_by_key(|part| part.first().map(|cut| cut.offset));
 
+        // A part may have begun in the middle of a chunk, so that its first boundaries are wrong.
+        // Continue from the end of the previous part, one chunk at a time, until a boundary matches
+        // one of this part. From there on, the part's chunks are correct.
         let mut cuts: Vec<ChunkCut> = Vec::new();
         for part in found {
             let end = part.last().map_or(0, ChunkCut::end);
@@ -225,7 +229,6 @@ impl<'a> ParallelChunker<'a> {
             while offset < end {
                 match part.binary_search_by_key(&offset, |cut| cut.offset) {
                     Ok(index) => cuts.extend(&part[index..]),
-                    // The part began within a chunk, so its first boundaries are wrong.
                     Err(_) => {
                         let shift = cuts.last().map_or(self.shift, |cut| cut.shift);
                         cuts.push(self.cut_at(offset, shift));
@@ -269,6 +272,7 @@ impl<'a> ParallelChunker<'a> {
                     cuts.push(last);
                 }
             } else {
+                // The bytes here are new, so the end of a held-back chunk must be searched again.
                 if let Some(refuted) = unconfirmed.take() {
                     offset = refuted.offset;
                 }

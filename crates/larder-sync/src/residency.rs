@@ -53,8 +53,8 @@ impl PathResidency {
             |_, node| {
                 if node.is_file() {
                     residency.files += 1;
-                    // Saturate, because three huge sparse files can add up to more than 2^64 bytes.
                     let local_bytes = drive.contents().residency(&node)?.bytes;
+                    // Saturate, because three huge sparse files can add up to more than 2^64 bytes.
                     residency.total_bytes = residency.total_bytes.saturating_add(node.size_bytes());
                     residency.local_bytes = residency.local_bytes.saturating_add(local_bytes);
                 }

@@ -199,9 +199,9 @@ impl ServedChunks {
     /// Returns the ids of the chunks to serve, plus a marker id for each published file, which
     /// tells peers that this device has the file.
     fn ids(&self) -> Result<Vec<ChunkId>> {
-        // List the chunks before looking for unsent ones. A chunk without a lease already belongs
-        // to a commit, so the steps below will see that commit, and exclude the chunk if it is
-        // unsent.
+        // List the chunks before looking for unsent ones. The list omits leased chunks, which may
+        // not be committed yet. Every listed chunk is therefore committed, and is found below if
+        // its commit is unsent.
         let mut ids = self.store.newest_chunks(BloomFilter::MAX_CHUNKS)?;
         let changed: Result<HashSet<NodeId>> = MirrorStore::new(self.catalog.clone())
             .dirty_nodes()

@@ -1,5 +1,5 @@
 //! Finds the server's equivalent of a locally created node: an identical file, or a folder to merge
-//! with. Outbox stage: claimed → rewritten.
+//! with.
 
 use super::local;
 use super::server_state::ServerState;
@@ -145,9 +145,8 @@ pub(super) fn is_created_later(store: &MirrorStore, id: NodeId, rejected: u64) -
     is_any_queued(store, TouchedItem::Node(id), Some(rejected), creates)
 }
 
-/// Returns true if an entry other than `except` has a step matching `matches_step`, which must only
-/// match steps that touch the item. The caller's own step also touches the item, so a match
-/// requires at least two such steps.
+/// Returns true if an outbox entry other than `except` has a step that satisfies `matches_step`.
+/// The predicate must only accept steps that touch the item `touching`.
 fn is_any_queued(
     store: &MirrorStore,
     touching: TouchedItem<'_>,
@@ -158,7 +157,8 @@ fn is_any_queued(
         TouchedItem::Node(id) => store.pending_step_count(id)?,
         TouchedItem::Name((folder, name)) => store.pending_name_step_count(*folder, name)?,
     };
-    // Usually no other step touches the item, so avoid scanning the outbox, which may be long.
+    // The count includes the rejected step that the caller is resolving. Usually that is the only
+    // step, and the outbox, which may be long, need not be scanned.
     if step_count <= 1 {
         return Ok(false);
     }

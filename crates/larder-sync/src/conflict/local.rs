@@ -1,5 +1,4 @@
-//! Looks up nodes and names in the local catalog, and picks names for conflict copies. Outbox
-//! stage: claimed → rewritten.
+//! Looks up nodes and names in the local catalog, and picks names for conflict copies.
 
 use crate::mirror::none_if_gone;
 use larder_core::{Error, Name, Node, NodeId, NodeWithXattrs, Result, existing};
@@ -15,7 +14,7 @@ pub(super) fn location_of(catalog: &dyn Catalog, node: &Node) -> Result<Location
         return Ok((node.parent, name.clone()));
     }
 
-    // The node's most recent name on the server is gone, but it has another hard link.
+    // A node has no `name` once its newest hard link is removed, so look for another link.
     if let Some(Node {
         parent,
         name: Some(name),

@@ -1,5 +1,5 @@
 //! Conflict resolution: rewrites a change that the server rejected because another client got there
-//! first. No written data is lost. Outbox stage: claimed (taken for sending) → rewritten.
+//! first. No written data is lost.
 //!
 //! - `resolve` rewrites a rejected entry, and `rename` handles its renames. [`ConflictPolicy`]
 //!   chooses between two versions of a file, and `records` records conflicts for the user.

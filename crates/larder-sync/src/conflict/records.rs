@@ -73,7 +73,8 @@ impl Mirror {
         if count < MAX_RECORDS {
             ops.push(conflict.record_op());
         }
-        // An unrecorded conflict counts too, so that the count reaches the next pruning.
+        // Count the conflict even if it was not recorded. A count that stayed at `MAX_RECORDS`
+        // would prune on every conflict, instead of once per `PRUNE_INTERVAL`.
         *cached_count = Some(count + 1);
         Ok(ops)
     }

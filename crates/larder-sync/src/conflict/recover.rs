@@ -1,6 +1,6 @@
 //! The last resort for changes that the server will not accept anywhere else. They go into a
 //! top-level recovery folder, named after the device and the date, where nodes keep their old
-//! paths. Outbox stage: claimed → rewritten.
+//! paths.
 
 use super::local;
 use super::resolve::ResolveOptions;
@@ -59,6 +59,8 @@ impl Mirror {
                     if !is_id_taken(&node.node)
                         && self.is_below(at, &recovery.recovery_folder, &entry.steps)? =>
                 {
+                    // The entry has been recovered before. Recovering it again only helps if
+                    // another of its nodes needs a fresh id.
                     if !has_taken_ids {
                         return Ok(None);
                     }
@@ -85,6 +87,7 @@ impl Mirror {
                 }
                 OutboxStep::Create { at, node } => {
                     let mut node = (**node).clone();
+                    // If the entry also writes to the new file, recover the last content written.
                     let mut written = entry
                         .steps
                         .iter()
@@ -114,7 +117,9 @@ impl Mirror {
                         self.recover_folder(folder, to, remote, &mut recovery)?;
                     }
                 }
-                // The other steps write no content.
+                // The content was recovered with an earlier step for the same file.
+                OutboxStep::Content { .. } => {}
+                // The other steps write no content, and are dropped.
                 _ => {}
             }
         }
@@ -349,7 +354,8 @@ impl Mirror {
             OutboxStep::Create { node, .. } if node.node.id == id => Some(node),
             _ => None,
         });
-        let created = match created {
+        // Only a folder that this recovery creates takes on the attributes of the original.
+        let new_folder = match created {
             Some(created) => {
                 created.node.mode = original.node.mode;
                 created.node.uid = original.node.uid;
@@ -365,16 +371,16 @@ impl Mirror {
 
         if is_gone
             && old_id != id
-            && let Some(created) = created
+            && let Some(new_folder) = new_folder
         {
-            recovery.merged.push((old_id, Box::new(created)));
+            recovery.merged.push((old_id, Box::new(new_folder)));
         }
         Ok(id)
     }
 
     /// Returns the folder with this path below the recovery folder, and creates missing folders on
-    /// the way. A new folder gets the owner and mode of the folder that it stands for, or else of
-    /// its parent.
+    /// the way. A new folder `Recovered/a/b` gets the owner and mode of the original `/a/b`, or of
+    /// `/a` if `/a/b` no longer exists.
     fn ensure_folder(&self, names: &[Name], recovery: &mut Recovery) -> Result<NodeId> {
         let recovery_folder = recovery.recovery_folder.clone();
         let names = names
@@ -382,6 +388,7 @@ impl Mirror {
             .unwrap_or(names);
         let names = &names[names.len().saturating_sub(MAX_RECREATED_DEPTH)..];
 
+        // Walk both paths together: `parent` below the recovery folder, `original` from the root.
         let mut parent = NodeId::ROOT;
         let mut original = self.local().node(NodeId::ROOT)?;
         for (depth, name) in std::iter::once(&recovery_folder).chain(names).enumerate() {

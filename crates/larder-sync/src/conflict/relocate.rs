@@ -1,6 +1,6 @@
 //! Finds a location on the server for a node whose own location is unavailable. If its parent
 //! folders were deleted, they are restored. If another node took its name, it gets a new name in
-//! the same folder. Outbox stage: claimed → rewritten.
+//! the same folder.
 
 use super::local;
 use super::resolve::Replacement;
@@ -16,7 +16,8 @@ const MAX_RESTORED_DEPTH: usize = 100;
 impl Replacement<'_> {
     /// Returns the location for a node that belongs at `at`: either `at` itself, or a new name next
     /// to the node that occupies it. Restores the parent folder if it was deleted, and returns
-    /// `None` if that folder is unknown locally.
+    /// `None` if that folder is unknown locally. A new name is also recorded in `self.moved` and
+    /// `self.conflict`.
     pub(super) fn find_location(
         &mut self,
         node: NodeId,
@@ -55,8 +56,9 @@ impl Replacement<'_> {
             let Some(name) = node.name.clone() else {
                 return Ok(false);
             };
+            let location = (node.parent, name);
             current = node.parent;
-            chain.push((node, (current, name)));
+            chain.push((node, location));
         }
 
         for (node, to) in chain.into_iter().rev() {

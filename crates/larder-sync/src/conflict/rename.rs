@@ -1,5 +1,5 @@
 //! Resolves a rename that was rejected because another client took the new name or changed the file
-//! being replaced. Outbox stage: claimed → rewritten.
+//! being replaced.
 //!
 //! Many applications create a file under a temporary name and then rename it. The outbox normally
 //! collapses this into a single create, but not if the server may already have the temporary name,
@@ -53,11 +53,11 @@ impl Replacement<'_> {
         let parent_exists = remote.exists(to.0);
         match over {
             None if occupant.is_none() && parent_exists => {
-                // The name is free, so the move itself must be impossible, such as moving a folder
-                // into itself.
+                // The server rejected the rename although the name is free. The move must be
+                // impossible, such as moving a folder into itself, so drop the step.
             }
             Some(over) if is_expected_file(over) => {
-                // The file to replace is unchanged, so here too the move itself must be impossible.
+                // The file to replace is as expected, so this move must be impossible too. Drop it.
             }
             // The file to replace is gone, so a plain rename is enough.
             Some(_) if occupant.is_none() && parent_exists => {

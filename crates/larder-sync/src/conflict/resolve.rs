@@ -1,5 +1,4 @@
-//! Rewrites an entry that the server rejected because another client got there first. Outbox stage:
-//! claimed → rewritten.
+//! Rewrites an entry that the server rejected because another client got there first.
 //!
 //! No written data is lost:
 //!
@@ -139,7 +138,8 @@ impl Mirror {
         };
         let is_giving_up = options.stage != RetryStage::Retry;
         if is_giving_up && is_unchanged(&steps) {
-            // Drop the steps that write no content. If none is dropped, the entry is recovered.
+            // No rewrite was found, so try the entry without the steps that write no content. If it
+            // has no such steps, it is still unchanged, and the next check recovers it.
             steps.retain(|step| {
                 matches!(
                     step,
@@ -178,6 +178,10 @@ impl Mirror {
 
     /// Rewrites an entry that refers to a chunk that neither side has, by dropping the steps that
     /// restore the server's winning content. Returns `None` if the entry has no such steps.
+    ///
+    /// When the server's content wins a conflict, `resolve_content` writes two steps: the first
+    /// replaces the server's content with the local content, and the second puts the server's
+    /// content back without a precondition. This function drops the second step.
     pub fn without_server_content(&self, entry: &QueuedEntry) -> Option<Rewrite> {
         let was_on_server = |id: NodeId, content: &ManifestRoot| {
             entry.steps.iter().any(|step| match step {
@@ -248,11 +252,13 @@ impl Mirror {
             }
             OutboxStep::Create { node, .. } => {
                 let id = node.node.id;
-                let was_restored = node.node.is_folder()
+                // An earlier conversion can have produced this step for a parent folder, or for a
+                // file that the entry goes on to write.
+                let may_have_been_undelete = node.node.is_folder()
                     || steps
                         .iter()
                         .any(|s| matches!(s, OutboxStep::Content { node, .. } if *node == id));
-                error == ErrorKind::Invalid && was_restored && !remote.exists(id)
+                error == ErrorKind::Invalid && may_have_been_undelete && !remote.exists(id)
             }
             _ => false,
         };
@@ -311,8 +317,8 @@ impl Mirror {
                     continue;
                 }
             }
-            // The remaining steps may have conflicts of their own, which the next response will
-            // show.
+            // Once a step has needed a new name or a conflict copy, keep the remaining steps as
+            // they are. If they conflict too, the server rejects the entry again.
             if replacement.moved.is_some() || replacement.redirected.is_some() {
                 replacement.steps.push(step);
                 continue;
@@ -410,6 +416,7 @@ impl Mirror {
                 if !equivalent::is_created_later(&self.store, node, replacement.entry_number)? {
                     replacement.steps.push(OutboxStep::Undelete { node, to });
                 } else if let Some(local_node) = local::local_node(self.local(), node)? {
+                    // The node's creation is still queued, so the server has nothing to undelete.
                     let node = Box::new(local::with_xattrs(self.local(), local_node)?);
                     replacement.steps.push(OutboxStep::Create { at: to, node });
                 }

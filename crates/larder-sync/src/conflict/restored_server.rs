@@ -1,5 +1,4 @@
-//! Saves cached files that a server has lost because it was restored from a backup. Outbox stage:
-//! start → open.
+//! Saves cached files that a server has lost because it was restored from a backup.
 //!
 //! The mirror is about to return to the server's older state, and its cache may hold the last copy
 //! of newer files. Every cached file that the server lacks is therefore copied to the recovery
@@ -203,7 +202,8 @@ impl Scan<'_> {
                     OutboxStep::Content { node, .. } => {
                         self.unsent.insert(*node);
                     }
-                    // The item may come from a folder that has not been searched yet.
+                    // An item that moves from an unsearched folder into a searched folder would be
+                    // missed, so search the destination again.
                     OutboxStep::Rename {
                         to: (folder, _), ..
                     } => {
@@ -242,6 +242,7 @@ impl Scan<'_> {
             let folders = first_pages.iter().map(|cached| cached.folder);
             let pages = match self.deps.mirror.fetch_first_pages(folders) {
                 Err(error) if error.kind() == ErrorKind::Corrupt => {
+                    // Treat the first folder as empty. The next iteration asks for the others.
                     vec![(first_pages[0].folder, None)]
                 }
                 pages => pages?,

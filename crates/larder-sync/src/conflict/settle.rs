@@ -1,5 +1,5 @@
 //! Applies the user's decision to a conflict, on behalf of `larder conflicts`. The result is an
-//! ordinary local change, which the outbox sends to the server. Outbox stage: start → open.
+//! ordinary local change, which the outbox sends to the server.
 
 use super::records::recorded_conflicts;
 use larder_core::{DrivePath, Error, ErrorKind, NodeContent, NodeId, Result};

@@ -99,6 +99,7 @@ impl Mirror {
                     self.is_recovering.store(true, Ordering::Relaxed);
                     return Ok(true);
                 }
+                // The cursor was rejected for another reason than a restore, such as its age.
                 Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Invalid) => {}
                 Err(error) => return Err(error),
                 Ok(_) => {}

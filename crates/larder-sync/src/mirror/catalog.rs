@@ -128,7 +128,7 @@ impl Mirror {
             mirror.store_server_state(update, |_| Ok(()))?;
         }
 
-        // From here on, the existing entries can be sent without claiming them again.
+        // This also claims all existing outbox entries, and a claim must be durable before sending.
         mirror.store.edit(now(), Durability::Power, |txn| {
             outbox::start_session(txn, session_id)
         })?;
@@ -145,9 +145,8 @@ impl Mirror {
         }
     }
 
-    /// Registers `listener`, which is called with the changes that server state causes, unless a
-    /// lookup or listing fetched that state. It can come from the feed, a push, a conflict or
-    /// reconciliation.
+    /// Registers `listener`, which is called with the changes that come from the feed, a push, a
+    /// conflict or reconciliation. It is not called for the results of lookups and listings.
     pub(crate) fn set_change_listener(&self, listener: ChangeListener) {
         self.on_changed.get_or_init(|| listener);
     }
@@ -293,8 +292,8 @@ impl Mirror {
     /// Returns the known state of a name: a node, `Some(None)` if the name is free, or `None` if it
     /// is unknown.
     fn known_name(&self, parent: NodeId, name: &Name) -> Result<Option<Option<Node>>> {
-        // Read the coverage marker, which says how much of the folder is known, before the name.
-        // Writers that update both always update the name before the marker.
+        // Read the coverage marker, which says how much of the folder is known, before the name. In
+        // the opposite order, a listing stored between the two reads would make a name look free.
         let is_covered = self.store.known_entries(parent)?.covers(name);
         let found = existing(self.local().lookup(parent, name))?;
         Ok(match found {
@@ -405,7 +404,8 @@ impl Catalog for Mirror {
                     name: name.clone(),
                     node,
                 };
-                // Without a coverage marker, reconciliation would skip the folder.
+                // Store the coverage although it is unchanged. The folder may have no coverage
+                // marker yet, and reconciliation only visits folders that have one.
                 Ok((vec![change], self.store.known_entries(parent)?))
             },
         );
@@ -443,6 +443,7 @@ impl Catalog for Mirror {
                 // Wait for a running request for subtrees, because it may list this folder.
                 let _guard = self.subtrees_lock.try_lock_for(MAX_SUBTREES_WAIT);
             }
+            // Fetch the next page, unless another caller has extended the coverage in the meantime.
             let fetched = self.query(
                 parent,
                 || {

@@ -68,8 +68,8 @@ impl Mirror {
         drop(store_guard);
         drop(request_guard);
 
-        // If this fails, the old ids remain in use and the next call retries. The initial ids are
-        // requested by `require_ids`.
+        // The server is reachable, so switch to a fresh id range if needed. If that fails, the old
+        // ids remain in use and the next call retries. The first ids are left to `require_ids`.
         if !self.is_awaiting_ids()
             && let Err(error) = self.renew_ids()
         {
@@ -122,6 +122,7 @@ impl Mirror {
             return Ok(());
         }
         let renewed = self.renew_ids();
+        // The mirror also stops waiting if the user turned out to be read-only, which is no error.
         if self.is_awaiting_ids() {
             renewed
         } else {
@@ -339,8 +340,8 @@ impl Mirror {
         }
         self.ensure_claims_durable()?;
 
-        // Block the feed during the push. A page requested before this response would be older than
-        // the response.
+        // Block the feed during the push. Otherwise a feed page that was requested earlier could be
+        // stored after the response, and overwrite it with older state.
         let _guard = self.server_request_lock.lock();
         let mut times = SentTimes::default();
         let sent = entries

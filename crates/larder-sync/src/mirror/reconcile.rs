@@ -46,7 +46,8 @@ impl Mirror {
             }
         };
 
-        // From here on, a restore is detected by the new cursor.
+        // Store the new cursor before comparing. `was_server_restored` then checks that cursor, and
+        // stops reporting a restore that this reconciliation is already handling.
         self.store_progress(Some(&progress))?;
         let mut is_complete = false;
         while !is_complete {
@@ -201,7 +202,7 @@ impl Mirror {
         let folders: Vec<NodeId> = folders.take(MAX_TREE_FOLDERS).collect();
         let tree = self.origin.tree(&folders)?;
         if tree.damaged.contains(&folders[0]) {
-            // Listing the folder on its own returns the details.
+            // List the damaged folder on its own, to get the server's error for it.
             return Ok(vec![(folders[0], self.fetch_page(folders[0], None)?)]);
         }
         let pages: HashMap<NodeId, FolderPage> = tree.folders.into_iter().collect();

@@ -1,9 +1,9 @@
 //! The node timestamps that a device sends along with its changes.
 //!
 //! Every entry in a push carries a node's current timestamps, which come from its latest local
-//! change. They are followed by the times at which files lost their names, which the server needs
-//! to tell a save from a later file with the same name. Those times do not become a node's
-//! timestamps.
+//! change. If the entry takes a name away from a file, it also carries the time at which that
+//! happened, as an extra ctime that is not applied to the node. The server needs that time to tell
+//! whether the next file with this name is a newly saved version or an unrelated file.
 
 use crate::outbox::{MirrorStore, record_server_ctime};
 use larder_core::{
@@ -151,8 +151,10 @@ fn name_loss_time(
     Ok(None)
 }
 
-/// Returns when `file` lost the name `at` or, with `follows_saves`, when its last version did. An
-/// editor may have replaced the file many times, and the versions in between are never sent.
+/// Returns when `file` lost the name `at`.
+///
+/// An editor may save by replacing the file: A with B, and then B with C. If B is never sent, the
+/// server sees C follow A. With `follows_saves`, this therefore returns when B lost the name.
 fn departure_time(
     file: &Node,
     at: &Location,

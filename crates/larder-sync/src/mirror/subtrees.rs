@@ -54,8 +54,9 @@ impl Mirror {
 
         let FolderPage { entries, next } = page;
         let coverage = next.map_or(KnownEntries::All, KnownEntries::UpTo);
-        // If the mirror disagrees about a name, a lookup may have fetched newer state during the
-        // request. Listing one more name than the page has is enough to find a surplus name.
+        // Drop the page if it disagrees with a name in the mirror, because a lookup may have
+        // fetched newer state during the request. If the mirror has names that the page lacks, one
+        // of them must be among the mirror's first `entries.len() + 1` names.
         for known in self.local().list(folder, None, entries.len() + 1)? {
             let index = entries.binary_search_by(|(name, _)| name.cmp(&known.name));
             let is_same = index.is_ok_and(|index| entries[index].1.node.id == known.node.id);

@@ -35,7 +35,8 @@ impl TxnHooks for DeviceHooks {
     }
 
     fn is_needed(&self, txn: &Txn<'_>, node: &Node) -> Result<bool> {
-        // The node may have to be restored, along with its unsent content.
+        // Resolving a rejected change may restore a deleted node and its parent folders. While the
+        // outbox has entries, keep every folder, and every node that an entry touches.
         let has_unsent_changes = queue::queue_state(txn)?.len > 0;
         Ok(has_unsent_changes && (node.is_folder() || dirty::node_flag(txn, node.id)?.is_some()))
     }

@@ -75,9 +75,9 @@ pub(super) fn mark_outdated(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
     }
 }
 
-/// Records that a folder has replaced one that this device created. The folder that it replaced
-/// could be used offline, so until it is listed, it counts as known while the server is
-/// unreachable.
+/// Records that a locally created folder has been merged into the server's `folder`. The local
+/// folder was usable offline, so `folder` must be too. Unless it is fully listed, it becomes
+/// `Outdated`, which counts as known while the server is unreachable.
 pub(super) fn mark_merged(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
     match txn
         .record(RawTable::Mirror, &keys::node_record(folder))?

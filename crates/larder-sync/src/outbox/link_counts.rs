@@ -2,7 +2,7 @@
 //!
 //! This can differ from the server's link count, because names may arrive before or after the
 //! count, be in folders that were never listed, or have been changed locally. The difference is
-//! stored, so that a file has no names left once it loses its last link.
+//! stored, so that the link count is not taken to zero while the file still has a local name.
 
 use super::keys;
 use larder_core::{Location, Name, Node, NodeId, Result};
@@ -33,7 +33,7 @@ fn add_excess_names(txn: &mut Txn<'_>, node: &Node, count: i64) -> Result<()> {
 pub(super) fn add_name(txn: &mut Txn<'_>, at: Location, node: &Node, is_new: bool) -> Result<()> {
     txn.record_link(at.0, &at.1, node, true);
     txn.put_entry(at.0, at.1, node.id);
-    // A new node brings its whole link count, but only this one name.
+    // For example, a new node with three links has only this name here, so its excess is 1 - 3.
     let added_links = if is_new { i64::from(node.nlink) } else { 0 };
     add_excess_names(txn, node, 1 - added_links)
 }

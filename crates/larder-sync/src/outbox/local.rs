@@ -332,8 +332,8 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
     {
         return Ok(false);
     }
-    // If the file took its name from another one, it may be a new version that inherits share
-    // links.
+    // If another step touches `from`, this file may have replaced an older file there. The server
+    // must then see it under that name, so that it can inherit the older file's share links.
     if dirty::name_flag(txn, from)?.is_some_and(|flag| flag.count > 1) {
         return Ok(false);
     }

@@ -81,9 +81,8 @@ pub(super) fn coalesce_or_append(txn: &mut Txn<'_>, step: OutboxStep) -> Result<
         }
 
         if matches!(step, OutboxStep::Content { .. }) {
-            // Move the entry to the end. The outbox is ordered by last write, because the content
-            // may refer to files from the entries in between. None of those entries touches this
-            // file.
+            // Move the entry to the end, because the new content may refer to files that later
+            // entries create. This is safe, because none of those entries touches this file.
             append_as(txn, entry.op_id, entry.steps.clone())?;
             return dequeue(txn, entry);
         }

@@ -97,7 +97,8 @@ pub(crate) fn record_sent(txn: &mut Txn<'_>, before: u64, except: Vec<u64>) -> R
         queue::save_queue_state(txn, sealed);
     }
 
-    // If no entry stays open, as at startup, an unreadable record is simply replaced.
+    // The old list of open entries is only needed to find out which of `except` are reopened. If
+    // `except` is empty, as at startup, an unreadable list can simply be replaced.
     let open = match queue::open_numbers(txn) {
         Err(_) if except.is_empty() => return queue::save_open_numbers(txn, &[]),
         open => open?,
@@ -237,7 +238,8 @@ fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
             continue;
         }
 
-        // If the file has been restored since its removal, this content is still needed.
+        // Coalescing ends here. If the later step deletes the file, the content need not be sent at
+        // all, provided that the deletion is the file's last entry and has not been undone.
         let is_last = dirty::node_flag(txn, id)?.is_some_and(|flag| flag.last_entry == next.number);
         if let OutboxStep::Content {
             was: expected_content,
@@ -304,6 +306,7 @@ fn move_queued(
     node: NodeId,
     [from, to]: [Location; 2],
 ) -> Result<()> {
+    // The node that has the name after the entries seen so far, or `None` once the name is free.
     let mut occupant = Some(node);
     let mut later = LaterEntries::touching(node, number, txn)?;
     while let Some(entry) = later.next(txn)? {

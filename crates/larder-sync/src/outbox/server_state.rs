@@ -43,8 +43,7 @@ pub(super) fn apply_node(txn: &mut Txn<'_>, remote: NodeWithXattrs) -> Result<bo
 
     let node = remote.node.clone();
     txn.update_totals(None, &node);
-    let no_old_names = Vec::new();
-    apply_xattrs(txn, remote, no_old_names)?;
+    apply_xattrs(txn, remote, Vec::new())?;
     txn.save(&node);
     Ok(true)
 }
@@ -56,7 +55,8 @@ fn update_node(txn: &mut Txn<'_>, before: &Node, remote: NodeWithXattrs) -> Resu
     }
 
     let node = remote.node.clone();
-    // A node that was purged and recreated restarts at version 1.
+    // Ignore an older version, unless the node is deleted here or has been purged on the server. A
+    // node that is recreated after a purge restarts at version 1.
     if before.version > node.version && !node.was_purged_since(before) && txn.is_alive(node.id)? {
         return Ok(());
     }
@@ -113,7 +113,8 @@ fn was_deleted(txn: &Txn<'_>, before: &Node, updated: &Node) -> Result<bool> {
     if before.nlink > 0 && is_same_location(before) {
         return Ok(false);
     }
-    // The move may already have changed the old location in this commit.
+    // A move can arrive as the removal of the old name followed by the new name, in which case
+    // `before` looks deleted too. Decide by the state from before this commit.
     let Some(before_commit) = txn.node_before(updated.id)? else {
         return Ok(before.nlink == 0);
     };
@@ -306,8 +307,8 @@ fn move_dirty_node(txn: &mut Txn<'_>, remote: &Node, to: Location) -> Result<()>
     if node.nlink == 0
         && let Some(manifest_root) = file_removal::server_content_of_removed(txn, id)?
     {
-        // Unsent local content was dropped along with the deletion, and now exists only in the
-        // history.
+        // The file was deleted here, which dropped its unsent content from the outbox. It comes
+        // back with the server's content, and the unsent content becomes a version in the history.
         let before = node.clone();
         node.content = NodeContent::File(manifest_root);
         txn.update_totals(Some(&before), &node);
@@ -328,6 +329,7 @@ fn move_dirty_node(txn: &mut Txn<'_>, remote: &Node, to: Location) -> Result<()>
     }
 
     if node.is_folder() {
+        // The folder may have been deleted here, but now has a name again.
         node.nlink = node.nlink.max(1);
     }
     let (parent, name) = to;
@@ -357,7 +359,7 @@ fn drop_name(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId) -> Resul
             node.name = Some(name);
             txn.save(&node);
         }
-        // The server's link count is ignored while the node has local changes.
+        // A node with local changes will not get the server's new link count, so lower it here.
         if dirty::is_node_dirty(txn, id)? {
             link_counts::unlink_lost_name(txn, node)?;
         }

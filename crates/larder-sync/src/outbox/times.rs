@@ -82,9 +82,9 @@ pub(super) fn with_local_times(txn: &mut Txn<'_>, before: &Node, remote: Node) -
 /// is allowed if a draft in the folder will send them later, or if the server rejected them because
 /// its clock is too far behind.
 ///
-/// In all other cases, the server accepted a change that had no effect, and no entry would ever
-/// send the times. For example, the server may have restored a file elsewhere before this device
-/// restored it here.
+/// Otherwise no entry would ever send the local times, so the server's times must win. This happens
+/// when the server accepts a change that has no effect there, such as restoring a file that has
+/// already been restored.
 fn may_differ(txn: &Txn<'_>, local: &Node, remote: &Node) -> Result<bool> {
     let is_server_behind = local.ctime.0.saturating_sub(remote.ctime.0) > MAX_CLOCK_SKEW_NS;
     Ok(is_server_behind || has_draft(txn, remote.id)?)

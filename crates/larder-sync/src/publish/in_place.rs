@@ -96,7 +96,8 @@ impl PublishState {
                 watched_id = folder_id;
                 watcher.reset();
             }
-            // A watch ends when its disk is unmounted, even if the disk is back by now.
+            // If the disk was unmounted and mounted again, the folder has the same id but has lost
+            // its watch. Changes may then have been missed, as they may after a failed scan.
             let is_newly_watched = watcher.watch(&self.settings.dir);
             if is_newly_watched || self.outcome.lock().last_error.is_some() {
                 changed = ChangedFolders::All;

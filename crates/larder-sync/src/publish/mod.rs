@@ -349,8 +349,8 @@ impl PublishState {
             return Ok(());
         }
 
-        // No hashes are sent and nothing is asked to be kept, because the server already knows the
-        // hashes of the files, and continues to keep the content that it has.
+        // `hash: None` and `KeepHosted::Never` lose nothing here: the server already knows the
+        // hashes of these files, and continues to keep the content that it has.
         let report = |files: &[HostedFile]| origin.register_hosted(files, KeepHosted::Never);
         let mut files = Vec::new();
         for item in records::files(catalog) {
@@ -372,7 +372,8 @@ impl PublishState {
         self.commit(vec![records::set_last_login(&settings.login_hash)])
     }
 
-    /// Makes a folder that was missing readable again, without waiting for the end of the scan.
+    /// Records that the local folder is present. Reads of a folder that is shown in place fail
+    /// while `is_missing` is set, so the flag is cleared without waiting for the end of the scan.
     fn record_found(&self) {
         let was_missing = self.is_missing.swap(false, Ordering::Relaxed);
         if was_missing {

@@ -146,7 +146,7 @@ impl<'a> PublishScan<'a> {
         let mut published = items(self.shared.deps.drive.catalog(), folder)?;
         let is_root = path.is_empty();
         let listing = match self.tree.entries(path) {
-            // The folder is gone, which is also a change to its parent.
+            // The folder is gone. The comparison of its parent will withdraw it.
             Err(error) if error.kind() == ErrorKind::NotFound && !is_root => return Ok(()),
             Err(error) if !is_root => {
                 tracing::warn!(%error, "folder cannot be read");
@@ -164,6 +164,7 @@ impl<'a> PublishScan<'a> {
         }
 
         self.shared.skipped.lock().remove(&folder);
+        // Each listed name is taken out of `published`, which leaves the items that are missing.
         for name in &listing.unknown {
             published.remove(name);
             if self.shared.is_in_place() {
@@ -192,8 +193,9 @@ impl<'a> PublishScan<'a> {
             }
         }
 
-        // A file replaced during the listing may be missing from it. The watcher will report that
-        // change.
+        // A file that is replaced during the listing may be missing from that listing, but must not
+        // be withdrawn. If a missing name exists after all, list the folder again. The watcher will
+        // report the replacement.
         let has_reappeared = published
             .keys()
             .any(|name| self.tree.exists(&join(path, name.as_bytes())));
@@ -284,8 +286,8 @@ impl<'a> PublishScan<'a> {
         let Some((from, item)) = self.missing.get(&entry.change_token.id) else {
             return Ok(None);
         };
-        // Of these attributes, a rename changes only the ctime. A folder is compared next in any
-        // case.
+        // A file counts as renamed only if nothing but its ctime has changed. A folder need not
+        // match, because its mode and contents are compared afterward.
         let expected = ChangeToken {
             ctime: entry.change_token.ctime,
             ..item.change_token
@@ -304,7 +306,7 @@ impl<'a> PublishScan<'a> {
             to,
             replace: Replace::Nothing,
         };
-        // Keep the old mode, because a folder's permissions are compared next.
+        // Record the old mode, so that `update_folder` still notices if the mode has changed.
         let change_token = ChangeToken {
             mode: item.change_token.mode,
             ..entry.change_token
@@ -552,7 +554,7 @@ impl<'a> PublishScan<'a> {
             }
             Some(node) if is_own(&node) => match content {
                 NodeContent::File(manifest_root) if node.is_file() => {
-                    // Others may change the file before this reaches the server.
+                    // `base` makes the server detect a conflict if others change the file first.
                     let base = node.manifest_root().cloned();
                     ops.push(Op::SetContent {
                         node: node.id,
@@ -616,7 +618,7 @@ impl<'a> PublishScan<'a> {
         self.shared.commit(ops)?;
 
         if self.shared.is_in_place() {
-            // Read the date taken now, while the file is in the page cache.
+            // Extract a photo's capture date while the file is still in the page cache.
             drive.media().read_missing([&drive.catalog().node(node)?])?;
         }
         Ok(is_folder.then_some(node))
@@ -651,10 +653,11 @@ impl<'a> PublishScan<'a> {
                 mode,
             });
         }
-        let mut delete_records = item.delete_ops(folder).to_vec();
-        if is_renamed {
-            // Keep the by-node record, which now points to the new name.
-            delete_records.pop();
+        let [delete_by_name, delete_by_node] = item.delete_ops(folder);
+        let mut delete_records = vec![delete_by_name];
+        // After a rename, the by-node record points to the new name, and has to stay.
+        if !is_renamed {
+            delete_records.push(delete_by_node);
         }
         ops.extend_from_slice(&delete_records);
 

@@ -13,8 +13,8 @@ const MAX_RANGES: usize = 64;
 pub(super) struct QueueTimes {
     /// The arrival of the first entry that is not in `times` yet.
     first_new: Option<Instant>,
-    /// Each element covers the entries from the previous element's number up to, but excluding, its
-    /// own. Those entries arrived at or after its time.
+    /// Ranges of entries, each with its exclusive end and its earliest arrival. `[(5, a), (9, b)]`
+    /// means that the entries below 5 arrived at or after `a`, and entries 5 to 8 at or after `b`.
     times: VecDeque<(u64, Instant)>,
 }
 

@@ -1,6 +1,9 @@
 //! Selects the entries of the current cut for the next request, before they are claimed (frozen for
 //! sending). An entry never overtakes an earlier entry that touches the same name or node.
 //!
+//! A [`Cut`] is the part of the outbox that is being pushed. It leaves out *held-back* folders, in
+//! which an application is still making changes.
+//!
 //! The server applies each request as one commit, so if all pending entries fit in one request,
 //! other clients see them atomically. Otherwise, the leading entries are sent first as long as they
 //! only add files. The outbox is ordered by last write, so those entries cannot refer to anything
@@ -129,6 +132,8 @@ impl Batch {
             .take_while(|entry| is_addition(entry))
             .count();
 
+        // Count the leading additions that fit in one batch. The first file with content is always
+        // included, however large it is.
         let mut bytes = 0;
         let mut send_ahead_count = 0;
         for entry in &self.entries[..addition_count.min(max_len)] {
@@ -203,8 +208,8 @@ impl Batch {
     }
 }
 
-/// Returns true if the entry's file has since been deleted locally. The deletion would free up
-/// space, but has to wait for the server's response to this entry.
+/// Returns true if the entry's file has since been deleted locally. Such an entry is sent even if
+/// the server lacks space for it, because the deletion has to wait for the server's response.
 fn is_removed(entry: &QueuedEntry, outbox: &MirrorStore) -> bool {
     let [step] = &entry.steps[..] else {
         return false;
@@ -220,8 +225,8 @@ fn is_removed(entry: &QueuedEntry, outbox: &MirrorStore) -> bool {
 }
 
 /// Returns the held-back folders that have added or removed names, or all held-back folders if the
-/// outbox is too long to check. Outbox position cannot be used for this, because a later write
-/// moves a new file's entry to the end.
+/// outbox is too long to check. Entries after the batch count too: a file that the batch refers to
+/// may have been written again, which moves its entry to the end of the outbox.
 fn folders_with_name_changes(cut: &Cut, outbox: &MirrorStore) -> Result<BTreeSet<NodeId>> {
     let end = cut.end.unwrap_or(u64::MAX);
     let mut found = BTreeSet::new();

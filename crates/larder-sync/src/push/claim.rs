@@ -1,6 +1,5 @@
 //! Uploads the chunks of a batch and claims its entries, which freezes them until the server has
-//! responded. The mirror persists the claims, and `uploader` then sends the entries. Outbox stage:
-//! open → claimed.
+//! responded. The mirror persists the claims, and `uploader` then sends the entries.
 
 use super::batch::Batch;
 use super::uploader::Uploader;
@@ -25,8 +24,9 @@ impl Uploader {
             }
         }
 
-        // Claiming sets the end of the cut, but selecting a batch clears it again if the batch adds
-        // held-back folders to the cut.
+        // The cut is the part of the outbox that is being pushed, and `Claimed` fixes its end.
+        // Selecting a batch can add more folders to the cut, which clears the end. Their entries
+        // must then be claimed too.
         while self.schedule.cut().end.is_none() {
             self.mirror.claim_all(&batch.blocked)?;
             self.report(PushEvent::Claimed(self.mirror.queue_state()?.sealed_below));

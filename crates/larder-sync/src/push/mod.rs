@@ -186,14 +186,12 @@ impl Pusher {
                 return Ok(false);
             }
 
-            if is_sent {
+            let wake_at = if is_sent {
                 retries += 1;
                 drop(state);
                 // Uploaded chunks can be evicted, so a full disk may have room again.
                 drive.unsaved().retry();
                 state = self.shared.state.lock();
-            }
-            let wake_at = if is_sent {
                 deadline.min(Instant::now() + UNSAVED_RETRY_DELAY)
             } else {
                 deadline
@@ -286,7 +284,8 @@ impl PushTask {
                 saved_at = Instant::now();
             }
 
-            // Any index error is reported by the next step.
+            // Only the update matters, not the returned lock guard. If the outbox cannot be read,
+            // the step below reports that.
             drop(self.update_queue_times());
             self.forward_requests(&mut uploader);
 
@@ -333,8 +332,8 @@ impl PushTask {
     /// Records how far entry numbers have advanced. Returns the length of the outbox, and the
     /// state, which is still locked.
     fn update_queue_times(&self) -> Result<(u64, MutexGuard<'_, PushState>)> {
-        // Lock before reading the outbox, so that an entry added afterward reports its arrival
-        // later.
+        // Lock before reading the outbox. Otherwise an entry could be added in between, and its
+        // arrival time would be used up for a range that does not include the entry.
         let mut state = self.state.lock();
         let QueueState {
             len, next_number, ..

@@ -1,5 +1,4 @@
-//! Handles entries whose content is neither on this device nor on the server. Outbox stage:
-//! deferred → rewritten.
+//! Handles entries whose content is neither on this device nor on the server.
 //!
 //! Another device may have the content, for example the host of a published file that was modified
 //! or copied here without being read. The server then accepts the entry without those chunks.
@@ -66,7 +65,7 @@ impl Uploader {
                 self.on_acknowledged(slice::from_ref(&entry));
                 Ok(true)
             }
-            // Later writes may still replace the missing chunks.
+            // Reopen the entry, so that a later write can replace the content that lacks chunks.
             Some((PushRejection::MissingChunks(_), _)) => {
                 self.mirror.reopen(slice::from_ref(&entry))?;
                 Ok(false)
@@ -180,8 +179,8 @@ impl ChunkUploader {
     ) -> Result<u64> {
         let mut lost_bytes = 0;
         for step in &mut entry.steps {
-            // Only an existing file can be searched for chunks on the server, which does not have a
-            // new file yet.
+            // Collect the server's files that may have the chunks. The step's own file is among
+            // them only if the step modifies it, because a new file is not on the server yet.
             let mut files = Vec::new();
             if let OutboxStep::Content { node, .. } = step {
                 files.push(*node);
@@ -216,6 +215,7 @@ impl ChunkUploader {
         loop {
             let next = cursor.locate(offset, |id| self.load_page(files, id))?;
             let located = next.map(ManifestEntry::located);
+            // The cursor returns a page instead of an extent only if `load_page` did not find it.
             let is_lost_page = matches!(next, Some(ManifestEntry::Page(_)));
             if let Some(located) = located {
                 offset = located.start + located.extent.len_bytes;
@@ -259,9 +259,12 @@ impl ChunkUploader {
             None => self.drive.chunks().get(id),
         };
         match local {
-            Err(error) if is_absent(error.kind()) => self.drive.chunks().check_index()?,
-            page => return page.map(Some),
+            Ok(page) => return Ok(Some(page)),
+            Err(error) if is_absent(error.kind()) => {}
+            Err(error) => return Err(error),
         }
+        // While the index has failed, an intact page looks absent, and must not count as lost.
+        self.drive.chunks().check_index()?;
 
         let mut page = None;
         let absent = self.fetch_from_files(files, vec![*id], &mut |_, body| {

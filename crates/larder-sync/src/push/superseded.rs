@@ -1,4 +1,4 @@
-//! Avoids uploading content that has since been replaced or deleted. Outbox stage: claimed → open.
+//! Avoids uploading content that has since been replaced or deleted.
 //!
 //! Later changes are not coalesced into an entry that the server may have applied, and after a
 //! restart that means every entry. An entry with superseded content is therefore first sent without
@@ -54,8 +54,9 @@ impl Uploader {
             return Ok(false);
         }
 
-        // By now the server may have forgotten that it applied this entry. It does not create the
-        // same file twice, so a change coalesced into this step would be lost.
+        // Do not probe a very old create. The server may have applied it and forgotten that, and
+        // would then reject it. A change that is coalesced into the step after that rejection would
+        // be lost, because the server does not create the same file twice.
         if let OutboxStep::Create { node, .. } = step
             && self.drive().now().0.saturating_sub(node.node.ctime.0) > IDEMPOTENCY_WINDOW_NS
         {

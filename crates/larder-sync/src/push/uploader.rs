@@ -1,5 +1,4 @@
-//! Sends entries and handles the server's response. Outbox stage: claimed → acknowledged, deferred
-//! or rewritten.
+//! Sends entries and handles the server's response.
 //!
 //! This module makes no timing decisions. It reports events to the [`PushSchedule`] and follows its
 //! instructions. Rewrites for rejected entries come from `conflict`.
@@ -258,13 +257,12 @@ impl Uploader {
         if batch.is_last && response.applied == entries.len() {
             self.report(PushEvent::CutFinished);
         }
-        // Without a rejection, the limit itself doubles, however small this batch was.
-        let accepted = if response.rejected.is_some() {
-            response.applied
+        let next_batch_len = if response.rejected.is_some() {
+            2 * response.applied
         } else {
-            self.max_batch_len
+            2 * self.max_batch_len
         };
-        self.max_batch_len = (2 * accepted).clamp(1, MAX_PUSH_ENTRIES);
+        self.max_batch_len = next_batch_len.clamp(1, MAX_PUSH_ENTRIES);
         self.on_acknowledged(&entries[..response.applied]);
 
         let Some((rejection, changes)) = response.rejected else {
@@ -373,6 +371,7 @@ impl Uploader {
                     .count() as u64;
                 self.mirror.rewrite(rewrite, changes)
             }
+            // No rewrite was found, so the server's error stands.
             Ok(None) => Err(Error::new(error.kind(), error.message())),
             Err(error) => Err(error),
         };
@@ -392,8 +391,8 @@ impl Uploader {
         resolutions.conflicts += conflict_count;
         drop(resolutions);
 
-        // Even the recovery folder was rejected. From now on, retry the entry like any other
-        // failure.
+        // Rewrites beyond `max_rewrites` go to the recovery folder. If as many of those have been
+        // rejected too, stop resending at once, and wait between attempts as for any other failure.
         let is_exhausted = rewrites >= max_rewrites.saturating_mul(2);
         if is_exhausted {
             return Ok(self.defer(entry, error));
