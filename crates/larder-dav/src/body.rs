@@ -307,6 +307,7 @@ impl Streamed {
 
     fn poll_bytes(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes>>> {
         loop {
+            // If batches come from jobs, start the next job while this batch is still being sent.
             if self.needs_worker || self.ready.is_empty() {
                 self.advance();
             }
@@ -339,6 +340,7 @@ impl Streamed {
                 StreamState::Idle(_) | StreamState::Done => return Poll::Ready(None),
             };
 
+            // The state stays `Done` after an error or after the last batch.
             let before = std::mem::replace(&mut self.state, StreamState::Done);
             match outcome {
                 Ok(Finished::Job(job)) => {

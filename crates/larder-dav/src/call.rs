@@ -53,8 +53,8 @@ impl DavCall {
     ) -> Result<Self, Failure> {
         let settings = &service.settings;
         let url = match service.history() {
-            // History URLs do not identify a file by path, and the caller has already parsed this
-            // one.
+            // A history URL does not identify a file by path, and the caller has already parsed it,
+            // so `ProjectList` is only a placeholder.
             Some(_) => ParsedUrl::ProjectList,
             None => path::parse(&head.uri, &settings.prefix, &settings.projects)?,
         };

@@ -59,7 +59,8 @@ struct ChangedNode {
     node: NodeId,
     /// True if the folder's contents would be modified too.
     is_recursive: bool,
-    /// The URL path used in the request, if the file has other hard links.
+    /// The URL path used in the request, if the file has other hard links. A path that is derived
+    /// from the node could name a different link.
     href: Option<Vec<u8>>,
 }
 
@@ -101,8 +102,8 @@ fn find_lock(call: &DavCall, urls: &[ParsedUrl]) -> Result<Option<Vec<u8>>, Fail
         }
     }
 
-    // Look for a lock that blocks the request despite its submitted tokens first, because a lock
-    // whose token was submitted is unlikely to be the cause. Only then consider all locks.
+    // The first pass skips the locks whose tokens the request submitted, because those locks are
+    // unlikely to be the cause. The second pass has no tokens, so it considers all locks.
     let without_tokens = Actor {
         lock_tokens: Vec::new(),
         ..call.actor()

@@ -150,6 +150,7 @@ fn resolve_resource(
         {
             Err(error.into())
         }
+        // Any other error means that the URL does not lead to a resource.
         Err(_) => Ok(None),
     }
 }
@@ -165,7 +166,8 @@ impl ResourceState {
     fn read(service: &Service, resolved: &Resolved, tokens: &[&str]) -> Result<Self> {
         let drive = &service.drive;
         let covering = |node, is_deep| drive.locks().covering_tokens(tokens, node, is_deep);
-        // An unmapped URL is covered only by locks that extend below its parent.
+        // If nothing exists at the URL, check the locks of its parent folder instead. Only deep
+        // locks count there, because only they extend to the folder's children.
         let is_deep = matches!(resolved, Resolved::Vacant { .. });
         let (tag, covering_tokens) = match resolved {
             Resolved::Found(found) => {

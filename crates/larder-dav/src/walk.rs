@@ -80,7 +80,8 @@ impl OpenFolder {
         }
     }
 
-    /// Drops the unread entries. They are read again when the walk returns to this folder.
+    /// Drops the rest of the page to save memory. When the walk returns to this folder, it reads
+    /// those entries again, starting after the subfolder that it has just listed.
     fn drop_unread(&mut self) {
         let current_child = self.current_child.take();
         if current_child.is_some() && !self.page.is_empty() {

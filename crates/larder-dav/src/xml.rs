@@ -50,7 +50,8 @@ pub(crate) fn parse(source: &str) -> Result<Element, Failure> {
     if !reads_as_utf8 {
         return Err(invalid("an encoding other than UTF-8"));
     }
-    // roxmltree fails to normalize line endings next to a reference. See XML 1.0 § 2.11.
+    // Normalize line endings here, because roxmltree misses those next to a reference such as
+    // `&amp;`. See XML 1.0 § 2.11.
     let source = source.replace("\r\n", "\n").replace('\r', "\n");
     let options = ParsingOptions {
         nodes_limit: MAX_NODES,
@@ -74,7 +75,7 @@ fn element(
     parent_scope: &Arc<[Attribute]>,
     copied_bytes: &mut usize,
 ) -> Result<Element, Failure> {
-    // Prefixes are available only from the source text.
+    // roxmltree does not keep a name's prefix, so read the name from the start tag in the source.
     let source = node.document().input_text();
     let qname = source[node.range().start + "<".len()..]
         .split([' ', '\t', '\n', '/', '>'])

@@ -47,7 +47,7 @@ pub(super) struct ArchiveStream {
     part: ArchivePart,
     /// The start of that part.
     part_start: u64,
-    /// Content that has been read, but belongs to later blocks.
+    /// File content that has been read beyond the end of the current block. See [`Self::blocks`].
     unsent: Bytes,
     /// The file that is being sent.
     sending: Option<OpenFile>,
@@ -194,7 +194,9 @@ impl ArchiveStream {
         Ok(Some(Bytes::from(record).slice(from as usize..to as usize)))
     }
 
-    /// Returns the next bytes in `range` of a file's blocks: either a block header or content.
+    /// Returns the next bytes of a file as it is encoded in the archive: a series of blocks, each
+    /// a header followed by content. `range` counts the block headers too, whereas `offset` and
+    /// `block` below are positions in the file itself.
     fn blocks(&mut self, index: usize, range: Range<u64>) -> Result<Bytes> {
         let offset = zip::content_length(range.start);
         let (header, block) = self.layout.entries[index].zip.block(offset);
@@ -283,8 +285,8 @@ impl ArchiveStream {
         Ok(())
     }
 
-    /// Returns the file to reread next: the one whose checksum is needed now, or else the last
-    /// remaining one.
+    /// Returns the file to reread next. A partly reread file comes first, then `needed_checksum`,
+    /// and then the skipped entries that lack a checksum, from last to first.
     fn next_file_to_reread(&mut self) -> Result<Option<OpenFile>> {
         if let Some(file) = self.reread.take() {
             return Ok(Some(file));

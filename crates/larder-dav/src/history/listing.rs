@@ -119,13 +119,13 @@ impl HistoryListing {
                     .drive
                     .history()
                     .all_deleted(after.as_ref(), PAGE_SIZE)?;
-                let next = if page.next.is_some() {
+                let next_project = if page.next.is_some() {
                     project
                 } else {
                     project + 1
                 };
                 self.source = PageSource::Projects {
-                    project: next,
+                    project: next_project,
                     after: page.next,
                 };
 

@@ -21,6 +21,7 @@ pub(super) fn find(drive: &Drive, id: NodeId) -> Result<(Node, Deleted)> {
     let node = drive.node(id)?;
     let mut ancestor = node.clone();
     for _ in 0..=MAX_PATH_DEPTH {
+        // Deleting a folder unlinks only the folder itself, so look for the nearest unlinked node.
         if ancestor.nlink == 0 {
             return Ok((node, drive.history().find_deletion(ancestor.id)?));
         }

@@ -73,7 +73,8 @@ impl ChecksumVerifier {
                 _ => return None,
             };
 
-            // No hasher is named `SHA-256`, so that spelling falls back to its only hasher.
+            // Find our spelling of the client's algorithm. `SHA-256` matches no hasher's name, but
+            // its list has only one hasher.
             let canonical = hashers
                 .iter()
                 .find(|hasher| hasher.algorithm.eq_ignore_ascii_case(algorithm))

@@ -212,6 +212,7 @@ fn resolve_endpoints(
             entry: Some(entry),
             node,
         }) => {
+            // Another hard link to the source has the same node, so compare the entries too.
             let is_source = !to.is_cross_project
                 && node.id == source.node.id
                 && source.entry.as_ref() == Some(&entry);
@@ -220,6 +221,7 @@ fn resolve_endpoints(
             }
             (entry, true)
         }
+        // A node without an entry is the root folder of a project.
         Resolved::Found(_) | Resolved::ProjectList if to.is_cross_project => {
             return Err(Failure::new(
                 StatusCode::FORBIDDEN,
@@ -379,6 +381,8 @@ fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
         replace: to.replace,
         expect: endpoints.expect,
     };
+    // File managers delete a file by moving it to a folder such as `.Trash-1000/files`. Delete the
+    // file instead, which puts it in the drive's own trash.
     let is_move_to_desktop_trash =
         should_delete(drive, &call.actor(), &from, &destination.to, |_| true);
     let renamed = if is_move_to_desktop_trash {

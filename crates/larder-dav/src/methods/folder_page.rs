@@ -179,6 +179,7 @@ pub(crate) fn residency_text(
     file: &Node,
     audience: PageAudience,
 ) -> Result<String> {
+    // Content that is hosted "in place" is in a folder on the server's own disk.
     let is_on_devices = drive.hosted().record(file)?.is_some() && !drive.hosted().is_in_place();
     if !is_on_devices {
         return Ok(String::new());

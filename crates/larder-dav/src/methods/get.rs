@@ -434,8 +434,8 @@ impl BatchSource for FileStream {
             BodyPart::Text(_) => None,
         });
         let range = ranges.find(|range| !range.is_empty())?;
-        // Setting `read_ahead_end` enables read-ahead in `try_next`. This is needed because jobs do
-        // not read ahead while the data is coming from a host device.
+        // While the data comes from a host device, jobs call only this method and never `next`,
+        // which normally starts the read-ahead. Set `read_ahead_end` so that `try_next` starts it.
         self.read_ahead_end.get_or_insert(range.start);
         let (sender, receiver) = oneshot::channel();
         // Sending fails only if the client has disconnected.

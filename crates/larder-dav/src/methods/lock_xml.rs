@@ -87,7 +87,7 @@ impl LockDiscovery {
             }
         }
 
-        // The user's own locks are the last to be left out.
+        // If there are too many locks, sort the user's own to the front so that they are kept.
         if locks.len() > MAX_SHOWN_LOCKS {
             locks.sort_by_key(|visible| visible.lock.user != self.user);
             locks.truncate(MAX_SHOWN_LOCKS);
@@ -143,6 +143,7 @@ impl LockedFolder {
             .into_iter()
             .chain(NodePath::folders(service.drive.catalog(), self.id)?)
         {
+            // An href over the limit is never written, so it need not grow any further.
             if self.href.len() <= MAX_ROOT_HREF_BYTES {
                 self.href.push(b'/');
                 encode(name.as_bytes(), &mut self.href);
@@ -210,13 +211,14 @@ impl VisibleLock {
 /// longer than [`MAX_ROOT_HREF_BYTES`].
 pub(crate) fn root_href(service: &Service, root: NodeId) -> Result<Vec<u8>> {
     let node = service.drive.node(root)?;
-    let parent = if node.is_folder() {
+    let folder_id = if node.is_folder() {
         node.id
     } else {
         node.parent
     };
 
-    let mut folder = LockedFolder::new(service, parent, Vec::new())?;
+    // Only the folder's href is needed, which `new` does not compute if there are no locks.
+    let mut folder = LockedFolder::new(service, folder_id, Vec::new())?;
     folder.compute_href(service)?;
     if !node.is_folder()
         && let Some(name) = &node.name

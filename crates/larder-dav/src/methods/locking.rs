@@ -49,8 +49,8 @@ pub(crate) async fn lock(call: Arc<DavCall>, body: Incoming) -> Result<Response<
         let resolved = call.resolve(FinalSymlink::Follow)?;
         call.conditions.check(&call, &resolved)?;
         match &wanted {
-            // Ignore cancellation, so that a disconnect cannot leave a newly created file without
-            // its lock.
+            // Run under a new `Stop`, which nothing triggers, so that a disconnect cannot leave a
+            // newly created file without its lock.
             Some(wanted) => Stop::new().scope(|| acquire(&call, resolved, wanted, timeout_s)),
             None => refresh(&call, resolved, timeout_s),
         }

@@ -88,8 +88,9 @@ async fn respond_with_entries(
         requested.add_quota();
     }
 
-    // Some properties are slow: a folder's entity tag may require reading many changes from the
-    // catalog, and a file's residency requires reading part of its manifest.
+    // Only quick responses are produced inline. Nextcloud clients get entity tags for folders,
+    // which may require reading many changes from the catalog, and a file's residency requires
+    // reading part of its manifest.
     let is_slow =
         |live: LiveProp| live.is_quota() || matches!(live, LiveProp::Residency | LiveProp::HeldBy);
     let is_quick = !call.service.is_nextcloud() && !requested.live().any(is_slow);
@@ -360,6 +361,7 @@ impl Entries for Files {
 impl<E: Entries> BatchSource for MultistatusBody<E> {
     fn next(&mut self, into: &mut VecDeque<Bytes>) -> Result<bool> {
         for _ in 0..MAX_ENTRIES_PER_BATCH {
+            // Finish the current entry, which may have been started in the previous batch.
             let has_room = self.responses.continue_entry()?;
             if !has_room {
                 break;

@@ -27,10 +27,10 @@ pub(crate) async fn proppatch(
     // An invalid body is reported only after the permission check.
     let request = read_changes(&call, body).await;
     let is_favorite = |change: &Change| matches!(change.action, Action::Favorite(_));
-    let only_stars = request
+    let changes_only_favorites = request
         .as_ref()
         .is_ok_and(|(_, changes)| changes.iter().all(is_favorite));
-    let is_allowed_for_viewers = only_stars && call.may_star();
+    let is_allowed_for_viewers = changes_only_favorites && call.may_star();
     if !is_allowed_for_viewers {
         call.check_writable()?;
     }
@@ -264,9 +264,9 @@ fn ops(call: &DavCall, node: &Node, changes: &[Change]) -> Result<(Vec<Op>, bool
     let drive = &call.service.drive;
     let mut ops = Vec::new();
     let mut favorite = None;
-    // For each dead property, its stored size and its size after the changes so far. Changes are
-    // applied in document order, because the last change of a property wins. Source: RFC 4918
-    // § 9.2.
+    // For each dead property, its stored size and its size after the changes so far, or `None`
+    // where the property is absent. Changes are applied in document order, because the last change
+    // of a property wins. Source: RFC 4918 § 9.2.
     let mut sizes: HashMap<Vec<u8>, (Option<usize>, Option<usize>)> = HashMap::new();
     for change in changes {
         match &change.action {

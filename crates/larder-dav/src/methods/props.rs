@@ -218,24 +218,26 @@ impl<'a> PropContext<'a> {
         name: Option<&'a Name>,
     ) -> Option<PropValue<'a>> {
         let drive = &*self.service.drive;
-        let stored = match live {
-            LiveProp::Checksums => Some(checksum::stored(drive, node)?),
-            LiveProp::DisplayName => display_name::stored(drive, node, name),
-            LiveProp::QuotaUsed | LiveProp::QuotaAvailable
-                if self.usage.is_none() || !node.is_folder() =>
-            {
-                return None;
+        let applies_to_node = match live {
+            LiveProp::QuotaUsed | LiveProp::QuotaAvailable => {
+                self.usage.is_some() && node.is_folder()
             }
             LiveProp::ContentLength
             | LiveProp::ContentType
             | LiveProp::Etag
             | LiveProp::Executable
-                if !node.is_file() =>
-            {
-                return None;
-            }
-            LiveProp::Residency | LiveProp::HeldBy if !node.is_file() => return None,
-            live if live.is_nextcloud_only() => return None,
+            | LiveProp::Residency
+            | LiveProp::HeldBy => node.is_file(),
+            _ => !live.is_nextcloud_only(),
+        };
+        if !applies_to_node {
+            return None;
+        }
+
+        let stored = match live {
+            // A node without stored checksums does not have the property.
+            LiveProp::Checksums => Some(checksum::stored(drive, node)?),
+            LiveProp::DisplayName => display_name::stored(drive, node, name),
             _ => None,
         };
 
@@ -281,9 +283,9 @@ impl PropValue<'_> {
                 None => out.bytes(self.name.map_or(&[], Name::as_bytes)),
             },
             LiveProp::ResourceType if node.is_folder() => out.empty("D:collection"),
-            // These are empty, or their values are written elsewhere.
-            LiveProp::ResourceType
-            | LiveProp::LockDiscovery
+            LiveProp::ResourceType => {}
+            // `ResponseWriter` writes these properties without a `PropValue`.
+            LiveProp::LockDiscovery
             | LiveProp::Residency
             | LiveProp::HeldBy
             | LiveProp::Favorite
@@ -352,6 +354,7 @@ impl ResidencyWriter {
         out: &mut XmlWriter,
     ) -> Result<()> {
         let mut hosted = drive.hosted().record(file)?;
+        // Content that is hosted "in place" is on the server's own disk, not on a device.
         if drive.hosted().is_in_place() {
             hosted = None;
         }

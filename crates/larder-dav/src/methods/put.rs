@@ -125,6 +125,7 @@ pub(crate) async fn publish(
             Some(verifier) => Some(verify_checksum(verifier, &finalized, drive, old)?),
             None => None,
         };
+        // If the client has disconnected, do not overwrite a file that was stored in the meantime.
         plan.expect.extend(preconditions_if_disconnected(
             (plan.parent, plan.name.clone()),
             plan.old.as_ref(),
@@ -354,8 +355,8 @@ fn plan(
         Some(text) => Some(expected_length(text)?),
         None => None,
     };
-    // The expected length takes precedence over Content-Length, so that the upload fails if a proxy
-    // has dropped the body that Finder streams.
+    // Finder streams its body and announces the size in X-Expected-Entity-Length. That header takes
+    // precedence over Content-Length, so that the upload fails if a proxy has dropped the body.
     let len = update_range
         .and_then(UpdateRange::len)
         .or(expected_entity_len)

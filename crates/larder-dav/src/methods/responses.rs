@@ -73,9 +73,9 @@ pub(crate) struct ResponseWriter {
     requested: Arc<RequestedProps>,
     /// True if the user may change resources.
     may_write: bool,
-    /// True for Nextcloud and ownCloud desktop clients. They must not be shown names or times that
-    /// make a download fail, because they do not delete any folder on the server while a download
-    /// is failing.
+    /// True for Nextcloud and ownCloud desktop clients. While any download is failing, they stop
+    /// syncing folder deletions to the server, so they must not be shown names or times that make a
+    /// download fail.
     is_for_desktop: bool,
     /// The usage of the drive, once a property needs it.
     usage: Option<Usage>,
@@ -260,13 +260,16 @@ impl ResponseWriter {
         out.finish()
     }
 
-    /// Writes the next property of `entry`. Returns false at the end of the response element.
+    /// Writes the next piece of `entry`: a pending part of the current item, else the next
+    /// requested item, else the next missing item. Returns false at the end of the response
+    /// element.
     fn write(&mut self, requested: &RequestedProps, entry: &mut Entry) -> Result<bool> {
         match &mut entry.pending {
             PendingProperties::Locks(locks) => {
                 match locks.next() {
                     Some(lock) => self.locks.write(&lock, &self.href, &mut self.out),
                     None => {
+                        // Close the `lockdiscovery` element that `write_item` opened.
                         self.out.close();
                         entry.pending = PendingProperties::Nothing;
                     }
@@ -417,7 +420,8 @@ impl ResponseWriter {
         open_propstat_once(&mut self.out, &mut entry.has_ok_propstat);
     }
 
-    /// Writes the next missing item. At the end, closes the response element and returns false.
+    /// Writes the next missing item into the 404 propstat. The first call closes the 200 propstat.
+    /// When no item is left, closes the response element and returns false.
     fn write_missing(&mut self, requested: &RequestedProps, entry: &mut Entry) -> bool {
         let is_first_call = entry.missing_written == 0;
         if is_first_call {

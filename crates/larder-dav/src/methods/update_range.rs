@@ -79,7 +79,7 @@ impl UpdateRange {
     /// Returns where the part begins in a file of `size` bytes.
     ///
     /// # Errors
-    /// 416 if the part would leave a gap.
+    /// 416 if the part would begin beyond the end of the file.
     pub(crate) fn start(self, size: u64) -> Result<u64, Failure> {
         let start = match self {
             UpdateRange::Append => size,

@@ -293,6 +293,7 @@ impl Tree<'_> {
         // A stack of steps, with the next step last.
         let mut pending: Vec<Step> = names.iter().rev().cloned().map(Step::UrlName).collect();
         let mut current = from;
+        // The parent and the name of `current`, if the walk reached that folder by name.
         let mut entry = None;
         let mut links = 0;
         let mut link_names = 0;
@@ -368,6 +369,8 @@ impl Tree<'_> {
             }
         }
 
+        // A path that ends with a name has returned above. This path is empty, or ends with a
+        // symlink to a target such as `/`, `.` or `..`.
         let node = catalog.node(current)?;
         if current == self.root {
             return Ok(Resolved::Found(FoundNode { node, entry: None }));

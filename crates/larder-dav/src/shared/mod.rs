@@ -62,9 +62,9 @@ pub struct SharedNode {
     pub description: String,
     /// How many more bytes visitors can upload to the folder, or 0 if it accepts no uploads.
     pub upload_bytes_left: u64,
-    /// True if the link allows a limited number of downloads. It then serves no thumbnails, which
-    /// would each count as a download, and no selections, in which any file could be fetched
-    /// without being counted.
+    /// True if the link allows a limited number of downloads. Such a link serves no thumbnails,
+    /// because each would count as a download. It serves no archives of selected files either,
+    /// because visitors could use them to fetch any file without being counted.
     pub has_download_limit: bool,
 }
 

@@ -113,8 +113,8 @@ pub(crate) async fn response(
 }
 
 /// Returns true if the file may be read to generate a thumbnail of this size. Listings request
-/// small thumbnails, and must not make host devices send every file in a folder. A page-sized
-/// thumbnail means that someone is viewing the file.
+/// small thumbnails, and must not make host devices send every file in a folder, so the file must
+/// already be on the server. A `Preview` is always allowed, because someone is viewing that file.
 fn may_generate(drive: &Arc<Drive>, file: &Node, size: ThumbnailSize) -> Result<bool> {
     let has_hosts = drive.hosted().is_enabled() && !drive.hosted().is_in_place();
     if !has_hosts || size >= ThumbnailSize::Preview {

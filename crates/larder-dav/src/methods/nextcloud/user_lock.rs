@@ -1,6 +1,6 @@
 //! User-owned locks, as taken by Nextcloud clients. Other users cannot modify the locked file,
-//! while the owner's clients can do so without a lock token. Responses contain the lock's
-//! properties, even when the request is rejected.
+//! while the owner's clients can do so without a lock token (`Lock::exempts_holder`). Responses
+//! contain the lock's properties, even when the request is rejected.
 //!
 //! Sources: nextcloud/files_lock, README; nextcloud/desktop, `lockfilejobs.cpp`.
 
@@ -41,8 +41,8 @@ pub(crate) fn is_requested(call: &DavCall) -> bool {
 pub(crate) async fn response(call: Arc<DavCall>) -> Result<Response<Body>, Failure> {
     call.check_writable()?;
     let queue = call.queue.clone();
-    // Ignore cancellation, so that a disconnect cannot interrupt between taking the lock and
-    // confirming it.
+    // Run under a new `Stop`, which nothing triggers, so that a disconnect cannot interrupt the
+    // request after the lock has been taken.
     queue
         .call_checked(move || Stop::new().scope(|| lock_or_unlock(&call)))
         .await

@@ -190,6 +190,8 @@ impl Search {
         let drive = &service.drive;
         let required = self.condition.required();
 
+        // Use the narrowest source of candidates that the condition allows: known IDs, else the
+        // recent files, else a search by name.
         let candidate_ids = required.iter().find_map(|condition| match condition {
             Condition::Favorite => Some(favorites.iter().copied().collect()),
             Condition::Id(id) => Some(vec![service.node_from_file_id(*id)]),
