@@ -12,9 +12,10 @@ use parking_lot::Condvar;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// How many steps a job may take before its first pause. Each step reads one manifest page, which
-/// covers 256 MiB, so a 10 GB file is committed without pausing while a maliciously crafted file
-/// costs only a fraction of a second.
+/// How many steps (calls to [`DetachedJobPermit::may_continue`]) a job may take before its first
+/// pause. A commit takes one step per manifest page, which covers 256 MiB of a file. A 10 GB file
+/// is therefore committed without pausing, while a maliciously crafted file costs only a fraction
+/// of a second.
 pub(crate) const STEPS_BEFORE_PAUSE: usize = 100;
 
 /// Decides whether a job may continue after its client has disconnected.

@@ -180,6 +180,7 @@ impl UserQueue {
         T: Send + 'static,
         E: From<Error> + Send + 'static,
     {
+        // The permit decides whether work marked with `stop::finish` continues after cancellation.
         let permit = DetachedJobPermit::new(self.pool.clone(), self.user.clone());
         let stop = Stop::with_finish(move || permit.may_continue());
         let (work, receiver) = job::work(self.span.clone(), stop.clone(), job);

@@ -75,8 +75,8 @@ impl ZipEntry {
         content_length(position.saturating_sub(self.content_start())).min(self.size_bytes)
     }
 
-    /// Returns the header of the block that holds the content byte at `offset`, and the content in
-    /// that block.
+    /// Returns the header of the block that holds the content byte at `offset`, and the range of
+    /// the content that the block covers.
     pub fn block(&self, offset: u64) -> (Vec<u8>, Range<u64>) {
         let start = offset - offset % BLOCK_BYTES;
         let end = start.saturating_add(BLOCK_BYTES).min(self.size_bytes);
@@ -159,7 +159,7 @@ impl ZipEntry {
             DIRECTORY_RECORD,
             &MADE_BY.to_le_bytes(),
             &self.common_fields(self.crc.unwrap_or_default(), &extra),
-            // There is no comment, and only one disk.
+            // The comment's length, the disk number and the internal attributes are all 0.
             &[0; 6],
             &self.attributes().to_le_bytes(),
             &to_u32_field(self.start).to_le_bytes(),

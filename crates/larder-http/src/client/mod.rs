@@ -161,7 +161,7 @@ impl HttpClient {
     /// Closes the idle connections. Requests in progress are not affected.
     pub fn close_idle(&self) {
         let new = new_pool(&self.connector, self.options);
-        // The binding makes the old pool outlive the lock guard.
+        // Bind the old pool, so that its connections are closed after the lock is released.
         let _old = std::mem::replace(&mut *self.pool.write(), new);
     }
 }

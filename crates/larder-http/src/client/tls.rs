@@ -237,7 +237,8 @@ impl Trusted {
         };
 
         // WebPKI rejects a server that presents a CA certificate, even one that the system trusts.
-        // It does so after checking the validity period, but before checking the name.
+        // Accept such a trusted certificate here. WebPKI has already checked its validity period,
+        // so only the name is left to check.
         let is_ca = matches!(
             rejected,
             rustls::Error::InvalidCertificate(CertificateError::Other(_))
