@@ -92,6 +92,7 @@ impl Connection {
 
         let mut stop = self.stop.clone();
         let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
+        // At shutdown, a new connection still has until the deadline to finish its handshake.
         let stopped = async {
             let _ = stop.wait_for(|stop| *stop).await;
             tokio::time::sleep_until(deadline).await;
@@ -104,6 +105,7 @@ impl Connection {
 
         match outcome {
             Ok(Ok(Some(stream))) => self.serve(stream).await,
+            // The client was redirected to HTTPS, or was validating an ACME challenge.
             Ok(Ok(None)) => {}
             Ok(Err(error)) => tracing::debug!(peer = %self.peer, %error, "TLS handshake failed"),
             Err(_) => tracing::debug!(peer = %self.peer, "TLS handshake timed out"),
@@ -177,7 +179,7 @@ impl Connection {
             let reason = pending_reason.next().await;
             if matches!(reason, Some(CloseReason::Shutdown)) {
                 // A new connection may be about to send its first request, and hyper would close it
-                // without reading.
+                // without reading. If it has already sent a request, this returns immediately.
                 let _ =
                     tokio::time::timeout_at(first_request_deadline, request_received.notified())
                         .await;
@@ -185,6 +187,8 @@ impl Connection {
             reason
         };
 
+        // Serve requests until the connection ends or must be closed. The result is `None` if the
+        // last response did not finish within its grace period.
         let result = tokio::select! {
             biased;
             result = connection.as_mut() => Some(result),
@@ -205,15 +209,16 @@ impl Connection {
         };
         if let Some(Err(error)) = result {
             tracing::debug!(peer = %self.peer, %error, "connection failed");
-            // `is_timeout` is true for an idle connection, whose last response may still be in the
-            // send queue. It is false for a stalled transfer.
+            // A timeout means only that no further request arrived, so the last response may still
+            // need the wait below. After any other error, including a stalled transfer, give up.
             if !error.is_timeout() {
                 return;
             }
         }
 
         // The end of a paused download may still be in the send queue, which the kernel discards a
-        // few minutes after the socket is closed.
+        // few minutes after the socket is closed. Keep the socket open until the queue is empty.
+        // `pending_reason` is empty once it has yielded its reason.
         let was_told_to_close = pending_reason.is_empty();
         if account.may_pause() && !was_told_to_close && !self.open_socket.is_upgraded() {
             // SAFETY: without an upgrade, hyper's connection owns the socket until this function
@@ -338,8 +343,8 @@ async fn drain_body(
     let Some(rest) = rest else { return true };
     let is_drained = rest.drain().await;
     if !is_anonymous {
-        // An anonymous client's connection stays idle, so that reading the response slowly cannot
-        // keep others from connecting either.
+        // Only an authenticated client's connection becomes busy again. An anonymous client could
+        // otherwise keep others from connecting by reading the response slowly.
         slot.busy();
     }
     is_drained

@@ -348,6 +348,7 @@ impl ConnectionSlot {
                 && !connection.is_closing
                 && !connection.has_websocket_slot
         };
+        // There is nothing to do if the connection already counts toward this user.
         if state.connections.get(&self.id).is_none_or(belongs_to_user) {
             return true;
         }

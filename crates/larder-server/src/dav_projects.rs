@@ -115,7 +115,8 @@ impl DavProjects {
         let drive = self.visible_drive(&caller, &source)?;
         let is_unfiltered_home =
             source.number == ProjectNumber::HOME && Arc::ptr_eq(&drive, &source.drive);
-        // The past counts as another project, so that files can be copied from it to the present.
+        // A view of a project at an earlier time counts as another project, so that files can be
+        // copied from that view to the present.
         let is_cross_project = destination.as_ref().is_some_and(|(_, destination)| {
             destination.number != source.number
                 || destination.drive.past_time() != source.drive.past_time()
@@ -133,7 +134,7 @@ impl DavProjects {
         let service = if destination.is_none() && is_unfiltered_home && name == HOME {
             self.home_service.clone()
         } else {
-            // Let the per-project roles determine access.
+            // `user.role` only caps the role in each view, so `Owner` lets those roles decide.
             user.role = Role::Owner;
             let mut views = vec![view_of(&source, Name::new(&*name)?, drive)];
             if let Some((name, destination)) = destination {
@@ -344,8 +345,8 @@ pub(crate) fn id_offset(project: &ProjectHandle) -> u64 {
     larder_services::id_offset(project.number, &project.id)
 }
 
-/// Returns the action that a request performs on a project. Writes by viewers are rejected by the
-/// service itself.
+/// Returns the action that must remain permitted during a request. A viewer's write counts as a
+/// read here, because the WebDAV service rejects that write itself.
 fn action(role: Role, is_write: bool) -> ProjectAction {
     if is_write && role != Role::Viewer {
         ProjectAction::Write

@@ -71,10 +71,10 @@ async fn accept(
 
     let client_info = describe_client(client.address, &parts.headers);
     let log_in = |login| pages.auth.log_in(login, &parts.headers, client.address);
-    let name = form.field("name");
-    let (new_account_json, mut auth_result) = if name.is_some() {
+    let new_user = form.field("name");
+    let (new_account_json, mut auth_result) = if new_user.is_some() {
         let account = json!({
-            "name": name,
+            "name": new_user,
             "display_name": form.field("display_name"),
             "password": form.field("password"),
         });
@@ -106,7 +106,8 @@ async fn accept(
         return render(&invitation, Some((&accepted, &form)));
     }
 
-    if let Some(user) = name {
+    // A new user's account exists only now, so authenticate it before starting the session.
+    if let Some(user) = new_user {
         let login = Login {
             user,
             ..form::parse_login(&form)

@@ -162,9 +162,11 @@ impl ConnectionGate {
         })
     }
 
-    /// Records whether the response that will be sent next is live. Only a successful response
-    /// clears the flag, because it has passed the check, and that check also covers any unsent
-    /// bytes of earlier responses.
+    /// Records whether the response that will be sent next is live.
+    ///
+    /// Bytes of an earlier live response may still be unsent. A successful response has passed the
+    /// check, which covers those bytes too, so it clears the flag. An error response may come from
+    /// a failed check, so it leaves the flag unchanged.
     pub(crate) fn record_response(&self, response: &Response) {
         let has_length = response.body().size_hint().exact().is_some()
             || response.headers().contains_key(header::CONTENT_LENGTH);
@@ -232,6 +234,7 @@ async fn close_on_lease_expiry<S>(
     watched: Arc<Mutex<WatchedSocket<S>>>,
 ) {
     connection_gate.gate.lease_expired().await;
+    // Without a live response the socket stays open, because the lease may be regained.
     while !connection_gate.is_live.load(Ordering::SeqCst) {
         tokio::time::sleep(LEASE_POLL_INTERVAL).await;
         connection_gate.gate.lease_expired().await;
@@ -358,7 +361,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GatedStream<S> {
         let total = parts.iter().map(|part| part.len()).sum();
         let released = ready!(this.poll_released(context, total))?;
         let polled = this.socket_state.poll(context, |socket, context| {
-            // A vectored write cannot stop after the released bytes, so write a single part then.
+            // If only some bytes are released, write from the first part alone, because a vectored
+            // write cannot be told where to stop.
             if released < total
                 && let Some(first) = parts.iter().find(|part| !part.is_empty())
             {

@@ -120,8 +120,8 @@ impl Remainder {
 }
 
 impl RequestBody {
-    /// Waits for more data. Fails if an anonymous client takes too long or has too many requests
-    /// waiting.
+    /// Called while the body has no data ready. Resolves to an error if an anonymous client takes
+    /// too long or has too many requests waiting, and otherwise stays pending.
     fn poll_wait(&mut self, context: &mut Context<'_>) -> Poll<BodyError> {
         if let BodyWait::NotYet = self.wait {
             self.wait = match self.account.begin_anonymous_wait() {

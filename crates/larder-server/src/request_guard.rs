@@ -70,8 +70,8 @@ impl RequestGuard {
     /// URLs.
     pub(crate) fn prepare_request<B>(&self, request: &mut Request<B>, peer: IpAddr) -> Client {
         let mut client = self.proxies.client(peer, request.headers());
-        // A client counts as local only if its request has no forwarding headers, so there is no
-        // need to look for them again.
+        // Forwarding headers from a peer that is not a trusted proxy suggest a missing setting. A
+        // local client is already known to have no such headers.
         let may_be_forwarded = !client.is_proxied() && !client.is_local;
         if may_be_forwarded && forwarded::has_client_address(request.headers()) {
             self.warn_about_untrusted_proxy(peer);
@@ -81,6 +81,7 @@ impl RequestGuard {
         // A request for a different host is not local. It came either through a proxy that added no
         // headers, or from a page that uses DNS rebinding.
         let targets_this_machine = || {
+            // The first test is only a shortcut that avoids parsing the host.
             (public_url.is_none() && host_is_ipv4(request))
                 || direct_host(request).is_none_or(|host| self.hosts.is_local_name(host.host()))
         };
@@ -93,9 +94,12 @@ impl RequestGuard {
         client
     }
 
-    /// Returns the base path that applies to a request. The request URL may not start with the base
-    /// path, either because the proxy stripped it, or because the client bypassed the proxy. Such a
-    /// client may even run on the same machine as the proxy.
+    /// Returns the base path that applies to a request. Without a public URL, this is the prefix
+    /// that a trusted proxy reports.
+    ///
+    /// The public URL's base path applies if the request URL starts with it, or if a trusted proxy
+    /// forwarded the request and may have stripped it. Coming from the proxy's address is not
+    /// enough, because a client on the proxy's machine can bypass the proxy.
     fn base<B>(&self, request: &Request<B>, client: Client) -> Option<BasePath> {
         let Some(public_url) = &self.hosts.public_url else {
             if !client.is_proxied() {

@@ -47,7 +47,8 @@ use tracing::{Instrument, Level, Span};
 /// do not know, because a known scheme would make them show their own password prompt.
 const PAGE_CHALLENGE: HeaderValue = HeaderValue::from_static("Session realm=\"Larder\"");
 
-/// Returns true if a response carries a file or an archive, and holds at most 3 MiB of memory.
+/// Returns true if the client may pause this response for a long time. Only files and archives
+/// qualify, which are the responses with Accept-Ranges. A large archive holds too much memory.
 fn is_pausable_download(response: &Response) -> bool {
     let is_download = response.headers().contains_key(header::ACCEPT_RANGES);
     let extensions = response.extensions();
@@ -432,8 +433,8 @@ impl HttpService {
         };
 
         if let Some(attempt) = attempt {
-            // Never finish the attempt as a success, because only a real login may mark an address
-            // as known. `Busy` refunds the attempt without doing that.
+            // A 404 counts as a wrong code. Any other attempt is refunded by reporting it as
+            // `Busy`, because a success would mark the address as one that a user logged in from.
             let outcome = match response.status() {
                 StatusCode::NOT_FOUND => Rejection::BadCredentials,
                 _ => Rejection::Busy,
@@ -633,8 +634,8 @@ impl HttpService {
         }
     }
 
-    /// Admits a file request and returns its caller, without the client description filled in.
-    /// Waits if the caller is over the rate limit.
+    /// Applies [`Self::admit`] and the rate limit for files to the result of authentication, and
+    /// waits if the sender is over that limit. Does not set `Caller::client`.
     async fn admit_to_files(
         &self,
         caller: Result<Caller, Rejection>,
@@ -681,6 +682,7 @@ impl HttpService {
         if has_credentials && connection.is_password_event_due(Some(address)) {
             self.auth.events().record_use(&with_client());
         }
+        // From time to time, update when the token or session was last used.
         if self.auth.services().callers().is_use_due(caller) {
             let services = self.auth.services().clone();
             let caller = with_client();

@@ -114,7 +114,8 @@ pub(crate) struct LimitedStream<S> {
     close_step: CloseStep,
 }
 
-/// The steps of closing a connection.
+/// The steps of closing a connection, in order. The draining steps are usually skipped, and each
+/// holds a scratch buffer.
 enum CloseStep {
     Open,
     /// Draining the rest of a rejected body while the client is still sending it. KDE's WebDAV
@@ -163,8 +164,8 @@ impl<S> LimitedStream<S> {
     }
 }
 
-/// Waits for as long as a client may stall: for `timeout`, and then for a pause if `account` allows
-/// one.
+/// Waits for as long as a client may stall: for `timeout`, plus [`MAX_PAUSE`] if `account` allows
+/// the transfer to pause.
 pub(crate) async fn stall_limit(account: &ConnectionAccount, timeout: Duration) {
     let mut timer = StallTimer::new(timeout);
     let _timed_out = std::future::poll_fn(|context| timer.poll::<()>(account, context)).await;
@@ -238,13 +239,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
         // bandwidth.
         let wanted = if inside_body { buffer.remaining() } else { 0 };
         this.update_account();
-        let Poll::Ready(allowed) = this.up.poll_allowed(context, StreamClass::Bulk, wanted) else {
+        let Poll::Ready(granted) = this.up.poll_allowed(context, StreamClass::Bulk, wanted) else {
             // Waiting for bandwidth is not a stall of the peer.
             this.read_stall.stop();
             return Poll::Pending;
         };
         let allowed = if inside_body {
-            allowed
+            granted
         } else {
             buffer.remaining()
         };
@@ -263,6 +264,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
             Poll::Ready(Ok(())) => {}
             Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
             Poll::Pending if inside_body => return this.read_stall.poll(&this.account, context),
+            // Only a body can stall here. hyper has its own timeout for request heads.
             Poll::Pending => {
                 this.read_stall.stop();
                 return Poll::Pending;

@@ -3,11 +3,12 @@
 //!
 //! argon2 runs once per set of credentials, on a small pool of blocking threads, and the result is
 //! cached under a keyed hash. Attempts are counted against a rate limit before argon2 runs, so that
-//! password guessing cannot overload the server. Correct passwords do not count against that limit,
-//! so they could still fill the pool. Senders therefore take turns on the pool, and users who
-//! connect from an address they have logged in from before get a separate pool. Repeating the same
-//! wrong password is not counted either, so that a device that keeps sending an old password does
-//! not lock its user out.
+//! password guessing cannot overload the server. Two kinds of attempts are not counted:
+//!
+//! - Correct passwords. These could still fill the pool, so clients take turns on it, and users who
+//!   connect from a known address (one they have logged in from before) get a separate pool.
+//! - Repeats of the same wrong password, so that a device that keeps sending an old password does
+//!   not lock its user out.
 
 use super::basic_header::{encoded_pair, parse_credentials};
 use super::login_limiter::{Attempt, LoginLimiter, network};
@@ -168,6 +169,7 @@ impl Auth {
         } = login;
         let header_value =
             |text: String| HeaderValue::try_from(text).map_err(|_| Rejection::BadCredentials);
+        // Turn the login into headers, so that it shares the caches and limits of `authenticate`.
         let pair = STANDARD.encode(format!("{user}:{password}"));
         let mut headers = request_headers.clone();
         headers.remove(CODE_HEADER);
@@ -256,8 +258,8 @@ impl Auth {
         .await
     }
 
-    /// Verifies the password, and the code if the user needs one. Caches `guess` if the password
-    /// is wrong.
+    /// Verifies the password, and the code if the user needs one. A wrong password is cached in
+    /// `wrong_passwords` under the key `guess`.
     async fn check(
         &self,
         login: Login,
@@ -328,7 +330,8 @@ impl Auth {
     pub(crate) fn begin_attempt(&self, name: &str, address: IpAddr) -> Result<Attempt, Rejection> {
         let mut login_limiter = self.login_limiter.lock();
         let attempt = login_limiter.take(address, name, tick());
-        // Known addresses are exempt from some limits, so a lookup may help the next attempt.
+        // If the attempt is over a limit, look up where this user has logged in before. Those
+        // addresses are exempt from some limits, so the next attempt may be admitted.
         if attempt.is_err()
             && let Ok(guard) = self.address_lookup_permit.clone().try_acquire_owned()
             && login_limiter.claim_address_lookup(name)
@@ -399,9 +402,10 @@ impl Auth {
         ok_or_reject(checked.map_err(|_| Rejection::Busy)?)
     }
 
-    /// Returns true if the password alone authenticates `caller`. This is false for a caller who
-    /// sent a code, even if the user has just removed the second factor, because the cached
-    /// password would otherwise remain sufficient after a new factor is added.
+    /// Returns true if the password alone authenticates `caller`: the user has no second factor,
+    /// and the account has not changed since the check. The second condition rules out a caller
+    /// who sent a code just before the factor was removed. If that caller were cached, the password
+    /// would remain sufficient after a new factor is added.
     fn password_is_sufficient(&self, caller: &Caller) -> bool {
         matches!(self.services.logins().needs_code(caller), Ok(false))
             && matches!(self.services.callers().revalidate(caller), Ok(true))

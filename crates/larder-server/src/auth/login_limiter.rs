@@ -161,6 +161,7 @@ impl LoginLimiter {
         let keys = match self.buckets.take(&keys, now) {
             Ok(()) => keys,
             Err(wait) => {
+                // If the fallback allowance is used up too, report the wait for the regular one.
                 self.buckets.take(&fallback, now).map_err(|_| wait)?;
                 fallback
             }

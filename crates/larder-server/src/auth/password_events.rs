@@ -83,9 +83,9 @@ impl BucketKey for Key {
     }
 }
 
-/// The address of the last client whose password use was checked against the event rate limit on a
-/// connection, and the time of that check. Applications send the password with every request, and
-/// consulting the rate limit each time would take longer than checking the password.
+/// Spares a connection from consulting the event rate limit for every request. Applications send
+/// the password each time, and the rate limit takes longer to check than the cached password. Holds
+/// the client address and the time of the last check.
 #[derive(Default)]
 pub(crate) struct PasswordUse(Option<(Option<IpAddr>, Tick)>);
 

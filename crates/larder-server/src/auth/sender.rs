@@ -25,6 +25,7 @@ pub(crate) async fn caller(
     }
     if let Some(token) = device_token::bearer_or_password_token(headers) {
         match device_token::caller(auth.services(), &token.text) {
+            // The text may be a password that only looks like a token, so try it as one below.
             Err(Rejection::BadCredentials) if token.may_be_password => {}
             result => return result,
         }

@@ -159,6 +159,7 @@ impl Limiter {
                 let until_next_check = clock::until_next_minute().min(CLOCK_CHECK_INTERVAL);
                 tokio::select! {
                     () = tokio::time::sleep(until_next_check), if is_scheduled => self.apply(),
+                    // The change is already applied, but may affect `is_scheduled`.
                     () = self.changed.notified() => {}
                 }
             }
@@ -221,8 +222,8 @@ impl Limiter {
     }
 }
 
-/// The server-wide limits are left out, because they protect the server's connection, which peers
-/// do not use.
+/// Reports the limits that a device must apply itself, for example to transfers with its peers. The
+/// server-wide limits are left out, because they protect only the server's own connection.
 impl DeviceLimits for Limiter {
     fn current(&self, user: &str, device: &str) -> WireLimits {
         let table = self.table.lock();

@@ -70,6 +70,7 @@ impl Shaper {
 }
 
 impl ShaperState {
+    /// Hands out all grants that are due, and returns the next step, which is never a `Grant`.
     fn process_due_grants(&mut self) -> ThrottleStep {
         loop {
             match self.throttle.poll(tick()) {
@@ -126,9 +127,8 @@ impl LimitNode {
 
     /// Changes the rate, with immediate effect.
     pub(crate) fn set_limit(&self, limit: Option<Rate>) {
-        // When adding a limit, set `is_limited` before the throttle enforces it. When removing a
-        // limit, clear `is_limited` only after the throttle has been updated, so that streams keep
-        // using the throttle until the waiting streams can be granted their bytes.
+        // Streams bypass the throttle while `is_limited` is false, so it must be true whenever the
+        // throttle has a limit: set it before adding a limit, and clear it after removing one.
         if limit.is_some() {
             self.is_limited.store(true, Ordering::Release);
         }

@@ -56,8 +56,8 @@ pub(crate) async fn rewrite_destination(
     caller: &Caller,
     headers: &mut HeaderMap,
 ) -> Result<()> {
-    // The iOS app does not create folders itself, and its library adds this header only to plain
-    // uploads.
+    // This header makes the upload create missing folders. The iOS app relies on that, but sends
+    // the header only with uploads that are not chunked.
     headers.insert("x-nc-webdav-auto-mkcol", HeaderValue::from_static("1"));
     let Some((path, files)) = urls::destination(headers) else {
         return Ok(());

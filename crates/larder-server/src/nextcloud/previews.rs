@@ -13,9 +13,12 @@ const CORE_PATHS: [&str; 2] = ["/core/preview", "/core/preview.png"];
 const THUMBNAIL_PREFIX: &str = "/apps/files/api/v1/thumbnail/";
 
 /// Returns the resource that a request refers to, or `None` if it is not a Nextcloud WebDAV
-/// request. A preview request is first rewritten to its file's URL. A SEARCH is rewritten to the
-/// project list, because its body specifies the scope. So are the Android app's probes of the same
-/// URL: OPTIONS before each search, and HEAD to learn how to log in.
+/// request. Two kinds of requests are rewritten first:
+///
+/// - A preview request gets the URL of its file.
+/// - A request for `/remote.php/dav` gets the URL of the project list. Clients send SEARCH there,
+///   with the scope in the body. The Android app also sends OPTIONS before each search, and HEAD to
+///   learn how to log in.
 pub(crate) fn resolve_target<B>(request: &mut Request<B>) -> Option<UrlTarget> {
     if let Some(file) = file_url(request.uri()) {
         *request.uri_mut() = file;

@@ -187,9 +187,9 @@ impl PushStream {
         socket.send(Message::text("authenticated")).await?;
 
         let changed = self.changed.clone();
-        let mut next = Instant::now();
+        let mut next_allowed_at = Instant::now();
         loop {
-            let pause = sleep_until(next);
+            let pause = sleep_until(next_allowed_at);
             let due = async {
                 pause.await;
                 changed.notified().await;
@@ -198,12 +198,12 @@ impl PushStream {
                 // Cannot fail, because `Services` owns the sender.
                 _ = access_changes.changed() => true,
                 // Check at every heartbeat too, because credentials can expire. Other messages are
-                // ignored: clients only send `listen notify_file_id`, after which a server may
-                // still send notifications without IDs.
+                // ignored. Clients send only `listen notify_file_id`, which asks for file IDs in
+                // notifications, and a server need not comply.
                 received = socket.receive() => matches!(received?, Received::Heartbeat),
                 () = due => {
                     socket.send(Message::text("notify_file")).await?;
-                    next = Instant::now() + MIN_INTERVAL;
+                    next_allowed_at = Instant::now() + MIN_INTERVAL;
                     false
                 }
             };

@@ -51,6 +51,7 @@ pub(crate) fn files(
     let end = offset + number("limit").unwrap_or(DEFAULT_LIMIT).clamp(1, MAX_LIMIT);
 
     let mut entries = Vec::new();
+    // The number of matches so far in all projects, including those before `offset`.
     let mut count = 0;
     for project in services.access().visible_projects(caller)?.iter() {
         let project = services

@@ -127,7 +127,8 @@ impl ShareCall {
         }))
     }
 
-    /// Returns the settings given in the request. An empty value clears a setting.
+    /// Returns the settings given in the request. An absent parameter leaves its setting unchanged
+    /// (`None`), and an empty expiry date or password clears that setting (`Some(None)`).
     fn requested_update(&self) -> Result<ShareUpdate> {
         // Reject `hideDownload` rather than ignoring it, because the user would rely on downloads
         // being disabled.
@@ -175,6 +176,7 @@ impl ShareCall {
     fn link(&self, services: &Services, caller: &Caller) -> Result<LinkWithPath> {
         let mut links = own_links(services, caller)?;
         links.retain(|link| numeric_id(&link.share).to_string() == self.link_id);
+        // Numeric IDs are truncated, so two links can share one. Do not guess which is meant.
         if links.len() != 1 {
             return Err(Error::not_found("there is no such link"));
         }

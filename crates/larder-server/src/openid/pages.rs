@@ -158,6 +158,7 @@ async fn finish(
 
     match pages.call(identify).await {
         Ok((_, Some((_, session)))) => pages.complete_login(&return_to, &session, is_secure),
+        // The identity is not linked to a user yet, so keep the login pending and ask for one.
         Ok((identity, None)) => {
             let no_problem = "";
             let response = pages.link_page(StatusCode::OK, &identity, no_problem);

@@ -352,10 +352,10 @@ impl ProviderSettings {
             ("redirect_uri", &self.redirect_url),
         ];
 
-        // RFC 6749 § 2.3.1 requires the client ID and the secret to be percent-encoded before they
-        // are joined.
         match &self.client_secret {
             Some(ClientSecret(secret)) if metadata.accepts_basic_auth() => {
+                // RFC 6749 § 2.3.1 requires the client ID and the secret to be percent-encoded
+                // before they are joined.
                 let credentials = format!(
                     "{}:{}",
                     percent::encoded(&self.client_id),

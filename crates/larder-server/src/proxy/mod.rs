@@ -140,7 +140,8 @@ impl TrustedProxies {
             };
         }
 
-        // If the list contains trusted proxies only, the first of them sent the request itself.
+        // Follow the forwarded addresses backward until one is not a trusted proxy. If all of them
+        // are trusted, the farthest proxy sent the request itself.
         let mut client = Client {
             address: peer,
             proxy_count: 1,

@@ -107,6 +107,7 @@ impl DownloadCounter {
         C: FnOnce() -> F + Send + 'static,
         F: Future<Output = Result<bool>> + Send + 'static,
     {
+        // The stream's state is the inner body and `count`, which is `None` once it was called.
         let next = move |(mut body, mut count): (Body, Option<C>)| {
             let downloads = self.clone();
             async move {

@@ -203,13 +203,12 @@ impl Shares {
                 .is_admitted(&link, request.headers(), client.address)
                 .await;
             match is_admitted {
-                // If the user navigates back to the password form, the browser submits it again
-                // even though it is already admitted. The arm with `prompt` handles that
-                // submission.
                 Ok(true) if !is_password_submission(&request) => {}
                 Ok(false) if link.downloads_left == Some(0) => {
                     return Err(Error::not_found("no downloads are left"));
                 }
+                // The client still has to enter the password, or is submitting the form again,
+                // which happens if an admitted user navigates back to it.
                 Ok(_) => return Ok(self.passwords.prompt(request, &link, client).await),
                 Err(rejection) => return Ok(rejection_response(&rejection)),
             }
@@ -250,6 +249,7 @@ impl Shares {
 
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let is_permitted_read = is_read && link.kind.allows_read();
+        // If the link accepts no uploads, `show` gets every request, and rejects all but reads.
         if is_permitted_read || !link.kind.allows_upload() {
             return self.show(request, shared, &link, client.address).await;
         }
@@ -300,8 +300,8 @@ impl Shares {
             }
         }
 
-        // The expiry wraps the body that counts the download, so the download is counted first.
-        // Counting would fail once the parcel has expired.
+        // A parcel is a one-time link. Its download must be counted before it expires, because
+        // counting fails afterward, so this wrapper goes around the counting one.
         let is_parcel = link.parcel_version.is_some();
         if is_get
             && is_parcel

@@ -216,8 +216,9 @@ fn has_cookie(services: &Services, link: &ShareLink, headers: &HeaderMap) -> boo
     })
 }
 
-/// Returns the context under which a link's cookie is encrypted. It changes with the password, and
-/// differs from the context of any pagination cursor.
+/// Returns the context under which a link's cookie is encrypted. It includes the password's hash,
+/// so a new password invalidates old cookies. Its prefix sets cookies apart from other values that
+/// the same cipher encrypts, such as pagination cursors.
 fn cookie_context(link: &ShareLink) -> String {
     format!(
         "password of link {} {}",

@@ -13,7 +13,8 @@ use larder_http::pages::escape_html;
 
 /// The methods allowed on an upload link.
 const ALLOWED_METHODS: &str = "GET, HEAD, POST, PUT";
-/// The start of the query that reports how many files were added.
+/// The start of the query that reports how many files were added. `plain` selects this page rather
+/// than the web app.
 const ADDED_PARAM: &str = "plain&added=";
 
 /// Handles a request for a link that accepts uploads. `publisher` adds the files to the folder, and

@@ -28,6 +28,7 @@ pub struct Validity {
 impl Validity {
     /// Reads the validity of a certificate in DER. Returns `None` if it cannot be read.
     pub(crate) fn parse(certificate: &[u8]) -> Option<Self> {
+        // A certificate is a sequence whose first element is the sequence of signed fields.
         let mut signed = DerValues(certificate).sequence()?.sequence()?;
         let (first, _) = signed.next()?;
         if first == VERSION {
