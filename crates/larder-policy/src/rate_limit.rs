@@ -83,8 +83,8 @@ pub struct Throttle {
     next_level: u64,
     next_ticket: u64,
     consecutive_urgent: u32,
-    /// The virtual time of the fair queue, measured in bytes. It is the position at which the
-    /// latest grant started.
+    /// The start of the latest grant in virtual time, a clock that counts bytes instead of seconds.
+    /// To share the bandwidth fairly, the level that is furthest behind on this clock goes first.
     virtual_time_bytes: u64,
 }
 
@@ -103,7 +103,7 @@ struct Node {
     /// The number of requests queued at this level and below it.
     waiting_requests: usize,
     last_grant_at: Tick,
-    /// The end of this level's latest grant, in the virtual time of the fair queue.
+    /// The end of this level's latest grant, on the clock of `Throttle::virtual_time_bytes`.
     served_bytes: u64,
 }
 
@@ -335,7 +335,7 @@ impl Throttle {
         }
 
         let ticket = self.levels[&level].queues[class as usize][0];
-        // The stream makes a new request for its next grant.
+        // Dequeue the request even if it was granted only in part. The stream requests the rest.
         self.cancel(ticket);
         self.consecutive_urgent = if class == StreamClass::Reader {
             self.consecutive_urgent + 1

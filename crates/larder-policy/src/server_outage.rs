@@ -33,7 +33,8 @@ pub enum ReadWait {
 pub struct ServerOutage {
     /// The last value of the counter that increases whenever data arrives.
     received: u64,
-    received_at: Tick,
+    /// When data last arrived, or when the server became unreachable, whichever is later.
+    silent_since: Tick,
     outage: Option<Outage>,
 }
 
@@ -50,7 +51,7 @@ impl ServerOutage {
         if self.received != received {
             *self = Self {
                 received,
-                received_at: now,
+                silent_since: now,
                 outage: None,
             };
         }
@@ -60,7 +61,7 @@ impl ServerOutage {
     /// Records that a read timed out. An outage starts if nothing has been received for the given
     /// duration.
     pub fn record_timeout(&mut self, now: Tick, max_silence: Duration) {
-        if self.outage.is_none() && now.since(self.received_at) >= max_silence {
+        if self.outage.is_none() && now.since(self.silent_since) >= max_silence {
             self.outage = Some(Outage {
                 wait_until: now,
                 next_probe_at: now.after(PROBE_INTERVAL),
@@ -73,7 +74,7 @@ impl ServerOutage {
     /// timed out yet.
     pub fn record_unreachable(&mut self, now: Tick, is_first: bool, max_silence: Duration) {
         if is_first {
-            self.received_at = now;
+            self.silent_since = now;
         }
         self.record_timeout(now, max_silence);
     }

@@ -338,7 +338,7 @@ fn split_limit_and_windows(text: &str) -> Option<(&str, &str)> {
     let first_end = text.find(char::is_whitespace)?;
     let rest = text[first_end..].trim_start();
     let second_end = text.len() - rest.len() + rest.find(char::is_whitespace).unwrap_or(rest.len());
-    // The second word names days, unless it is the unit of `2 MiB/s`.
+    // The limit is either two words, as in `2 MiB/s`, or one, as in `2MiB/s`.
     let end = if Rate::parse_limit(&text[..second_end]).is_ok() {
         second_end
     } else {
@@ -367,6 +367,7 @@ fn parse_rclone_rate(text: &str) -> Option<Rate> {
         _ => (text, 10),
     };
     let bytes = number.parse::<f64>().ok()? * f64::from(1u32 << shift);
+    // The parser rejects a rate that is out of range, whereas `Rate::new` would clamp it.
     format!("{bytes}B/s").parse().ok()
 }
 

@@ -161,7 +161,7 @@ struct Run {
 
 struct PrefetchedFile {
     bytes: u64,
-    /// The file is written off once [`Run::read_bytes`] reaches this value.
+    /// If the file is still unread when [`Run::read_bytes`] reaches this value, the run forgets it.
     expires_at_bytes: u64,
 }
 
@@ -191,13 +191,14 @@ impl Run {
             let room = MAX_WINDOW_BYTES.saturating_sub(self.prefetched_bytes + self.credit_bytes);
             earned_bytes = room.clamp(bytes, GROWTH * bytes);
         } else if !is_first && self.path != read.path {
-            // Searches go forward, which is of no use to someone who browses photos backward.
+            // A miss triggers a search, unless it is a step back to a large file. Searches go
+            // forward in name order, which is of no use to someone who browses photos backward.
             let is_backward = match self.path.split_last() {
                 Some(((_, last_name), last_folders)) => last_folders == folders && name < last_name,
                 None => false,
             };
             self.has_missed |= !is_backward || read.size_bytes <= SMALL_FILE_BYTES;
-            // The file may be new, or may have been evicted, and the same goes for its neighbors.
+            // This file was missing, so its folder may contain other new or evicted files.
             let parent = folders.last().map_or(NodeId::ROOT, |(folder, _)| *folder);
             self.exhausted_folders.remove(&parent);
         }
@@ -208,7 +209,7 @@ impl Run {
         self.read_bytes += bytes;
 
         if !self.resembles_reads(name, read.size_bytes) {
-            if !self.has_extension_of(name) {
+            if !self.reads_extension_of(name) {
                 self.extensions.push(extension(name).to_vec());
             }
             self.reads_large_files |= read.size_bytes > SMALL_FILE_BYTES;
@@ -229,7 +230,7 @@ impl Run {
         self.path = read.path;
     }
 
-    fn has_extension_of(&self, name: &Name) -> bool {
+    fn reads_extension_of(&self, name: &Name) -> bool {
         self.extensions.len() > MAX_EXTENSIONS
             || self
                 .extensions
@@ -238,7 +239,7 @@ impl Run {
     }
 
     fn resembles_reads(&self, name: &Name, size_bytes: u64) -> bool {
-        self.has_extension_of(name) && (self.reads_large_files || size_bytes <= SMALL_FILE_BYTES)
+        self.reads_extension_of(name) && (self.reads_large_files || size_bytes <= SMALL_FILE_BYTES)
     }
 
     /// Returns true after a miss, or once a fifth of the prefetched files have been read. Refilling
@@ -286,7 +287,7 @@ struct Search<'a> {
 
 impl Search<'_> {
     /// Visits the folder of the last file read, then its subfolders, and then the same for each
-    /// parent.
+    /// parent up to [`Run::scope_depth`].
     fn visit_scope(&mut self) -> ControlFlow<()> {
         let path = self.run.path.clone();
         for depth in (self.run.scope_depth..path.len()).rev() {

@@ -104,7 +104,8 @@ impl LocalAliases {
             names.contains(real_name) && aliased.iter().all(|(_, other)| *other != real_name)
         };
 
-        // An item that regains its real name may in turn free the real name of another item.
+        // An item has regained its real name if that name is listed and is not a sibling's alias.
+        // Dropping the item's alias may make the same true of another item, so search again.
         while let Some(at) = aliased
             .iter()
             .position(|(path, _)| has_real_name(path, &aliased))

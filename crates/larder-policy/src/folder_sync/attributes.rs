@@ -88,14 +88,14 @@ impl Row {
             }
         }
 
-        let before = before.unwrap_or_default();
-        wanted.xattrs = merge_xattrs(current.xattrs, before.xattrs, wanted.xattrs);
+        let xattrs_before = before.unwrap_or_default().xattrs;
+        wanted.xattrs = merge_xattrs(current.xattrs, xattrs_before, wanted.xattrs);
         wanted
     }
 
     /// Returns the common state after copying to the target side, given the resulting `local` and
     /// `remote` items. An attribute that changed only on the target side keeps its old value in the
-    /// common state.
+    /// common state, so that the next round still sees the change and propagates it.
     pub fn synced_after_copy(&self, target: Side, local: ChangeToken, remote: Item) -> CommonState {
         let mut synced = CommonState { local, remote };
         let (Some(current), Some(other)) =

@@ -130,8 +130,8 @@ pub fn plan(rows: &Rows, options: &Options) -> SyncPlan {
 /// Defers to the next round all other actions at or below the old and new path of a conflict copy.
 /// This is needed because the conflict copy may take the place of an item that this plan deletes.
 fn defer_around_conflict_copies(actions: &mut Vec<SyncAction>) {
-    // Apply deletions inside a folder first, so that its conflict copy contains only the changed
-    // items.
+    // If the plan deletes items inside a folder, the folder's conflict copy is deferred instead, so
+    // that the copy will contain only the changed items.
     let mut folders_with_deletions: HashSet<TreePath> = HashSet::new();
     for action in actions.iter() {
         if let SyncAction::Delete(_, path) = action {
@@ -234,6 +234,7 @@ impl DifferingPath<'_> {
     /// needed.
     fn delete(&self, on: Side, plan: &mut SyncPlan) -> Option<SyncAction> {
         if self.is_needed(on.other()) {
+            // An item is being copied into the deleted folder, so recreate the folder.
             return self.copy(on.other(), plan);
         }
         if self.is_needed(on) {
@@ -258,8 +259,8 @@ impl DifferingPath<'_> {
             .is_some_and(|base| base.remote.content.is_folder());
         let stays_folder = is_folder && was_folder;
         if *self.row.state(on) == SideState::Gone && self.is_replaced(on.other()) && !stays_folder {
-            // The path now holds a new item. The old item may still be moved back here, and must
-            // not count as unchanged if it is.
+            // Side `on` removed the old item, and the other side replaced it. Forget the old item,
+            // so that it counts as new rather than unchanged if a user moves it back here.
             plan.actions.push(SyncAction::Forget(self.path.clone()));
         }
 

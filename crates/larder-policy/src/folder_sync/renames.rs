@@ -19,15 +19,15 @@ type Moves<'a> = BTreeMap<&'a [u8], &'a [u8]>;
 /// [`plan`](super::plan()). These are files that also changed on the server, files that may have
 /// been renamed, and files that replaced a folder and so may become conflict copies.
 pub fn files_to_read(rows: &Rows) -> Vec<TreePath> {
-    let mut ids: HashSet<ItemId> = HashSet::new();
-    let mut sizes: HashSet<u64> = HashSet::new();
+    let mut gone_ids: HashSet<ItemId> = HashSet::new();
+    let mut gone_sizes: HashSet<u64> = HashSet::new();
     let gone = rows
         .values()
         .filter(|row| row.local == SideState::Gone)
         .filter_map(|row| row.base.as_ref());
     for base in gone.filter(|base| !base.is_marked_gone(Side::Local)) {
-        ids.insert(base.local.id);
-        sizes.insert(base.local.size_bytes);
+        gone_ids.insert(base.local.id);
+        gone_sizes.insert(base.local.size_bytes);
     }
 
     let needs_read = |row: &Row| match &row.local {
@@ -36,13 +36,16 @@ pub fn files_to_read(rows: &Rows) -> Vec<TreePath> {
             content: ItemContent::Unread(size_bytes),
             ..
         }) => {
-            let is_moved = id.is_known() && ids.contains(id);
+            // A renamed file that is recognized by its id need not be matched by content.
+            let is_moved = id.is_known() && gone_ids.contains(id);
             let was_folder = row
                 .base
                 .as_ref()
                 .is_some_and(|base| base.remote.content.is_folder());
             let is_new = row.base.is_none() && !is_moved;
-            row.remote != SideState::Same || was_folder || (is_new && sizes.contains(size_bytes))
+            row.remote != SideState::Same
+                || was_folder
+                || (is_new && gone_sizes.contains(size_bytes))
         }
         _ => false,
     };
@@ -135,8 +138,8 @@ struct RenamePlanner<'a> {
 }
 
 impl<'a> RenamePlanner<'a> {
-    /// Adds a rename on side `on` for the item previously at `base_path`, if possible. `moves` are
-    /// the other side's moves.
+    /// Adds a rename on side `on`, if possible. The item is at `base_path` in the common state, at
+    /// `from` on side `on`, and at `to` on the other side. `moves` are the other side's moves.
     fn add(&mut self, on: Side, base_path: &'a [u8], [from, to]: [&'a [u8]; 2], moves: &Moves<'a>) {
         // Skip the item if it already moves with a renamed ancestor, or if it would move into
         // itself.

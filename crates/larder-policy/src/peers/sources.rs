@@ -21,7 +21,7 @@ const DEFAULT_PEER_PACE: Duration = Duration::from_millis(5);
 /// Assumed time per chunk for the server until it is measured (2.5 MB/s).
 const DEFAULT_SERVER_PACE: Duration = Duration::from_millis(100);
 /// Probe the server with one chunk after this many chunks have come from peers that are slower than
-/// assumed.
+/// [`DEFAULT_PEER_PACE`].
 const SERVER_PROBE_AFTER_CHUNKS: u32 = 256;
 /// The number of chunks over which the pace is averaged, since chunk sizes vary by a factor of 16.
 const MAX_SAMPLES: u32 = 8;
@@ -110,6 +110,7 @@ pub struct WantedChunks {
     last_progress_at: Tick,
     /// Total time wasted waiting for chunks that peers did not send.
     wasted: Duration,
+    /// Whether the call was created by [`WantedChunks::focused`].
     is_focused: bool,
 }
 
@@ -201,7 +202,8 @@ struct Source {
 impl Source {
     /// Returns the expected time per chunk for an additional part.
     fn cost(&self, now: Tick) -> Duration {
-        // A stalled source stops getting new parts long before its current part times out.
+        // If a busy source has been silent for longer than its pace, use the silence instead. A
+        // stalled source then stops getting new parts long before its current part times out.
         let silence = if self.parts_in_flight > 0 {
             now.since(self.last_activity_at)
         } else {
@@ -273,18 +275,20 @@ impl Sources {
 
         let source = self.source(now, offers[chosen].source);
         let cost = source.cost(now);
-        let max_chunks = (TARGET_PART_DURATION.as_nanos() / cost.as_nanos().max(1)).max(1) as usize;
+        let target_chunks =
+            (TARGET_PART_DURATION.as_nanos() / cost.as_nanos().max(1)).max(1) as usize;
         let max_chunks = if is_server && source.samples == 0 {
             1
         } else if is_server || source.samples == 0 {
-            max_chunks.min(PROBE_CHUNKS)
+            target_chunks.min(PROBE_CHUNKS)
         } else {
-            max_chunks
+            target_chunks
         };
 
         let mut chunks = Vec::new();
         for (index, _) in best.filter(|(_, offer)| *offer == chosen) {
-            // Include chunks that only the server has, to save another round trip.
+            // A focused call has no limit. Chunks that only the server has may also exceed the
+            // limit, which saves another round trip.
             if chunks.len() < max_chunks
                 || wanted.is_focused
                 || (is_server && candidates(index).count() == 1)
@@ -365,13 +369,14 @@ impl Sources {
             source.samples = source.samples.max(1);
         }
 
+        // An abandoned part is not a failure if it went to the server, which has no timeout, or if
+        // the call has not wasted much time yet. The source may get the same chunks again.
+        let may_retry = wanted.wasted < MAX_PART_TIMEOUT || part.timeout.is_none();
+        if outcome == PartOutcome::Abandoned && may_retry {
+            return;
+        }
+
         match outcome {
-            // The source may be retried with a longer timeout if all others are even slower.
-            PartOutcome::Abandoned
-                if wanted.wasted < MAX_PART_TIMEOUT || part.timeout.is_none() =>
-            {
-                return;
-            }
             PartOutcome::Complete => {}
             // Already backing off. The source's other parts fail for the same reason.
             PartOutcome::Failed | PartOutcome::Abandoned if now < source.backoff_until => {}
@@ -402,7 +407,7 @@ impl Sources {
             .any(|source| source.id == id && now < source.backoff_until)
     }
 
-    /// Returns the statistics for a source, discarding stale measurements.
+    /// Returns the statistics for a source, adding it if necessary and discarding a stale pace.
     fn source(&mut self, now: Tick, id: SourceId) -> &mut Source {
         let pace = if id == SourceId::SERVER {
             DEFAULT_SERVER_PACE

@@ -141,8 +141,8 @@ impl ChunkSlab {
         chunk.is_some_and(|chunk| chunk.wanted_by.jobs().contains(&job))
     }
 
-    /// Records that `job` wants the chunk. Returns the chunk's slot, or `None` if the job already
-    /// wants it.
+    /// Records that the job of `request` wants the chunk. Returns the chunk's slot, or `None` if
+    /// the job already wants it.
     pub(super) fn add_job(
         &mut self,
         id: ChunkId,

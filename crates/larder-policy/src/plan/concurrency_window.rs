@@ -12,7 +12,7 @@
 use crate::Tick;
 use std::time::Duration;
 
-/// Minimum window size. One slot is reserved for blocked applications.
+/// Minimum window size. One slot is reserved for blocked applications; *bulk* work gets the rest.
 pub const MIN_IN_FLIGHT: usize = 2;
 /// Maximum window size. Eight calls of one 256 KiB chunk each saturate 100 Mbit/s at 160 ms
 /// latency, and each call costs a connection and a chunk's worth of memory.
@@ -87,9 +87,9 @@ impl ConcurrencyWindow {
 
     fn adjust(&mut self, bytes_per_s: f64) {
         if self.in_trial {
-            // Bulk work gets one request less than the window: size − 2 before the trial, size − 1
-            // during it.
-            let required_gain = 1.0 + 0.5 / (self.size as f64 - 2.0);
+            // Subtract the slot that the trial added, and the slot for blocked applications.
+            let bulk_slots_before = self.size as f64 - 2.0;
+            let required_gain = 1.0 + 0.5 / bulk_slots_before;
             if bytes_per_s < self.base_bytes_per_s * required_gain {
                 self.size -= 1;
                 self.in_trial = false;

@@ -1,5 +1,8 @@
 //! Tracks queued chunks and in-flight requests, and decides when another request may start. Jobs
 //! are tracked in `planner`.
+//!
+//! A *request* is for one chunk, and a *call* is a batch of requests that are sent together. *Bulk*
+//! work is every chunk that no application is blocked on. A *slot* is a chunk's index in the slab.
 
 use super::MAX_SHARED_CALL_CHUNKS;
 use super::chunk::{Chunk, ChunkSlab, Stage};
@@ -197,12 +200,13 @@ impl Dispatcher {
                 self.abandon_call_of(slot, out)
             }
             (Stage::InFlight, Some(class)) if self.admission.allows(class) => {
-                // If reader calls could be freely downgraded to bulk work, bulk work could occupy
-                // every slot and block the next reader.
+                // If this change leaves every possible call busy with bulk work, free one call so
+                // that the next reader is not blocked.
                 if class != Class::READER && self.bulk_in_flight() >= MAX_IN_FLIGHT {
                     self.abandon_call_of(slot, out);
                 }
             }
+            // The chunk has become idle, or its new class may not run.
             (Stage::InFlight, _) => self.abandon(slot, out),
         }
     }
@@ -397,7 +401,8 @@ impl Dispatcher {
 
         let may_start = match &open_call {
             Some(_) if is_grouped => !self.must_wait(slot),
-            // Together, these small files delay other work no more than a single chunk would.
+            // A shared call may always grow to the size of an average chunk, because it then delays
+            // other work no more than a single chunk would.
             Some(call)
                 if kind == CallKind::Shared
                     && call.bytes + size_bytes as usize <= chunker::AVG_BYTES =>
@@ -436,6 +441,7 @@ impl Dispatcher {
         let chunk = self.chunks.get_mut(slot);
         chunk.stage = Stage::InFlight;
         chunk.was_overtaken = false;
+        // Grouping applies only to the first attempt.
         chunk.is_grouped = false;
         self.requests.push(InFlight {
             request: id,

@@ -97,7 +97,7 @@ pub enum PlannerEvent {
     /// The chunk was verified and stored locally.
     Arrived(RequestId),
     /// The chunk was verified but could not be stored, for the given reason. Reads and read-ahead
-    /// use it from memory, and all other jobs that want it fail.
+    /// use it from memory, and user requests and pins that want it fail.
     NotStored(RequestId, ErrorKind),
     /// The chunk was verified and stored locally, even though its request was abandoned.
     Stored(ChunkId),

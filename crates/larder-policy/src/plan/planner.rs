@@ -295,6 +295,7 @@ impl Planner {
                 self.update_class(id);
             }
             TransferScope::All | TransferScope::Down => self.is_paused = is_paused,
+            // The planner handles only downloads.
             TransferScope::Up => {}
         }
         self.update_admission();
@@ -358,7 +359,7 @@ impl Planner {
             return;
         };
 
-        let outcome = match failure {
+        let fatal_outcome = match failure {
             RequestFailure::Unavailable { retry_after } => {
                 dispatcher.record_server_failure(request, self.now, retry_after, jitter);
                 None
@@ -373,7 +374,7 @@ impl Planner {
             RequestFailure::Rejected(kind) => Some(JobOutcome::Rejected(kind)),
         };
 
-        match outcome {
+        match fatal_outcome {
             None => dispatcher.schedule_retry(
                 flight.slot,
                 self.now,
@@ -486,5 +487,6 @@ fn highest_class(
     settings: &PlannerSettings,
 ) -> Option<Class> {
     let jobs = chunk.wanted_by.jobs().iter().filter_map(|id| jobs.get(id));
+    // The highest class has the lowest number.
     jobs.filter_map(|job| job.effective_class(settings)).min()
 }

@@ -95,9 +95,13 @@ impl Preemption {
         }
     }
 
-    /// Returns true if `next` must be delayed, because a more urgent chunk would otherwise wait for
-    /// a second less urgent one. A previously preempted chunk also waits until no other bulk fetch
-    /// is in flight, because only the earliest one is spared from preemption.
+    /// Returns true if `next` must be delayed. This applies only to bulk chunks (less urgent than
+    /// read-ahead) on a slow connection, in three cases:
+    ///
+    /// - A more urgent chunk in flight has already been overtaken by a less urgent chunk.
+    /// - A more urgent chunk is in flight, and at least one chunk in flight is a bulk chunk.
+    /// - `next` was preempted before, and a bulk chunk is in flight. `next` cannot be preempted
+    ///   again, so it has to be the earliest bulk chunk, which is spared anyway.
     pub(super) fn must_wait<'a>(
         &self,
         next: &Chunk,

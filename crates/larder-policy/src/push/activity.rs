@@ -96,7 +96,8 @@ impl Burst {
             .fold(self.largest_file_bytes, u64::max);
     }
 
-    /// Returns when the unsent changes are due.
+    /// Returns when the unsent changes are due: once the folder is quiet, or at a deadline if it
+    /// keeps changing. The deadline grows with the length of the burst and the size of the files.
     fn due_at(&self, key: FolderKey) -> Option<Tick> {
         let pending_since = self.pending_since?;
         let max_wait = match key {

@@ -36,8 +36,8 @@ struct Deferral {
 #[derive(Default)]
 pub(super) struct Deferrals {
     entries: BTreeMap<u64, Deferral>,
-    /// Deferred entries that have left their position in the outbox, because a later write to a
-    /// file moves its entry.
+    /// Deferred entries that were not found under their number. They may reappear on a later page
+    /// of the outbox, because another write to a file moves its entry to the end.
     moved: HashMap<OpId, Deferral>,
     /// Entries rejected for lack of space, as pairs of [`required_space`] and entry number.
     no_space: BTreeSet<(u64, u64)>,
@@ -86,21 +86,21 @@ impl Deferrals {
         );
     }
 
-    fn insert(&mut self, now: Tick, number: u64, reason: Deferral) {
+    fn insert(&mut self, now: Tick, number: u64, deferral: Deferral) {
         self.remove(number);
-        if let Some(space) = reason.space_needed {
+        if let Some(space) = deferral.space_needed {
             self.no_space.insert((space, number));
         }
-        self.entries.insert(number, reason);
+        self.entries.insert(number, deferral);
         self.schedule_retry(now);
     }
 
     fn remove(&mut self, number: u64) -> Option<Deferral> {
-        let reason = self.entries.remove(&number)?;
-        if let Some(space) = reason.space_needed {
+        let deferral = self.entries.remove(&number)?;
+        if let Some(space) = deferral.space_needed {
             self.no_space.remove(&(space, number));
         }
-        Some(reason)
+        Some(deferral)
     }
 
     /// Drops deferred entries that are no longer in the outbox. `page` is the part of the outbox
@@ -124,15 +124,15 @@ impl Deferrals {
         let deferred_numbers = self.entries.range(from..=last).map(|(number, _)| *number);
         let gone: Vec<u64> = deferred_numbers.filter(is_gone).collect();
         for number in gone {
-            if let Some(reason) = self.remove(number) {
-                self.moved.insert(reason.op_id, reason);
+            if let Some(deferral) = self.remove(number) {
+                self.moved.insert(deferral.op_id, deferral);
             }
         }
 
-        // An entry keeps its reason if it reappears under another number.
+        // An entry stays deferred if it reappears under another number.
         for entry in page {
-            if let Some(reason) = self.moved.remove(&entry.op_id) {
-                self.insert(now, entry.number, reason);
+            if let Some(deferral) = self.moved.remove(&entry.op_id) {
+                self.insert(now, entry.number, deferral);
             }
         }
         if is_last_page {
@@ -145,13 +145,13 @@ impl Deferrals {
         let Some((space, _)) = self.no_space.iter().nth(MAX_NO_SPACE_REJECTIONS - 1) else {
             return false;
         };
-        // Each batch of rejections lowers the threshold by a quarter, so only a few attempts fail
-        // regardless of the sizes.
+        // Entries up to a quarter smaller count as similar. Otherwise, a series of ever slightly
+        // smaller entries would all be attempted and rejected.
         entry.needs_space() && required_space(entry) >= space - space / 4
     }
 
     fn schedule_retry(&mut self, now: Tick) {
-        // Always use the full backoff delay, without jitter. Unreadable content is given up on
+        // A jitter of `u32::MAX` selects the full delay. The caller gives up on unreadable content
         // after ten delays, and those must add up to about a minute.
         let retry_delay = delay(
             self.backoff_rounds.saturating_add(1),
@@ -185,7 +185,7 @@ impl Deferrals {
 
     /// Returns the reason that the first deferred entry is waiting.
     pub(super) fn first_error(&self) -> Option<&Error> {
-        self.entries.values().next().map(|reason| &reason.error)
+        self.entries.values().next().map(|deferral| &deferral.error)
     }
 
     /// Returns the time of the next retry; `None` if no entry is deferred.
@@ -201,8 +201,8 @@ impl Deferrals {
         if self.retry_at.is_some() {
             self.retry_at = Some(now);
         }
-        for reason in self.entries.values_mut() {
-            reason.not_before = now;
+        for deferral in self.entries.values_mut() {
+            deferral.not_before = now;
         }
     }
 
@@ -214,7 +214,7 @@ impl Deferrals {
         }
         let later = self.entries.range(self.last_retried + 1..);
         let round_robin = later.chain(self.entries.range(..=self.last_retried));
-        let due = round_robin.filter(|(_, reason)| reason.not_before <= now);
+        let due = round_robin.filter(|(_, deferral)| deferral.not_before <= now);
         let released: Vec<u64> = due
             .map(|(number, _)| *number)
             .take(MAX_RETRY_BATCH)

@@ -133,7 +133,8 @@ fn first_instant_at(wanted: DateTime, zone: &TimeZone) -> Option<Timestamp> {
     let ambiguous = zone.to_ambiguous_timestamp(wanted);
     let at = match ambiguous.offset() {
         AmbiguousOffset::Gap { before, .. } => {
-            // With the offset from before the gap, `wanted` maps to the transition or later.
+            // A daylight saving transition skips `wanted`, so use the time of the transition. With
+            // the UTC offset from before the gap, `wanted` maps to that time or later.
             let after_gap = before.to_timestamp(wanted).ok()?.as_second();
             // `preceding` only finds transitions strictly before its argument.
             zone.preceding(Instant::from_second(after_gap + 1).ok()?)

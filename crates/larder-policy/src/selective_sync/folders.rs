@@ -103,7 +103,7 @@ pub fn with_folders(text: &str, folders: &[SyncFolder]) -> Result<FoldersChange>
         removed_pins: Vec::new(),
     };
     for line in text.lines() {
-        // Comments and empty lines do not parse.
+        // Comments and empty lines do not parse as rules, and are kept.
         if let Ok(rule) = line.trim().parse::<Rule>() {
             if listed_folder(&rule).is_some() {
                 continue;
@@ -132,7 +132,7 @@ pub fn with_placement(text: &str, path: &DrivePath, placement: Placement) -> Res
         placement,
     };
 
-    // Comments and empty lines do not parse.
+    // Remove the existing rules for this path. Comments and empty lines do not parse, and are kept.
     let parse_line = |line: &str| line.trim().parse::<Rule>().ok();
     let target_path = new_rule.path();
     let is_for_target =

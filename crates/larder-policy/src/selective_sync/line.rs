@@ -41,18 +41,18 @@ impl FromStr for Rule {
     type Err = Error;
 
     fn from_str(line: &str) -> Result<Self> {
-        rule(line, Pattern::parse_raw)
+        parse_rule(line, Pattern::parse_raw)
     }
 }
 
 /// Parses a stored rule leniently: an invalid pattern matches nothing instead of causing an error.
 pub(super) fn parse_stored_rule(line: &str) -> Result<Rule> {
-    rule(line, |text| {
+    parse_rule(line, |text| {
         Ok(Pattern::parse_raw(text).unwrap_or_else(|_| Pattern::invalid(text)))
     })
 }
 
-fn rule(line: &str, parse_pattern: fn(&str) -> Result<Pattern, SyntaxError>) -> Result<Rule> {
+fn parse_rule(line: &str, parse_pattern: fn(&str) -> Result<Pattern, SyntaxError>) -> Result<Rule> {
     let invalid_word = |at: usize, len: usize, why: &str| {
         let word = &line[at..at + len];
         let character = line[..at].chars().count() + 1;

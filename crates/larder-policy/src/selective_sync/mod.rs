@@ -62,7 +62,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Returns the rule that pins `path` and nothing else.
+    /// Returns the rule that pins `path` and everything below it.
     ///
     /// # Errors
     /// `Invalid` if the path is too long for a rule.
@@ -338,6 +338,7 @@ impl FolderRules {
                     self.inherited = Some(index);
                     return;
                 }
+                // The rules come last to first, so keep the first match.
                 self.direct = self.direct.or(Some(index));
             }
         }

@@ -170,7 +170,8 @@ impl FileTransfer {
         }
     }
 
-    /// Restores progress that was not persisted along with the rest of the state.
+    /// Raises the progress to `done_bytes` without changing the state, for example to restore
+    /// progress that was not persisted along with the state.
     pub fn restore_progress(&mut self, done_bytes: u64) {
         self.done_bytes = self.done_bytes.max(done_bytes.min(self.total_bytes));
     }

@@ -19,16 +19,18 @@ impl TransferRoles {
         self.is_requester || self.is_owner || self.is_source
     }
 
-    /// Returns true if the caller may submit `input`. Progress can be reported by the receiver,
-    /// which has verified the content, by the source, or by an owner, whose application may be
-    /// sending the file.
+    /// Returns true if the caller may submit `input`.
     pub fn may_submit(self, input: &TransferInput) -> bool {
         match input {
             TransferInput::Pause
             | TransferInput::Resume
             | TransferInput::Cancel
             | TransferInput::Aborted(_) => self.is_requester || self.is_owner,
-            TransferInput::Arrived(_) | TransferInput::Rejected(_) => self.may_see(),
+            // Every role may report on the content: the requester receives and verifies it, the
+            // source sends it, and an owner's application may be sending it.
+            TransferInput::Arrived(_) | TransferInput::Rejected(_) => {
+                self.is_requester || self.is_owner || self.is_source
+            }
             // Only the server itself can generate these.
             TransferInput::Online(_) | TransferInput::Offline(_) | TransferInput::Expired => false,
         }
