@@ -170,7 +170,11 @@ impl AuditLog {
         let mut page: RecordPage<AuditEntry> = self.records.list(index, range, after, limit)?;
 
         if let Some(since) = since {
-            if page.items.last().is_some_and(|last| last.is_before(*since)) {
+            if page
+                .items
+                .last()
+                .is_some_and(|last| last.ends_scan_since(*since))
+            {
                 page.next = None;
             }
             page.items.retain(|entry| entry.at >= *since);
@@ -179,8 +183,8 @@ impl AuditLog {
             page.items.retain(|entry| entry.project == *project);
         }
 
-        // A record that aggregates several events is keyed by the end of the hour that it covers,
-        // so sort by the actual time.
+        // Repeated events within one hour can share a record, whose key holds the end of that hour.
+        // Key order is therefore only roughly time order.
         page.items.sort_by_key(|entry| Reverse(entry.at));
         Ok(page)
     }
@@ -234,9 +238,10 @@ impl AuditLog {
         {
             stop::check()?;
             let entry = entry?.record;
-            if entry.is_before(since) {
+            if entry.ends_scan_since(since) {
                 break;
             }
+            // Key order is only roughly time order, so an older entry can come before the end.
             if entry.at >= since {
                 *counts.entry(entry.event).or_default() += 1 + entry.earlier_events;
             }

@@ -45,8 +45,8 @@ fn is_prerelease(home: &dyn Catalog) -> Result<bool> {
         return Ok(false);
     }
 
-    // The other guard may have been lost to damage, which must not lock everyone out. Builds
-    // without that guard had no private projects either.
+    // `ADDED_USERS_GUARD` is missing, either because the drive predates it or because of damage,
+    // which must not lock everyone out. A drive that predates it has no private projects either.
     let scan = RecordScan {
         table: RecordTable::Accounts,
         index: None,

@@ -241,6 +241,7 @@ impl IdempotencyStore {
             if let Some(Versioned { record, .. }) = stored
                 && now < record.expires_at
             {
+                // The record holds either a seed or a response. Only a seed decrypts here.
                 if let Some(seed) = request.cipher.decrypt(SEED_CONTEXT, &record.response)
                     && record.body_hash == request.body_hash
                     && let Ok(seed) = seed.try_into()

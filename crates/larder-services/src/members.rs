@@ -142,6 +142,8 @@ impl Members {
         self.prepare_member(caller, project, new_member, Precondition::Absent)
     }
 
+    /// Prepares a commit that gives a user a role. If `precondition` is `Absent`, the user must not
+    /// be a member yet.
     fn prepare_member(
         &self,
         caller: &Caller,

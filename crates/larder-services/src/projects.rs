@@ -216,7 +216,8 @@ impl Projects {
         let mut project = self.allocate_uncounted(changes, PRIVATE_LABEL.to_owned())?;
         self.members
             .join(changes, &mut project, user, Role::Owner)?;
-        // Admins see the private projects of all users, and have to tell them apart.
+        // Rename the project after joining, so that the user keeps seeing the short name. Admins
+        // see the new name, which lets them tell the private projects of all users apart.
         project.name = format!("{user} ({PRIVATE_LABEL})");
         project.payer = Some(user.clone());
         project.created_for = Some(user.clone());
@@ -305,13 +306,14 @@ impl Projects {
         project: &mut ProjectRecord,
         days: Option<u32>,
     ) -> Option<Timestamp> {
-        let retention_ns = self.drives.effective_history_ns(project);
+        let old_retention_ns = self.drives.effective_history_ns(project);
         project.history_days = days;
         project.former_history = None;
-        if self.drives.effective_history_ns(project) < retention_ns {
+        let new_retention_ns = self.drives.effective_history_ns(project);
+        if new_retention_ns < old_retention_ns {
             let applies_until = self.records.expiry_after(HISTORY_GRACE_NS);
             project.former_history = Some(FormerRetention {
-                retention_ns,
+                retention_ns: old_retention_ns,
                 applies_until,
             });
         }
@@ -337,6 +339,7 @@ impl Projects {
         }
         let account = self.records.user(user)?;
         let label = self.access.require_exact_label(user, project)?;
+        // Rewrite the account, so that a concurrent commit that takes the same name conflicts.
         changes.put(&account.record, Precondition::Version(account.version));
         changes.put(
             &MemberRecord { label, ..member },
@@ -359,6 +362,7 @@ impl Projects {
             } = self.find_managed(caller, project)?;
             let number = before.number;
             if let Some(purge_at) = before.purge_at {
+                // The commit that deleted the project may not be durable yet.
                 self.records.wait_durable()?;
                 return Ok((number, purge_at));
             }
@@ -402,6 +406,7 @@ impl Projects {
             } = self.find_managed(caller, project)?;
             let number = before.number;
             if !before.is_deleted() {
+                // The commit that restored the project may not be durable yet.
                 self.records.wait_durable()?;
                 return Ok(number);
             }

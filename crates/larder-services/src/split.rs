@@ -83,7 +83,7 @@ impl Services {
 
         let new = retry(|| self.begin_split(caller, source, &name))?;
         let moved = self.move_folder(caller, &handle, source.folder, &snapshot, new.number);
-        // The last step must run even if the request has been canceled.
+        // Settle in a fresh cancellation scope, so that it runs even if the request was canceled.
         let settled = Stop::new().scope(|| self.settle_split(caller, new.number));
         moved?;
         settled?;
@@ -117,7 +117,7 @@ impl Services {
         source: SplitSource,
         name: &str,
     ) -> Result<ProjectRecord> {
-        // The new project gets the same quota, which doubles the space that an admin has granted.
+        // Once revealed, the new project inherits the source's quota, doubling the granted space.
         let source_project = self.records.project(source.project)?.record;
         if source_project.quota_bytes.is_some() && !caller.is_admin() {
             return Err(Error::denied(
@@ -143,7 +143,7 @@ impl Services {
         Ok(project)
     }
 
-    /// Copies the folder into the project `to`, and then replaces it with the marker.
+    /// Copies the folder into the project `to`. One commit then deletes it and stores the marker.
     fn move_folder(
         &self,
         caller: &Caller,
@@ -154,13 +154,14 @@ impl Services {
     ) -> Result<()> {
         let drive = self.drives.open(to)?;
         let Node { uid, gid, .. } = drive.node(NodeId::ROOT)?;
-        // As in a restore, no file is lost, so the deletion must not raise a ransomware alert.
+        // The files live on in the new project, so deleting them must not raise a ransomware alert.
         let actor = Actor {
             device: caller.device(),
             suppresses_loss_alerts: true,
             ..Actor::new(Frontend::Api, uid, gid, &caller.user)
         };
 
+        // Fail if the folder or anything below it is locked.
         from.drive.locks().check(&actor, folder, true)?;
         drive.fill_from(&actor, &from.drive, folder)?;
         for action in [ProjectAction::Manage, ProjectAction::Write] {
@@ -310,7 +311,7 @@ impl Services {
     /// Purges a hidden project at once, so that failed splits cannot use up the server's project
     /// limit.
     fn discard_split(&self, mut project: Versioned<ProjectRecord>) -> Result<()> {
-        // If the log has lost records, the marker may have been among them.
+        // Refuse to purge if the store's log has lost records, since the marker may be among them.
         self.store.check_complete()?;
         let number = project.record.number;
         project.record.split_from = None;

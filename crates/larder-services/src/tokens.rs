@@ -306,8 +306,8 @@ impl Tokens {
         }
 
         match self.find(caller, name) {
-            // `name` is not an ID, so search by name below. Single-project credentials may not,
-            // because the search reveals device names.
+            // `name` is not an ID, so search by name below. Credentials that are restricted to one
+            // project get the error instead, because the search reveals device names.
             Err(error) if error.kind() == ErrorKind::NotFound && caller.only_project.is_none() => {}
             found => return Ok(found?.record),
         }
@@ -346,10 +346,11 @@ impl Tokens {
     /// # Errors
     /// Errors from [`Tokens::matching`].
     pub fn resolve_device(&self, caller: &Caller, name: &str) -> Result<Token> {
-        let own = caller
+        // An unknown ID, unlike an unknown name, remains an error.
+        let fallback = caller
             .token()
             .filter(|own| own.kind == TokenKind::Device && !Token::is_id(name));
-        match (self.matching(caller, name), own) {
+        match (self.matching(caller, name), fallback) {
             (Err(error), Some(own)) if error.kind() == ErrorKind::NotFound => Ok(own.clone()),
             (found, _) => found,
         }

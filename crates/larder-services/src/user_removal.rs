@@ -90,8 +90,8 @@ impl Services {
             return Err(last_owner_error(user, &solely_owned.join(", ")));
         }
 
-        // Sort the private project first, which keeps it in the last commit, so that it is only
-        // deleted if the user is removed.
+        // Only the first projects go into `changes`. Sort the private project among them, because
+        // revoking its ownership deletes it, which must happen only if the user is removed.
         owned.sort_by_key(|member| {
             let is_private = Some(member.record.project) == account.private_project;
             Reverse(is_private)
@@ -137,6 +137,8 @@ impl Services {
         Ok(())
     }
 
+    /// Makes an owner a viewer. Unlike `revoke_ownership`, this also updates the member record, so
+    /// that the project stays consistent if the removal of the user then fails.
     fn demote(&self, changes: &mut RecordChanges, member: &Versioned<MemberRecord>) -> Result<()> {
         let Versioned {
             version,
@@ -160,8 +162,7 @@ impl Services {
             let Some(account) = self.records.account_being_removed(name)? else {
                 return Ok(());
             };
-            let only_project = None;
-            self.uploads.remove_for_user(name, only_project)?;
+            self.uploads.remove_for_user(name, None)?;
             self.schedules.remove_for_user(name)?;
             self.transfers.remove_for_user(name)?;
             self.invites.remove_created_by(&account)?;
@@ -213,7 +214,8 @@ impl Services {
             self.shares.remove_created_by(project.number, name)?;
 
             if membership.record.role == Role::Owner {
-                // The owner count was already decremented when access was revoked.
+                // `revoke_ownership` has already decremented the owner count. Treat the member as a
+                // viewer, so that `remove_member` does not decrement it again.
                 membership.record.role = Role::Viewer;
             }
             let mut changes = RecordChanges::default();

@@ -59,7 +59,7 @@ pub fn authorize(
 ) -> Result<()> {
     let is_admin = caller.server_role == ServerRole::Admin;
     let is_in_scope = caller.only_project.is_none_or(|only| only == project);
-    // Admins see all projects, but not their files, unless they add themselves.
+    // Admins see all projects, but see a project's files only if they add themselves as members.
     let is_about_files = matches!(
         action,
         ProjectAction::Read | ProjectAction::Star | ProjectAction::Write | ProjectAction::Share
@@ -117,7 +117,7 @@ pub(crate) struct ResolvedProject {
     pub(crate) is_payer: bool,
     /// True if the project was deleted and can still be restored.
     pub(crate) is_deleted: bool,
-    /// True if the project shows a folder in place.
+    /// True if the project is a read-only view of an ordinary folder on the server.
     pub(crate) is_in_place: bool,
 }
 
@@ -280,7 +280,7 @@ impl Access {
         authorize(caller, resolved.number, resolved.role, needed)?;
         let only_reads = matches!(action, ProjectAction::Describe | ProjectAction::Read);
         if time.is_some() && !only_reads {
-            // Devices recognize read-only access by this kind, and then mount read-only.
+            // The error kind must be `Denied`, which tells a device to mount read-only.
             return Err(Error::denied("the past is read-only").with_code(ErrorCode::ReadOnly));
         }
 

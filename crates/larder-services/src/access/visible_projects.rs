@@ -4,8 +4,8 @@
 //! A new project may reuse the name of a deleted one. The deleted project then gets a numeric
 //! suffix, which it keeps after a restore for as long as the other project exists.
 //!
-//! Each member has their own name for a project. If names were unique per server, choosing one
-//! would reveal whether someone else already uses it.
+//! Each member has their own name for a project, its *label*. If names were unique per server,
+//! choosing one would reveal whether someone else already uses it.
 
 use super::Access;
 use crate::access::{HOME, ResolvedProject};
@@ -374,9 +374,9 @@ impl Access {
         Ok(unique_name(name, &taken))
     }
 
-    /// Like [`Access::available_label`], but also avoids the name of a top-level folder in the
-    /// user's private project. The user's phone may be uploading to that folder, and would upload
-    /// to this project instead.
+    /// Like [`Access::available_label`], but appends "(shared)" if the label is also a top-level
+    /// name in the user's private project. The user's phone may be uploading to a folder of that
+    /// name, and would otherwise start uploading to this project instead.
     pub(crate) fn label_for_splitting(
         &self,
         user: &str,

@@ -44,7 +44,7 @@ fn audit_events(change: &UserChange, caller: &Caller, name: &str) -> Vec<AuditEv
         (change.quota.is_some(), "quota"),
         (change.disabled.is_some(), "disabled"),
     ]);
-    let events = changed_names(&[
+    let event_names = changed_names(&[
         (change.password.is_some(), "password-changed"),
         // A password change that also revokes tokens is logged as a single event.
         (
@@ -55,7 +55,7 @@ fn audit_events(change: &UserChange, caller: &Caller, name: &str) -> Vec<AuditEv
         (change.remove_passkeys, "passkeys-ended"),
     ]);
 
-    let mut events: Vec<AuditEvent> = events
+    let mut events: Vec<AuditEvent> = event_names
         .into_iter()
         .map(|event| caller.audit_event(event, name))
         .collect();

@@ -112,7 +112,7 @@ impl Caller {
     }
 
     /// Returns a guest of a share link, whose password must already have been checked. A guest is
-    /// not a member of any project, because user names cannot contain spaces.
+    /// never mistaken for a member, because its name contains a space, which user names cannot.
     pub fn guest(link: Arc<ShareLink>) -> Self {
         Self {
             user: format!("{}{}", ShareLink::GUEST_PREFIX, link.id),
@@ -212,7 +212,7 @@ impl Caller {
         Err(Error::denied("only admins may do that"))
     }
 
-    /// Rejects tokens. The caller must have logged in with the password, or be the operator.
+    /// Rejects tokens. Other credentials pass, such as the password, a session or the operator's.
     ///
     /// # Errors
     /// `Denied`.

@@ -163,9 +163,9 @@ impl Callers {
             return Ok(());
         };
         let mut changes = RecordChanges::default();
-        // Extending the session rewrites its record, which invalidates the access cache, so do it
-        // at most once a day. If the session was created while the clock was ahead, this moves its
-        // expiry earlier.
+        // Keep the expiry if it would move by less than a day, because rewriting the session
+        // invalidates the access cache. The new expiry can be the earlier one if the session was
+        // created while the clock was ahead.
         if session.record.has_fixed_expiry
             || new_expiry.0.abs_diff(session.record.expires_at.0) < DAY_NS.unsigned_abs()
         {

@@ -62,7 +62,7 @@ impl Drives {
         })
     }
 
-    /// Returns the drive of a project if it is open.
+    /// Returns the drive of a project if it is open and available without waiting.
     pub(crate) fn get_if_open(&self, number: ProjectNumber) -> Option<Arc<Drive>> {
         if number == ProjectNumber::HOME {
             return Some(self.home.clone());
@@ -114,8 +114,8 @@ impl Drives {
         if !project.is_deleted() {
             self.hosts.attach_drive(number, &drive)?;
         } else if HostedContent::any_exists(drive.catalog())? {
-            // Enable the read checks now, because members may start reading as soon as the project
-            // is restored.
+            // Device-hosted content can list other projects' chunks, so reads must be checked.
+            // Start checking now, because members may read as soon as the project is restored.
             self.store.enable_read_checks(number);
         }
 
@@ -230,8 +230,7 @@ impl Drives {
     /// of the others.
     pub fn maintain_projects(&self) -> Result<usize> {
         let mut count = 0;
-        // If the retention period of `home` was shortened earlier, the shorter period may apply by
-        // now.
+        // Shortening a retention period takes effect after a delay, which may have passed by now.
         let mut outcome = self.reload_settings(ProjectNumber::HOME);
         self.records.for_each(|stored: Versioned<ProjectRecord>| {
             let project = stored.record;
@@ -308,8 +307,7 @@ impl Drives {
 
     fn maintain(&self, project: &ProjectRecord) -> Result<usize> {
         let drive = self.open(project.number)?;
-        // If the retention period was shortened earlier, the shorter period may have taken effect
-        // by now.
+        // Shortening a retention period takes effect after a delay, which may have passed by now.
         self.reload_settings(project.number)?;
         self.remove_deleted_devices(&drive)?;
         Ok(drive.retention().purge_history()?.count)

@@ -123,8 +123,8 @@ impl CacheFetcher {
                     PartOutcome::Corrupt
                 }
                 Err(_) if should_stop || self.now() >= deadline => PartOutcome::Abandoned,
-                // The device disconnected or paused. Do not back off, so that it can be used as
-                // soon as it returns.
+                // The device disconnected or paused. `Complete` moves on to the next source without
+                // a backoff, so that the device can be used as soon as it returns.
                 Err(_) if !cache.link.is_stalled() => PartOutcome::Complete,
                 Err(_) => PartOutcome::Failed,
             };
@@ -132,6 +132,7 @@ impl CacheFetcher {
                 .lock()
                 .record_outcome(self.now(), &mut wanted, &part, outcome);
 
+            // Only a callback error or cancellation is fatal. After other errors, try again.
             if should_stop {
                 result?;
             }

@@ -258,8 +258,8 @@ impl Link {
                     is_compressed,
                     _slot,
                 }) => {
-                    // Invalid data is passed on, so that it fails verification like any damaged
-                    // chunk.
+                    // If decompression fails, pass the body on as it is. It then fails verification
+                    // like any damaged chunk.
                     if is_compressed && let Ok(plain) = decompress(&body, MAX_CHUNK_BYTES) {
                         body = plain.into();
                     }

@@ -26,9 +26,9 @@ use tokio::sync::Notify;
 /// The maximum number of devices that are introduced to each other. Larger networks are split into
 /// several groups.
 const MAX_GROUP_SIZE: usize = 32;
-/// Once a device has this many entries in a peer list, no more entries for it are taken from the
-/// peers that the recipient reported as known. Each of a device's certificates is a separate entry,
-/// so one device could otherwise crowd out all others.
+/// An entry that the recipient already knew is left out of its peer list if the same device has
+/// this many entries there. A device has one entry per certificate, so it could otherwise crowd out
+/// all others.
 const MAX_REMEMBERED_PER_DEVICE: usize = 4;
 
 /// Returns the token of the device with this ID, if the device may read the project.
@@ -258,6 +258,7 @@ impl Caches {
             };
             peers.retain(|other| !is_superseded_by(other, &peer));
             peers.push(WirePeer {
+                // The recipient presents `pass` to the peer, and the peer presents `shows` to it.
                 pass: peer_token(&own_token, &token),
                 shows: peer_token(&token, &own_token),
                 name: token.name,
@@ -275,8 +276,8 @@ impl Caches {
     }
 }
 
-/// Returns true if `other` makes `peer` redundant: it is the same process, or a more detailed entry
-/// for the same device.
+/// Returns true if `other` makes `peer` redundant: both are entries for the same device, and `peer`
+/// has either no listener or the same certificate as `other`.
 fn is_superseded_by(peer: &WirePeer, other: &WirePeer) -> bool {
     let [peer_fingerprint, other_fingerprint] =
         [peer, other].map(|peer| peer.listener.as_ref().map(|listener| &listener.fingerprint));

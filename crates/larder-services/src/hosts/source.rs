@@ -111,6 +111,7 @@ impl HostChunkSource {
 
     /// Returns the error for content whose host devices are all offline or paused.
     fn offline_error(&self, hosted: &HostedContent) -> Error {
+        // Content without hosts belongs to a folder that the server shows in place.
         if hosted.hosts.is_empty() {
             let message =
                 "the content is in a folder that is shown in place, which needs a running server";
@@ -132,6 +133,10 @@ impl HostChunkSource {
     }
 
     /// Fetches chunks from the file's host devices, in order.
+    ///
+    /// Each round requests all remaining chunks from the first connection. If that device is
+    /// unavailable, its connection is dropped from the list. If it lacks a chunk or sends the wrong
+    /// bytes, the other devices are asked for that one chunk before the next round.
     fn fetch_from_hosts(
         &self,
         file: NodeId,
@@ -162,12 +167,12 @@ impl HostChunkSource {
             // If the first device sends the wrong bytes, they are kept here and passed on in case
             // no other device has the chunk.
             let mut bad_reply = None;
-            let mut is_missing = false;
+            let mut needs_fallback = false;
             let HostLink { link, host } = &connections[0];
             let result = link.fetch(host.node, &ids[next..], &is_cancelled, &mut |_, body| {
                 // The drive verifies every chunk, so verify here only if there is a fallback.
-                is_missing = initial_count > 1 && !matches_id(body.as_ref(), &ids[next]);
-                if is_missing {
+                needs_fallback = initial_count > 1 && !matches_id(body.as_ref(), &ids[next]);
+                if needs_fallback {
                     bad_reply = body;
                     // Abort the call, because its unread replies would occupy slots that other
                     // calls need.
@@ -178,7 +183,7 @@ impl HostChunkSource {
                 on_chunk(index, body)
             });
 
-            if !is_missing {
+            if !needs_fallback {
                 if let Err(error) = result {
                     // `Unavailable` means that the device disconnected, paused or stopped
                     // responding.

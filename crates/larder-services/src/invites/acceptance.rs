@@ -81,7 +81,7 @@ impl Invites {
     pub fn invitation(&self, secret: &str) -> Result<(InviteRecord, String)> {
         let invite = self.invite_by_secret(secret)?.record;
         let project = self.active_project(&invite)?;
-        self.check_creator(&invite)?;
+        self.check_usable(&invite)?;
         Ok((invite, project.record.name))
     }
 
@@ -218,7 +218,7 @@ impl Invites {
     /// # Errors
     /// `NotFound` if the invitation is used up, or its creator may no longer invite; catalog
     /// errors.
-    fn check_creator(&self, invite: &InviteRecord) -> Result<Option<Versioned<Account>>> {
+    fn check_usable(&self, invite: &InviteRecord) -> Result<Option<Versioned<Account>>> {
         if invite.uses_left == 0 {
             return Err(unknown_invite());
         }
@@ -244,10 +244,10 @@ impl Invites {
 
     /// Decrements an invitation's remaining uses. The same commit must write the project record, so
     /// that it conflicts with a concurrent change to the creator's role. Returns the quota for an
-    /// account that signs up with this use.
+    /// account that signs up with this use, where `None` means unlimited.
     ///
     /// # Errors
-    /// `NotFound`, as for [`Invites::check_creator`]; catalog errors.
+    /// `NotFound`, as for [`Invites::check_usable`]; catalog errors.
     fn consume_use(
         &self,
         changes: &mut RecordChanges,
@@ -257,7 +257,7 @@ impl Invites {
             version,
             record: invite,
         } = current;
-        let creator = self.check_creator(invite)?;
+        let creator = self.check_usable(invite)?;
         if let Some(creator) = &creator {
             changes.require_unchanged(creator);
         }

@@ -104,8 +104,8 @@ impl Invites {
             changes.require_unchanged(&self.records.user(&caller.user)?);
         }
 
-        // Read the project before counting its invitations, so that an invitation created
-        // concurrently causes a conflict.
+        // Read the project before counting its invitations, and write it back unchanged. Of two
+        // concurrent requests, one then fails with a conflict instead of exceeding the limit.
         let Versioned {
             version,
             record: project,

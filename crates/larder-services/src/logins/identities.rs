@@ -52,6 +52,7 @@ impl VerifiedIdentity {
 
     /// Returns the caller for a login to `account` with this identity.
     fn caller(&self, account: &Account) -> Caller {
+        // An identity counts as both the password and the second factor.
         let credentials = Credentials::Password(AccountFingerprint::from_account(account));
         Caller {
             credentials,

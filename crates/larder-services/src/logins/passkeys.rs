@@ -211,6 +211,7 @@ impl Logins {
             Ok((account, passkey.id))
         })?;
 
+        // A passkey counts as both the password and the second factor.
         let credentials = Credentials::Password(AccountFingerprint::from_account(&account));
         let caller = Caller {
             credentials,

@@ -229,8 +229,9 @@ impl Logins {
         let Some(step) = totp.and_then(|totp| totp.check(code, now_secs)) else {
             return Ok(false);
         };
-        // To prevent replay, the guard record stores the time step of the last accepted code. If
-        // that step is in the future, it was stored while the clock was wrong, and is ignored.
+        // A code is a replay unless its time step is later than that of the last accepted code,
+        // which a guard record stores as its count. A stored step beyond `next_step` was written
+        // while the clock was wrong, and is ignored.
         let last_step = self.records.guard(&last_code_guard(&account.name))?;
         let next_step = now_secs / STEP_SECS + 1;
         let is_replay = (step..=next_step).contains(&last_step.record.count);

@@ -84,7 +84,7 @@ impl Logins {
         caller: &Caller,
         origin: &SessionOrigin,
     ) -> Result<(BrowserSession, String)> {
-        // This creates the private project of the first admin, who starts without one.
+        // The first admin starts without a private project. Looking it up creates it if necessary.
         if let Err(error) = self.projects.private_project(&caller.user) {
             tracing::debug!(%error, "cannot create a private project");
         }

@@ -115,13 +115,13 @@ impl Logins {
             return Ok(None);
         };
 
-        // To prevent replay, reject a challenge that is not newer than the last one signed. If the
-        // recorded time is in the future, it was stored while the clock was wrong, and is ignored.
-        let latest = Timestamp(self.clock.now().0.saturating_add(CHALLENGE_LIFETIME_NS));
-        if passkey
+        // A challenge is a replay unless it is newer than the last one that the passkey signed. A
+        // stored time beyond `max_plausible` was written while the clock was wrong, and is ignored.
+        let max_plausible = Timestamp(self.clock.now().0.saturating_add(CHALLENGE_LIFETIME_NS));
+        let is_replay = passkey
             .last_challenge_at
-            .is_some_and(|used| (issued..=latest).contains(&used))
-        {
+            .is_some_and(|last| (issued..=max_plausible).contains(&last));
+        if is_replay {
             return Ok(None);
         }
 

@@ -1,9 +1,12 @@
 //! Audit log records, ordered newest first.
 //!
-//! `RecordChanges::audit` adds an event to the commit that makes the change. A record is only ever
-//! replaced when a later event of the same kind is aggregated into it; see `audit_budget`. The key
-//! of such an aggregated record contains the end of its hour rather than the time of the event.
-//! Expired records are removed by the periodic sweep.
+//! `RecordChanges::audit` adds an event to the commit that makes the change. Normally, each event
+//! gets its own record, which is keyed by the time of the event and never changes. Expired records
+//! are removed by the periodic sweep.
+//!
+//! If a user causes too many events within one clock hour, further events of the same kind share
+//! one *aggregated* record (see `audit_budget`). That record is keyed by the end of the hour: 15:00
+//! for events between 14:00 and 15:00.
 
 use super::{Stored, UnknownFields, sortable_time};
 use larder_core::{ProjectNumber, Timestamp};
@@ -201,7 +204,7 @@ impl AuditEntry {
     }
 
     /// Returns true if this event and all events listed after it are older than `since`.
-    pub(crate) fn is_before(&self, since: Timestamp) -> bool {
+    pub(crate) fn ends_scan_since(&self, since: Timestamp) -> bool {
         // Keys start with the inverted time, so a greater key is an older event.
         self.key
             .get(..TIME_BYTES)

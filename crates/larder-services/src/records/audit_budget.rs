@@ -14,8 +14,8 @@ use std::collections::HashMap;
 /// 5 MB a day.
 const MAX_EVENTS_PER_HOUR: u32 = 200;
 
-/// Event counts for the current hour. Admins are exempt, because their events matter most and they
-/// can fill the disk anyway.
+/// Event counts for the current hour. Callers bypass the budget for admins, whose events matter
+/// most and who can fill the disk anyway.
 #[derive(Default)]
 pub(super) struct AuditBudget(Mutex<HourlyCounts>);
 

@@ -127,8 +127,8 @@ impl RecordChanges {
     }
 
     /// Restricts change notifications to one project, because a commit writes to a single change
-    /// feed. If a new user joins a project, that project is notified instead of the user's new
-    /// private project.
+    /// feed. A commit that creates a user can touch two projects: the user's new private project,
+    /// and a project that the user joins. Only the joined project is notified.
     fn notify_one_project(&mut self) {
         let notified_project = |op: &Op| match op {
             Op::Put(record) => record.feed_project,

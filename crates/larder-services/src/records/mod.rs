@@ -144,7 +144,7 @@ pub struct RecordPage<T> {
 #[derive(Clone)]
 pub struct Records {
     catalog: Arc<dyn Catalog>,
-    /// The drive of the `home` project, which provides the known time.
+    /// The drive of the `home` project, whose jump-protected clock decides when records expire.
     home: Arc<Drive>,
     clock: Clock,
     random: fn(&mut [u8]),

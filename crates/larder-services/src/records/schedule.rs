@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 /// The maximum recorded length of a run's error, in bytes of JSON. An audit log page has up to
 /// 1,000 runs and must fit in 2 MiB.
 const MAX_ERROR_BYTES: usize = 512;
-/// The maximum recorded size of a run's statistics, in bytes of JSON. An audit report that covers
-/// every kind of event takes 900.
+/// The maximum recorded size of a run's statistics, in bytes of JSON. The audit report task needs
+/// 900 bytes if it has counted every kind of event.
 const MAX_COUNTS_BYTES: usize = 1024;
 
 /// The task of a schedule.

@@ -74,8 +74,8 @@ impl ShareLink {
         self.parcel_version.is_some()
     }
 
-    /// Returns the node that the link leads to in its project's catalog. A one-time link keeps its
-    /// first node.
+    /// Returns the node that the link leads to in its project's catalog. An ordinary link follows
+    /// its document to whichever node holds it now. A one-time link stays with the original node.
     pub fn current_node(&self, catalog: &dyn Catalog) -> larder_core::Result<NodeId> {
         if self.is_parcel() {
             Ok(self.node)

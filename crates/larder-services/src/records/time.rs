@@ -1,4 +1,7 @@
 //! Expiry times for records, and waiting for durability.
+//!
+//! *Known time* is a clock that ignores implausible jumps of the wall clock, so that a wrong clock
+//! cannot cause records to be removed early. See [`larder_policy::known_time`].
 
 use super::Records;
 use larder_core::{Result, Timestamp};
@@ -12,9 +15,10 @@ impl Records {
     }
 
     /// Returns the time against which tokens, sessions, invitations and links expire: the later of
-    /// the wall clock and the known time. After a server has been off for weeks, its wall clock is
-    /// too far ahead of the known time to be trusted. Anything that has expired according to the
-    /// wall clock is then rejected, but not yet removed.
+    /// the wall clock and the known time.
+    ///
+    /// For example, after a server has been off for weeks, the known time lags behind the wall
+    /// clock. A token that expired during those weeks is rejected, although its record stays.
     pub(crate) fn latest_now(&self) -> Timestamp {
         self.clock.now().max(self.home.retention().known_now())
     }

@@ -4,6 +4,9 @@
 //! tracks how much has been received, and an [`UploadPart`] for each part are stored in the
 //! project's catalog. This lets one commit both publish the file and update the receipt, and tells
 //! garbage collection which project the chunks belong to.
+//!
+//! A *partial upload* is not a part, but a whole upload that holds one section of a file. Another
+//! upload, the *concatenation*, joins the partial uploads and publishes the file.
 
 use super::{Stored, UnknownFields, sortable_time};
 use larder_core::{ManifestRoot, NodeId, ProjectNumber, Timestamp, hex};
@@ -29,8 +32,8 @@ pub struct UploadedFile {
     pub etag: String,
     /// True if the file did not exist before.
     pub is_new: bool,
-    /// True for a partial upload that was concatenated into this file. Only the concatenated upload
-    /// is reported in the change feed.
+    /// True if the upload is a partial upload, which became one section of this file. The change
+    /// feed reports only the concatenation, not its partial uploads.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "is_joined")]
     pub is_concatenated: bool,
@@ -260,8 +263,8 @@ impl Upload {
             return None;
         }
 
-        // Ignore the size, because the partial uploads that determine it are gone once the file is
-        // published.
+        // For a concatenation, ignore the size, because the partial uploads that determine it are
+        // gone once the file is published.
         let size_bytes = if is_concatenated { 0 } else { *size_bytes };
         let fields = (
             user,

@@ -185,20 +185,20 @@ impl Schedules {
     ) -> Result<RecordPage<Schedule>> {
         if for_server {
             caller.require_admin()?;
-        } else if self.manages_all(caller) {
+            return self
+                .records
+                .list(Some(Schedule::BY_USER), user_range(SERVER), after, limit);
+        }
+        if self.manages_all(caller) {
             let mut page: RecordPage<Schedule> =
                 self.records
                     .list(Some(Schedule::BY_USER), RecordRange::All, after, limit)?;
             page.items.retain(|schedule| schedule.user != SERVER);
             return Ok(page);
         }
-        let user = if for_server {
-            SERVER
-        } else {
-            caller.user.as_str()
-        };
+        let own = user_range(&caller.user);
         self.records
-            .list(Some(Schedule::BY_USER), user_range(user), after, limit)
+            .list(Some(Schedule::BY_USER), own, after, limit)
     }
 
     /// Returns one of the user's schedules. Admins can also access the server's schedules.
@@ -230,6 +230,7 @@ impl Schedules {
                 record: schedule,
             } = self.schedule(caller, id)?;
             if schedule.is_enabled == is_enabled {
+                // The commit that made this change may not be durable yet.
                 self.records.wait_durable()?;
                 return Ok(schedule);
             }
@@ -283,6 +284,7 @@ impl Schedules {
             .as_ref()
             .is_some_and(|run| run.lease_id.is_some());
         if !is_running {
+            // A run without a lease is waiting to be claimed as soon as it is due.
             let now = self.clock.now();
             schedule.current_run = Some(ScheduledRun {
                 lease_id: None,

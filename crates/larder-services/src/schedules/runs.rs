@@ -4,6 +4,9 @@
 //! A runner claims a run with a five-minute lease, which its reports renew. This ensures that a run
 //! never has two runners, and is retried if its runner dies. Missed runs are coalesced, so a device
 //! that slept for a week runs the schedule only once.
+//!
+//! A *watched* schedule has no fixed times. Its run lasts for as long as the device watches its
+//! folder, and each sync is reported as progress.
 
 use super::{CLOCK_SETBACK_TOLERANCE_NS, Schedules};
 use crate::callers::{Caller, SERVER};
@@ -123,7 +126,7 @@ impl Schedules {
         }
 
         let failures = match current_run {
-            // The lease has expired, so the runner was lost.
+            // A leased run is due only once its lease has expired. Count the lost attempt.
             Some(run) if run.lease_id.is_some() => run.failures + 1,
             Some(run) => run.failures,
             None => 0,
@@ -284,8 +287,8 @@ impl Schedules {
             });
         } else {
             if schedule.is_watched() {
-                // If the device stopped watching without an error, it resumes as soon as it
-                // restarts. Otherwise, it waits for the maximum retry delay.
+                // `may_retry` without an error means that the watcher was merely stopped, so it may
+                // resume as soon as it restarts. Otherwise, it waits for the maximum retry delay.
                 let was_stopped = outcome.error.is_none() && may_retry;
                 schedule.next_run = Some(if was_stopped {
                     now
@@ -344,6 +347,7 @@ pub(super) fn with_next_run(mut schedule: Schedule, now: Timestamp) -> Schedule 
 fn next_run(schedule: &Schedule, timing: &Timing, now: Timestamp) -> Option<Timestamp> {
     let zone = schedule.zone();
     let next = timing.next_after(schedule.started_up_to, &zone)?;
+    // If the run is overdue and may start now, it keeps its original time, which is in the past.
     let opening = timing.earliest_start(next.max(now), &zone)?;
     Some(if opening > now { opening } else { next })
 }

@@ -1,8 +1,8 @@
 //! Limits how much offloaded data the visitors of a link can make the server download from the
 //! backup.
 //!
-//! Like the counter of received bytes, the budget is kept only in memory, because visitors cannot
-//! restart the server. See `docs/design/users.md`.
+//! The budget is kept only in memory. A restart resets it, which is harmless because visitors
+//! cannot restart the server. See `docs/design/users.md`.
 
 use larder_core::{Error, ErrorCode, ErrorKind, Node};
 use larder_drive::{Drive, FetchMeter, FolderSize};
@@ -41,7 +41,8 @@ impl FetchBudget {
     }
 }
 
-/// Returns a meter that spends the budget of a link to `target`, and then fails with `RateLimited`.
+/// Returns a meter that charges each fetch to a link's budget, and fails with `RateLimited` if the
+/// fetch does not fit. `target` is the file or folder that the link shares.
 pub(super) fn meter(
     budget: Arc<Mutex<FetchBudget>>,
     link_id: String,

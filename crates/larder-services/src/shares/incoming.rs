@@ -5,7 +5,7 @@
 //!
 //! Uploads that are never published also take up space, on the disk until garbage collection and in
 //! the backup for its whole retention. A second counter therefore limits all bytes that a link
-//! receives. It is kept only in memory, because visitors cannot restart the server.
+//! receives. It is kept only in memory, because visitors cannot restart the server to reset it.
 
 use super::ShareLinks;
 use crate::records::{GuardRecord, Precondition, RecordChanges, ShareLink, Stored};

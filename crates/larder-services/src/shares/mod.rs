@@ -1,9 +1,12 @@
-//! Share links, which give people without an account access to a file or folder. This module
-//! creates and removes links. `listing` lists them, `update` updates them, `target` resolves their
-//! targets, `incoming` publishes uploaded files, and `parcels` removes expired links. A link only
-//! works while its creator may share the project's files. When a member leaves the project, their
-//! links are removed, so that a later user with the same name cannot inherit them. See
-//! `docs/decisions/0192-share-links-follow-their-creator.md`.
+//! Share links, which give people without an account access to a file or folder. A *parcel* is a
+//! one-time link, whose file is deleted when the link expires.
+//!
+//! This module creates and removes links. `listing` lists them, `update` updates them, `target`
+//! resolves their targets, `incoming` publishes uploaded files, and `parcels` removes expired ones.
+//!
+//! A link only works while its creator may share the project's files. When a member leaves the
+//! project, their links are removed, so that a later user with the same name cannot inherit them.
+//! See `docs/decisions/0192-share-links-follow-their-creator.md`.
 
 mod fetch_budget;
 mod incoming;
@@ -145,6 +148,9 @@ impl ShareLinks {
             Some(password) => Some(passwords::hash(password, self.random)?),
             None => None,
         };
+
+        // An ordinary link stores a document ID, so that it keeps working if an application saves
+        // the file by replacing its node.
         let catalog = handle.drive.catalog();
         let (document, ops) = if is_parcel {
             (node.id, Vec::new())
@@ -212,6 +218,7 @@ impl ShareLinks {
             let mut changes = RecordChanges::default();
             changes.audit(share_event(&link.record, caller, "share-removed"));
             if link.record.is_parcel() {
+                // `remove_expired` later removes the link together with its file.
                 self.expire_parcel(&link.record)?;
                 return self.records.commit(changes);
             }
@@ -325,8 +332,8 @@ impl ShareLinks {
                 ..link.clone()
             };
             if let Some(shared_version) = link.parcel_version {
-                // No node has version 0, so a file that was changed after it was shared is still
-                // not deleted.
+                // A parcel's file is deleted only if it still has `parcel_version`. If the original
+                // has changed since it was shared, protect the copy with 0, which matches no node.
                 let is_unchanged = old_catalog.node(link.node)?.version == shared_version;
                 moved.parcel_version = Some(if is_unchanged { copy.version } else { 0 });
             } else {

@@ -101,8 +101,8 @@ impl ShareLinks {
         };
 
         let actor = Actor::new(Frontend::Api, node.uid, node.gid, &link.creator);
-        let is_linked = node.nlink > 0;
-        if is_linked {
+        let is_in_folder = node.nlink > 0;
+        if is_in_folder {
             if node.version != version {
                 return Ok(());
             }
@@ -122,8 +122,8 @@ impl ShareLinks {
             // Ignore `NotFound`, because the file's folder may have been deleted.
             existing(drive.commit(&actor, expect, vec![unlink], Durability::Power))?;
         } else if node.version > version + 1 {
-            // The deletion accounts for only one version, so a user changed the file before that.
-            // Leave it in the history.
+            // The file is already deleted, which raised its version by one. Any further increase
+            // means that a user also changed the file, so leave it in the history.
             return Ok(());
         }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// The target of a share link.
 pub struct ShareTarget {
     /// The project's drive without desktop trashes, for a single request. Reading offloaded files
-    /// spends the link's budget.
+    /// counts against the link's limit on downloads from the backup.
     pub drive: Arc<Drive>,
     /// The project's [`id_offset`].
     pub id_offset: u64,

@@ -254,6 +254,7 @@ impl Transfers {
                 && let Some(source_change) =
                     self.server_fallback_input(&project.drive, &current.record)?
             {
+                // The outer error comes from the store, and the inner one from the state machine.
                 self.advance_transfer(current, source_change)??;
                 current = self.visible_transfer(caller, project, id)?;
             }
@@ -364,6 +365,7 @@ impl Transfers {
             if due.should_notify {
                 self.notify(&transfer, Some(TransferEvent::Progress));
             }
+            // If the record has expired, store the progress now, because that renews the record.
             due.should_store || has_passed(&self.home, stored.expires_at)
         } else {
             transfer.file != stored.file
@@ -406,8 +408,8 @@ impl Transfers {
 
     /// Tells subscribers about a change other than mere progress.
     fn notify_change(&self, transfer: &Transfer, events: &[TransferEvent]) {
-        // Subscribers are also told about changes that the log omits: a resumed transfer, or a
-        // source that connected or disconnected.
+        // Some changes have no event: a resumed transfer, or a source that connected or
+        // disconnected. Report them as `Progress`, so that subscribers get the new status.
         if events.is_empty() {
             self.notify(transfer, Some(TransferEvent::Progress));
         }

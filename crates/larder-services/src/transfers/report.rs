@@ -41,19 +41,24 @@ impl Transfers {
         report: TransferReport<'_>,
     ) -> Result<Option<String>> {
         let transfer = self.visible_transfer(caller, project, id)?.record;
-        let TransferReport { done_bytes, hash } = report;
+        let TransferReport {
+            done_bytes,
+            hash: reported,
+        } = report;
         let may_report = transfer
             .roles_of(caller, project.role)
             .may_submit(&TransferInput::Arrived(done_bytes));
         let is_complete = done_bytes >= transfer.file.total_bytes();
         // Completing a transfer also verifies the hash given in the request.
-        let has_hash_to_check = is_complete && (hash.is_some() || transfer.hash.is_some());
+        let has_hash_to_check = is_complete && (reported.is_some() || transfer.hash.is_some());
         if !may_report || !has_hash_to_check || transfer.file.state().is_finished() {
             return Ok(None);
         }
 
+        // Both the reported and the requested hash must match the server's hash. If the server
+        // cannot determine its own, compare the reported hash with the requested one.
         let requested = transfer.hash.as_deref();
-        let claimed = hash.or(requested);
+        let claimed = reported.or(requested);
         let content = requested_content(&project.drive, &transfer)?;
         let server_side_hash = match &content {
             Some(content) => server_hash(&project.drive, content, claimed)?,
@@ -64,7 +69,7 @@ impl Transfers {
         };
 
         for (hash, mismatch) in [
-            (hash, "the received content has a different hash"),
+            (reported, "the received content has a different hash"),
             (requested, "the file's hash differs from the requested hash"),
         ] {
             let Some(hash) = hash else { continue };

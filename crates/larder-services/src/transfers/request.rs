@@ -70,6 +70,7 @@ impl Transfers {
             .hashes()
             .get(root)?
             .map(|hash| hash.to_string());
+        // Stored hashes are BLAKE3. A requested hash that differs may be the file's SHA-256 hash.
         let hash = match hash {
             Some(hash) if stored_hash.as_ref() != Some(hash) => {
                 Some(to_blake3(&project.drive, root, hash)?)
@@ -132,7 +133,8 @@ impl Transfers {
             record: earlier,
         }) = self.find_resumable(&transfer)?
         {
-            // The server may have received the content in the meantime.
+            // Keep the earlier state and progress, unless the hosts have changed, for example
+            // because the server has received the content. Rejected sources stay rejected.
             let have_hosts_changed = transfer.host_devices != earlier.host_devices;
             transfer.file.inherit_rejected(&earlier.file);
             let mut file = if have_hosts_changed {

@@ -1,8 +1,10 @@
 //! Starts uploads, enforcing per-user and per-project limits. Each upload counts against its user's
-//! limit and reserves its size in the project. `removal` and `publication` release both. Some
+//! limit and reserves its size in the project. `removal` and `publication` release both.
+//!
+//! An upload is *open* until it is published or canceled, and *active* while it is in use. Some
 //! clients lose their connection and never return, so the per-user limit only counts active
-//! uploads. Inactive uploads are kept for resumption until a higher limit is reached, at which
-//! point the oldest are evicted. `reservation` does the same for the project's quota.
+//! uploads. Inactive uploads are kept for resumption until a higher limit on open uploads is
+//! reached, at which point the oldest are evicted. `reservation` does the same for the quota.
 
 use super::{
     MAX_PARTS, UploadStatus, Uploads, count_guard_name, not_a_partial_upload,
@@ -234,6 +236,7 @@ impl Uploads {
         } else {
             replaced_bytes(&project.drive, &upload.path)?
         };
+        // Only the growth has to fit in the quota, although the upload reserves its full size.
         let growth_bytes = upload.reserved_bytes().saturating_sub(replaced_bytes);
         if growth_bytes > 0 {
             let open_bytes = reserved_counter.record.count.saturating_add(growth_bytes);

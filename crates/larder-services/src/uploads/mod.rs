@@ -282,7 +282,7 @@ impl Uploads {
             missing_ranges.push(end..upload.size_bytes);
         }
 
-        // Publishing an upload removes its parts, which would then look missing.
+        // If the upload was published during the scan, its parts were removed but are not missing.
         let current: Option<Versioned<Upload>> = self.records.find(&upload.key)?;
         if !current.is_some_and(|stored| stored.record.is_open()) {
             missing_ranges.clear();
@@ -375,8 +375,8 @@ impl Uploads {
             version: ABSENT_VERSION,
             record: Receipt::new(&key),
         });
-        // Read the upload again, because the receipt must be read before the upload; see the module
-        // documentation.
+        // Read the upload again, after the receipt. A removal cancels the upload before it removes
+        // the receipt, so if it has already removed the receipt, this read fails.
         let upload = self.own_upload(caller, id)?.record;
         Ok(UploadSession {
             upload,

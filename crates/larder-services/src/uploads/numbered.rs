@@ -56,6 +56,7 @@ impl Uploads {
                 mtime: None,
                 device: None,
                 metadata: Some(name.to_owned()),
+                // A partial upload needs no path, and `finish` does not publish it.
                 is_partial: true,
             };
             retry(|| self.start(caller, spec.clone())?.commit())
@@ -192,9 +193,8 @@ impl Uploads {
             content.append_from(&session.drive, &part?.record.manifest_root)?;
         }
 
-        // Garbage collection may have deleted chunks before `content` took a lease on them. That
-        // cannot have happened if the part records still reference the chunks, so check that the
-        // receipt is unchanged.
+        // If a part was removed or replaced in the meantime, garbage collection may have deleted
+        // its chunks before `content` protected them. An unchanged receipt rules that out.
         let current: Option<Versioned<Receipt>> = records.find(&receipt.record.key)?;
         if current.map_or(ABSENT_VERSION, |current| current.version) != receipt.version {
             return Err(Error::conflict(format!(

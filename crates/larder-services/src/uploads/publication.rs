@@ -131,6 +131,8 @@ impl Uploads {
                 Some(destination) => Some(destination.clone()),
                 None => default_destination(caller, &session)?,
             };
+            // Remember which file was there at the start. If the client disconnects, the upload
+            // must not replace a file that was written later.
             if attempts == 0
                 && let Some(UploadDestination { drive, target, .. }) = &destination
             {
@@ -145,6 +147,7 @@ impl Uploads {
             match self.publish(caller, &session, &receipts, target) {
                 // The next iteration finds the file in the receipt, and records it.
                 Ok(()) => {}
+                // The parts changed during this attempt, which may have caused the error. Retry.
                 Err(_) if attempts < MAX_ATTEMPTS && is_outdated(&session.records, &receipts)? => {}
                 Err(error) => return Err(error),
             }
@@ -218,6 +221,7 @@ impl Uploads {
             None => None,
         };
 
+        // Hashing can take minutes, so check the caller's access again.
         let is_permitted = match caller.link() {
             Some(link) => self.shares.is_still_valid(link),
             None => self
@@ -305,7 +309,7 @@ impl Uploads {
             .ok_or_else(|| unknown_upload(&upload.id()))?;
 
         let mut cleanup = remove_parts(&records, &upload.key);
-        let file = UploadedFile {
+        let concatenated = UploadedFile {
             is_concatenated: true,
             ..file
         };
@@ -316,7 +320,7 @@ impl Uploads {
         {
             // Mark the partial uploads as published instead of removing them. A client that missed
             // the response checks them first, and would otherwise resend them.
-            let removed = match self.mark_published(&partial, &file) {
+            let removed = match self.mark_published(&partial, &concatenated) {
                 Ok(_) => remove_parts(&records, &partial),
                 Err(error) => Err(error),
             };
@@ -502,8 +506,8 @@ fn verify_hash(content: &FinalizedUpload, expected: &str) -> Result<ChunkId> {
         .ok_or_else(|| mismatch().with_hint("send the changed parts again"))
 }
 
-/// Returns the file's current version if it still has the published content, and an earlier version
-/// otherwise.
+/// Returns the file's current version if it still has the published content. Otherwise returns the
+/// provisional version in `file`, which is too old to let the client overwrite the newer content.
 fn current_version(drive: &Drive, file: &UploadedFile) -> u64 {
     if let Ok(node) = drive.node(file.node)
         && let Some(root) = node.manifest_root()

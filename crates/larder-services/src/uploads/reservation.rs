@@ -77,7 +77,8 @@ impl Uploads {
             return Err(rejection);
         }
 
-        let evicted = select_for_eviction(self.idle_uploads(incoming)?, bytes).ok_or(rejection)?;
+        let evicted =
+            select_for_eviction(self.evictable_uploads(incoming)?, bytes).ok_or(rejection)?;
         for upload in &evicted {
             self.remove_upload_if(&upload.key, |current| !self.is_active(current))?;
         }
@@ -87,7 +88,7 @@ impl Uploads {
     }
 
     /// Returns the uploads that may be evicted for `incoming`, least recently used first.
-    fn idle_uploads(&self, incoming: &Upload) -> Result<Vec<Upload>> {
+    fn evictable_uploads(&self, incoming: &Upload) -> Result<Vec<Upload>> {
         let mut prefixes = Vec::new();
         if incoming.is_from_guest {
             prefixes.push(ShareLink::GUEST_PREFIX.as_bytes().to_vec());
@@ -137,7 +138,7 @@ fn may_belong_together(one: &Upload, other: &Upload) -> bool {
 }
 
 /// Takes uploads from the front of `uploads` until they reserve at least `bytes` in total, then
-/// drops any that turn out to be unnecessary. Returns `None` if all of them together reserve less.
+/// spares any that turn out to be unnecessary. Returns `None` if all together reserve less.
 fn select_for_eviction(uploads: Vec<Upload>, bytes: u64) -> Option<Vec<Upload>> {
     let mut reserved_bytes: u64 = 0;
     let mut chosen = Vec::new();

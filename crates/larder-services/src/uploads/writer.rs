@@ -157,6 +157,7 @@ impl PartWriter {
         }
         let content = match content {
             Some(content) if written_bytes > 0 => content,
+            // There is nothing to store: the part is empty, or its content was discarded.
             _ => return guard.uploads.status(&caller, &id),
         };
 
@@ -210,8 +211,8 @@ impl Uploads {
 
         let max_bytes = max_part_size(&upload, offset)?;
         if is_needed && !self.was_used_within(&upload, TOUCH_INTERVAL_NS) {
-            let new_if_version = None;
-            self.renew(caller, id, new_if_version)?;
+            // Extend the upload's expiry. `None` leaves the file version that it expects unchanged.
+            self.renew(caller, id, None)?;
         }
 
         let is_exact = matches!(upload.layout, UploadLayout::Fixed(_));
@@ -253,8 +254,8 @@ impl Uploads {
         };
         let earlier: Option<Versioned<UploadPart>> = records.find(&part.key)?;
         if earlier.as_ref().is_some_and(|stored| stored.record == part) {
-            // Do not rewrite the receipt, which would restart a publish in progress. Do sync,
-            // because the request that first sent this part may still be waiting for the disk.
+            // The same part was sent again. Rewriting the receipt would make a concurrent request
+            // start publishing over, so only sync: the first copy may not be durable yet.
             drive.chunks().sync()?;
             return Ok(Some(UploadStatus::new(upload, &receipt.record)));
         }
