@@ -28,8 +28,9 @@ use tokio::runtime::Runtime;
 /// concurrently.
 const MAX_IDLE_CONNECTIONS: usize = 8;
 /// How long to wait for a response to start on a reused connection. The request is then resent on a
-/// new connection, because the network may have changed. This must be shorter than the planner's
-/// retry interval while the server is silent, or no attempt would ever open a new connection.
+/// new connection, because the network may have changed. While the server is silent, callers
+/// abandon and repeat their requests. This timeout must be shorter than their retry interval, or no
+/// attempt would ever open a new connection.
 const REUSED_CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the end of a response after its last chunk. The connection can be reused
 /// only if the end of the response has been read.
@@ -99,6 +100,7 @@ impl<'a> ChunkFetch<'a> {
         let Some((timeout, revoked)) = self.peer_timeout else {
             return self.cancel.cancelled().await;
         };
+        // A request to a peer also ends when the timeout expires or the peer's access is revoked.
         tokio::select! {
             () = self.cancel.cancelled() => {}
             _ = tokio::time::timeout(timeout, revoked.cancelled()) => {}
@@ -332,9 +334,9 @@ impl ApiClient {
                 }
                 // The server has closed this connection.
                 Ok(_) => {}
-                // The network has dropped this connection, and probably all the other idle ones, so
-                // close them too. Otherwise each stale connection would fail one more read even
-                // after the server is back, because reads give up within this timeout in an outage.
+                // No response: the network has dropped this connection, and probably all other idle
+                // ones, so close those in both pools. During an outage, a read gives up within this
+                // timeout, so each stale connection would fail one read after the server is back.
                 Err(_) => {
                     reusable.idle.drop_idle();
                     self.drop_idle();

@@ -55,7 +55,8 @@ pub struct ApiClient {
     body_timeout: Duration,
     /// Set to true to abort all calls.
     shutdown: watch::Sender<bool>,
-    /// The thread that drives the connections, and the signal that stops it.
+    /// The thread that drives the connections, and the signal that stops it. `None` for a peer's
+    /// client, which shares the thread of the server's client.
     thread: Option<(watch::Sender<bool>, JoinHandle<()>)>,
 }
 

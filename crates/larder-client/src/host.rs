@@ -1,8 +1,10 @@
 //! Serves this device's chunks to the server on request, over a WebSocket. See
 //! `crates/larder-device-proto/PROTOCOL.md` § Device-hosted content.
 //!
-//! Reading must never wait for sending, which a rate limit can delay, because the server uses this
-//! connection to announce which peers have lost access.
+//! Each request from the server is a *call* for one or more chunks.
+//!
+//! A rate limit can delay sending. Reading must continue in the meantime, because the server uses
+//! this connection to announce which peers have lost access.
 
 use crate::origin::HttpOrigin;
 use crate::rate_limits::{Flow, ResponsePacer};

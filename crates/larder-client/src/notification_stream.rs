@@ -64,6 +64,7 @@ impl NotificationStream {
                         has_received: false,
                     });
                 }
+                // A proxy has rejected the upgrade, so request the event stream below.
                 Err(rejection) if NO_WEBSOCKET_STATUSES.contains(&rejection.response.status()) => {}
                 // If a proxy has ignored the upgrade, this response is already the event stream.
                 Err(response) => head = Some(response),

@@ -229,6 +229,7 @@ impl HttpOrigin {
     ) -> Result<WaitOutcome> {
         let receive = stream.receive(&self.connection, &self.report_requests);
         match tokio::time::timeout(timeout, receive).await {
+            // Timed out without a change. Drop the stream, because `receive` is not cancel safe.
             Err(_) => Ok(WaitOutcome::default()),
             Ok(Ok(outcome)) => {
                 *self.notification_stream.lock() = Some(stream);
@@ -496,8 +497,8 @@ impl Origin for HttpOrigin {
             .filter(|stream| stream.is_reusable_for(rules_version));
 
         let listen = async {
-            // The server closes streams that are idle for a long time. That does not mean it is
-            // unreachable, so open a new stream.
+            // If the reused stream fails, ignore the error and open a new stream. The server may
+            // only have closed the old stream because it was idle for a long time.
             if let Some(stream) = open_stream
                 && let Ok(outcome) = self.next_outcome(stream, timeout).await
             {

@@ -102,7 +102,7 @@ impl SocketTask {
                     ErrorKind::Denied | ErrorKind::NotFound | ErrorKind::Unsupported
                 ) {
                     // This device has lost access, the server does not support peers, or a proxy
-                    // does not support WebSockets.
+                    // does not support WebSockets. Clear the peer list.
                     peers.update(connection, WirePeers::default());
                     let is_repeated_failure = retry.failures() > 1;
                     if is_repeated_failure {
@@ -134,7 +134,7 @@ impl SocketTask {
                 state.neighborhood = peers.take_unreported();
                 self.add_bloom_filter(state, &mut last_sent_filter);
             },
-            // Any other text is a heartbeat or comes from a newer release.
+            // Text that is not a peer list is a heartbeat or comes from a newer release.
             on_message: &|text| match serde_json::from_str::<WirePeers>(text) {
                 Ok(list) => peers.update(self.origin.connection(), list),
                 Err(_) => peers.confirm_unchanged(),
@@ -148,8 +148,8 @@ impl SocketTask {
         }
     }
 
-    /// Adds the Bloom filter to `state` if it has changed and is due. `last_sent_filter` holds the
-    /// last filter sent, and the earliest time for the next.
+    /// Adds the Bloom filter of the cached chunks to `state` if it has changed and is due.
+    /// `last_sent_filter` holds the last filter sent, and the earliest time for the next.
     fn add_bloom_filter(
         &self,
         state: &mut WireHostState,

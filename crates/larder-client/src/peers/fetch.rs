@@ -1,6 +1,9 @@
 //! Fetches the chunks of one call from peers and the server. `larder_policy::peers` decides which
 //! source is asked for which chunks. A misbehaving peer must never fail a call that the server
 //! could serve.
+//!
+//! A peer's *offer* says which of the chunks the peer may have, according to its Bloom filter. A
+//! *part* is the set of chunks that one request asks a single source for.
 
 use super::list::Peers;
 use super::peer::Peer;
@@ -111,8 +114,8 @@ impl PeerFetch<'_> {
             return Ok(());
         }
         match call.server_error {
-            // Report the error as affecting only this content. Otherwise all requests would back
-            // off because of the server, including those for chunks that peers have.
+            // The server is unreachable, but peers are not. `hosted_elsewhere` marks the error as
+            // affecting only this content, so that requests for the peers' chunks do not back off.
             Some(error) if !self.peers.is_connected() && error.retry_after().is_none() => {
                 Err(error.hosted_elsewhere())
             }
@@ -123,7 +126,8 @@ impl PeerFetch<'_> {
 
     /// Fetches chunks of several files, as
     /// [`Origin::file_chunks`](larder_device_proto::Origin::file_chunks) does. Peers serve one file
-    /// per request, so the chunks that they may have are left to the caller.
+    /// per request, so a chunk that a peer may have is reported as `None`, for the caller to fetch
+    /// separately. While only peers are reachable, that applies to every chunk.
     pub(crate) fn run_for_files(
         &self,
         chunks: &[FileChunk],
@@ -263,7 +267,8 @@ impl PeerFetch<'_> {
                 Err(error)
             }
             Err(error) => {
-                // The server is not at fault if the device that hosts the content is unavailable.
+                // Keep the error for later, because a peer may still have the chunks. If only the
+                // device that hosts the content is unavailable, the server has not failed.
                 let outcome = if error.is_hosted_elsewhere() {
                     PartOutcome::Complete
                 } else {

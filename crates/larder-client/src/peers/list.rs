@@ -329,13 +329,15 @@ impl Peers {
 
         let old = std::mem::take(&mut list.entries);
         for peer in peers {
+            // Keep an unchanged entry. A new entry shares the counters of any earlier entry for the
+            // same device.
             let kept = old.iter().find(|existing| existing.info == peer).cloned();
             let earlier = old
                 .iter()
                 .chain(&list.entries)
                 .find(|existing| existing.info.device == peer.device);
             let entry = kept.unwrap_or_else(|| Arc::new(Peer::new(server, peer, earlier)));
-            // The peer may be reachable again.
+            // The peer may be reachable again, so let the next call request its Bloom filter.
             entry.invalidate_filter();
             list.entries.push(entry);
         }

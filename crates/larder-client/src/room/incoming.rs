@@ -169,7 +169,8 @@ impl Incoming {
     /// come after them. The parts only count as stored once [`Incoming::hash_existing`] has read
     /// them. The last part is never reused.
     pub(super) fn reusable_parts(&self, parts: RoomPieces) -> Result<u64> {
-        // Content is written in order, so it ends in the first file that is incomplete.
+        // Content is written in order, so it ends in the first file that is incomplete. A file that
+        // is too long also ends the content, and none of its bytes count.
         let mut found_bytes = 0;
         for file in self.contents.files.iter().filter(|file| file.size > 0) {
             let length = self

@@ -251,7 +251,8 @@ impl<'a> RoomClient<'a> {
         while !has_room_state {
             has_room_state = self.process_message(&mut socket, &request_sender).await?;
         }
-        // Rejoining only counts as progress once the connection has lasted for a while.
+        // The first join counts as progress at once. A rejoin only counts once the connection has
+        // lasted for a while (see below), so that a flapping connection does not reset the backoff.
         if !self.has_joined.get() {
             self.has_joined.set(true);
             self.record_progress();
@@ -311,6 +312,7 @@ impl<'a> RoomClient<'a> {
                      `?certificate={digits}` before the # of the link"
                 ))
             }
+            // The code has worked before, so keep retrying: the sender may create the room again.
             ErrorKind::NotFound | ErrorKind::Denied if self.has_joined.get() => {
                 Error::unavailable("the room is not open")
                     .with_hint("ask the sender whether they have closed it")
@@ -410,7 +412,7 @@ impl<'a> RoomClient<'a> {
             }
             view.changed()
                 .await
-                .expect("the participant holds the sender");
+                .expect("the room client keeps the channel open");
         }
     }
 

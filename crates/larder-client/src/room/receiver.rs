@@ -79,8 +79,11 @@ pub fn receive(
     let dir = options.dir;
     let absolute_dir =
         std::path::absolute(dir).map_err(|e| Error::io(dir.display().to_string(), e))?;
+    // A rerun with the same folder has the same purpose, and therefore rejoins the room as the same
+    // participant.
+    let purpose = absolute_dir.as_os_str().as_bytes();
     let receiver = Receiver {
-        room: RoomClient::new(client, settings, code, absolute_dir.as_os_str().as_bytes())?,
+        room: RoomClient::new(client, settings, code, purpose)?,
         options,
         question: RefCell::default(),
         staged: RefCell::default(),
@@ -193,6 +196,7 @@ impl Receiver<'_> {
         self.room
             .run_with_retries(&|_| self.work(Stage::Receiving).boxed_local())
             .await?;
+        // `work` leaves the stored transfer in `accepted`, or clears it if the user has declined.
         let Some(transfer) = self.accepted.borrow().clone() else {
             return Ok(false);
         };
@@ -213,8 +217,8 @@ impl Receiver<'_> {
         let receipt = self.send_receipt(&transfer);
         let sent = self.room.client.unless_shut_down(receipt).await;
         if sent.is_err() {
-            // The files are already safe. A lost receipt only leaves the sender waiting
-            // unnecessarily.
+            // Rejoin and retry for a while, but ignore a failure. The files are already safe, and a
+            // lost receipt only leaves the sender waiting.
             let _ = timeout(
                 RECEIPT_TIMEOUT,
                 self.room
@@ -295,7 +299,7 @@ impl Receiver<'_> {
             if let Some(last) = self.accepted.borrow().as_ref()
                 && let Some(transfer) = self.room.view.borrow().transfer(&last.transfer_id)
             {
-                check_not_failed(transfer)?;
+                check_no_permanent_failure(transfer)?;
             }
 
             self.room.show_status("Waiting for the sender".to_owned());
@@ -324,14 +328,19 @@ impl Receiver<'_> {
             }
 
             // Checking existing data may take minutes, so do it before accepting. If the disk is
-            // full, accept anyway so that the sender is told.
+            // full, accept before failing, because `report_failure` can only tell the sender about
+            // an accepted transfer.
             let staged = match self.prepare(&offer).await {
-                Err(error) if !error.kind().is_full() => return Err(error),
-                prepared => prepared,
+                Ok(staged) => staged,
+                Err(error) if error.kind().is_full() => {
+                    self.accept(&offer).await?;
+                    return Err(error);
+                }
+                Err(error) => return Err(error),
             };
             let transfer = self.accept(&offer).await?;
-            let staged = staged?;
 
+            // If the transfer is lost without failing permanently, wait for another offer.
             tokio::select! {
                 biased;
                 stored = self.store(&offer, &transfer, &staged) => return stored,
@@ -375,8 +384,10 @@ impl Receiver<'_> {
             .choose_offer(view)
             .is_some_and(|other| other.sender_id != transfer.sender_id)
             && !view.is_online(&transfer.sender_id);
-        if has_failed(transfer) || is_replaced {
-            Some(check_not_failed(transfer))
+        if has_failed(transfer) {
+            Some(check_no_permanent_failure(transfer))
+        } else if is_replaced {
+            Some(Ok(()))
         } else {
             None
         }
@@ -621,7 +632,8 @@ impl Receiver<'_> {
         let mut failed_attempts = Vec::new();
         loop {
             let shared = incoming.clone();
-            // A write that started before the connection was lost may still hold the lock.
+            // Lock on a blocking thread, because a write that started before the connection was
+            // lost may still hold the lock.
             let position = run_blocking(move || Ok(shared.lock().position())).await?;
             if position == transfer.file_size {
                 return Ok(());
@@ -640,6 +652,8 @@ impl Receiver<'_> {
                     }
                 }
                 Err(error) => {
+                    // No data arrives while the transfer is paused or waits for a participant. If
+                    // the request has timed out for that reason, repeat it.
                     let view = self.room.view.borrow();
                     let current = view.transfer(&transfer.transfer_id);
                     let is_stalled = current.is_some_and(|current| {
@@ -666,6 +680,7 @@ impl Receiver<'_> {
         first: u64,
     ) -> Result<Option<u64>> {
         let parts = transfer.part_layout();
+        // The size of a part on the wire, or 0 past the last part.
         let length = |number: u64| match parts.plaintext_range(number) {
             range if range.is_empty() => 0,
             range => (range.end - range.start + parts.overhead_bytes()) as usize,
@@ -694,9 +709,11 @@ impl Receiver<'_> {
             self.received_bytes
                 .set(self.received_bytes.get() + (range.end - range.start));
 
+            // Download the next part while waiting for this part to be stored. If the download ends
+            // first, `maybe_done` holds its result until the end of the iteration, so that an error
+            // in this part takes precedence over a connection error.
             let mut next = pin!(maybe_done(content.next(length(number + 1))));
             let mut storing = pin!(storing);
-            // An error in this part takes precedence over a connection error.
             let is_stored = tokio::select! {
                 is_stored = &mut storing => is_stored,
                 () = &mut next => storing.await,
@@ -730,7 +747,8 @@ impl Receiver<'_> {
             ));
         }
 
-        // The content can have any media type.
+        // The content can have any media type, so pass the response's own type to `expect_type`,
+        // which still checks the status.
         let media_type = head
             .response
             .headers()
@@ -772,11 +790,12 @@ impl Receiver<'_> {
     }
 }
 
-/// Checks that a transfer has not failed permanently.
+/// Checks that a transfer has not failed permanently. A timeout is not permanent, because the
+/// sender repeats the offer.
 ///
 /// # Errors
 /// `Denied`, with the reason.
-fn check_not_failed(transfer: &RoomTransfer) -> Result<()> {
+fn check_no_permanent_failure(transfer: &RoomTransfer) -> Result<()> {
     let why = transfer.error.as_deref();
     if !has_failed(transfer) || transfer.timed_out {
         return Ok(());

@@ -2,7 +2,7 @@
 //!
 //! Outside plain mode, nothing is sent unencrypted unless a receiver who knows the code has agreed
 //! to that, and an encrypted transfer only counts as delivered once its receiver has signed a
-//! receipt.
+//! receipt, which confirms that the content was verified and stored.
 //!
 //! The sender keeps running when a receiver fails, because its user has often walked away. The
 //! receiver can then try again with the same code.
@@ -67,6 +67,8 @@ pub fn send(
     options: SendOptions,
 ) -> Result<()> {
     let id_prefix = content.identity().to_hex()[..ID_PREFIX_DIGITS].to_owned();
+    // A rerun with the same content and mode has the same purpose, and therefore rejoins the room
+    // as the same participant.
     let purpose = [id_prefix.as_bytes(), &[settings.is_plain.into()]].concat();
 
     run(Box::pin(async {
@@ -195,6 +197,7 @@ impl Sender<'_> {
     /// Adopts the offers made by an earlier run of the same command that was killed. Deliveries
     /// that the earlier run completed do not count as deliveries of this run.
     fn adopt_earlier_offers(&self) {
+        // Once the code has been shown, this is a reconnect, and the offers are already known.
         if self.is_announced.get() {
             return;
         }
@@ -248,6 +251,7 @@ impl Sender<'_> {
                 return Ok(());
             }
 
+            // The entry without a receiver is the open offer. Offer again if there is none.
             let Some(offer) = own_transfers
                 .iter()
                 .find(|offer| offer.receiver_id.is_none() && !has_failed(offer))
@@ -270,7 +274,7 @@ impl Sender<'_> {
             changes
                 .changed()
                 .await
-                .expect("the participant holds the sender");
+                .expect("the room client keeps the channel open");
         }
     }
 
@@ -332,27 +336,40 @@ impl Sender<'_> {
         };
 
         // Report the end of a transfer only once, unless it has restarted after a failure.
-        let had_failed = self.reported_finished.borrow_mut().remove(id);
-        let has_restarted = had_failed == Some(true) && !has_failed(transfer);
-        if had_failed.is_some() && !has_restarted {
-            self.mark_finished(transfer);
-            return Ok(());
+        let reported = self.reported_finished.borrow().get(id).copied();
+        if let Some(had_failed) = reported {
+            let has_restarted = had_failed && !has_failed(transfer);
+            if !has_restarted {
+                // Only update the record of whether the transfer has failed.
+                self.mark_finished(transfer);
+                return Ok(());
+            }
+            self.reported_finished.borrow_mut().remove(id);
         }
 
         let other = &self.room.view.borrow().participant_name(receiver);
         let notify = self.room.settings.notify;
         if transfer.error_code == Some(ErrorCode::NoActivity) {
-            // Repeating the offer resumes a transfer that has timed out.
+            // The transfer has timed out. Instead of reporting a failure, repeat the offer, which
+            // restarts the transfer. Until then, the transfer counts as finished.
             self.offer_as(&transfer.offer_id).await?;
-        } else if has_failed(transfer) {
+            self.mark_finished(transfer);
+            return Ok(());
+        }
+        if has_failed(transfer) {
             self.reported_started.borrow_mut().remove(id);
             notify(RoomEvent::Failed {
                 other,
                 reason: transfer.error.as_deref().unwrap_or("it was declined"),
             });
-        } else if !transfer.accepted {
+            self.mark_finished(transfer);
             return Ok(());
-        } else if !self.may_send(transfer) {
+        }
+
+        if !transfer.accepted {
+            return Ok(());
+        }
+        if !self.may_send(transfer) {
             notify(RoomEvent::Failed {
                 other,
                 reason: "the acceptance is not signed with the code, so nothing was sent",
@@ -363,14 +380,13 @@ impl Sender<'_> {
                 .delete(&transfer_path(id, ""))
                 .await
                 .map_err(|error| self.room.stale_as_transient(error));
-        } else {
-            let is_new = self.reported_started.borrow_mut().insert(id.clone());
-            if is_new {
-                notify(RoomEvent::Accepted { other, transfer });
-            }
-            if !self.is_delivered(transfer) {
-                return Ok(());
-            }
+        }
+
+        let is_new = self.reported_started.borrow_mut().insert(id.clone());
+        if is_new {
+            notify(RoomEvent::Accepted { other, transfer });
+        }
+        if self.is_delivered(transfer) {
             self.completed_receivers
                 .borrow_mut()
                 .insert(receiver.clone());
@@ -378,9 +394,8 @@ impl Sender<'_> {
                 other,
                 is_verified: transfer.accept_sealed,
             });
+            self.mark_finished(transfer);
         }
-
-        self.mark_finished(transfer);
         Ok(())
     }
 
@@ -411,16 +426,20 @@ impl Sender<'_> {
         self.is_accept_signed(transfer) && transfer.sealed == transfer.accept_sealed
     }
 
-    /// Returns true if the receiver has everything. Only browsers accept without encryption, and
-    /// they send no receipt (a signed confirmation that the content was verified and stored).
+    /// Returns true if the receiver has everything.
     fn is_delivered(&self, transfer: &RoomTransfer) -> bool {
-        if !transfer.accept_sealed && !transfer.verifies {
+        // A receiver that asked for encryption or promised to verify the content sends a receipt.
+        // For any other receiver, such as a browser, rely on the status from the server.
+        let expects_receipt = transfer.accept_sealed || transfer.verifies;
+        if !expects_receipt {
             return transfer.status == RoomStatus::Completed;
         }
         if !transfer.verified {
             return false;
         }
 
+        // The server reports a receipt. If the receiver signed its request for encryption, the
+        // receipt must be signed too.
         let receipt = transfer.verified_signature.as_deref();
         let is_genuine = self
             .room
@@ -439,8 +458,8 @@ impl Sender<'_> {
                 .contains_key(&transfer.transfer_id)
     }
 
-    /// Returns true for an open transfer that is worth waiting for. A browser keeps downloading
-    /// after its page is closed.
+    /// Returns true for an open transfer that is worth waiting for. An active transfer counts even
+    /// if its receiver is offline, because a browser keeps downloading after its page is closed.
     fn is_running(&self, transfer: &RoomTransfer) -> bool {
         let is_online = transfer
             .receiver_id
@@ -549,6 +568,8 @@ impl Sender<'_> {
         let mut published = HashSet::new();
         loop {
             let own_transfers = self.own_transfers(&changes.borrow_and_update());
+            // If a receiver has all parts and only waits for the hash, hash the whole content.
+            // Otherwise, only catch up with the parts that have been read.
             let is_awaited = own_transfers
                 .iter()
                 .any(|transfer| transfer.status == RoomStatus::Completed && self.is_open(transfer));
@@ -577,14 +598,15 @@ impl Sender<'_> {
             changes
                 .changed()
                 .await
-                .expect("the participant holds the sender");
+                .expect("the room client keeps the channel open");
         }
     }
 
     async fn send_hash(&self, offer_id: String, hash: &str) -> Result<()> {
         let offer = RoomOffer {
             hash_signature: Some(self.room.keys.sign(&offer_id, Statement::Hash(hash))),
-            // With the hash itself, the server could recognize known files and guess short ones.
+            // Outside plain mode, send only the signature. With the hash itself, the server could
+            // recognize known files and guess short ones.
             file_hash: self.room.settings.is_plain.then(|| hash.to_owned()),
             transfer_id: Some(offer_id),
             ..RoomOffer::default()
@@ -613,8 +635,9 @@ impl Sender<'_> {
             }
 
             let id = &transfer.transfer_id;
-            // Canceling does not affect a completed transfer, so its receiver would keep waiting
-            // for the hash.
+            // An accepted transfer with a `reason` is reported as failed, and any other is deleted.
+            // Deleting does not affect a completed transfer, so if its receiver is still waiting
+            // for the hash, always give a reason.
             let lacks_hash =
                 transfer.status == RoomStatus::Completed && transfer.hash_signature.is_none();
             let reason = match reason {

@@ -124,11 +124,13 @@ impl DeviceSchedules {
 
     /// Polls the server for a run. If there is none, schedules the next poll.
     fn claim_run(&mut self) -> Result<Option<DueRun>> {
+        // Set this first, so that it also applies if the request fails.
         self.next_poll_at = Instant::now() + MAX_POLL_INTERVAL;
         let NextRun { run, next_at } = self.connection.claim_run()?;
         self.last_error = None;
         let next_run_at = next_at.and_then(|next_run_at| time::parse("next_at", &next_run_at).ok());
         if run.is_some() {
+            // Another run may be due too.
             self.next_poll_at = Instant::now();
         } else if let Some(next_run_at) = next_run_at {
             // Clamp the delay, because the server's clock may differ from ours.
@@ -257,7 +259,7 @@ impl DeviceSchedules {
 
         match self.connection.report_run(&schedule.schedule_id, &report) {
             Ok(_) => true,
-            // If the server is unreachable, the run continues.
+            // `NotFound` means that the run was canceled. After any other error, the run continues.
             Err(error) => {
                 tracing::debug!(%error, schedule = %schedule.schedule_id, "failed to report a run");
                 error.kind() != ErrorKind::NotFound

@@ -291,6 +291,7 @@ impl Transfer<'_> {
     fn confirm_not_canceled(&self) -> Result<()> {
         // If the server is unreachable, publish the file anyway.
         let _ = self.report_progress(self.reportable_bytes());
+        // This waits while the transfer is paused, and fails if it has been canceled.
         self.admit().map(drop)
     }
 

@@ -298,7 +298,8 @@ impl FolderDownload<'_> {
         Ok((download, batch.stage(target)?))
     }
 
-    /// Fetches the chunks of a batch, even if the connection is lost repeatedly.
+    /// Fetches the chunks of a batch, even if the connection is lost repeatedly. After any other
+    /// error, returns `Ok` with some chunks missing, whose files are then downloaded individually.
     fn fetch_batch(&self, files: &[WantedFile], receiver: &mut Receiver<'_>) -> Result<()> {
         let Downloader { origin, deps, .. } = self.downloader;
         let mut deadline = self.downloader.deadline();
@@ -312,7 +313,8 @@ impl FolderDownload<'_> {
             if receiver.fetched_bytes() > before {
                 deadline.record_progress();
             } else if error.kind() != ErrorKind::Unavailable || origin.project().is_ok() {
-                // The server responds, so a single file may be at fault.
+                // The server is reachable, as the error or the test request for the project shows,
+                // so a single file may be at fault.
                 tracing::debug!(%error, "batched fetch failed; requesting small files individually");
                 return Ok(());
             } else {

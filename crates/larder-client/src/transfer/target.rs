@@ -119,7 +119,7 @@ impl TargetBatch {
         if is_flushed_by_batch {
             let device = part.file().metadata().map_err(io_error)?.dev();
             if let Entry::Vacant(slot) = self.file_systems.entry(device) {
-                // A duplicate of the descriptor would keep the partial file locked.
+                // Open the partial file again, because a duplicate descriptor would keep it locked.
                 slot.insert(File::open(PartFile::path_for(&path)).map_err(io_error)?);
             }
         }

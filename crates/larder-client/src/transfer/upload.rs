@@ -28,6 +28,7 @@ pub fn upload(upload: &Upload<'_>, wait_forever: bool, deps: TransferDeps<'_>) -
     };
 
     let mut deadline = RetryDeadline::new(wait_forever);
+    // The server has responded before, so retry even if the first attempt fails.
     deadline.record_progress();
     loop {
         let before = upload.sent_bytes();
