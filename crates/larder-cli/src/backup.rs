@@ -158,8 +158,8 @@ fn confirm_reclaim() -> Result<()> {
     Err(Error::invalid(consequence).with_hint("pass `--yes` to reclaim the backup"))
 }
 
-/// Asks for confirmation before stopping the backup. A view of a restore point has no backup to
-/// lose, so it skips the prompt.
+/// Asks for confirmation before stopping the backup. Skips the prompt for a drive that is only a
+/// view of an earlier restore point, because such a drive has no backup to lose.
 fn confirm_stop(context: &CliContext, no_download: bool) -> Result<()> {
     let store = context.store()?;
     let request = BackupRequest::Status;
@@ -259,8 +259,8 @@ pub fn summary(backup: &BackupResponse) -> String {
         Role::Unknown if backup.unsent_bytes == 0 => {
             "not checked against the backup yet".to_owned()
         }
-        // This is an upper bound, because the data directory does not record every small object
-        // that was uploaded.
+        // Until the drive has been checked, `unsent` is only an upper bound, because the data
+        // directory does not record every small object that was uploaded.
         Role::Unknown => format!("not checked against the backup yet: up to {unsent} not uploaded"),
         Role::Primary if backup.lag_s <= backup.interval_s => {
             format!("{unsent} waiting to be uploaded")

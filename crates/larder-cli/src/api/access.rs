@@ -31,6 +31,7 @@ impl<'a> ProjectAccess<'a> {
     /// `Unavailable` if no server is running for the local drive; `NotFound` if the project does
     /// not exist or the user `admin` is not a member.
     pub(super) fn acquire(server: &'a ApiServer, project: &str, scopes: Scopes) -> Result<Self> {
+        // Fail early if the project does not exist.
         server.resolve_project(project)?;
         match server.login() {
             Some(login) => Ok(Self::Device(login)),

@@ -444,7 +444,7 @@ impl ApiServer {
         };
         server.call_as_job(&call, &mut |progress| {
             report(progress);
-            // Returning `false` cancels the job.
+            // Wait until the next poll. A signal makes this return `false`, which cancels the job.
             match &mut signals {
                 Some(signals) => signals.wait(JOB_POLL_INTERVAL) == WakeReason::Timeout,
                 None => Stop::new().pause(JOB_POLL_INTERVAL),
@@ -563,6 +563,7 @@ impl ApiServer {
             Err(error) => return Err(error),
         }
 
+        // The name may belong to another user's project, or to a deleted project.
         let mut matches: Vec<Project> = self.list("/api/projects")?;
         matches.extend(self.list::<Project>("/api/projects?deleted=true")?);
         matches.retain(|other| other.name == project);

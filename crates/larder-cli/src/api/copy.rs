@@ -94,7 +94,8 @@ impl CopyArgs {
             jitter,
         };
 
-        // A move is always an upload, although some sources no longer exist when it is resumed.
+        // A move is always an upload. `direction` could mistake a resumed move for a download,
+        // because the sources that were already moved no longer exist.
         let direction = direction(from, to, &|path| path.symlink_metadata().is_ok());
         let outcome = if self.is_move || direction == Direction::Upload {
             self.upload(from, to, &output, deps)

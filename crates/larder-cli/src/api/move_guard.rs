@@ -155,7 +155,7 @@ fn recognize(path: &Path) -> Option<&'static str> {
         .find_map(|entry| recognize_marker(&entry))
 }
 
-/// Describes the folder that contains `entry`, if the entry is a marker.
+/// Describes the folder that contains `entry`, if the entry marks it as synced or as a backup.
 fn recognize_marker(entry: &DirEntry) -> Option<&'static str> {
     let name = entry.file_name();
     let name = name.to_str()?;

@@ -253,6 +253,7 @@ fn format_permissions(share: &Share) -> String {
         Some(remaining) => count(remaining, "more download"),
         None => "downloads".to_owned(),
     };
+    // Only links that allow uploads have a file limit.
     let Some(max_uploads) = share.files else {
         return downloads;
     };

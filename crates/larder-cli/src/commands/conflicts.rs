@@ -108,7 +108,8 @@ impl ConflictsArgs {
             Err(error) => error.kind() != ErrorKind::NotFound,
         };
         let mut conflicts: Vec<Value> = Vec::new();
-        // With neither a mount nor a synced folder, this step reports that nothing is mounted.
+        // If nothing is mounted, this step fails with an error that says so. Skip it in that case
+        // if there are synced folders to list instead.
         let lists_synced_folders = self.path.is_none() && !pairs.is_empty();
         if has_mount || !lists_synced_folders {
             conflicts = conflicts_in_mounts(

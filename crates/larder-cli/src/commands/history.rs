@@ -57,10 +57,11 @@ impl LocalOption {
 enum Source {
     /// The device's own history.
     Device,
-    /// The server's history, for a request with a version number or a cursor. These differ between
-    /// the server and the device.
+    /// The server's history without a fallback, for a request with a version number or a cursor,
+    /// which would mean something else in the device's history.
     Server,
-    /// Like `Server`, for a request that `--local` cannot replace.
+    /// Like `Server`, but for a request that has no `--local` option. Also fails if the server
+    /// still lacks some of the device's changes.
     ServerOnly,
     /// The server's history if possible, and otherwise the device's.
     Any,
@@ -347,13 +348,14 @@ impl PathHistory {
         let Some(store) = &self.store else {
             return own_history();
         };
-        // Other users of this machine cannot read the data directory, and go through the mount.
+        // Only a device's mirror has a project URL, and with it a server to ask. Other users of
+        // this machine cannot read that URL, so they get the history through the mount.
         let Ok(Some(url)) = ProjectUrl::read(&store.data) else {
             return own_history();
         };
 
-        // Test the connection with a read-only request. Falling back after a restore whose
-        // response was lost would run the restore on both the server and the device.
+        // Test the connection by looking up the project, rather than with `send`. If `send` is a
+        // restore whose response gets lost, falling back would repeat the restore on the device.
         let connected = ServerOption::default()
             .or(Some(&url.server))
             .find(context)
@@ -371,6 +373,7 @@ impl PathHistory {
             }
         };
 
+        // Upload this device's changes first, so that the server's history includes them.
         let push = ControlRequest::Push {
             wait_ms: UPLOAD_WAIT_MS,
         };
@@ -425,8 +428,8 @@ impl PathHistory {
 /// Permanently removes deleted files and frees their space. Asks for confirmation on a terminal if
 /// this affects all projects.
 fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
-    // A listing reads a relative path outside a mount as PROJECT/PATH. Reject such a path, because
-    // it would resolve to different files here.
+    // Reject a relative path outside a mount, such as `photos/2026`. The listing reads it as
+    // PROJECT/PATH, but the purge would read it as a path in `home` and remove different files.
     if let Some(path) = &path
         && !is_local_path(&path.to_string_lossy())
         && context.target(path)?.source.is_none()
@@ -461,8 +464,8 @@ fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Permanently removes the earlier versions of a file. On the server, also frees their space. Fails
-/// if the path still lists versions, which belong to other files.
+/// Permanently removes the earlier versions of a file. On the server, also frees their space. Exits
+/// with status 1 if versions remain because they belong to other files that once had this path.
 fn purge_versions(context: &CliContext, history: PathHistory) -> Result<ExitCode> {
     let history = PathHistory {
         server: history.server.with_accounts(),

@@ -96,6 +96,7 @@ impl LimitArgs {
         };
 
         let is_change = network_mode.is_some() || limits != LimitTexts::default();
+        // Save a change for all projects, so that projects that are mounted later inherit it.
         let shared = if covers_all_projects && is_change && account.is_none() {
             SharedChange::save(&sources, |settings| {
                 settings.set_limits(&limits, network_mode)
@@ -123,7 +124,7 @@ impl LimitArgs {
 
         let has_several = sources.len() > 1;
         let mut separator = "";
-        // Continue after a failure, so that one broken mount does not leave the others online.
+        // Continue after a failure, so that a change such as `--offline` reaches the other mounts.
         target::for_each_drive(sources, |source| {
             let mount = mounts
                 .iter()

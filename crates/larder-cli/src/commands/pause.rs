@@ -87,6 +87,7 @@ impl TransferSelection {
         } else {
             remotes()?
         };
+        // Save a change for all projects, so that projects that are mounted later inherit it.
         let shared = if covers_all_projects && command != FetchCommand::Cancel {
             let sources: Vec<PathBuf> = mounts.iter().map(|(data, _)| data.clone()).collect();
             SharedChange::save(&sources, |settings| {

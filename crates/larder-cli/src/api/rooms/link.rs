@@ -89,7 +89,7 @@ impl RoomServer {
             .unwrap_or_else(|| direct_url.clone());
         let mut fingerprint =
             trusted.and_then(|text| Some(text.strip_prefix(FINGERPRINT_PREFIX)?.replace(':', "")));
-        // A proxy may present a different certificate at the public URL.
+        // Do not pin the server's certificate if the public URL presents another, as a proxy may.
         if fingerprint.is_some() && url != direct_url && untrusted_fingerprint(&url) != fingerprint
         {
             fingerprint = None;

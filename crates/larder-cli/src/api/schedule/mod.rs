@@ -128,7 +128,8 @@ impl ScheduleArgs {
         let of_server = of_server
             || is_task
             || (url.is_none() && RegisteredServer::registered_urls().is_empty());
-        // Folder syncs need a login, even on a machine that has its own drive.
+        // Folder syncs need a login, so name its server. Without a URL, `find` would prefer the
+        // local drive.
         let url = if of_server {
             url
         } else {

@@ -70,7 +70,8 @@ async fn watch(settings: &StoreSettings, dir: &Path) -> Result<()> {
                     dir.display()
                 )))
             }),
-        // Either another process unmounted it first, or the drive is still mounted elsewhere.
+        // The server answers `NotFound` if the mount is already gone, or if the drive has other
+        // mount points too. In the second case, unmount directly.
         Err(error) if error.kind() == ErrorKind::NotFound => {
             if is_mounted(&mount_point)? {
                 larder_fuse::unmount(&mount_point)

@@ -126,6 +126,7 @@ impl MountArgs {
             return background::start();
         }
 
+        // A server URL without a project mounts all projects. Any other source is a single mount.
         let Some(server) = server_root_url(&self.source) else {
             return self.mount_one(context, &dir);
         };
@@ -248,12 +249,14 @@ impl MountArgs {
                     &line,
                     &json!({ "ready": true, "mount": dir, "by_server": true }),
                 );
+                // If this command is a systemd service, keep running as long as the mount exists.
                 if sd_notify::is_enabled() && !in_background {
                     delegated::wait_until_unmounted(&store, &mount.dir)?;
                 }
                 return Ok(ExitCode::SUCCESS);
             }
 
+            // A command that only replaces a dead mount must not open the drive itself.
             if mount
                 .options
                 .iter()
@@ -265,6 +268,7 @@ impl MountArgs {
                 )));
             }
 
+            // No process has the drive open, so open it here.
             attempts_left -= 1;
             let plan = DaemonPlan {
                 mount: Some(mount.clone()),

@@ -249,6 +249,7 @@ fn request_unmount(context: &CliContext, dir: &Path) -> Result<Option<MountProce
                 ..
             } = client::decode(&response)?;
             if exiting_pid.is_none() {
+                // The process keeps running, so there is no exit to wait for.
                 return Ok(None);
             }
             Ok(Some(MountProcess {
@@ -258,8 +259,8 @@ fn request_unmount(context: &CliContext, dir: &Path) -> Result<Option<MountProce
             }))
         }
         Ok(None) => {
-            // If the mount's process died, some other command may have the drive open now. Do not
-            // wait for that command.
+            // No process answered, so the mount's process is shutting down or has died. If it has
+            // died, do not wait for the drive to close: another command may have it open by now.
             let is_dead = larder_fuse::is_abandoned(&mount.dir).unwrap_or(false);
             let result = larder_fuse::unmount(&mount.dir);
             // The process may have been shutting down and removed the mount first.
@@ -277,8 +278,8 @@ fn request_unmount(context: &CliContext, dir: &Path) -> Result<Option<MountProce
                 unsent: UnsentFiles::default(),
             }))
         }
-        // The process that has the drive open either did not create this mount, or keeps running
-        // because it has other mounts.
+        // The process answers `NotFound` if it does not serve this mount, or if the drive has other
+        // mount points too. Unmount directly, and do not wait, because the process keeps running.
         Err(error) if error.kind() == ErrorKind::NotFound => {
             larder_fuse::unmount(&mount.dir).map(|()| None)
         }

@@ -123,8 +123,8 @@ impl SyncPair {
     /// in the server's history; disk errors.
     pub fn resolve_conflict(&self, path: &Path, keep: Keep) -> Result<ConflictResponse> {
         let mut conflicts = self.list().into_iter();
-        // If the losing version only exists in the server's history, its path is the path of the
-        // synced folder itself, which must not count as a match.
+        // If the losing version only exists in the server's history, `conflict.copy` is empty, so
+        // `local_paths` returns the synced folder itself for the copy. That is not a match.
         let matches_path = |side: &PathBuf| side == path && *side != self.local;
         let conflict =
             conflicts.find(|conflict| conflict.local_paths(&self.local).iter().any(matches_path));
@@ -150,6 +150,7 @@ impl SyncPair {
             Keep::Local if !is_only_in_history => {
                 conflict.replace_with_copy(&self.local, trash_folder)?
             }
+            // The files are already as requested: either the local version has won, or both stay.
             Keep::Local | Keep::Both => {}
         }
 

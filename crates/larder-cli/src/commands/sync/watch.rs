@@ -91,7 +91,8 @@ pub fn run(
                     pause = pause.min(deferred_retry_delay);
                     deferred_retry_delay = (2 * deferred_retry_delay).min(UNWATCHED_SCAN_INTERVAL);
                 }
-                // Schedule a run to send the delayed timestamps, even if nothing else changes.
+                // If the run has held back timestamp updates, schedule another run to send them,
+                // even if nothing else changes.
                 if sync.has_pending_times() {
                     pause = pause.min(TIMES_DELAY);
                 }
@@ -213,7 +214,8 @@ impl ServerWatch {
         let listen = move |Self { origin, .. }: &Self| {
             let mut rules_version = 0;
             while let Ok(Some(cursor)) = cursor_receiver.recv() {
-                // Rule changes only affect this device's mounts, so keep waiting.
+                // The wait also ends if only this device's selective sync rules have changed. That
+                // does not trigger a run, so note their new version and keep waiting.
                 while let Ok(WaitOutcome {
                     has_changes: false,
                     rules_changed: true,

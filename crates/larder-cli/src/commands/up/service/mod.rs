@@ -56,7 +56,7 @@ pub fn check_service_options(larder: &Command, matches: &ArgMatches) -> Result<(
         let source = matches.value_source(option.get_id().as_str());
         if source.is_some_and(|source| source != ValueSource::DefaultValue) {
             let mut error = Error::invalid(format!("--service cannot be used with --{name}"));
-            // Only settings have an environment variable.
+            // An option with an environment variable can also be set in the configuration file.
             if option.get_env().is_some() {
                 error = error.with_hint(format!("set `{name}` in {SYSTEM_CONFIG_FILE} instead"));
             }

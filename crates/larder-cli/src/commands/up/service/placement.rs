@@ -4,9 +4,9 @@
 //! drive moves into the data directory. Nothing is deleted: an empty drive that the service has
 //! created is renamed.
 //!
-//! A bind mount would hide that two paths are the same directory, so showing the data disk as a
-//! project could expose the drive's keys. A system-wide `data` setting would also redirect the
-//! drives of all other users.
+//! The symlink avoids the problems of two alternatives. A bind mount would hide that two paths are
+//! the same directory, so sharing the data disk with `--show` could expose the drive's keys. A
+//! system-wide `data` setting would redirect the drives of all other users too.
 
 use super::system::{
     SERVICE_USER, check_reachable, create_empty_file, create_on_other_disk, is_on_other_disk,
@@ -37,7 +37,8 @@ pub struct Placement {
     pub from: PathBuf,
     /// The directory in which the service will keep the drive.
     pub to: PathBuf,
-    /// The drop-in that makes the service wait for the drive's disk. `None` for the system disk.
+    /// The text of the systemd drop-in file that makes the service wait for the drive's disk.
+    /// `None` for the system disk.
     drop_in: Option<String>,
 }
 
@@ -62,8 +63,8 @@ impl Placement {
 
         let from = data.canonicalize().map_err(io_error(data))?;
         if is_default {
-            // The user controls where this path leads, so even an empty directory may be somebody
-            // else's.
+            // Require a drive. The default path is in a user's home directory, where a symlink
+            // could lead to somebody else's empty directory.
             check_drive(&from, &from)?;
         } else {
             check_drive_or_empty(&from, &from)?;
@@ -88,7 +89,8 @@ impl Placement {
         } else if !is_on_other_disk(&from) {
             service_data.to_owned()
         } else if is_default && check_reachable(&from).is_err() {
-            // Leave the private home directory, but stay on its disk.
+            // The drive is in a home directory that the service cannot enter. Move it to the top of
+            // the same disk.
             unused_name(&mount_point(&from).join("larder"))
         } else {
             from.clone()
@@ -121,12 +123,14 @@ impl Placement {
         }
 
         if self.to == service_data && service_data.is_symlink() {
+            // The drive was swapped for a symlink after it was checked. Move the link away, or
             // systemd would give the service ownership of everything under the link's target.
             rename_unused()?;
             return Err(replaced_error(&self.from));
         }
         if self.to == service_data {
-            // Only root controls this path, in which /var may be a symlink.
+            // `change_owner` rejects a path with symlinks, and /var may be one. Resolving this path
+            // is safe, because only root controls it.
             let resolved = service_data
                 .canonicalize()
                 .map_err(io_error(service_data))?;
@@ -150,8 +154,8 @@ impl Placement {
             std::os::unix::fs::symlink(&self.to, service_data).map_err(io_error(service_data))?;
         }
         if self.drop_in.is_some() {
-            // Without the link and the drop-in, the service would create a new drive after a power
-            // cut.
+            // Make the link and the drop-in durable. If a power cut lost them, the service would
+            // create a new drive.
             run("sync", &["-f", "/var/lib", SERVICE_DISK_DROP_IN])?;
         }
         run("systemctl", &["daemon-reload"]).map(drop)
@@ -211,7 +215,8 @@ fn check_drive(dir: &Path, shown: &Path) -> Result<()> {
     let metadata = dir.symlink_metadata().map_err(io_error(shown))?;
     let is_service = |uid| user_name(uid) == SERVICE_USER;
     let is_drive = match superblock_owner(dir) {
-        // An interrupted change of owner reaches the superblock before the directory.
+        // The owners may differ after an interrupted `chown -R`, which gives the superblock to the
+        // service before the directory.
         Some(owner) => owner == metadata.uid() || is_service(owner),
         // The service may have been stopped while it was creating or restoring its drive.
         None => is_service(metadata.uid()) && contains_drive(dir),
@@ -279,7 +284,8 @@ fn query_service(command: &[&str]) -> Result<Value> {
     arguments.extend(["--json", "--data", SERVICE_DATA]);
     // Run as the service's user, because root refuses to open another user's drive.
     let output = run_as_service(&arguments).or_else(|error| {
-        // The configuration may already name the encryption key of the incoming drive.
+        // Retry without the configuration file, which may already name the encryption key of the
+        // drive that is being handed over.
         arguments.extend(["--config", "/dev/null"]);
         run_as_service(&arguments).map_err(|_| error)
     })?;
@@ -367,7 +373,7 @@ fn move_drive(from: &Path, shown: &Path, to: &Path) -> Result<()> {
         to.with_file_name(COPY_NAME)
     };
 
-    // An interrupted copy may have left files that the drive has deleted since.
+    // Discard any interrupted copy, because it may contain files that the drive has deleted since.
     let _ = fs::remove_dir_all(&temp);
     let temp_name = temp.display().to_string();
     let from_name = from.to_string_lossy();
@@ -379,6 +385,7 @@ fn move_drive(from: &Path, shown: &Path, to: &Path) -> Result<()> {
             shown.display()
         )));
     }
+    // If the drive was swapped for a symlink after it was checked, `cp -a` has copied that link.
     if temp.is_symlink() {
         fs::remove_file(&temp).map_err(io_error(&temp))?;
         return Err(replaced_error(shown));

@@ -53,6 +53,7 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
         }
 
         // A drive has only one backup, so a second one would make the service fail at every start.
+        // A directory that is not empty is accepted, because the backup may have been moved there.
         let has_objects = std::fs::read_dir(url).is_ok_and(|mut entries| entries.next().is_some());
         if let Some(current) = BackupRecord::read(data)?
             && current.url != *url
@@ -110,7 +111,8 @@ fn sets(line: &str, key: &str) -> bool {
 /// strings. JSON and TOML have the same syntax for those.
 fn with_setting(text: &str, key: &str, value: &Value) -> String {
     let mut result = format!("{key} = {value}\n");
-    // The old value may span several lines, and ends as soon as it parses.
+    // Copy all lines except the old setting. That may span several lines, so collect its lines
+    // until they form valid TOML.
     let mut old_setting = String::new();
     for line in text.split_inclusive('\n') {
         if old_setting.is_empty() && !sets(line, key) {
