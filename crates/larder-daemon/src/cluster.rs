@@ -115,17 +115,18 @@ async fn run_standby_then_primary(
     let stop = Stop::new();
     let task_stop = stop.clone();
     let mut promotion = spawn_blocking(move || standby::wait_until_primary(&standby, &task_stop));
-    let mut is_stopped = false;
-    let promoted = tokio::select! {
-        promoted = &mut promotion => promoted,
+    let (joined, is_stopped) = tokio::select! {
+        joined = &mut promotion => (joined, false),
         () = wait_for_signal(&mut signals) => {
-            is_stopped = true;
             stop.set();
-            let not_promoted = Ok(Ok(None));
-            timeout(FAILOVER_TIMEOUT, promotion).await.unwrap_or(not_promoted)
+            // If a takeover is under way, let it finish so that its lease can be released.
+            match timeout(FAILOVER_TIMEOUT, promotion).await {
+                Ok(joined) => (joined, true),
+                Err(_) => return Ok(ExitReason::Signal),
+            }
         }
     };
-    plan.store.backup = promoted.unwrap_or_else(|_| Err(Error::internal("the standby crashed")))?;
+    plan.store.backup = joined.unwrap_or_else(|_| Err(Error::internal("the standby crashed")))?;
     let backup = plan.store.backup.as_ref();
     let Some(primary_lease) = backup.and_then(|backup| backup.primary_lease.clone()) else {
         // A signal stopped the standby before it became the primary.
@@ -155,8 +156,8 @@ async fn run_standby_then_primary(
 /// only surface during a failover.
 fn announce_standby(plan: &DaemonPlan, standby: &StandbyPlan) -> Result<()> {
     plan.check_certificate()?;
-    // Not fatal: a floating IP address may be assigned later, and the primary may be running on
-    // this machine.
+    // Test whether the address can be bound. A failure is only a warning, because a floating IP
+    // address may be assigned later. A port in use is normal if the primary runs on this machine.
     if let Some(http) = &plan.http
         && let Err(error) = http_server::reserve(http.listen)
         && error.kind() != ErrorKind::Conflict
@@ -219,8 +220,8 @@ async fn run_as_primary(
 
     // Back up as much as possible now. Whatever is left has to be read from the database and backed
     // up by the next primary before it can serve requests, and is lost if the database has been
-    // lost. This is safe without the lease, because a newer primary's epoch marker stops the
-    // upload.
+    // lost. Backing up is safe even if this server has lost its lease, because the upload stops
+    // when it finds that a newer primary has claimed the backup.
     let is_still_primary = matches!(exit_reason, ExitReason::Signal);
     let handler = daemon.handler.clone();
     let back_up = move || {

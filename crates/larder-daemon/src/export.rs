@@ -94,7 +94,7 @@ pub fn export(
             .with_hint("name a new folder"));
     }
 
-    // The export contains the files of all users.
+    // Keep the target private, because it will contain the files of all users.
     create_private(target)?;
     progress(&TaskProgress {
         step: "Reading the log".into(),
@@ -156,6 +156,7 @@ fn project_names(
     report: &mut ExportReport,
 ) -> Result<BTreeMap<ProjectNumber, String>> {
     let mut names = BTreeMap::from([(ProjectNumber::HOME, HOME.to_owned())]);
+    // Start with a placeholder name for each project, in case its record is lost.
     for (number, _) in home.other_projects()? {
         names.insert(number, format!("project ({number})"));
     }
@@ -255,7 +256,7 @@ impl ProjectExport<'_> {
                 return Err(Error::unsupported("special files are not exported"));
             }
             _ if is_first_name => self.write_folder(id, path)?,
-            // A lost rename can even leave a folder inside itself.
+            // If the record of a rename is lost, a folder can have two names or contain itself.
             _ => {
                 return Err(Error::corrupt(
                     "the folder was already exported under another name",
@@ -342,7 +343,8 @@ impl ProjectExport<'_> {
     }
 
     fn write_file(&mut self, node: &Node, root: &ManifestRoot, path: &Path) -> Result<()> {
-        // A file system without hard links gets another copy.
+        // If the file was already written under another name, link to it. If linking fails, for
+        // example because the target does not support hard links, write another copy.
         if let Some(first) = self.links.get(&node.id) {
             let is_linked = fs::hard_link(first, path).is_ok();
             if is_linked {
@@ -369,7 +371,8 @@ impl ProjectExport<'_> {
             .is_some();
         let read = |id: &ChunkId| {
             let chunk = self.store.get(id);
-            // A device can claim to host any chunk, including one that belongs to another project.
+            // A hosted file was published by a device, which can list any chunk in it. Only export
+            // chunks that this project has stored, or another project's content could leak.
             if is_hosted && (chunk.is_err() || !(self.possesses)(id)?) {
                 return Err(Error::not_found(
                     "the content is on the device that published it",
@@ -390,17 +393,18 @@ impl ProjectExport<'_> {
         };
 
         let mut cursor = ManifestCursor::new(root)?;
-        while let Some(entry) = cursor.locate(progress.done, |page| read(page).map(Some))? {
+        let mut offset = 0;
+        while let Some(entry) = cursor.locate(offset, |page| read(page).map(Some))? {
             let len = entry.located().extent.len_bytes;
             if let Some(id) = entry.chunk() {
                 let chunk = read(&id)?;
                 if chunk.len() as u64 != len {
                     return Err(Error::corrupt(format!("chunk {id} has the wrong length")));
                 }
-                file.write_all_at(&chunk, progress.done)
-                    .map_err(write_error)?;
+                file.write_all_at(&chunk, offset).map_err(write_error)?;
             }
-            progress.done += len;
+            offset += len;
+            progress.done = offset;
             (self.progress)(&progress);
         }
         // Holes are not written, so a file that ends with one is still too short.

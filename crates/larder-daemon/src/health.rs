@@ -142,6 +142,7 @@ impl Health {
         });
 
         let backup = BackupResponse::read(&self.opened).unwrap_or_default();
+        // With a backup, `available_bytes` can exceed the local disk, so check the disk as well.
         let is_full = self.opened.backup().is_some() && is_disk_full(self.opened.data());
 
         let checks = [
@@ -186,10 +187,9 @@ impl Health {
             .collect())
     }
 
-    /// Like [`Health::report`], and adds where the space went. This may start a measurement, so
-    /// call it only on behalf of a user.
+    /// Like [`Health::report`], but adds where the space went and which thumbnail decoders are
+    /// missing. Finding out either may wake the disk, so call this only on behalf of a user.
     pub fn report_with_space(&self) -> Result<HealthReport> {
-        // Periodic reports omit this, because looking for files could wake the disk.
         let missing_decoders = larder_thumbnails::missing_decoders();
         Ok(HealthReport {
             space: self.opened.space(),

@@ -27,8 +27,7 @@ const GC_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const QUIET_PERIOD: Duration = Duration::from_secs(600);
 /// About 0.5 Mbit/s over a [`QUIET_PERIOD`].
 const QUIET_UPLOAD_BYTES: u64 = 32 << 20;
-/// Maximum number of periods by which uploads delay the daily garbage collection, which is six
-/// days.
+/// Uploads delay the daily garbage collection by at most this many [`QUIET_PERIOD`]s: six days.
 const MAX_BUSY_PERIODS: u64 = 6 * 24 * 6;
 /// Minimum pause between garbage collections that are triggered by a full disk.
 const MIN_GC_PAUSE: Duration = Duration::from_secs(1);
@@ -87,7 +86,8 @@ pub fn start(
 }
 
 /// Purges old history and collects garbage once a day, unless an admin has set up a schedule for
-/// that. Deferred records are stored at the same time, so that an idle disk wakes only once.
+/// that. [`OpenDrive::store_deferred_records`] runs at the same time, so that an idle disk wakes
+/// only once a day.
 async fn collect_daily(handler: Arc<RequestHandler>, is_server: bool) {
     let mut ticks = tokio::time::interval_at(Instant::now() + FIRST_GC_DELAY, GC_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -173,7 +173,8 @@ async fn sweep_hourly(handler: Arc<RequestHandler>) {
     }
 }
 
-/// Removes each share link as soon as it expires, because a parcel's file must be deleted promptly.
+/// Removes each share link as soon as it expires. The hourly sweep would be too late for a parcel,
+/// a link whose file must be deleted along with it.
 async fn remove_expired_links(handler: Arc<RequestHandler>) {
     let Ok(services) = handler.opened().services() else {
         return;
@@ -189,6 +190,7 @@ async fn remove_expired_links(handler: Arc<RequestHandler>) {
             Ok(Ok(Some(until_expiry))) => until_expiry.min(SWEEP_INTERVAL),
             _ => SWEEP_INTERVAL,
         };
+        // Wake early when access changes, because a new or edited link may expire sooner.
         let _ = tokio::time::timeout(wait, changes.changed()).await;
         tokio::time::sleep(LINK_REMOVAL_DELAY).await;
     }
@@ -215,11 +217,11 @@ async fn hash_in_background(handler: Arc<RequestHandler>, mut traffic: Traffic) 
         let activity = activity.clone();
         let handler = handler.clone();
         let started = Instant::now();
-        let can_wait = tokio::task::spawn_blocking(move || {
+        let is_done = tokio::task::spawn_blocking(move || {
             activity.run(|| handler.opened().drive.hashes().compute_some())
         })
         .await;
-        let should_wait = traffic.is_heavy() || can_wait.unwrap_or(true);
+        let should_wait = traffic.is_heavy() || is_done.unwrap_or(true);
         let pause = if should_wait {
             HASH_POLL_INTERVAL
         } else {
@@ -271,6 +273,7 @@ async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
             task_handler.opened().maintenance.wait_for_disk_full()
         })
         .await;
+        // The wait only ends without a full disk if the drive is closing.
         if !is_full.unwrap_or(false) {
             return;
         }

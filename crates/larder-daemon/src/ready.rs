@@ -54,8 +54,8 @@ impl Ready {
     /// Prints the startup message, notifies systemd, and detaches a background process from its
     /// parent. When a server is first started on a desktop, also opens the web app.
     pub fn announce(&self, as_json: bool) -> Result<()> {
-        // The stdout of a background process is a pipe to its parent, but its stderr is still the
-        // terminal.
+        // Draw the QR code on stderr, which is still the terminal in a background process, whose
+        // stdout is a pipe to its parent.
         if let Some(url) = self.url_for_others()
             && !as_json
             && std::io::stderr().is_terminal()
@@ -267,7 +267,7 @@ impl Ready {
                  /etc/larder/larder.toml"
                     .to_owned()
             }
-            // A complete command would have to repeat `--show`.
+            // Suggest only the flag, because a complete command would need every `--show` again.
             None if !self.shown.is_empty() => {
                 "to allow other machines (over TLS), restart with `--listen 0.0.0.0` added"
                     .to_owned()

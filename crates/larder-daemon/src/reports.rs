@@ -42,11 +42,13 @@ pub async fn run(handler: Arc<RequestHandler>) {
     let mut wanted = WantedFiles::default();
     let activity = Activity::register("larder-report");
     loop {
+        // Wait for a request or, while fetching files for the server, for the next progress report.
         let interval = wanted.next_report_interval();
         tokio::select! {
             changed = requests.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(interval.unwrap_or_default()), if interval.is_some() => {}
         }
+        // The latest request names the notification stream that it arrived on.
         let Some(stream_number) = *requests.borrow_and_update() else {
             continue;
         };
@@ -85,7 +87,8 @@ fn report_and_execute(
     for _ in 0..MAX_ROUNDS {
         let report = device.report(stream_number)?;
         let DeviceCommands { commands, wanted } = session.http().report(&report)?;
-        // A published folder reports too, but only a mount keeps fetched files.
+        // Fetch the wanted files only if this mirror also fetches pinned files. For example, the
+        // mirror behind a published folder sends reports too, but keeps no fetched files.
         if opened.settings.fetch_pinned {
             fetching.update(&opened.drive, fetcher, session.http(), wanted);
         }
@@ -151,7 +154,7 @@ impl MirroredProject<'_> {
         let control_transfers = |command| {
             let scope = file.map_or(TransferScope::All, TransferScope::Only);
             self.fetcher.command(command, scope)?;
-            // The resumed transfers may include pushes to the server.
+            // If the command was `Resume`, it may also have resumed pushes to the server.
             self.session.pusher.retry_now();
             Ok(())
         };
@@ -188,7 +191,7 @@ fn reported_fetch(drive: &Drive, file: &FileFetch) -> Option<ReportedFetch> {
         id: file.node.to_string(),
         path: path_text(&drive.path_of(file.node).ok()?)?,
         status: file.progress.state,
-        // A fetch that was requested has a priority of at least 1.
+        // Priority 0 means that nobody requested the file, so it is fetched because of a pin.
         pinned: file.priority == 0,
         bytes_transferred: file.progress.done.bytes,
         total_bytes: file.progress.total.bytes,

@@ -130,7 +130,8 @@ async fn serve(plan: DaemonPlan) -> Result<()> {
         () = signals.wait_for_stop() => {
             return match tokio::time::timeout(INTERRUPTED_START_TIMEOUT, starting).await {
                 Ok(started) => started?.shut_down().await,
-                // An index rebuild can take hours, and is safe to abandon at any point.
+                // The start is still running, perhaps rebuilding the index. That can take hours,
+                // and is safe to abandon at any point.
                 Err(_) => Ok(()),
             };
         }
@@ -442,7 +443,8 @@ impl Tasks {
 
     /// Saves open files, pushes unsent changes, and then shuts down the mounts. Blocks.
     fn save_and_unmount(handler: Arc<RequestHandler>) -> Result<()> {
-        // Saving uncommitted changes may need data that only the server has.
+        // Save on another thread, with a timeout, because saving may block on fetching data from an
+        // unreachable server.
         let (saved_tx, saved_rx) = mpsc::channel();
         let save = move |handler: &RequestHandler| {
             let _ = saved_tx.send(handler.mounts().map_or(Ok(()), Mounts::save));
@@ -562,7 +564,7 @@ impl Daemon {
     pub(super) async fn shut_down(self) -> Result<()> {
         let Self { handler, tasks, .. } = self;
         sd_notify::notify("STOPPING=1");
-        // Held workers and rate-limited maintenance must not delay the shutdown.
+        // Neither workers that a test holds back nor rate-limited maintenance may delay shutdown.
         workers::release_all();
         handler.opened().maintenance.lock.stop_pacing();
 

@@ -3,8 +3,8 @@
 //! A measurement reads the whole index, so it runs only when someone asks for it, only if the drive
 //! has changed, and in the background. The last result is kept in memory.
 //!
-//! Running totals would need a reference count per chunk and category, which can become wrong.
-//! Figures from garbage collection would be up to a day old.
+//! The alternatives are worse. Running totals would need reference counts, which can drift, and
+//! figures from the last garbage collection would be up to a day old.
 
 use larder_core::{Result, Stop};
 use larder_drive::Worker;
@@ -52,8 +52,8 @@ impl MeterState {
     fn is_due(&self, log_bytes: u64, has_offloaded: bool, now: Instant) -> bool {
         let has_changed = self.measured_log_bytes != Some(log_bytes);
         let is_paused = self.paused_until.is_some_and(|until| now < until);
-        // Reading offloaded manifest pages costs money, so do it no more often than garbage
-        // collection does.
+        // If data is offloaded, a measurement reads from the bucket, which costs money. Such a
+        // drive is therefore measured only once after each garbage collection.
         let is_allowed = self.has_collected || (!is_paused && !has_offloaded);
         has_changed && is_allowed && !self.is_running && !self.is_stopped
     }

@@ -28,8 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const ERROR_BACKOFF: Duration = Duration::from_secs(1);
 /// How often the data directory catches up with the backup.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a standby waits after the database has lost the drive. The primary needs this time to
-/// notice the loss, and to upload the acknowledged writes that now exist only on its disk.
+/// How long a standby waits before taking over if the database has lost its data. The primary needs
+/// this time to notice, and to upload the acknowledged writes that now exist only on its disk.
 const LOST_DATABASE_DELAY: Duration = Duration::from_secs(10);
 
 /// Everything that a server needs to run as a standby.
@@ -62,6 +62,7 @@ pub fn report_state(instance_lock: &InstanceLock, state: &str) {
 /// - `Denied` if the database or the bucket rejects this server.
 /// - `Unsupported` if this server needs to be upgraded.
 pub fn wait_until_primary(plan: &StandbyPlan, stop: &Stop) -> Result<Option<DriveBackup>> {
+    // The watch is started inside the loop, so that a transient failure to start is retried too.
     let mut watch = None;
     let mut reported = String::new();
     loop {
@@ -156,6 +157,7 @@ impl<'a> PrimaryWatch<'a> {
         if !self.has_seen_primary && Instant::now() < self.plan.earliest_takeover {
             return Ok(Step::NoPrimary);
         }
+        // An empty host means that the database knows of no primary, not even a former one.
         let is_database_lost = self.has_seen_primary && primary.host.is_empty();
         if is_database_lost {
             let lost_at = self.database_lost_at.get_or_insert_with(Instant::now);
@@ -200,6 +202,8 @@ fn fingerprint(backup: &DriveBackup, deps: &LogDeps) -> String {
         .to_string()
 }
 
+/// Keeps the data directory caught up with the backup while `enabled` is true, until `stop` is set.
+/// Polls more often until the first attempt, so that it starts promptly.
 fn follow_backup(mut standby: Standby, enabled: &AtomicBool, stop: &Stop) {
     let mut is_failing = false;
     let mut pause = POLL_INTERVAL;

@@ -20,6 +20,7 @@ const UNMEASURED_DELAY: Duration = Duration::from_secs(20);
 /// Runs `work` while reporting its phases and extending systemd's start timeout. `task` describes
 /// the work outside of its phases.
 pub fn with_progress<T>(task: &str, work: impl FnOnce() -> T) -> T {
+    // This `Stop` is never set. It only carries the progress that `work` reports in its scope.
     let stop = &Stop::new();
     std::thread::scope(|scope| {
         // Dropping the sender ends the reports, even if `work` panics.
@@ -56,7 +57,7 @@ fn report(task: &str, stop: &Stop, finished: &Receiver<()>) {
 
         sd_notify::still_starting(&status);
         if elapsed >= next_log_at {
-            // Only warnings are logged by default, and the drive is unavailable meanwhile.
+            // Use a warning, so that the default log level shows why the drive is unavailable.
             tracing::warn!("{status}");
             next_log_at = elapsed + elapsed.min(MAX_LOG_INTERVAL);
         }

@@ -29,6 +29,7 @@ const MAX_MESSAGE_CHARS: usize = 250;
 pub(crate) struct WantedFiles {
     /// Keyed by transfer ID.
     fetches: HashMap<String, Fetch>,
+    /// The previous wait between reports. Zero restarts the backoff at [`MIN_INTERVAL`].
     interval: Duration,
 }
 
@@ -109,7 +110,7 @@ impl Fetch {
             let _ = fetcher.command(FetchCommand::Pause, TransferScope::Only(node));
         } else {
             if drive.path_of(node).is_err() {
-                // The mirror only knows the files in folders that it has listed.
+                // The mirror has not listed the file's folder yet. Resolving the path lists it.
                 drive.resolve(&DrivePath::from_text(&file.path)?)?;
             }
             let (ttl, rate_limit) = (None, None);

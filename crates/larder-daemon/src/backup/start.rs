@@ -44,7 +44,8 @@ pub fn prepare(store: &StoreSettings, config: &BackupConfig) -> Result<Option<Dr
     let may_create = !has_backup(data);
     let mut record = build_record(url, data, config, saved.as_ref(), may_create)?;
     record.key = key;
-    // An earlier start may have generated the key and then failed before showing it.
+    // A key that the operator did not provide must be shown once: when the backup is new, or when
+    // an earlier start generated the key and then failed before showing it.
     let was_never_shown = saved.as_ref().is_some_and(|saved| saved.has_new_key);
     record.has_new_key = config.key.is_none() && (!has_backup(data) || was_never_shown);
     let backup = record.connect()?;
@@ -107,6 +108,7 @@ pub fn restore(
                 time::to_local(&view.as_of)
             ))),
             None if at.is_some() => Err(occupied_error("contains the live drive")),
+            // The directory already contains the requested view, or the requested live drive.
             _ => Ok(None),
         };
     }
@@ -146,6 +148,7 @@ pub fn restore(
         restore(data, &deps, &backup, mode)
     });
     let restored = restored.map_err(|error| match error.kind() {
+        // Stopping a backup removes its record but leaves the key file behind.
         ErrorKind::Exists if data.join(KEY_FILE).exists() => Error::exists(format!(
             "{} already contains a drive, and its backup was stopped",
             data.display()
@@ -300,15 +303,15 @@ fn test_credentials(backup: &DriveBackup) -> Result<bool> {
 fn check_location(store: &StoreSettings, backup: &DriveBackup, is_shared: bool) -> Result<()> {
     let url = &backup.record.url;
     probe(&*backup.deps.objects).map_err(|error| error.context(url))?;
-    let is_new = !is_shared && !has_backup(&store.data);
+    let must_be_empty = !is_shared && !has_backup(&store.data);
     let latest_epoch = Standby::new(&store.data, &log_deps(store)?, &backup.deps).latest_epoch();
     let has_drive = match latest_epoch {
         // The location holds a backup that is encrypted with a different key.
-        Err(error) if error.kind() == ErrorKind::Denied && is_new => true,
+        Err(error) if error.kind() == ErrorKind::Denied && must_be_empty => true,
         Err(error) => return Err(error.context(url)),
         Ok(epoch) => epoch > 0,
     };
-    if has_drive && is_new {
+    if has_drive && must_be_empty {
         let hint = "choose another location, or restore that drive with `larder up --restore-from` \
                     and an empty --data";
         return Err(Error::exists(format!("{url} already contains a drive")).with_hint(hint));

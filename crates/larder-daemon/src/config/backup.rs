@@ -134,6 +134,7 @@ impl Config {
         let Some(key) = path.to_str().and_then(parse_key) else {
             return read_key(path, &origin).map(Some);
         };
+        // The value is not a path but the key itself.
         let is_from_environment = env_var("LARDER_BACKUP_KEY").as_deref() == path.to_str();
         if is_from_environment {
             return Ok(Some(key));

@@ -169,6 +169,7 @@ impl BackupRecord {
         as_directory(&self.url).is_none() || self.local_bytes().is_some()
     }
 
+    /// Returns the limit on local disk usage, unless it is unset or `off` (stored as `u64::MAX`).
     fn local_bytes(&self) -> Option<u64> {
         self.numbers.local_bytes.filter(|bytes| *bytes < u64::MAX)
     }

@@ -65,7 +65,7 @@ pub fn ensure_private(data: &Path) -> Result<()> {
 }
 
 /// Stops root from creating files in another user's drive, because that user's server could not
-/// open them afterwards.
+/// open them afterwards. A command only opens the drive itself if no server has it open.
 ///
 /// # Errors
 /// `Denied`, with advice on how to run the command as the owner.

@@ -42,8 +42,8 @@ pub fn desktop_thumbnails() -> Option<PathBuf> {
 
 /// Data directory of the system service. Source: systemd/larder.service.
 pub const SERVICE_DATA: &str = "/var/lib/larder";
-/// The drop-in that ties the system service to its data disk. It exists only if the drive is on
-/// such a disk.
+/// The systemd drop-in that ties the system service to its data disk, a separate disk that holds
+/// the drive. The file exists only if the service has a data disk.
 pub const SERVICE_DISK_DROP_IN: &str = "/etc/systemd/system/larder.service.d/data-disk.conf";
 
 /// Checks that the data disk is present, if `data` is the system service's directory.
@@ -54,7 +54,8 @@ pub fn check_service_disk(data: &Path) -> Result<()> {
     if data != Path::new(SERVICE_DATA) || contains_drive(data) {
         return Ok(());
     }
-    // Other users cannot see inside the service's directory, so only root can tell.
+    // No drive is visible. That proves nothing unless we are root, because ordinary users cannot
+    // see inside the service's directory.
     let is_disk_missing =
         rustix::process::geteuid().is_root() && Path::new(SERVICE_DISK_DROP_IN).exists();
     if !is_disk_missing {
@@ -99,7 +100,7 @@ pub fn drives_in_home_directories() -> Vec<PathBuf> {
 
 fn choose_default_data(own: Option<PathBuf>, service: &Path) -> Option<PathBuf> {
     let has_own = own.as_ref().is_some_and(|own| contains_drive(own));
-    // Only root and the service's user can see inside the service's directory.
+    // `is_set_up` is false for ordinary users, who cannot see inside the service's directory.
     if !has_own && is_set_up(service) {
         Some(service.to_path_buf())
     } else {

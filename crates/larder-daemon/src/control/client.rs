@@ -88,7 +88,8 @@ pub fn open(settings: &StoreSettings) -> Result<OpenDrive> {
         if !is_busy || tick().since(started) >= BUSY_TIMEOUT {
             return opened;
         }
-        // Only servers and mounts accept commands, and they are not about to release the drive.
+        // If the process that has the drive open accepts commands, it is a server or a mount. It
+        // will keep the drive open, so waiting is pointless.
         if is_running(settings)? {
             return opened;
         }
@@ -174,6 +175,8 @@ pub fn send_to_running(
     let Some(stream) = connect(settings)? else {
         return Ok(None);
     };
+    // An unprivileged server may be unable to mount. For a mount request, root therefore creates
+    // the mount here and passes it to the server along with the request.
     let (passed_mount, request) = match handover::prepare(&stream, request)? {
         Handover::NotNeeded => return round_trip(settings, stream, request, &|_| {}).map(Some),
         Handover::BindMounted(mounted) => return encode(Ok(mounted)).map(Some),
@@ -233,6 +236,7 @@ pub fn request_with_retry(
     loop {
         let response = send_to_running(settings, request);
         let should_retry = match &response {
+            // Nobody is listening. If a process has the drive open, it is starting or stopping.
             Ok(None) => is_open(settings)?,
             // The process has died, or is shutting down and no longer accepts commands.
             Err(error) => error.kind() == ErrorKind::Conflict || is_disconnect(error),
@@ -258,14 +262,14 @@ pub fn request_with_retry(
 pub fn wait_for_exit(settings: &StoreSettings, exiting_pid: Option<u32>) -> Result<()> {
     let started = tick();
     while let Some(holder) = lock_holder(settings)? {
-        let has_exited = match exiting_pid {
+        let should_stop_waiting = match exiting_pid {
             // A different PID means that the process has exited and another one has opened the
             // drive. A missing PID proves nothing, because the PID cannot be written if the disk is
             // full.
             Some(pid) => holder.parse::<u32>().is_ok_and(|holder| holder != pid),
             None => is_running(settings)?,
         };
-        if has_exited {
+        if should_stop_waiting {
             break;
         }
         if tick().since(started) >= MOUNT_TIMEOUT {

@@ -274,7 +274,8 @@ impl ReportedState {
 }
 
 /// Returns up to [`MAX_FETCHES_PER_POLL`] states from `current` that differ from `reported`, and
-/// records them in `reported`.
+/// records them in `reported`. Further changed nodes keep their old state in `reported`, so that a
+/// later call returns them. Nodes that are not in `current` are removed from `reported`.
 fn take_unreported<T: Clone + PartialEq>(
     reported: &mut HashMap<NodeId, T>,
     current: Vec<(NodeId, T)>,

@@ -139,6 +139,7 @@ impl RequestHandler {
                     limit_bytes_per_s,
                 };
                 let response = fetches::fetch(drive, &path, options)?;
+                // The request may have changed the rate limit of a running fetch.
                 if let Some(limiter) = self.limiter() {
                     limiter.accounts().refresh_rates();
                 }
@@ -146,7 +147,7 @@ impl RequestHandler {
             }
             ControlRequest::Transfer { command, scope } => {
                 let result = fetches::apply_command(drive, command, scope);
-                // The resumed transfers may include pushes to the server.
+                // If the command was `resume`, it may also have resumed pushes to the server.
                 if let Some(session) = opened.remote_session() {
                     session.pusher.retry_now();
                 }
@@ -277,6 +278,7 @@ impl RequestHandler {
         change: fn(String) -> RulesChange,
     ) -> Result<RulesResponse> {
         let path = DrivePath::parse(path)?;
+        // Fail if the path does not exist.
         self.drive().resolve(&path)?;
         let editor = RulesEditor::open(&self.opened, None)?;
         editor.change(&change(Rule::pin(&path)?.to_string()))

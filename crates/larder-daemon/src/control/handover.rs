@@ -50,17 +50,17 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
     // may do.
     let mut options = options.clone();
     options.push("default_permissions".into());
-    let mut all_options = options.clone();
+    let mut mount_point_options = options.clone();
     if options.iter().any(|option| option == REPLACE_DEAD_OPTION) {
         // A dead mount is being replaced. The given options belong to the drive's first mount
         // point, so add any restrictions that this mount point had of its own.
         if let Some(dead_mount) = mount_table::find_at(dir)? {
-            all_options.extend(dead_mount.remount_options());
+            mount_point_options.extend(dead_mount.remount_options());
         }
     }
     let parsed = FuseOptions {
         allow_other: true,
-        ..parse_options(source, &all_options)?
+        ..parse_options(source, &mount_point_options)?
     };
 
     if let Some(existing_mount) = mount_table::live(source)? {
@@ -68,7 +68,8 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
         return Ok(Handover::BindMounted(MountPoint { dir: dir.clone() }));
     }
 
-    // The command that replaces this mount if the server dies.
+    // Build the command that replaces this mount if the server dies. `REPLACE_DEAD_OPTION` may be
+    // among the options already, and should appear only once.
     let mut remount_options = options.clone();
     remount_options.retain(|option| option != REPLACE_DEAD_OPTION);
     remount_options.push(REPLACE_DEAD_OPTION.into());

@@ -173,8 +173,10 @@ impl OpenFolder {
     }
 }
 
-/// Rebuilds the traversal stack from `root` down to the folder containing `after`, with each folder
-/// positioned at the corresponding component of `after`.
+/// Rebuilds the traversal stack so that the traversal resumes after the file `after`.
+///
+/// For example, with the root `a` and the file `a/b/c`, the stack holds `a`, whose last visited
+/// entry is `b`, and `a/b`, whose last visited entry is `c`.
 fn rebuild_stack(drive: &Drive, root: OpenFolder, after: Option<&DrivePath>) -> Vec<OpenFolder> {
     let names = after
         .map(DrivePath::names)
@@ -185,7 +187,7 @@ fn rebuild_stack(drive: &Drive, root: OpenFolder, after: Option<&DrivePath>) -> 
     let mut folder = root;
     for name in names {
         folder.last_visited = Some(name.clone());
-        // Skip folders that have since been removed or replaced by a file.
+        // Stop at the file itself, or at a folder that has since been removed or replaced.
         let Some(child) = drive.lookup(folder.id, name).ok().filter(Node::is_folder) else {
             break;
         };

@@ -14,6 +14,7 @@ pub(super) fn report_phases<T: Send>(
     report: &dyn Fn(TaskProgress),
     work: impl FnOnce() -> Result<T> + Send,
 ) -> Result<T> {
+    // This `Stop` is never set. It only carries the progress that `work` reports in its scope.
     let stop = Stop::new();
     let span = tracing::Span::current();
     let (running, finished) = mpsc::channel::<()>();

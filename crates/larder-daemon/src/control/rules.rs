@@ -150,6 +150,7 @@ impl<'a> RulesEditor<'a> {
     pub fn change(&self, change: &RulesChange) -> Result<RulesResponse> {
         for _ in 1..MAX_ATTEMPTS {
             match self.try_change(change) {
+                // Someone else changed the rules since they were read, so try again.
                 Err(error) if error.kind() == ErrorKind::Conflict => {}
                 Err(error) if error.kind() == ErrorKind::Unavailable => {
                     let message =

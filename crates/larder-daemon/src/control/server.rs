@@ -129,12 +129,12 @@ pub async fn run(
         }
     }
 
-    // Remove the socket while we still hold the data directory's lock. Without the lock, or if the
-    // directory was deleted, the socket could belong to a successor process. From now on new
-    // clients wait for the lock, while clients that are already connected still get a response.
+    // Remove the socket now, while we hold the data directory's lock, so that new clients wait for
+    // the lock. If the directory was deleted, a socket at this path belongs to another process.
     if !handler.opened().store.was_deleted() {
         let _ = std::fs::remove_file(socket_path(handler.opened().data()));
     }
+    // Clients that have connected but were not accepted yet still get a response.
     let waiting: Vec<std::os::unix::net::UnixStream> = accept::close(listener);
     for stream in waiting {
         if let Ok(stream) = UnixStream::from_std(stream) {
@@ -167,7 +167,7 @@ impl CommandState {
         Ok(())
     }
 
-    /// Rejects requests that a server in a cluster may not execute.
+    /// In a cluster, rejects unsupported requests, and waits for the lease if `request` needs it.
     async fn admit(&self, request: ControlRequest) -> Result<ControlRequest> {
         let is_in_cluster = self.gate.is_some();
         if !is_in_cluster || bypasses_lease_gate(&request) {
@@ -263,6 +263,7 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
         })
     });
 
+    // Forward progress until the job ends, which drops `sender`, or the client disconnects.
     while let Some(step) = progress.recv().await {
         let reply = encode_reply(&ControlReply::Progress(step));
         if writer.write_all(&reply).await.is_err() {

@@ -19,7 +19,8 @@ pub struct GcResponse {
     /// Number of nodes, versions and former names purged from the history before garbage
     /// collection.
     pub purged_versions: usize,
-    /// How many seconds the system clock is ahead of known time, if that exceeds the tolerance.
+    /// If the system clock seems to have jumped forward, how many seconds it is ahead of the time
+    /// that the drive trusts.
     pub clock_ahead_s: Option<u64>,
     /// If the clock was found to be behind, the time until which purging of the history is
     /// suspended.
@@ -245,7 +246,8 @@ fn usage_correction(recounted: Correction) -> Option<UsageCorrection> {
     })
 }
 
-/// Parses a scrub's rate limit, which is either a rate or `off`. `None` selects the default.
+/// Parses a scrub's rate limit, which is either a rate or `off`. Returns `None` for `off`, and the
+/// default rate if no text is given.
 ///
 /// # Errors
 /// `Invalid` for any other text.

@@ -48,7 +48,7 @@ impl InstanceLock {
 
         let metadata = file.metadata().map_err(io_error)?;
         // The name is unique: a copy of the directory has a different inode, and another machine
-        // has a different boot ID.
+        // has a different boot ID. If the boot ID is unknown, only a random name is unique.
         let name = if boot_id.is_empty() {
             format!("{:x}", u128::from_be_bytes(crate::random::array()))
         } else {
@@ -65,6 +65,7 @@ impl InstanceLock {
     /// Records the server's current state in the lock file.
     pub fn set_state(&self, state: &str) {
         let line = format!("{} {state}\n", std::process::id());
+        // The end of a longer, older state may remain, but readers only use the first line.
         // Ignore errors such as a full disk. The only consequence is that commands show less detail
         // about this server.
         let _ = self.file.write_all_at(line.as_bytes(), 0);

@@ -84,11 +84,13 @@ impl MountEntry {
             .name("larder-access".into())
             .spawn(probe)
             .ok()?;
-        // Other users' private mounts cannot even be entered, and get no advice.
-        let (Err(Errno::ACCESS), Ok(metadata)) = response.recv_timeout(RESPONSE_TIMEOUT).ok()?
-        else {
+        let (write_access, metadata) = response.recv_timeout(RESPONSE_TIMEOUT).ok()?;
+        if write_access != Err(Errno::ACCESS) {
             return None;
-        };
+        }
+        // If even stat(2) fails, as in another user's private mount, there is no advice to give.
+        let metadata = metadata.ok()?;
+
         let dir = self.dir.display();
         let is_group_writable = metadata.permissions().mode() & 0o020 != 0;
         let hint = if is_group_writable {

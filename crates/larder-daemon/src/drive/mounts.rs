@@ -181,6 +181,7 @@ impl Mounts {
     /// through it.
     fn first_mount_point(&self, state: &mut MutexGuard<'_, MountState>) -> Result<Option<PathBuf>> {
         let mount_points = state.mount_points()?;
+        // A mount that has no mount points left was unmounted externally.
         if mount_points.is_empty()
             && let Some((guard, old)) = self.begin_unmount(state)
         {
@@ -331,8 +332,8 @@ impl Mounts {
 
 /// Creates the mount point directory if it does not exist.
 pub fn create_mount_point(dir: &Path) -> Result<()> {
-    // Do not stat the directory first: that could block on another mount's process, or on this
-    // mount.
+    // Try `create_dir` first. `create_dir_all` calls stat(2) on an existing directory, which blocks
+    // if a mount there does not respond.
     match std::fs::create_dir(dir) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => std::fs::create_dir_all(dir)
             .map_err(|e| Error::io(format!("mount point {}", dir.display()), e)),
@@ -395,7 +396,8 @@ pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::F
                 parsed.default_permissions = true;
             }
             "ro" | "rw" => parsed.read_only = option == "ro",
-            // mount(8) does not pass `suid` and `dev` on, because they are its defaults.
+            // The aliases `allow_suid` and `allow_dev` are for use with mount(8), which treats
+            // `suid` and `dev` as defaults and does not pass them on.
             "suid" | "nosuid" | "allow_suid" => parsed.suid = option != "nosuid",
             "dev" | "nodev" | "allow_dev" => parsed.dev = option != "nodev",
             "exec" | "noexec" => parsed.exec = option == "exec",

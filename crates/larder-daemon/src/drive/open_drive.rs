@@ -91,8 +91,8 @@ impl OpenDrive {
         };
         let project_url = ProjectUrl::read(data)?;
         if project_url.as_ref().is_some_and(ProjectUrl::is_past) {
-            // Pins and peers are meant for the present. A mount of the past fetches only what is
-            // read.
+            // This mirror shows the project at an earlier time. It fetches only what is read,
+            // because pins and peers are meant for the current files.
             settings.fetch_pinned = false;
             settings.peer_port = None;
         }
@@ -119,9 +119,9 @@ impl OpenDrive {
         store: Arc<LogStore>,
         mirror: Option<(ProjectUrl, u64)>,
     ) -> Result<Self> {
-        // Check before `KvCatalog::open`, which may write.
+        // Reject a drive in a prerelease format before `KvCatalog::open` can write to it.
         let read_only = KvCatalog::open_for_salvage(store.kv());
-        // Other errors must not keep a damaged drive from being opened for repair.
+        // If the check itself fails, continue, so that a damaged drive can be opened for repair.
         if let Err(error) = larder_services::reject_prerelease_drive(&read_only)
             && error.kind() == ErrorKind::Unsupported
         {
@@ -298,8 +298,8 @@ impl OpenDrive {
         Ok(services.insert(Services::open(deps, settings)?).clone())
     }
 
-    /// Stores the records that a server keeps in memory to let an idle disk sleep: known time, and
-    /// the last uses of tokens and sessions. Failures are only logged.
+    /// Stores the current time and the last uses of tokens and sessions. A server defers these
+    /// writes so that an idle disk can sleep. Failures are only logged.
     pub fn store_deferred_records(&self) {
         let Some(services) = self.services.lock().clone() else {
             return;
@@ -334,7 +334,7 @@ impl OpenDrive {
             return None;
         }
 
-        // The rest of a status matters most when something is broken, so do not fail it.
+        // Only log an error, so that `larder status` still works on a damaged drive.
         self.try_space().unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to measure the disk usage");
             None
@@ -372,8 +372,8 @@ impl OpenDrive {
             return Ok(());
         }
         let drives = self.services()?.drives().by_id_offset()?;
-        // When in doubt, delete, because a thumbnail can be generated again.
-        // The callback returns true to keep a thumbnail.
+        // The callback returns true to keep a thumbnail. If a lookup fails, it returns false,
+        // because a thumbnail can be generated again.
         larder_thumbnails::remove_stale(&folder, &|key| {
             let Some(drive) = drives.get(&key.project) else {
                 return false;
@@ -392,8 +392,6 @@ impl OpenDrive {
         accept_clock: bool,
         progress: &dyn Fn(TaskProgress),
     ) -> Result<GcReport> {
-        // Only a mirror can skip the services. A server needs them even if it has only `home`,
-        // because they apply its retention period.
         if self.is_mirror() {
             return self.maintenance.collect_garbage(accept_clock, progress);
         }
@@ -404,6 +402,8 @@ impl OpenDrive {
         // Do not purge if the log is incomplete: an unreadable record may have restored data that
         // now looks deleted.
         self.store.check_complete()?;
+        // Purge through the services even if `home` is the only project, because they apply each
+        // project's own retention period.
         let purged = self
             .services()?
             .drives()
@@ -654,8 +654,8 @@ pub fn log_deps(settings: &StoreSettings) -> Result<log::LogDeps> {
     })
 }
 
-/// Returns the clock by which restore points expire after `retention_ns`. It is the clock of the
-/// history.
+/// Returns the clock that the backup uses to expire restore points after `retention_ns`. The
+/// drive's history expires by the same clock, which guards against a wrong system time.
 fn trusted_clock(
     drive: &Arc<Drive>,
     retention_ns: i64,
@@ -667,6 +667,7 @@ fn trusted_clock(
             earliest: drive.retention().accepted_now_for(retention_ns),
             latest: drive.retention().known_now().max(drive.now()),
         },
+        // The drive has been dropped, so let nothing expire.
         None => TrustedTime {
             earliest: Timestamp(0),
             latest: Clock::system().now(),

@@ -60,9 +60,8 @@ impl ProjectsFolder {
         if mount_table::find_at(&self.path)?.is_some() {
             return Ok(true);
         }
-        // Check the mount table before looking inside the folder. If the folder is an autofs
-        // trigger, looking inside would block until the mount that this process is making has
-        // finished. A trigger has no mounts inside it, so it is never looked into.
+        // Read the marker file only if the folder has mounts inside it. A folder without any may be
+        // an autofs trigger that is waiting for this process, and reading there would deadlock.
         let has_mounts = !self.mounts()?.is_empty();
         Ok(has_mounts
             && Self::find(&self.path)
@@ -73,7 +72,7 @@ impl ProjectsFolder {
     pub fn find(dir: &Path) -> Option<Self> {
         let path = dir.canonicalize().ok()?;
         let marker_path = path.join(MARKER_FILE);
-        // Only the user who mounted the projects can read the marker file.
+        // The URL is empty if another user mounted the projects, whose marker file we cannot read.
         marker_path.exists().then(|| Self {
             path,
             server_url: std::fs::read_to_string(marker_path).unwrap_or_default(),

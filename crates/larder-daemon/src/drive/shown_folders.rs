@@ -61,8 +61,8 @@ impl ShownFolders {
             name,
             drive,
         } = services.show_folder(dir)?;
-        // Do not report deletions as losses, because the notification would suggest an undo that
-        // cannot work.
+        // Do not notify the operator when many files disappear from the folder. The notification
+        // would suggest `larder undo`, but a shown folder's files are not in the history.
         let actor = Actor {
             suppresses_loss_alerts: true,
             ..actor::server()
@@ -142,7 +142,7 @@ fn excluded_paths(dir: &Path, store: &StoreSettings, server: &ServerSettings) ->
 /// change.
 fn own_folders(store: &StoreSettings) -> Vec<PathBuf> {
     let mut folders = vec![resolved(&store.data)];
-    // The URL of a bucket is harmless here, because it is not an absolute path.
+    // A backup's `url` is a directory or an S3 URL. An S3 URL does not match any absolute path.
     if let Some(backup) = &store.backup {
         folders.push(resolved(Path::new(&backup.record.url)));
     }

@@ -23,11 +23,11 @@ pub(super) struct Message {
     pub body: String,
 }
 
-/// The project in which a burst happened.
+/// The project in which a burst happened: one author replaced or deleted many old files.
 pub(super) struct BurstProject {
     pub id: String,
     pub name: String,
-    /// True if the user on whose behalf commands run on the server may change the project's files.
+    /// True if [`ADMIN`] may change the project's files. `larder undo` runs as that user.
     pub is_writable: bool,
 }
 
@@ -105,8 +105,8 @@ impl Message {
         // An empty device name selects the changes that were made without a device.
         let device = author.device.as_deref().unwrap_or_default();
         for (flag, name) in [("by", author.user.as_deref()), ("device", Some(device))] {
-            // A name that cannot be shown cannot be copied either. Without it, the undo selects
-            // more changes.
+            // Omit the flag if `display` alters the name, because the altered name would not match.
+            // The undo then selects more changes.
             if let Some(name) = name
                 && display(name) == name
             {
@@ -161,8 +161,9 @@ pub fn shell_quote(word: &str) -> String {
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();
     }
-    // Backslashes go outside the quotes too, because fish interprets them inside. NUL stands in for
-    // them until the quotes are escaped, since each escape adds the other character.
+    // A quote becomes `'\''`. A backslash becomes `'\\'`, because fish interprets backslashes even
+    // in single quotes. Both escapes contain both characters, so backslashes are first replaced
+    // with NUL to keep anything from being escaped twice.
     format!(
         "'{}'",
         word.replace('\\', "\0")

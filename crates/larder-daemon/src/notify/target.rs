@@ -151,7 +151,8 @@ struct RunningCommand(Child);
 
 impl Drop for RunningCommand {
     fn drop(&mut self) {
-        // A command that has exited may have left a process behind on purpose, as `sendmail` does.
+        // If the command has exited, kill nothing. It may have left a process running on purpose,
+        // as `sendmail` does.
         let is_running = matches!(self.0.try_wait(), Ok(None));
         if !is_running {
             return;
@@ -159,7 +160,7 @@ impl Drop for RunningCommand {
         if kill_process_group(Pid::from_child(&self.0), Signal::KILL).is_err() {
             return;
         }
-        // Waiting for a command that has survived would block, so make sure that it is killed.
+        // The signal to the group may have missed the command itself, and `wait` would then block.
         if self.0.kill().is_ok() {
             let _ = self.0.wait();
         }

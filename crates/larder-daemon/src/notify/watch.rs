@@ -139,7 +139,7 @@ impl WarningStates {
     fn update(&mut self, current: &[HealthWarning], now: Tick) -> Vec<(HealthWarning, Transition)> {
         for warning in current {
             let begin_delay = match warning {
-                // This message could only arrive once it is no longer true.
+                // Never announced, because the message could only arrive after delivery recovers.
                 HealthWarning::NotifyFailing => continue,
                 HealthWarning::BackupLate
                 | HealthWarning::LowSpace

@@ -20,8 +20,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// How long a thumbnailer gets to give up, and GNOME to record the failure. The record is then
-/// removed, so that GNOME tries again when the server is reachable or the file has been downloaded.
+/// A thumbnailer cannot read an online-only file, and GNOME records that failure. The record is
+/// removed after this delay, so that GNOME tries again later, when the server may be reachable or
+/// the file downloaded.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// The maximum number of files that are handled within [`RETRY_DELAY`].
 const MAX_RECENT_FILES: usize = 1024;
@@ -68,7 +69,8 @@ impl DesktopThumbnails {
             return Ok(());
         };
         let node = drive.node(file)?;
-        // After a rename that has not been pushed, the path may lead to another file on the server.
+        // Send the ETag, because after a rename that has not been pushed, `path` may lead to
+        // another file on the server.
         let etag = node
             .manifest_root()
             .map(ManifestRoot::etag)

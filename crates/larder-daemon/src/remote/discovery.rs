@@ -80,7 +80,8 @@ impl DiscoveredServer {
                 && let Some(presented) = UntrustedCertificate::from_error(&error)
             {
                 if let Ok(RegisteredServer { ca: saved_ca, .. }) = RegisteredServer::load(&url) {
-                    // As with ssh, a changed certificate cannot be accepted by just answering yes.
+                    // This machine is logged in there, so require the certificate saved at that
+                    // login. As with ssh, a changed certificate is an error rather than a prompt.
                     probe(&url, saved_ca.as_deref())?;
                     return Ok(Self { url, ca: saved_ca });
                 }
@@ -125,7 +126,8 @@ pub fn expand_known_url(address: &str) -> Option<String> {
 }
 
 /// Returns the full URL that `address` refers to on the server at `url`: either the server itself
-/// or one of its projects.
+/// or one of its projects. For example, the address `nas/drive/photos` on `https://nas:4918/drive`
+/// is `https://nas:4918/drive/photos`.
 pub fn url_on_server(url: &str, address: &str) -> String {
     let path_of = |url: &str| {
         let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
@@ -186,7 +188,7 @@ fn candidate_urls(address: &str) -> Result<Vec<String>> {
     }
     let schemes = match scheme {
         Some(scheme) => vec![scheme],
-        // A loopback-only server has no certificate, and no other machine can impersonate it.
+        // On this machine, also try plain HTTP, which a loopback-only server uses by default.
         None if is_this_machine(authority.host()) => vec!["https", "http"],
         None => vec!["https"],
     };

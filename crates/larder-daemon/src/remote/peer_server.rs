@@ -3,8 +3,8 @@
 //!
 //! A request is only served if it carries the peer token of a device that the server has
 //! authorized. An unauthenticated client must not learn anything, and must not be able to take a
-//! peer's connection slot. A client that does not know the listener's secret name does not even get
-//! the certificate.
+//! peer's connection slot. A client only gets the certificate if its TLS handshake asks for the
+//! listener's secret name, which is derived from the certificate's fingerprint.
 
 use http::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
@@ -61,8 +61,8 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long to wait for the chunk list to be rebuilt. After that, the peer gets the Bloom filter of
 /// the previous list.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
-/// When a peer requests the Bloom filter, the chunk list is first rebuilt if its age is at least
-/// this many times as long as it took to build.
+/// Peers learn which chunks this device serves from a Bloom filter of its chunk list. A request for
+/// the filter rebuilds the list if the list's age is at least this many times its build time.
 const REFRESH_AGE_FACTOR: u32 = 10;
 /// Placeholder port for addresses that nothing is sent to. It is the discard port of RFC 863.
 const DISCARD_PORT: u16 = 9;
@@ -432,9 +432,9 @@ impl Reply {
         Some(())
     }
 
-    /// Responds to one round of a focused sync. Sends `count` frames with the slices that are
-    /// missing from the filters in `request`, followed by a frame with the root hash. Anything that
-    /// this device does not have is marked as absent.
+    /// Responds to an encoded [`SliceRequest`], which asks for up to `count` slices of a file that
+    /// the peer lacks. The response is always `count` frames for slices and one for the root hash.
+    /// Frames that this device cannot fill are marked as absent.
     async fn send_slices(self, node: NodeId, count: usize, request: Bytes) -> Option<()> {
         let served = self.deps.served.clone();
         let found =
@@ -495,7 +495,7 @@ impl Reply {
 /// Reads a chunk into a frame. The chunk is compressed if it shrinks.
 fn frame(served: &ServedChunks, file: NodeId, id: &ChunkId) -> Vec<u8> {
     let _span = tracing::debug_span!("request", node = %file, chunk = %id).entered();
-    // If the chunk is found, it is appended to this header, which is then replaced.
+    // Start with an `Absent` header. If `find` appends the chunk, the header is replaced below.
     let mut frame = FrameHeader::Absent.encode().to_vec();
     served.find(file, id, &mut frame);
     if let Some((header, body)) = frame.split_first_chunk_mut()

@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Minimum age of a mirror of the past before it is deleted, so that a mount that is just starting
-/// is safe.
+/// Minimum age of a mirror of the past (`PROJECT@TIME`) before it is deleted. A younger mirror may
+/// belong to a mount that is still starting.
 const MIN_UNUSED_AGE: Duration = Duration::from_secs(600);
 
 /// The URL of a project on a server.
@@ -104,7 +104,7 @@ impl ProjectUrl {
         let server = RegisteredServer::load(&self.server)?;
         let folder = devices_folder(&self.server);
 
-        // As on the server, a project that really has this name takes precedence.
+        // A project's real name can look like `PROJECT@TIME`. As on the server, that project wins.
         let mirror_dir = data
             .clone()
             .or_else(|| Some(folder.as_ref()?.join(&self.project)));

@@ -97,7 +97,8 @@ impl RemoteSession {
         let server = RegisteredServer::load(&project_url.server)?;
 
         let saved_limits = LimitTable::load(&*deps.catalog)?;
-        // The limiter reads per-file limits from the drive, which cannot be opened without it.
+        // The limiter reads per-file limits from the drive, but opening the drive needs the
+        // limiter. The limiter therefore gets a cell, which is filled once the drive is open.
         let drive_cell: Arc<OnceLock<Weak<Drive>>> = Arc::default();
         let limiter_drive = drive_cell.clone();
         let limiter = Limiter::with_fetch_limits(saved_limits, move |file| {
@@ -142,8 +143,8 @@ impl RemoteSession {
         // Assigned only here, so it cannot fail.
         let _ = drive_cell.set(Arc::downgrade(&drive));
 
-        // A new mirror cannot be opened without the server, so it inherits only now, before any
-        // transfer starts.
+        // Inherit the shared settings before any transfer starts, but after opening the mirror.
+        // They may select offline mode, and a new mirror cannot be opened without the server.
         if let Some(data) = &settings.inheriting_data {
             SharedSettings::inherit(data, &drive, &limiter)?;
             http.set_network_mode(limiter.network_mode());
