@@ -96,6 +96,7 @@ impl View {
     pub(crate) fn attributes(&self, ino: u64) -> FuseResult<FileAttr> {
         match self.mount.inode_node(Inode(ino)) {
             Ok(node) => Ok(self.attr_with_inode(&node, Inode(ino))),
+            // The node may have been deleted while a process still uses it.
             Err(error) => self.unlinked_inodes.stat(ino).ok_or_else(|| error.into()),
         }
     }
@@ -171,7 +172,7 @@ impl View {
         self.clear_capabilities(&caller.actor, node.id)
     }
 
-    /// Returns true if `inode` refers to replaced content.
+    /// Returns true if `inode` refers to the old content of a file that was replaced while open.
     pub(crate) fn is_replaced(&self, inode: Inode) -> bool {
         matches!(self.mount.inodes().find(inode), InodeTarget::Replaced(_))
     }

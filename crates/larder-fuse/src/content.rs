@@ -118,7 +118,8 @@ impl View {
             self.clear_privileges(caller, ino)?;
         }
 
-        // The kernel retries a rejected open once, on the same thread.
+        // An open of outdated content is rejected with ESTALE below. The kernel then retries once,
+        // on the same thread, and that retry must not be rejected again.
         let is_retry = self.rejected_threads.lock().remove(&caller.thread);
         let handle = self.mount.open_inode(&caller.actor, inode, flags)?;
         if !is_retry && is_read_only(raw_flags) && self.may_have_new_content(caller, inode) {
@@ -132,10 +133,10 @@ impl View {
         Ok((handle, self.open_flags(node, flags)))
     }
 
-    /// Returns true if the path that is being opened may lead to newer content than `inode`,
-    /// because the kernel has not yet been told to invalidate the directory entry. The open is then
-    /// rejected with ESTALE, which makes the kernel look up the path again. If the file is opened
-    /// through a descriptor, as in /proc/self/fd, the retry leads to the same inode.
+    /// Returns true if the path that is being opened may lead to newer content than `inode`. That
+    /// happens if the file was replaced, but the kernel still caches the old directory entry.
+    /// ESTALE then makes the kernel look up the path again. The retry can lead to the same inode,
+    /// for example if the path is in /proc/self/fd.
     fn may_have_new_content(&self, caller: &CallingProcess, inode: Inode) -> bool {
         // Without the thread id, the retry could not be recognized and would be rejected too.
         caller.thread != 0 && self.is_replaced(inode)

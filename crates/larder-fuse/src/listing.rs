@@ -80,7 +80,8 @@ impl View {
             }
 
             after_name = names.last().cloned();
-            // If the first batch was sized after the previous reply, few more entries will fit.
+            // The reply still has room. If it already has more entries than the previous reply, it
+            // is nearly full, so add small batches. The size of a first reply is unknown.
             batch_size = if has_previous_reply {
                 INITIAL_BATCH
             } else {

@@ -222,6 +222,8 @@ impl View {
             self.remember_unlinked(node);
         }
 
+        // Moving a folder invalidates cached listings. Assume a folder if the lookup fails, or for
+        // an exchange, which also moves a second node.
         let is_file = self
             .mount
             .lookup(parent, &name)

@@ -43,9 +43,9 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    /// Returns the read context that identifies the calling process. Only reads use it, because
-    /// file indexers, such as desktop search services, are not allowed to trigger fetches by
-    /// reading but must still be able to save their own files.
+    /// Returns the read context that identifies the calling process, so that the drive can refuse
+    /// to fetch for indexers such as desktop search. Writes do not use a context, because an
+    /// indexer must still be able to save its own files.
     pub(crate) fn context(&self) -> ReadContext {
         ReadContext::new(self.pid, &PROCFS)
     }
@@ -66,7 +66,8 @@ impl Operation {
             return Err(Errno::ENOTCONN.into());
         }
         let outcome = work();
-        // A write that may have missed the final commit must not be acknowledged.
+        // Check again. If the mount was disconnected during `work`, a write may have missed the
+        // final commit at unmount, and must not be acknowledged.
         if is_rejected() {
             Err(Errno::ENOTCONN.into())
         } else {
@@ -297,7 +298,8 @@ impl Dispatcher {
         fast_path: impl FnOnce(&View) -> Option<T>,
         work: impl FnOnce(&View) -> FuseResult<T> + Send + 'static,
     ) {
-        // If everything is local, `work` runs on this thread anyway.
+        // Try the fast path only if the drive may fetch. Otherwise `dispatch` runs `work` on this
+        // thread anyway.
         if self.view.may_fetch()
             && let Ok(Some(response)) = op.begin(|| Ok(fast_path(&self.view)))
         {
@@ -365,8 +367,9 @@ impl Dispatcher {
         self.finish();
     }
 
-    /// Delays the rejection of a thumbnailer's read until the thumbnail has been provided in
-    /// another way. The file manager checks its cache again as soon as the thumbnailer exits.
+    /// Wraps the `reply` of a read. A desktop's thumbnailer is denied reads that would fetch a
+    /// file. In that case, the wrapper stores the server's thumbnail before it replies, because
+    /// the file manager checks its thumbnail cache as soon as the thumbnailer exits.
     fn with_thumbnail<F: FnOnce(Result<Vec<Bytes>, Errno>) + Send + 'static>(
         &self,
         op: &Operation,
@@ -414,7 +417,7 @@ impl Dispatcher {
         self.finish();
     }
 
-    /// Returns when this thread should read the next request.
+    /// Blocks until it is this thread's turn to read the next request.
     fn finish(&self) {
         self.readers.finish();
         if let Some(poller) = &self.poller {

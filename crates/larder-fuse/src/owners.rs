@@ -90,8 +90,8 @@ impl Owners {
         root: &Node,
     ) -> (Actor, NewMode) {
         match self {
-            // Give the node the shared group and let the group write to it. Otherwise, the members
-            // of the group could not change each other's files.
+            // The shared group may write in `folder`. Give the new node that group and make it
+            // group-writable too, so that the members can change each other's files.
             Self::Shared { uid, gid }
                 if folder.gid == gid && (folder.uid == uid || folder.mode & GROUP_WRITE != 0) =>
             {
@@ -99,9 +99,10 @@ impl Owners {
                     gid,
                     ..actor.clone()
                 };
-                // Do not add group write permission if the umask, such as 077, keeps files private.
+                // For example, the umask 022 becomes 002, but 077 still keeps files private.
                 let mut umask = mode.umask;
-                if umask & GROUP_READ == 0 {
+                let lets_group_read = umask & GROUP_READ == 0;
+                if lets_group_read {
                     umask &= !GROUP_WRITE;
                 }
                 (actor, NewMode { umask, ..mode })

@@ -186,8 +186,8 @@ fn serve(
         if let Some(supervisor) = session_supervisor {
             supervisor.shut_down();
         }
-        // An aborted mount stays in place. After an unmount, also remove the dead mounts that it
-        // covered. For an unprivileged server, root's supervisor has already done this.
+        // If a different mount is now on top, ours was unmounted rather than aborted, so remove the
+        // dead mounts that it covered. For a passed mount, root's supervisor has already done this.
         let top = mountinfo::mounted_at(&path).ok().flatten();
         if !is_passed && top.is_some_and(|top| top.device != device) {
             mount_stack::remove_dead_mounts(&path);
@@ -380,8 +380,9 @@ impl FuseMount {
         }
 
         if self.view.is_disconnected.load(Ordering::SeqCst) {
-            // The threads stay until the last process leaves the mount, or this process exits. It
-            // cannot exit while a thread is notifying the kernel.
+            // The connection could not be aborted, so its threads keep running and cannot be
+            // joined. Only wait for pending notifications, because this process cannot exit while
+            // a thread is notifying the kernel.
             self.view.invalidator.flush(ABORT_TIMEOUT);
         } else if self.closed.wait(Some(ABORT_TIMEOUT)) {
             let pools = [&self.view.names_pool, &self.view.content_pool];

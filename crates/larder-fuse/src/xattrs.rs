@@ -154,8 +154,8 @@ impl View {
         let uid = caller.actor.uid;
         let mut commands = self.commands.lock();
 
-        // A user who never reads responses displaces only their own commands once they reach the
-        // per-user limit.
+        // If a limit is reached, evict a command. A user at the per-user limit loses one of their
+        // own, so that a user who never reads responses cannot crowd out the others.
         let own_commands: Vec<(u32, u32)> = commands
             .range((uid, 0)..=(uid, u32::MAX))
             .map(|(key, _)| *key)
@@ -255,7 +255,8 @@ impl View {
         };
         let set_mode = || self.mount.set_attrs(actor, node.id, attrs).map(drop);
 
-        // The order in which the ACL and the mode are set ensures that no user temporarily gains
+        // A minimal ACL says no more than the mode does, so it is not stored. Store any other ACL
+        // before setting the mode, and remove an old ACL after, so that no user briefly gains
         // permissions.
         if !acl.is_minimal() {
             self.mount

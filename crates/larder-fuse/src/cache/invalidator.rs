@@ -11,11 +11,12 @@
 //! that have the old inode open keep its pages and size.
 //!
 //! A reply computed before a commit can reach the kernel after the notification, and must not undo
-//! the invalidation. For known inodes, the kernel discards such replies based on attribute
-//! versions. A reply that creates a name or inode holds the kernel's folder lock until it is
-//! applied, and entry notifications take the same lock. So before each inode notification, we
-//! invalidate an impossible name in the parent folder as a barrier. See `fuse_reverse_inval_entry`
-//! and `fuse_change_attributes` in the kernel's fs/fuse.
+//! the invalidation. If the kernel already knows the inode, it discards such a reply itself. If the
+//! reply introduces the inode, as a first lookup does, the notification has to wait for the reply.
+//! The kernel holds the parent folder's lock until it has applied the reply, and invalidating a
+//! name takes the same lock. So before each inode notification, we invalidate an impossible name in
+//! the parent folder as a barrier. See `fuse_reverse_inval_entry` and `fuse_change_attributes` in
+//! the kernel's fs/fuse.
 //!
 //! Changes through the mount itself also alter folder attributes, and the kernel then drops its
 //! cached copy. A reply computed earlier could bring the old attributes back permanently. To make
@@ -102,7 +103,7 @@ impl Invalidator {
             }
         }
 
-        // An unnumbered mount reports 0, and counts as this mount.
+        // `event.mount` is 0 if the commit does not say which mount made it. Assume this mount.
         let is_from_other_mount = event.mount != 0 && event.mount != self.mount;
         let is_own = event.frontend == Frontend::Mount && !is_from_other_mount;
         if is_own || event.changes.is_empty() {
@@ -111,7 +112,7 @@ impl Invalidator {
         }
 
         let changes = event.changes;
-        // Which nodes are shown below a folder may depend on its path.
+        // Selective sync rules hide nodes by path, so a move can change any listing below it.
         if changes.iter().any(|change| is_moved(change, changes)) {
             state.listed_folders.clear();
         }
@@ -166,8 +167,8 @@ impl Invalidator {
         }
     }
 
-    /// Records that a folder was moved, which invalidates all cached listings. Which nodes are
-    /// shown below a folder may depend on its path.
+    /// Records that a folder was moved, which invalidates all cached listings. Selective sync
+    /// rules hide nodes by path, so a move can change any listing below the folder.
     pub(crate) fn on_folder_moved(&self) {
         self.state.lock().listed_folders.clear();
     }
@@ -187,8 +188,8 @@ impl Invalidator {
     pub(crate) fn on_open(&self, inode: Inode) {
         let mut state = self.state.lock();
         state.open.add(inode);
-        // A full invalidation in progress would miss this file. Invalidating its name does not drop
-        // an open file's pages, and the list of open files has already been taken.
+        // A full invalidation only drops the pages of files that were open when it began. If one is
+        // in progress, it would miss this file, so queue the file separately.
         if state.changes.is_invalidating_all()
             && let Some(notifier) = self.notifier.get()
             && let InodeTarget::Current(id) = notifier.inodes().find(inode)
@@ -278,6 +279,7 @@ impl Invalidator {
 
             state = self.state.lock();
             state.changes.mark_sent(&batch);
+            // If some files could not be queued, cover them with a full invalidation next round.
             if is_page_queue_full {
                 state.changes.mark_all_stale();
             }
@@ -286,8 +288,8 @@ impl Invalidator {
         }
     }
 
-    /// Sends the notifications for one change. `invalidated` holds the nodes that have already been
-    /// invalidated in this batch. Returns false if the page drop queue is full.
+    /// Sends the notifications for one change. `invalidated` holds the `(id, content)` of each
+    /// [`Stale::Node`] already sent in this batch. Returns false if the page drop queue is full.
     fn notify(
         &self,
         stale: &Stale,
@@ -332,6 +334,8 @@ impl Invalidator {
             (drive.refresh)(id);
         }
 
+        // Files that were replaced while open have new inode numbers, so the kernel must look up
+        // their names again. If the kernel is too old for that, drop all names instead.
         let renumbered = notifier.inodes().take_renumbered();
         for node in renumbered.iter().filter_map(|id| (drive.find)(*id)) {
             let is_supported = notifier.invalidate_renumbered(&node);
@@ -346,8 +350,8 @@ impl Invalidator {
             notifier.barrier(node.parent);
         }
         if node.is_some_and(|node| node.is_folder()) {
-            // A folder's pages hold its listing, and are never held by a read that is waiting for a
-            // server.
+            // Unlike a file's pages, a folder's cached listing can be dropped on this thread,
+            // because no read holds it while waiting for a server.
             notifier.invalidate_pages(notifier.inodes().current(id));
         } else {
             notifier.invalidate_attributes(id);
@@ -375,11 +379,12 @@ impl Invalidator {
             };
             (drive.refresh)(id);
             notifier.invalidate_attributes(id);
-            if notifier.inodes().current(id) != *inode {
+            let is_renumbered = notifier.inodes().current(id) != *inode;
+            if is_renumbered {
                 continue;
             }
 
-            // The file is open for writing and kept its inode, so its old pages must be dropped.
+            // The file kept its inode, so its cached pages may be stale and must be dropped.
             if !self.pages.push(id) {
                 self.pages.flush(QUEUE_FULL_WAIT);
                 if !self.pages.push(id) {

@@ -69,8 +69,8 @@ impl Drop for PendingRead {
             .counter(self.inode)
             .fetch_sub(1, Ordering::SeqCst);
         if reads_before == 1 && self.pages.deferred_count.load(Ordering::SeqCst) > 0 {
-            // Taking the lock ensures that a thread which saw the old count is waiting by now and
-            // gets the signal.
+            // The last read has ended, so a deferred file may be ready. `run` holds the lock from
+            // its check until it waits, so taking the lock first prevents a lost wakeup.
             drop(self.pages.state.lock());
             self.pages.changed.notify_all();
         }
@@ -141,6 +141,7 @@ impl PageDropQueue {
                 continue;
             };
             parking_lot::MutexGuard::unlocked(&mut state, || drop_pages(inode(id)));
+            // A deferred node was already counted when it was deferred.
             if is_from_queue {
                 state.processed += 1;
             }
@@ -168,9 +169,9 @@ impl PageDropQueue {
         }
 
         while let Some(id) = state.queue.pop_front() {
+            // Defer the node before checking for reads, and undo that if there are none. A read
+            // that ends right after the check then sees `deferred_count` and wakes this thread.
             state.deferred.push(id);
-            // Publish before checking, so that a read that finishes after the check wakes this
-            // thread.
             self.deferred_count
                 .store(state.deferred.len(), Ordering::SeqCst);
             if !self.has_pending_reads(inode(id)) {

@@ -84,16 +84,16 @@ pub(crate) fn prepare(
     Ok((state, underlying))
 }
 
-/// Mounts at `point`. A dead mount is covered rather than unmounted first, so that nothing is
-/// written to the underlying folder in between.
+/// Mounts at `point`. Where possible, a dead mount is covered rather than unmounted first, so that
+/// nothing is written to the underlying folder in between.
 pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attached> {
     attach::is_available()?;
     let mountpoint = point.path();
     let (state, mut underlying) = prepare(point, options)?;
 
     if attach::may_mount() {
-        // Do not keep the folder open inside a tmpfs from `mount_cover`, because the descriptor
-        // would keep that tmpfs busy.
+        // If the mount point is inside a tmpfs from `mount_cover`, close the underlying folder,
+        // because its descriptor would keep the tmpfs busy.
         if underlying.is_some() && mountpoint.parent().is_some_and(is_cover) {
             underlying = None;
         }
@@ -109,8 +109,8 @@ pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attache
         });
     }
 
-    // fusermount3 accesses its mount point, so it cannot cover a dead mount. Until the new mount is
-    // in place, applications may write to the underlying folder.
+    // fusermount3 cannot cover a dead mount, so unmount first. Applications may write to the
+    // underlying folder until the new mount is in place, so warn about any files found there.
     attach::unmount_lazily(mountpoint)?;
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let underlying = rustix::fs::open(mountpoint, flags, Mode::empty()).ok();

@@ -188,8 +188,8 @@ impl SupervisedMount {
         let mut message = [0; 64];
         let has_died = loop {
             let mut events = [PollFd::new(&socket, PollFlags::IN)];
-            // Check whether the server is dead before polling. If it exited cleanly, it has sent
-            // its message by then, and the poll sees it.
+            // Check before polling, so that a clean exit is not mistaken for a crash: a server that
+            // exited cleanly before the check has sent `DONE`, which the poll then sees.
             let is_dead = procfs::is_dead(self.server_pid);
             let timed_out = poll(&mut events, Some(&CHECK_INTERVAL)) == Ok(0);
             if timed_out {
@@ -206,9 +206,11 @@ impl SupervisedMount {
             match rustix::net::recv(socket, &mut message[..], rustix::net::RecvFlags::DONTWAIT) {
                 Ok((len, _)) if message[..len] == *DONE => break false,
                 Ok((len, _)) if message[..len] == *UNMOUNT => self.unmount(),
-                // Ignore unknown messages. A length of 0 means that the server's end is closed.
-                Ok((1.., _)) | Err(Errno::INTR | Errno::AGAIN) => {}
-                Ok(_) | Err(_) => break true,
+                // The server's end was closed without a `DONE` message.
+                Ok((0, _)) => break true,
+                // Ignore unknown messages and spurious wakeups.
+                Ok(_) | Err(Errno::INTR | Errno::AGAIN) => {}
+                Err(_) => break true,
             }
         };
 

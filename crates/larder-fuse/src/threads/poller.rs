@@ -12,8 +12,8 @@ use std::time::Duration;
 
 /// How long a thread polls before it goes to sleep.
 const POLL_WINDOW: Duration = Duration::from_micros(100);
-/// Replies that are further apart than this are not followed by polling, because a wakeup adds
-/// little to them.
+/// Only poll if the previous reply was less than this long ago. With longer gaps between requests,
+/// the cost of a wakeup is negligible.
 const MAX_REPLY_GAP: Duration = Duration::from_millis(1);
 /// A poll that takes this long has lost its core to another thread for a time slice.
 const BUSY_THRESHOLD: Duration = Duration::from_millis(1);
@@ -45,7 +45,7 @@ impl Poller {
         if std::thread::available_parallelism().ok()?.get() == 1 {
             return None;
         }
-        // The drive's clock may be a manual clock, with which polling would never stop.
+        // Use the system clock. Tests may freeze the drive's clock, and polling would never stop.
         Some(Self {
             connection: connection.try_clone().ok()?,
             clock: Clock::system(),

@@ -74,8 +74,8 @@ impl RequestReaders {
         let signal = Arc::new(Condvar::new());
         state.parked.push(signal.clone());
         signal.wait_for(&mut state, self.park_timeout);
-        // If another thread woke this thread, it has already removed the signal and updated the
-        // count.
+        // If the signal is still in `parked`, the wait timed out, and this thread must count itself
+        // as waiting. Otherwise the thread that woke it has already done so.
         if let Some(at) = state
             .parked
             .iter()
