@@ -118,7 +118,7 @@ pub trait ThumbnailCipher: Send + Sync {
 }
 
 /// Identifies the content that a thumbnail shows. The digest alone is not enough, because a device
-/// can claim to host content of which it only knows the digest.
+/// could claim to host a file with someone else's digest, and would then get their thumbnail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ThumbnailKey {
     /// Identifies the project.
@@ -197,8 +197,8 @@ pub trait ThumbnailSource {
 pub struct Thumbnails {
     cache: ThumbnailCache,
     cipher: Box<dyn ThumbnailCipher>,
-    /// The contents that a decoder has rejected. They are not stored on disk, because a tool
-    /// reports a missing codec or a lack of threads in the same way as corrupt content.
+    /// The contents that a decoder has rejected. They are forgotten on restart, because a tool also
+    /// rejects valid content if it lacks a codec or cannot start threads.
     undecodable: Mutex<HashSet<ThumbnailKey>>,
     cpus: Cpus,
 }
@@ -261,7 +261,8 @@ impl Thumbnails {
             if is_image {
                 generate_from_image(content, &first_bytes, size)?
             } else if let Some(image) = tool::extract_image(&tools, content)? {
-                // Tools rotate the pixels, but heif-thumbnailer also copies the Exif orientation.
+                // The tool has already rotated the image. Ignore its Exif orientation, which
+                // heif-thumbnailer copies, or the image would be rotated twice.
                 process::generate(size, Some(process::UPRIGHT), |input| {
                     process::write(&image, input)
                 })?
@@ -296,7 +297,7 @@ fn generate_from_image(
         return Ok(thumbnail);
     }
 
-    // This takes a second process, because running out of memory aborts the first.
+    // The fallback needs its own process, because a decoder that runs out of memory is aborted.
     process::generate(size, Some(process::EMBEDDED), |input| {
         process::send(content, input)
     })

@@ -159,8 +159,8 @@ fn wait(child: &mut Child, time_limit: Duration) -> io::Result<(Vec<u8>, ExitSta
         // If the process writes more than the limit, it fails, because the pipe is closed.
         stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes)?;
 
-        // Do not reap the process while the timer runs, because another process could then get its
-        // ID.
+        // Wait for the process to exit, but do not reap it yet (`NOWAIT`). Otherwise its PID could
+        // be reused, and the timer could kill an unrelated process.
         rustix::io::retry_on_intr(|| {
             waitid(
                 WaitId::Pid(pid),

@@ -117,7 +117,7 @@ const DECODER_RULES: &[Rule] = &[
         mask: libc::CLONE_THREAD,
         value: libc::CLONE_THREAD,
     },
-    // Shared mappings and stacks do not count toward the memory limit.
+    // No shared or stack mappings, because they would not count toward the memory limit.
     Rule {
         call: libc::SYS_mmap,
         argument: 3,
@@ -219,8 +219,8 @@ fn set_limits() -> io::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
 
     limit(Resource::Data, MAX_MEMORY_BYTES, MAX_MEMORY_BYTES)?;
-    // The soft limit sends SIGXCPU, which the parent can tell from the SIGKILL of a machine without
-    // memory.
+    // Keep the soft limit below the hard one, so that the process dies of SIGXCPU. The hard limit
+    // sends SIGKILL, which the parent could not tell from an out-of-memory kill.
     limit(Resource::Cpu, MAX_CPU_TIME_S, MAX_CPU_TIME_S + 1)?;
     limit(Resource::Core, 0, 0)?;
     // A tool's input is a file in memory, which must not grow.
@@ -266,8 +266,8 @@ fn restrict_syscalls(calls: &[libc::c_long], rules: &[Rule]) -> seccompiler::Res
     let not_implemented = SeccompAction::Errno(libc::ENOSYS as u32);
     install_filter(clone3.clone(), not_implemented, SeccompAction::Allow)?;
 
-    // The kernel applies the strictest action of all filters, so `clone3` still fails. If the
-    // second filter rejected it too, EPERM would replace ENOSYS.
+    // The second filter must allow `clone3`, or its EPERM would replace the first filter's ENOSYS.
+    // The call still fails, because the kernel applies the strictest action of all filters.
     let mut allowed = clone3;
     allowed.extend(calls.iter().map(|call| (*call, Vec::new())));
     for rule in rules {

@@ -108,8 +108,8 @@ pub(crate) fn extract_image(
     }))
 }
 
-/// Returns the first image, or `None` only if every attempt has rejected the content. A tool that
-/// was killed might have found an image.
+/// Returns the first image, or `None` if every attempt has rejected the content. If there is no
+/// image and an attempt failed, returns the last error, because the content may still be valid.
 fn first_image(
     attempts: impl IntoIterator<Item = Result<Option<Vec<u8>>>>,
 ) -> Result<Option<Vec<u8>>> {
@@ -143,7 +143,7 @@ impl ExternalTool {
             |offsets: [usize; 3]| offsets.iter().all(|at| start.get(*at) == Some(&0x47));
         let is_transport_stream = has_packets_at([0, 188, 376]) || has_packets_at([4, 196, 388]);
 
-        // A tool would not get the middle of a larger image.
+        // These formats need the whole file, but a tool only gets `END_BYTES` from each end.
         let is_tiff_or_bmp =
             starts_with(&[b"II*\0", b"MM\0*", b"BM"]) && size_bytes <= 2 * END_BYTES;
 
