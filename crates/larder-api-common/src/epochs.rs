@@ -12,8 +12,8 @@
 //! start. That epoch nevertheless begins at the position that the feed had when the server started,
 //! because by the time of the request the log may have grown past the positions of invalid cursors.
 //! For the same reason, an epoch ends at the next server start, even if the project received no
-//! request while the server ran that time. The positions of such starts come from `home`, which has
-//! an epoch for every start.
+//! request while the server ran that time. The positions of such starts come from the `home`
+//! project, which stores an epoch at every start.
 //!
 //! | offset | bytes | cursor field |
 //! |---|---|---|
@@ -158,7 +158,8 @@ impl Epochs {
             // The cursor is empty or malformed, so there is nothing to decrypt.
             return self.validate(client_cursor);
         };
-        // The key differs if the backup was made before the server first needed one.
+        // The server generates its key on first use. After a restore from a backup that is older
+        // than the key, the server has a new key, and decryption fails.
         let cursor = cipher
             .decrypt_bytes(&context(number), encrypted.to_vec())
             .ok_or_else(restored_error)?;

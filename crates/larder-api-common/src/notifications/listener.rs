@@ -77,7 +77,8 @@ pub fn check_feed(drive: &Drive, after: Option<&Cursor>) -> Result<FeedStatus> {
                 });
             }
             Ok(_) => {}
-            // Report changes anyway. The device receives the error when it requests them.
+            // The feed cannot be read from this cursor. Report changes, so that the device requests
+            // them and receives the error.
             Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {}
             Err(error) => return Err(error),
         }
@@ -107,8 +108,8 @@ pub enum StreamAction {
 enum Wakeup {
     Shutdown,
     Access,
-    /// There may be events, because of a commit or a report request.
-    Commit,
+    /// There may be events, because of a commit or a report request. They wait for `Due`.
+    Activity,
     /// There may be events, and enough time has passed since the last one to send them.
     Due,
     Heartbeat,
@@ -203,11 +204,11 @@ impl Listener {
                 _ = self.access.changed() => Wakeup::Access,
                 () = sleep_until(self.next_event_at), if self.may_have_events => Wakeup::Due,
                 change = self.commits.changed(), if !self.may_have_events => match change {
-                    Ok(()) => Wakeup::Commit,
+                    Ok(()) => Wakeup::Activity,
                     Err(_) => Wakeup::Shutdown,
                 },
                 () = report_requested(self.device_stream.as_ref()), if !self.may_have_events => {
-                    Wakeup::Commit
+                    Wakeup::Activity
                 }
                 () = sleep_until(self.next_heartbeat) => Wakeup::Heartbeat,
             };
@@ -215,7 +216,7 @@ impl Listener {
             match wakeup {
                 Wakeup::Shutdown => return Ok(None),
                 Wakeup::Access => self.needs_access_check = true,
-                Wakeup::Commit => self.may_have_events = true,
+                Wakeup::Activity => self.may_have_events = true,
                 Wakeup::Due => return Ok(Some(StreamAction::Commit)),
                 Wakeup::Heartbeat => {
                     let may_listen = self.may_listen().await?;

@@ -35,12 +35,12 @@ impl<S: EventSource> Session<S> {
     async fn send_events(&mut self) -> Result<Infallible, CloseReason> {
         loop {
             let action = {
-                // Created outside the inner loop, so that frequent transfer events do not restart
-                // it.
-                let mut action = pin!(self.listener.wait());
+                // Send transfer events and heartbeats until the listener has something to do. The
+                // future outlives the inner loop, so that frequent events do not restart the wait.
+                let mut next_action = pin!(self.listener.wait());
                 loop {
                     tokio::select! {
-                        action = &mut action => break action,
+                        action = &mut next_action => break action,
                         notice = TransferFeed::next_or_pending(&mut self.transfers) => {
                             let text = self.source.transfer_message(&notice)?;
                             self.socket.send(Message::text(text)).await?;

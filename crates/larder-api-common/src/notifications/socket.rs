@@ -233,6 +233,7 @@ impl Socket {
             }
         }
 
+        // The heartbeat became due before a message arrived.
         self.next_heartbeat = Instant::now() + self.heartbeat;
         self.missed_heartbeats += 1;
         if self.missed_heartbeats >= MAX_MISSED_HEARTBEATS {

@@ -178,11 +178,13 @@ impl TransferFeed {
     async fn next(&mut self) -> TransferNotice {
         loop {
             match self.notifications.recv().await {
-                Ok(notification) if self.is_visible(&notification) => {
-                    return TransferNotice::from_notification(&notification);
+                Ok(notification) => {
+                    if self.is_visible(&notification) {
+                        return TransferNotice::from_notification(&notification);
+                    }
                 }
                 // A client that falls behind misses the oldest events.
-                Ok(_) | Err(RecvError::Lagged(_)) => {}
+                Err(RecvError::Lagged(_)) => {}
                 Err(RecvError::Closed) => std::future::pending::<()>().await,
             }
         }
@@ -199,8 +201,8 @@ impl TransferFeed {
         }
     }
 
-    /// Returns the role that decides which transfers the caller may see. Anyone who is no longer an
-    /// owner, or was not one when the stream was opened, is not treated as an owner.
+    /// Returns the role that decides which transfers the caller may see. The result is `Owner` only
+    /// if the caller was an owner when the stream was opened (`self.role`) and is still an owner.
     fn role(&self) -> Role {
         match self
             .services
