@@ -93,7 +93,7 @@ fn space(service: &Service) -> Result<Option<WireSpace>> {
 }
 
 /// Converts a feed error to a response. Corruption, and a forged cursor that points into the middle
-/// of a record, are both reported as a gap in the feed, because the device has to start over in
+/// of a record, are both reported as an expired cursor, because the device has to start over in
 /// either case.
 fn feed_failure(error: Error) -> Failure {
     match error.kind() {
@@ -242,9 +242,10 @@ fn current_states(
     Ok(Some(changes))
 }
 
-/// Returns the current state of a name. If the name refers to a draft, returns `None`, unless
-/// `was_removed` indicates that another node had the name before, in which case the name is
-/// reported as free.
+/// Returns the current state of a name, or `None` if there is nothing to report.
+///
+/// Devices do not see drafts, so a name that refers to a draft is normally not reported. If the
+/// name `was_removed` from another node before the draft took it, the name is reported as free.
 pub(crate) fn name_state(
     drive: &Drive,
     parent: NodeId,

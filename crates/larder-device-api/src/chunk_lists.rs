@@ -102,7 +102,8 @@ impl ChunkListCache {
         }
     }
 
-    /// Looks for the wanted chunks in the current content. Returns [`Walk::page_error`].
+    /// Looks for the wanted chunks in the current content, and records them in `search`. If a
+    /// manifest page is damaged or missing, skips the page and returns `Ok(Some(error))`.
     fn search_current(
         &self,
         drive: &Drive,
@@ -135,6 +136,7 @@ impl ChunkListCache {
             if is_building {
                 list.push(id_prefix(id));
             }
+            // A list must be complete, so its walk continues after all wanted chunks are found.
             is_building || !search.remaining.is_empty()
         };
         let mut walk = Walk {

@@ -178,12 +178,14 @@ pub(crate) async fn send_file_chunks(
 
         let ids: Vec<ChunkId> = chunks.iter().map(|chunk| chunk.id).collect();
         let hosted = shared.drive.hosted();
-        // The files of a shown folder are all on one disk, so one check covers them.
+        // If the project serves a directory in place, its files are all on one disk, so checking
+        // that the first file is available covers them all.
         if hosted.is_in_place() && hosted.check_chunks(wanted[0].node, &ids).is_ok() {
             let frames = Frames::new(shared.drive.clone(), chunks, pin)?;
             return Ok((frames.read_in_place(), None));
         }
 
+        // Mark the chunks that the store lacks as unreferenced, so that they are sent as absent.
         let missing: HashSet<ChunkId> = shared.drive.chunks().missing(&ids)?.into_iter().collect();
         for chunk in &mut chunks {
             if missing.contains(&chunk.id) {

@@ -80,8 +80,8 @@ struct PushRequest {
 struct AllowedReferences<'a> {
     /// The ID ranges that have been granted to devices.
     ranges: GrantedRanges,
-    /// Set if the server may lack chunks that devices host. Lists the files that contain those
-    /// chunks, in addition to the files being changed.
+    /// The device-hosted files whose chunks an entry may reuse, even if the server lacks them. The
+    /// file that an entry changes need not be listed. `None` if the server must have every chunk.
     sources: Option<Vec<HostedSource>>,
     chunk_lists: &'a ChunkListCache,
 }
@@ -137,6 +137,7 @@ fn invalid_entry(index: usize, entry: &WireOutboxEntry, error: &Error) -> Failur
         .iter()
         .position(|step: &WireStep| step.decode().is_err());
     let step = step.map_or(String::new(), |step| format!(".steps[{step}]"));
+    // The sender reads this message, so "the other side" would be misleading.
     let reason = error.message().trim_start_matches("the other side sent ");
     Failure::invalid(&format!("entries[{index}]{step}"), reason)
 }
@@ -158,7 +159,7 @@ fn actor(role: Role, caller: &Caller) -> Actor {
 /// Applies entries in order until one is rejected, and describes everything that they touched.
 ///
 /// The entries are first tried as one batch. If the batch is rejected, or the response would be too
-/// large, the batch size is halved.
+/// large, the batch size is halved. It doubles again after each successful commit.
 fn apply_entries(
     service: &Service,
     actor: &Actor,
@@ -182,8 +183,8 @@ fn apply_entries(
         }
 
         let count = shared_count(rest, max_count);
-        let (entries, remaining) = rest.split_at(count);
-        if count > 1 && !touched.has_room_for(drive, entries) {
+        let (batch, remaining) = rest.split_at(count);
+        if count > 1 && !touched.has_room_for(drive, batch) {
             // The response would be too large or its size is unknown, so try fewer entries.
             // Splitting the batch also ensures that an unreadable folder only fails its own
             // entries.
@@ -191,7 +192,7 @@ fn apply_entries(
             continue;
         }
 
-        let outcome = commit(drive, actor, allowed, entries);
+        let outcome = commit(drive, actor, allowed, batch);
         if count > 1 && outcome.is_err() {
             // Smaller batches will find the rejected entry, and apply the ones before it.
             max_count = count / 2;
@@ -201,7 +202,7 @@ fn apply_entries(
 
         // The response also describes the names and nodes of a rejected entry.
         let mut nodes: Vec<NodeId> = Vec::new();
-        for entry in entries {
+        for entry in batch {
             let entry_nodes = touched.add(entry);
             nodes.extend(entry_nodes);
         }
@@ -273,6 +274,8 @@ impl Rejection {
     }
 }
 
+/// Validates `entries` and applies them in one commit. A batch that was already applied in part is
+/// rejected, which makes the caller split it.
 fn commit(
     drive: &Drive,
     actor: &Actor,
@@ -363,23 +366,24 @@ impl AllowedReferences<'_> {
             return contents.check_content(root);
         };
         if HostedContent::read(drive.catalog(), root)?.is_some() {
+            // This exact content is already registered as hosted.
             return contents.check_hosted(root, HostedChunks::Everything);
         }
 
         // Searching a file's history is slow, and one entry can change a great many files.
         stop::check()?;
-        let changed = if let OutboxStep::Content { node, .. } = step {
+        let changed_files = if let OutboxStep::Content { node, .. } = step {
             vec![*node]
         } else {
             Vec::new()
         };
-        let changed = hosted_sources(drive, changed)?;
-        let sources = || changed.iter().chain(sources);
+        let changed_sources = hosted_sources(drive, changed_files)?;
+        let all_sources = || changed_sources.iter().chain(sources);
 
         let _pin = drive.commits().pin_snapshot();
         let find = |ids: &[ChunkId]| -> Result<HashSet<ChunkId>> {
             let mut found = HashSet::new();
-            for source in sources() {
+            for source in all_sources() {
                 match self.chunk_lists.referenced(drive, source.file, ids) {
                     // The source file was permanently deleted.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -390,11 +394,12 @@ impl AllowedReferences<'_> {
         };
         contents.check_hosted(root, HostedChunks::Lookup(&find))?;
         if !contents.missing_chunks().is_empty() {
+            // The caller rejects the entry, once it has collected the missing chunks of all steps.
             return Ok(());
         }
 
         drive.hosted().register_derived(root, || {
-            Ok(sources()
+            Ok(all_sources()
                 .flat_map(|source| &source.hosts)
                 .cloned()
                 .collect())
@@ -465,8 +470,8 @@ impl TouchedSet {
             }
 
             let change = match subject {
-                // If only a draft has the name, report it as free, so that the device drops its own
-                // node there.
+                // With `was_removed`, a name that refers to a draft is reported as free instead of
+                // being omitted, so that the device drops its own node with that name.
                 Subject::Name(parent, name) => {
                     let was_removed = true;
                     name_state(drive, parent, &name, was_removed)?

@@ -105,7 +105,8 @@ impl<'a> ContentCheck<'a> {
         &self.missing_chunks
     }
 
-    /// Validates every level of a manifest, as far as the store has its pages.
+    /// Validates every level of a manifest, as far as the store has its pages. Missing chunks are
+    /// not an error: they are added to [`ContentCheck::missing_chunks`].
     ///
     /// The check continues if the client disconnects, so that the work can benefit the client's
     /// next request. A device times out after 20 s, and then sends the same content again.
@@ -136,9 +137,9 @@ impl<'a> ContentCheck<'a> {
         self.page_count = 0;
         self.page_extents = 0;
         if self.page_totals.len() > MAX_SHORT_PAGES {
-            // Limit the size of `page_totals`: an entry can contain many file contents, and they
-            // rarely share pages. If they do, the same pages are read again for each one, and that
-            // work stops when the client disconnects.
+            // An entry can contain many files, so limit the size of `page_totals`. Files that share
+            // pages then have those pages read again, which could take a long time, so give up here
+            // if the client has disconnected.
             stop::check()?;
             self.page_totals.clear();
         }
@@ -146,8 +147,8 @@ impl<'a> ContentCheck<'a> {
         let totals = stop::finish(|| self.check_level(&root.extents, root.depth, hosted))?;
         stop::finish(|| self.resolve_pending(hosted))?;
         if !matches!(hosted, HostedChunks::Nothing) {
-            // Do not reuse these results, because other contents may need these pages' chunks to be
-            // in the store.
+            // These pages were accepted even if the store lacks their chunks. The next content may
+            // not be hosted, so it must not skip them as already checked.
             self.page_totals.clear();
         }
 
@@ -185,6 +186,7 @@ impl<'a> ContentCheck<'a> {
             self.lease.protect(id);
         }
 
+        // At depth 0, the extents are the file's chunks. Above that, they are manifest pages.
         let missing = if depth > 0 {
             self.chunks.missing(&ids)?
         } else {

@@ -143,8 +143,9 @@ impl Frames {
         })
     }
 
-    /// Reads the chunks from a shown folder without fetching them first. The chunks of a file that
-    /// has changed since its scan are reported as absent, so that the other files still arrive.
+    /// Reads the chunks straight from the files of a shown folder, a directory on the server that
+    /// is served in place. The chunks of a file that has changed since the folder was scanned are
+    /// reported as absent, so that the other files still arrive.
     pub(crate) fn read_in_place(self) -> Self {
         Self {
             is_in_place: true,
@@ -180,7 +181,8 @@ impl Frames {
                     return Ok(len);
                 }
                 Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
-                // The regular read follows a moved chunk, and heals or reports a damaged one.
+                // Fall back to the uncompressed read below, which finds a chunk that has moved, and
+                // heals or reports a damaged one.
                 Ok(None) | Err(_) => {}
             }
         }

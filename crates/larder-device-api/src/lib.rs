@@ -222,11 +222,11 @@ impl DeviceApi {
         }
 
         let action = route.action();
-        let changes_rules = action.is_none() && !head.method.is_safe();
+        let changes_rules = matches!(route, Route::Rules(_)) && !head.method.is_safe();
         if changes_rules {
             caller.require_self_management()?;
         }
-        // Members may set their devices' rules regardless of their role.
+        // Only `Route::Rules` has no action. Any member may set the rules of their devices.
         let action = action.unwrap_or(ProjectAction::Read);
         let handle = self.api.enter(&caller, &project, action).await?;
 

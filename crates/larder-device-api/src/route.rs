@@ -113,8 +113,8 @@ impl Route {
             Route::MissingChunks | Route::UploadChunks | Route::Commits | Route::Ranges => {
                 Some(ProjectAction::Write)
             }
-            // The root serves every chunk of the project. Only a writer could read those anyway, by
-            // committing a file that refers to them.
+            // A request for the root node can read any chunk of the project. Writers may do that,
+            // because they could also read any chunk by committing a file that refers to it.
             Route::Chunks(NodeId::ROOT) => Some(ProjectAction::Write),
             Route::RegisterHosted | Route::HostSocket => Some(ProjectAction::Write),
             _ => Some(ProjectAction::Read),

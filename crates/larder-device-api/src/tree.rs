@@ -129,6 +129,7 @@ fn list_subtrees(drive: &Drive, roots: &[NodeId], mut limit: usize) -> Result<Wi
 
     while limit > 0 && listed.bytes <= RESPONSE_BUDGET_BYTES {
         stop::check()?;
+        // The requested folders come first, and then the subfolders that `list_page` has queued.
         let is_requested = tree.done < roots.len();
         let id = if is_requested {
             let root = roots[tree.done];
@@ -181,6 +182,7 @@ fn ensure_folder(drive: &Drive, id: NodeId) -> Result<()> {
     }
 }
 
+/// Lists up to `limit` entries of a folder, and adds their size and their subfolders to `total`.
 fn list_page(
     drive: &Drive,
     id: NodeId,

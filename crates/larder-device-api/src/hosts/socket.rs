@@ -198,7 +198,8 @@ impl Session {
             Received::Text(text) => {
                 // An unrecognized state comes from a newer version, and is treated as the default.
                 let state: WireHostState = serde_json::from_str(&text).unwrap_or_default();
-                if state.neighborhood.is_some() {
+                let announces_address = state.neighborhood.is_some();
+                if announces_address {
                     sleep_until(self.announced_at + MIN_ANNOUNCE_INTERVAL).await;
                     self.announced_at = Instant::now();
                 }

@@ -34,7 +34,7 @@ impl Gap {
     /// Returns the gap from which the next range should be granted, or `None` if no ranges were
     /// skipped.
     ///
-    /// `unused` runs from the lowest range that may be granted now to the last range granted by the
+    /// `span` runs from the lowest range that may be granted now to the last range granted by the
     /// regular sequence. `record` is the stored gap.
     ///
     /// # Errors
@@ -42,12 +42,12 @@ impl Gap {
     pub(crate) fn find(
         drive: &Drive,
         record: Option<&[u8]>,
-        unused: Range<u32>,
+        span: Range<u32>,
     ) -> Result<Option<Self>> {
         let Range {
             start: lowest,
             end: last,
-        } = unused;
+        } = span;
         if last.saturating_sub(lowest) < MIN_GAP_RANGES {
             return Ok(None);
         }
@@ -86,7 +86,8 @@ impl Gap {
     }
 }
 
-/// Returns the first gap between `from` and the ranges in use.
+/// Returns the first run of at least [`MIN_GAP_RANGES`] unused ranges after `from`, less a margin
+/// at each end.
 fn first_gap(from: u32, in_use: BTreeSet<u32>) -> Option<Gap> {
     let mut previous = from;
     for range in in_use {

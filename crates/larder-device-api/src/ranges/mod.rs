@@ -37,9 +37,9 @@ const SECS_PER_RANGE: i64 = 64;
 const MAX_FORGOTTEN_RANGES: u32 = 2048;
 /// How far the clock may be ahead of known time and still determine which ranges are granted.
 ///
-/// Known time lags behind after an old backup is restored. A clock that is wrong by this much skips
-/// fewer ranges than the minimum size of a gap, so those ranges are granted in sequence and none is
-/// lost.
+/// Known time is the drive's own clock, which is protected against wall clock jumps. It lags behind
+/// after an old backup is restored, so the wall clock must be allowed some lead. A lead of this
+/// size skips fewer ranges than `gap::MIN_GAP_RANGES`, so granting simply continues in sequence.
 const MAX_CLOCK_LEAD_NS: i64 = 2 * 365 * DAY_NS;
 /// 2026-01-01T00:00:00Z, in seconds of Unix time.
 const EPOCH_SECS: i64 = 1_767_225_600;
@@ -272,14 +272,14 @@ impl GrantedRanges {
     /// # Errors
     /// `Corrupt` if the record is damaged; errors from the catalog.
     pub(crate) fn load(drive: &Drive) -> Result<Self> {
-        // A server restored from a backup does not remember the ranges that it granted after the
-        // backup.
         let last = parse_range(
             drive
                 .catalog()
                 .record(RawTable::Settings, settings::LAST_RANGE)?
                 .as_deref(),
         )?;
+        // A server restored from a backup has forgotten the ranges that it granted after the
+        // backup, so all ranges up to the current time count as granted.
         Ok(GrantedRanges {
             last: last.max(min_range_now(drive)),
         })
