@@ -393,12 +393,15 @@ impl Endpoint {
 
         let access = call.services.access();
         match self.access {
+            // `authorize` checks these rules without calling this method.
             AccessRule::Public
             | AccessRule::Guest
-            | AccessRule::RecentLogin
-            | AccessRule::AnyCredentials
             | AccessRule::Participant
             | AccessRule::RoomCreator => {}
+            // Checked after the match.
+            AccessRule::RecentLogin => {}
+            // Being logged in is enough for these two cases.
+            AccessRule::AnyCredentials => {}
             AccessRule::User if self.method == "GET" => {}
             AccessRule::User | AccessRule::Invitee => caller.require_self_management()?,
             AccessRule::Token | AccessRule::TokenRevocation => {
@@ -475,6 +478,7 @@ fn match_template<'a>(
     Some(params)
 }
 
+/// Adds the schemas of `T` and the types that it uses to `schemas`, and returns a `$ref` to `T`.
 pub(crate) fn schema_of<T: ToSchema>(schemas: &mut Schemas) -> Value {
     let name = T::name().into_owned();
     let mut found = vec![(name.clone(), <T as PartialSchema>::schema())];

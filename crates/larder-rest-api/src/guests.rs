@@ -53,7 +53,7 @@ pub(crate) fn describe(call: &ApiCall) -> HandlerResult {
     let link = call.require_link()?;
     let target = call.services.shares().open(link)?;
     let describer = FileDescriber::for_guests(&call.services, &target.drive, link.project);
-    // A shared file's content is below the link, under the file's name.
+    // Paths are relative to the link. A shared file is at its name; a shared folder is the root.
     let path = DrivePath::from(if target.node.is_file() {
         vec![target.name.clone()]
     } else {

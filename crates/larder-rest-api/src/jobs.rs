@@ -128,7 +128,8 @@ impl JobRequest {
         {
             Ok(outcome) => outcome.ok(),
             Err(_) => {
-                // Once the channel is closed, the result is either in it or will go to the job.
+                // Closing the channel makes `run` store its result in the job instead. The result
+                // may have arrived just before that, so check once more.
                 result_receiver.close();
                 result_receiver.try_recv().ok()
             }
@@ -168,8 +169,11 @@ impl JobRequest {
         let outcome = loop {
             match tokio::time::timeout(ACCESS_CHECK_INTERVAL, &mut work).await {
                 Ok(outcome) => break outcome,
-                Err(_) if may_continue(&call, &queue) => {}
-                Err(_) => job.stop.set(),
+                Err(_still_running) => {
+                    if !may_continue(&call, &queue) {
+                        job.stop.set();
+                    }
+                }
             }
         };
 

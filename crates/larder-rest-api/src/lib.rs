@@ -259,6 +259,7 @@ impl Rest {
                 ));
             }
             Err(_) if endpoint.access == AccessRule::Public => None,
+            // A room token can take the place of a login. `authorize` checks the token.
             Err(_) if is_room_endpoint && !head.headers.contains_key(AUTHORIZATION) => None,
             Err(_) if endpoint.access == AccessRule::Invitee && is_anonymous => None,
             Err(rejection) => {
@@ -298,7 +299,8 @@ impl Rest {
     ) -> Result<Response<Body>, Failure> {
         let (endpoint, call) = self.build_call(head, caller)?;
         let queue = match &call.caller {
-            // A guest's request brings its own queue, so that users never wait behind guests.
+            // The server attaches a separate queue to the requests of share link guests, so that
+            // users never wait behind guests.
             Some(caller) => match head.extensions.get::<UserQueue>() {
                 Some(queue) => queue.clone(),
                 None => self.state.api.queue(caller),
@@ -357,8 +359,8 @@ impl Rest {
                 response::read_body(&head.headers, body, response::JSON, endpoint.max_body_bytes)
                     .await?;
         }
-        // Include the query in the request's identity, because it holds the destination of a
-        // restore.
+        // A retry with the same idempotency key must repeat the query as well as the body, because
+        // the query can affect the result. For example, it holds the destination of a restore.
         let with_query = head
             .uri
             .query()

@@ -117,6 +117,8 @@ impl EventReader {
     fn page(&self, after: &Cursor, mut limit: usize) -> Result<FeedPage> {
         let catalog = self.access.drive.catalog();
         loop {
+            // A rename takes several entries. Read a few extra, so that `page_end` can extend the
+            // page instead of splitting a rename.
             let requested = limit + MAX_RENAME_SPAN;
             let (changes, mut next) = catalog.changes(after, requested)?;
             let end = page_end(&changes, limit);
@@ -130,6 +132,7 @@ impl EventReader {
                 files,
                 project: &self.project,
             };
+            // A single entry is returned regardless of its size, so that the reader makes progress.
             let max_path_bytes = if limit > 1 {
                 MAX_PATH_BYTES_PER_PAGE
             } else {
@@ -138,17 +141,17 @@ impl EventReader {
             let events = describer.events(&changes[..end], max_path_bytes)?;
 
             let paths_bytes: usize = events.iter().map(ProjectEvent::path_bytes).sum();
-            // A single entry is returned regardless of its size, so that the reader makes progress.
-            if limit > 1 && paths_bytes > MAX_PATH_BYTES_PER_PAGE {
+            if paths_bytes > max_path_bytes {
                 limit /= 2;
                 continue;
             }
 
             if !changes.is_empty() {
-                // Use the position right after the last change, which is the same for all readers.
+                // `next` may be past the page. Read the page's entries again to get the position
+                // right after the last one, which is the same for all readers.
                 (_, next) = catalog.changes(after, end)?;
             }
-            // A rename may extend the page up to the last entry that was read.
+            // Even if the page includes every entry read, more may follow if the read was full.
             let more = end < changes.len() || changes.len() == requested;
             return Ok(FeedPage { events, next, more });
         }
@@ -209,8 +212,8 @@ impl EventReader {
     }
 }
 
-/// Converts a feed error to a response. Corruption is reported as a gap, because the client has to
-/// list the project again in either case.
+/// Converts a feed error to a response. Corruption is reported as an expired cursor, because the
+/// client has to list the project again in either case.
 fn feed_failure(error: Error) -> Failure {
     match error.kind() {
         ErrorKind::Conflict | ErrorKind::Corrupt => {

@@ -192,6 +192,7 @@ impl ChangeDescriber<'_> {
         for (index, change) in changes.iter().enumerate() {
             stop::check()?;
             if let Some(end) = rename_end(changes, index) {
+                // The event is built when the loop reaches the second half.
                 renames.insert(end, index);
                 continue;
             }

@@ -241,6 +241,7 @@ impl<'a> Change<'a> {
                 if let Some(project) = &self.request.to_project {
                     let dest_project = self.open_destination_project(project)?;
                     if dest_project.number != self.writer.handle.number {
+                        // Across projects, a rename is a copy that then deletes its source.
                         return self.copy(&path, &dest_project, &to);
                     }
                 }
@@ -290,10 +291,11 @@ impl<'a> Change<'a> {
                 .with_version(self.drive, |current| current.version == version));
         }
 
+        // The change was a deletion. Find its record, with which the client can restore the node.
+        // There is no such record in a project that keeps no history.
         let Writer {
             services, handle, ..
         } = self.writer;
-        // There is no deletion record in a project that keeps no history.
         let deletions = self.drive.catalog().deleted(*parent, Some(name))?;
         let deleted_id = match deletions.iter().rfind(|deletion| deletion.node == node.id) {
             Some(deletion) => Some(trash::encrypted_id(services, handle, deletion)?),
@@ -433,8 +435,9 @@ impl<'a> Change<'a> {
         let is_move = self.request.op == Operation::Rename;
         if is_move {
             // Check the locks up front. Otherwise, a lock on the source would only be noticed after
-            // copying.
-            self.drive.locks().check(self.actor, from.0, false)?;
+            // copying. The parent folder is checked alone, and the node with its descendants.
+            let (source_folder, _) = from;
+            self.drive.locks().check(self.actor, source_folder, false)?;
             self.drive.locks().check(self.actor, node.id, true)?;
         }
 
@@ -471,9 +474,8 @@ impl<'a> Change<'a> {
         if is_move {
             let copied = NodeSnapshot::new(&dest_project.drive, copy, dest.location)?;
             if let Err(error) = source.remove(self.actor) {
-                // Roll back the copy only if the source still exists, because some errors occur
-                // after the source was already deleted. The copy is also kept if another user has
-                // changed it.
+                // Roll back the copy, unless it replaced something or the source is gone despite
+                // the error. If someone has changed the copy since, `remove` fails and keeps it.
                 if dest.existing_node.is_none() && source.still_exists() {
                     let _ = copied.remove(&dest_actor);
                 }
@@ -519,6 +521,7 @@ impl<'a> Change<'a> {
         }
 
         let parent = dest_project.drive.resolve(&folder)?.id;
+        // With `KeepBoth`, try `plan.txt`, then `plan (2).txt`, and so on until a name is free.
         let mut name = wanted.clone();
         for number in 2..=MAX_NAME_SUFFIX {
             let existing_node = existing(dest_project.drive.lookup(parent, &name))?;

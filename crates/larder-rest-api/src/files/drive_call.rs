@@ -147,8 +147,8 @@ impl MountUser<'_> {
         let state = drive.history().state_to_restore(path, point)?;
         let is_link = |node: &Node| node.nlink > 1 || !node.is_file();
         if current.is_some_and(|node| node.id != state.node.id && is_link(&node)) {
-            // The user may only be allowed to write to the file, but this restore would change its
-            // folder.
+            // Replacing a link changes its folder, but the kernel has only confirmed that the user
+            // can write to the link's node.
             return Err(requires_root_error("only root may replace a link"));
         }
 
@@ -166,7 +166,7 @@ impl MountUser<'_> {
         if state.number > 0 {
             return Ok(RestorePoint::Version(state.number));
         }
-        // A state that was looked up by time has no number.
+        // A state that was looked up by time has the number 0, so find it in the version list.
         let versions = drive.history().versions_near(path, point)?;
         let version = versions.iter().find(|version| {
             version.node.id == state.node.id && version.node.content == state.node.content

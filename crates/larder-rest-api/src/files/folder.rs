@@ -126,8 +126,8 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     list_below(call, &handle.drive, NodeId::ROOT, describer)
 }
 
-/// Like [`list`], but paths are relative to `root`. Only an endpoint that passes the project root
-/// may accept the `at` parameter.
+/// Like [`list`], but paths are relative to `root`. The `at` parameter always resolves paths from
+/// the project root, so an endpoint that passes another `root` must not accept that parameter.
 pub(crate) fn list_below(
     call: &ApiCall,
     drive: &Drive,

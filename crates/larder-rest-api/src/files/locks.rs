@@ -48,7 +48,7 @@ pub(crate) fn acquire(call: &ApiCall) -> HandlerResult {
         let acquired = drive
             .locks()
             .acquire_for_user(&actor, file.id, LOCK_TIMEOUT_SECS);
-        // Another of this user's tabs may have taken the lock first.
+        // Ignore a failure if another of this user's tabs has just taken the lock.
         if let Err(error) = acquired
             && find_user_lock(drive, file.id, &caller.user).is_none()
         {
@@ -98,7 +98,8 @@ pub(crate) fn break_all_on_drive(call: &DriveCall<'_>) -> HandlerResult {
     let mut locks = Vec::new();
     let mut text_bytes = 0;
     for lock in broken {
-        // The file may have several names, so prefer the requested path.
+        // For a lock on the requested node itself, report the requested path. `path_of` could
+        // return another hard link to the same file.
         let lock_path = if lock.root == node {
             None
         } else {

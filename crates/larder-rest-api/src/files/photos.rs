@@ -37,15 +37,15 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
 
         let mut items = Vec::new();
         let mut text_bytes = 0;
-        for (count, (position, index)) in newest.iter().enumerate() {
+        for (index, (position, project_index)) in newest.iter().enumerate() {
             stop::check()?;
             let (_, id, project) = position;
-            let drive = &handles[*index].drive;
+            let drive = &handles[*project_index].drive;
             // A file without a path is deleted or hidden from this caller.
             if let Some(path) = existing(drive.path_of(*id))?.filter(is_listed)
                 && let Some(node) = existing(drive.node(*id))?
             {
-                let entry = describers[*index].entry(&path, &node)?;
+                let entry = describers[*project_index].entry(&path, &node)?;
                 text_bytes += entry.path.len() + ENTRY_BYTES;
                 items.push(PlacedEntry {
                     project: project.clone(),
@@ -54,7 +54,7 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
                 });
             }
 
-            if count + 1 == limit || text_bytes >= MAX_PAGE_TEXT_BYTES {
+            if index + 1 == limit || text_bytes >= MAX_PAGE_TEXT_BYTES {
                 let cursor = serde_json::to_vec(position).expect("plain values always encode");
                 return Ok(RecordPage {
                     items,
@@ -95,7 +95,8 @@ fn merge_timelines(
     Ok(newest)
 }
 
-/// Returns false for hidden files and folders, such as Finder's `._a.jpg` and applications' caches.
+/// Returns true for a photo or video that is neither hidden nor in a hidden folder. This excludes
+/// Finder's `._a.jpg` and applications' caches.
 fn is_listed(path: &DrivePath) -> bool {
     let names = path.names();
     names.last().is_some_and(is_media_name)

@@ -27,7 +27,7 @@ fn deleted_file(path: &DrivePath, entry: &DeletedEntry, author: Author) -> Delet
     let DeletedEntry { deletion, node } = entry;
     DeletedFile {
         path: path.to_text(),
-        // A desktop may have given the file another name in its trash.
+        // Prefer the name in `path`, because a desktop may have renamed the file in its trash.
         name: path
             .names()
             .last()

@@ -117,8 +117,9 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     // An invalid body is only reported after the caller's access has been checked.
     let changes = call.json::<FileChanges>();
 
-    // A batch that only copies files out of this project needs no more than read access. That does
-    // not apply to a view of the project's past, which `Access::open_project` rejects.
+    // A batch that only copies files out of this project needs no more than read access. The
+    // exception is a view of the project's past. `Access::open_project` fails for such a view, so
+    // the action stays `Write`.
     let mut action = ProjectAction::Write;
     if let Ok(changes) = &changes
         && !changes.deltas.is_empty()

@@ -148,8 +148,8 @@ impl Archive {
 pub(super) struct ArchiveWriter {
     /// The content, starting at `content_offset`.
     pub(super) content: ContentReader,
-    /// The current offset in the content. Initially, this is neither past the end of the bytes
-    /// checksummed so far, nor past the first content byte in `range`.
+    /// The current offset in the content. It starts at the first content byte in `range`, or at the
+    /// first byte that has not been checksummed yet, whichever comes first.
     pub(super) content_offset: u64,
     pub(super) checksums: Arc<Mutex<Checksums>>,
     pub(super) range: Range<u64>,
@@ -185,6 +185,11 @@ impl ArchiveWriter {
         }
     }
 
+    /// Writes each file's header, content blocks and trailer, and then the central directory.
+    /// `output` discards the bytes outside the range.
+    ///
+    /// `content_offset`, `file_start` and `file_end` are offsets in the content, whereas
+    /// `output.offset` is an offset in the archive.
     async fn write(&mut self, archive: &Archive, output: &mut Output<'_>) -> Result<()> {
         let mut pending = Bytes::new();
         let first = self.first.entry;
@@ -199,9 +204,9 @@ impl ArchiveWriter {
             output.offset += zip::encoded_length(skipped_bytes);
 
             while self.content_offset < file_end && !output.is_complete() {
-                let offset = self.content_offset - file_start;
-                let (header, block) = entry.block(offset);
-                if offset == block.start {
+                let offset_in_file = self.content_offset - file_start;
+                let (header, block) = entry.block(offset_in_file);
+                if offset_in_file == block.start {
                     output.add(header.into()).await;
                     if output.is_complete() {
                         break;
@@ -217,7 +222,7 @@ impl ArchiveWriter {
                         .ok_or_else(|| Error::internal("the content ended early"))?;
                 }
 
-                let length = (block.end - offset).min(pending.len() as u64);
+                let length = (block.end - offset_in_file).min(pending.len() as u64);
                 let bytes = pending.split_to(length as usize);
                 update_checksum(
                     &mut self.checksums.lock(),

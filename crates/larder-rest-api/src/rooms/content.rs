@@ -115,6 +115,7 @@ fn stream_archive(
     range: Range<u64>,
 ) -> larder_core::Result<Source> {
     let checksums = receiver.checksums(id)?;
+    // The checksums need all bytes in order, so start before the range if they have not reached it.
     let content_offset = archive
         .content_before(range.start)
         .min(checksums.lock().covered_bytes);
@@ -252,8 +253,8 @@ pub(crate) fn put(streamed: StreamedCall) -> PendingResponse {
     })
 }
 
-/// Forwards a request body to `part`. The body is drained even if it is not needed, so that the
-/// sender receives the response and keeps its connection.
+/// Forwards a request body to `part`. If `part` is or becomes an error, the body is still drained,
+/// so that the sender receives the error and keeps its connection.
 async fn receive(
     mut body: Incoming,
     mut part: larder_core::Result<PartUpload>,

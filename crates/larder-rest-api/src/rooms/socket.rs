@@ -158,8 +158,10 @@ async fn serve(
     }
 }
 
-/// Waits for the next event. The socket is not read while a chunk is waiting for space in the
-/// relay.
+/// Waits for a chunk to deliver to the participant, or for a message from the participant.
+///
+/// `pending_chunk` is a chunk that the participant has sent and the relay has not accepted yet.
+/// While there is one, this waits for the relay instead of reading more from the socket.
 async fn next_event(
     socket: &mut Socket,
     feed: &mut ChunkFeed,
@@ -195,6 +197,7 @@ fn error_message(failure: Failure, transfer_id: Option<String>) -> Message {
 
 /// Returns the close reason for a socket that its room has dropped.
 fn close_reason(call: &ApiCall) -> CloseReason {
+    // Only an open room has a creator.
     let is_open = room_service(call)
         .is_ok_and(|rooms| rooms.registry.creator(call.param("room_id")).is_some());
     CloseReason::Close(if is_open {
@@ -224,8 +227,8 @@ fn handle_message(
             .reject(id, json::<RoomReject>(text)?.reason.as_deref())
             .map(drop),
         "FILE_SHARE_PROGRESS" => person.report(id, &json(text)?).map(drop),
-        // Ignore this message if it comes from the file's sender, because only the server and the
-        // receiver can tell when everything has arrived.
+        // `check_readable` fails for the file's sender, who cannot tell when everything has
+        // arrived. In that case, only check that the transfer exists.
         "FILE_SHARE_COMPLETE" if person.check_readable(id).is_err() => {
             person.transfer(id).map(drop)
         }

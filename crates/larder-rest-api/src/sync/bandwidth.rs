@@ -76,6 +76,7 @@ pub(crate) fn set(call: &ApiCall) -> HandlerResult {
     let Some(is_enabled) = request.throttle_enabled else {
         return show(call);
     };
+    // The request only switches the stored limits on or off, and keeps their rates.
     let UserLimits { up, down } = limiter(call)?.limits(call.require_caller()?, None, None)?;
     let enabled = UserLimits {
         up: up.enabled(Direction::Up),
@@ -186,7 +187,8 @@ impl BandwidthLimits {
         let enabled_down = down.enabled(Direction::Down);
         let speed = |limit: &Timetable| limit.lowest_rate().map(Rate::bytes_per_s);
 
-        // There is only one list of windows, so the limited directions have to agree on it.
+        // The response has one list of windows for both directions. If both are limited but their
+        // windows differ, the list is empty.
         let mut window_lists = [&enabled_up, &enabled_down]
             .into_iter()
             .filter(|limit| !limit.is_off())

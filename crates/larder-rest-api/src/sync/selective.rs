@@ -148,8 +148,9 @@ fn hidden_root() -> SyncFolder {
 fn describe(device: &Token, record: &RulesRecord, removed: &[Rule]) -> Result<Selection> {
     let mut list = Rules::parse_stored(&record.text)?.folders()?;
 
-    // Rules show unlisted folders, whereas a selection hides them. A selection therefore leaves out
-    // a hidden root, and has to list a root that is shown.
+    // The defaults differ: a folder without a rule is shown, but a folder that a selection omits is
+    // hidden. So drop a rule that hides the root, or list the root as shown if it has no rule. An
+    // empty selection shows everything, so a hidden root stays if it is the only entry.
     let has_root = list
         .folders
         .iter()

@@ -126,6 +126,7 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
         };
         part_writer.store().map_err(store_failure)?;
 
+        // `finish` only publishes the file if no chunk is missing.
         let status = call
             .services
             .uploads()
@@ -162,6 +163,7 @@ impl IncomingChunk {
         let limit = to_usize(self.length_bytes.saturating_add(MAX_FORM_OVERHEAD_BYTES));
         let mut body = BodyReader::new(headers, body, FORM, limit)?;
 
+        // The name of the form field that the next bytes belong to.
         let mut field = String::new();
         let mut hash: Option<Vec<u8>> = None;
         let mut has_chunk = false;

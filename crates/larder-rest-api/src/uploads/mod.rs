@@ -88,7 +88,8 @@ pub(crate) fn start(call: &ApiCall) -> HandlerResult {
     )?;
 
     if spec.size_bytes == 0 {
-        // Take the ID from the reply, because that is all that a retried request gets.
+        // Take the ID from the reply, because for a retried request `create` only has the stored
+        // reply, not the upload.
         let response = reply.clone().value()?;
         let id = response["upload_id"].as_str().unwrap_or_default();
         if let Err(error) = call.services.uploads().finish(caller, id) {

@@ -102,6 +102,7 @@ impl Multipart {
                 }
                 ParserState::Headers => match self.headers()? {
                     Some(name) => return Ok(Some(FormEvent::Part(name))),
+                    // That was the closing delimiter, so continue with the `End` arm.
                     None if self.is_complete() => {}
                     None => return Ok(None),
                 },
@@ -124,7 +125,7 @@ impl Multipart {
     }
 
     /// Consumes the bytes that are known to precede the next delimiter, and the delimiter itself if
-    /// it has arrived.
+    /// it has arrived. In that case, the state advances to `Headers`.
     fn take_until_delimiter(&mut self) -> Bytes {
         let length = self.delimiter.needle().len();
         if let Some(end) = self.delimiter.find(&self.buffer) {
@@ -158,14 +159,14 @@ impl Multipart {
         let headers = self.buffer.split_to(end + HEADERS_END.len());
         let headers = String::from_utf8_lossy(&headers);
         let mut lines = headers.split("\r\n");
-        // Only white space may follow a boundary.
-        let is_boundary = lines.next().is_some_and(|rest| rest.trim().is_empty());
+        // The first line is the rest of the delimiter's line, which may only contain white space.
+        let is_delimiter_valid = lines.next().is_some_and(|rest| rest.trim().is_empty());
         let disposition = lines
             .filter_map(|line| line.split_once(':'))
             .find(|(name, _)| name.eq_ignore_ascii_case("content-disposition"))
             .map_or("", |(_, value)| value);
         let name = match header_parameter(disposition, "name") {
-            Some(name) if is_boundary => name,
+            Some(name) if is_delimiter_valid => name,
             _ => return Err(Error::invalid("body: expected parts with names")),
         };
         self.file_name = header_parameter(disposition, "filename");

@@ -19,7 +19,7 @@ const READ_AND_WRITE: &[&str] = &["read", "write"];
 const COUNT_BUDGET: usize = 10_000;
 /// Maximum number of entries read to compute a folder's size. Reading that many takes about 0.1 s.
 const MAX_SUMMED_ENTRIES: usize = 20_000;
-/// An entry names only one lock holder.
+/// Number of locks to look up. One is enough, because an entry names only one lock holder.
 const LOCKS_PER_ENTRY: usize = 1;
 
 /// Describes files as one caller sees them.

@@ -119,6 +119,7 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
         ..
     } = streamed;
 
+    // A concatenation of earlier uploads has no data of its own, so it is complete at once.
     if !partial_ids.is_empty() {
         let id = start(&queue, &call, spec, partial_ids).await?;
         let finished = run_blocking(&queue, &call, move |services, caller| {
@@ -155,14 +156,15 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
             };
             request.store(0, checksum).await
         }
-        // Either there is nothing to store, or an earlier request with the same Idempotency-Key has
-        // already sent data, after which the client resumes.
-        (status, _) => status,
+        // There is nothing to store, or this is a retry and the original request has already stored
+        // some data. The client resumes from the offset in the response.
+        (Ok(status), _) => Ok(status),
+        (Err(failure), _) => Err(failure),
     };
 
     if stored.is_err() && call.idempotent.is_none() {
-        // Cancel the upload, because the client does not know its URL and cannot resume it. If
-        // canceling fails, the upload expires eventually.
+        // Without an Idempotency-Key, the client has no way to learn the upload's URL, so cancel
+        // the upload. If canceling fails, the upload expires eventually.
         let _ = run_blocking(&queue, &call, move |services, caller| {
             services.uploads().cancel(caller, &id)
         })
@@ -226,9 +228,10 @@ async fn append_bytes(streamed: StreamedCall) -> Result<Response<Body>, Failure>
         services.uploads().status(caller, &upload_id)
     })
     .await?;
-    // Skip this check for a concatenated upload. It accepts no data at all, so the request is
-    // rejected later with a more specific error.
-    if status.received_bytes != offset && status.upload.partial_ids.is_empty() {
+    // The client must continue where the stored data ends. A concatenation accepts no data at all,
+    // so its request is rejected later with a more specific error.
+    let is_concatenation = !status.upload.partial_ids.is_empty();
+    if status.received_bytes != offset && !is_concatenation {
         let message = format!("{UPLOAD_OFFSET}: expected {}", status.received_bytes);
         return Err(Failure::new(
             StatusCode::CONFLICT,
@@ -351,6 +354,7 @@ impl AppendRequest {
                     return Ok(None);
                 };
                 part.store()?;
+                // `finish` only publishes the file if all of its bytes have arrived.
                 services.uploads().finish(caller, &id).map(Some)
             });
             let status = stored.await?.ok_or_else(checksum_mismatch_error)?;
