@@ -56,8 +56,10 @@ struct ChunkReader {
 
 impl Participant {
     /// Relays a chunk to all receivers of the transfer, as its sender. Waits until they have space
-    /// for it, unless that starves another transfer of this sender. A chunk without space is
-    /// requested again later.
+    /// for it.
+    ///
+    /// Waiting also holds up the other transfers on the sender's socket. Once one of them is
+    /// starved, the wait ends, and receivers without space have the chunk requested again later.
     ///
     /// # Errors
     /// `Invalid` for a corrupted chunk, which is requested again, or one that does not fit the
@@ -198,7 +200,7 @@ impl ChunkFeed {
                     Ok(Step::Return(bytes)) => reader.buffer.extend_from_slice(&bytes),
                     Ok(Step::Sleep(wait)) => bandwidth_wait = Some(wait),
                     Ok(Step::Wait) => {}
-                    // The transfer has ended, which the room announces in a message.
+                    // The transfer has ended, so drop its reader. The room notifies the receiver.
                     Err(_) => continue,
                 }
 
@@ -222,7 +224,7 @@ impl ChunkFeed {
         let mut stale = Vec::new();
         let mut room = self.receiver.room.lock();
 
-        // Find the transfers that need a reader.
+        // Find the transfers that need a reader. Only the participant's newest socket delivers any.
         let newest = room
             .person(&self.receiver.id)
             .and_then(|person| person.sockets.last());
@@ -250,26 +252,24 @@ impl ChunkFeed {
         }
 
         // Start readers for the remaining transfers.
-        for position in without_reader {
-            let transfer = &mut room.transfers[position];
+        for index in without_reader {
+            let transfer = &mut room.transfers[index];
             transfer.relay.remove_readers();
             transfer.relay.is_in_order = true;
-            let index = transfer.next_chunk;
-            let length_bytes = chunk_bytes(&transfer.entry, index);
-            let start = index * u64::from(transfer.entry.chunk_size);
-            match self
-                .receiver
-                .add_reader(&mut room, position, start..u64::MAX)
-            {
+            let next_chunk = transfer.next_chunk;
+            let length_bytes = chunk_bytes(&transfer.entry, next_chunk);
+            let start = next_chunk * u64::from(transfer.entry.chunk_size);
+            match self.receiver.add_reader(&mut room, index, start..u64::MAX) {
                 Ok(content) => self.readers.push_back(ChunkReader {
                     content,
-                    index,
+                    index: next_chunk,
                     length_bytes,
                     buffer: Vec::new(),
                 }),
                 // The next change or sweep tries again.
                 Err(error) if error.kind() == ErrorKind::RateLimited => {}
-                Err(_) => room.transfers[position].delivery = None,
+                // The sender has left, so stop delivering over the socket.
+                Err(_) => room.transfers[index].delivery = None,
             }
         }
 

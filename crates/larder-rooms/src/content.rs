@@ -144,8 +144,9 @@ impl Participant {
         let layout = room.transfers[index].entry.part_layout();
         let part = first_chunk / layout.chunks_per_part();
         let is_aligned = first_chunk.is_multiple_of(layout.chunks_per_part());
-        // Transfers that share an ID each request the part, so prefer one to which it is not being
-        // uploaded. Its slot has the lowest upload number, 0.
+        // An offer to everyone has one transfer per receiver. The sender may know them all by one
+        // ID, and each requests the part separately. Pick the slot with the lowest upload number,
+        // which is 0 if no upload to that slot has started.
         let candidates = room
             .find_all(&self.id, transfer_id)
             .into_iter()
@@ -156,6 +157,7 @@ impl Participant {
                 is_needed.then_some((slot.upload_number, index))
             });
         let Some((_, index)) = candidates.min() else {
+            // If the transfer was stopped, report that as the more specific error.
             room.transfers[index].require_not_stopped()?;
             return Err(part_not_needed_error());
         };
@@ -244,7 +246,7 @@ impl ContentReader {
             .relay
             .advance(&self.wake, position..self.range.start);
 
-        // Progress counts bytes of the file, without the overhead of encryption.
+        // The delivered bytes include the overhead of encryption, so scale them to the file's size.
         let scaled = u128::from(transfer.relay.delivered_bytes()) * u128::from(layout.file_size);
         transfer.record_progress((scaled / u128::from(layout.content_bytes())) as u64, now);
         room.update(index, now);

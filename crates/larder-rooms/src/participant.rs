@@ -218,6 +218,7 @@ impl Participant {
             (None, _) => self.find_as_sender(&room, &id)?,
         };
 
+        // Add the hash, if one was sent, to the offer and all of its transfers.
         for transfer in room
             .transfers
             .iter_mut()
@@ -235,10 +236,10 @@ impl Participant {
 
     fn add_offer(&self, room: &mut Room, transfer: Transfer) -> Result<usize> {
         room.person(&self.id).ok_or_else(not_joined)?;
-        // Reject an ID that another sender's transfers still use as their offer ID. Transfers can
-        // outlive their offer, and operations on the new offer would affect them. The same goes for
-        // this sender's own transfers if they are known by the offer's ID, because they would get
-        // the new offer's chunks.
+        // Transfers can outlive their offer, so some may still have this ID as their offer ID.
+        // Reject the ID if such a transfer has another sender, because operations on the new offer
+        // would affect it. Also reject the ID if the sender addresses such a transfer by it,
+        // because the transfer would get the new offer's chunks.
         let id = transfer.entry.offer_id.as_str();
         let mut survivors = room.transfers.iter().filter(|old| old.entry.offer_id == id);
         if survivors.any(|old| old.entry.sender_id != self.id || old.public_id() == id) {
@@ -316,6 +317,8 @@ impl Participant {
 
         let transfer = &mut room.transfers[index];
         transfer.require_not_stopped()?;
+
+        // A repeated acceptance can change the delivery, or go back to an earlier chunk.
         transfer.relay.is_in_order |= accept.verifies;
         transfer.delivery = accept.delivery.or(transfer.delivery);
         if transfer.delivery.is_none() && accept.signature.is_some() {
@@ -473,10 +476,9 @@ impl Participant {
         let transfer = &room.transfers[index];
         if let Some(message) = &report.error {
             let is_sender = transfer.entry.sender_id == self.id;
-            // An error from the sender does not fail a transfer that has already ended, unless the
-            // receiver verifies the content. A download that a browser has completed therefore
-            // stays completed.
             for transfer in transfer_and_children(&mut room, index, &self.id) {
+                // Ignore the sender's error if the transfer has ended and its receiver does not
+                // verify the content. A download that a browser has completed stays completed.
                 if is_sender && transfer.has_ended() && !transfer.entry.verifies {
                     continue;
                 }

@@ -33,6 +33,7 @@ pub(crate) struct Relay {
     readers: Vec<Reader>,
     /// Set while there are readers.
     pub(crate) window: Option<Window>,
+    /// Keyed by part number or, if `push` is set, by chunk number.
     pub(crate) slots: BTreeMap<u64, Slot>,
     /// The ranges delivered to the receiver, sorted.
     delivered: Vec<Range<u64>>,
@@ -51,7 +52,8 @@ pub(crate) struct Push {
     /// The index after the highest one so far. Chunks from here on will arrive without being
     /// requested.
     next_chunk: u64,
-    /// True if there was no slot for the highest chunk.
+    /// True if the highest chunk was dropped, because there was no slot for it. That chunk is
+    /// requested again once a reader needs it.
     is_ahead: bool,
 }
 
@@ -218,7 +220,8 @@ impl Relay {
             self.window = None;
         }
 
-        // One part of each reader's share is taken by the part that its connection is sending.
+        // The readers share the window equally. Subtract one for the part that a reader's
+        // connection is still sending, which takes memory without having a slot.
         let parts_per_reader = match &self.window {
             Some(window) => window.parts() / self.reader_count() - 1,
             None => 0,

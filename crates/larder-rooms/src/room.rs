@@ -217,6 +217,7 @@ impl Room {
             .filter(|person| !person.is_online() && !has_transfer(person, is_in_use));
         let has_unfinished =
             |person: &&Person| has_transfer(person, |transfer| !transfer.has_ended());
+        // `false` sorts first, so this prefers a participant without unfinished transfers.
         let Some(evicted) = absent.min_by_key(has_unfinished) else {
             return Err(rate_limited(format!(
                 "the room already has {MAX_PARTICIPANTS} participants"
@@ -309,7 +310,8 @@ impl Room {
     }
 
     /// Returns the index of a transfer that the participant is involved in. If several have this
-    /// ID, prefers a transfer to its offer, and then the oldest unfinished transfer.
+    /// ID, prefers a transfer to its offer, then unfinished to finished, accepted to unaccepted,
+    /// and older to newer.
     ///
     /// # Errors
     /// `NotFound`, including for other participants' transfers.
@@ -366,6 +368,7 @@ impl Room {
                 .iter()
                 .filter(|transfer| transfer.is_running())
         };
+        // A user's transfers count across all rooms, and a guest's only in this room.
         let sender_count = match self.person(sender_id).and_then(Person::user_name) {
             Some(user) => self
                 .shared
@@ -472,7 +475,7 @@ impl Room {
 
         let transfer = &mut self.transfers[index];
         let was_running = transfer.is_running();
-        let due = transfer.update(present, now);
+        let slots_to_request = transfer.update(present, now);
         let has_changed = transfer.has_changed() || transfer.is_running() != was_running;
         let message = transfer.claim_message(now.tick);
 
@@ -484,7 +487,7 @@ impl Room {
                 }
             }
         }
-        for slot in due {
+        for slot in slots_to_request {
             let text = serialize(&transfer.request_message(slot));
             for person in &mut self.people {
                 if person.id == transfer.entry.sender_id {
@@ -591,9 +594,11 @@ impl Room {
     }
 }
 
-/// Returns true if the participant `id` is told about `transfer`. A transfer that has the same ID
-/// as its offer replaces the offer for its sender and its receiver, but the sender still learns
-/// when the offer ends.
+/// Returns true if the participant `id` is told about `transfer`.
+///
+/// An offer to everyone can have the same public ID as the transfers created from it. A participant
+/// who is involved in such a transfer sees the transfer instead of the offer. Once the offer has
+/// ended, its sender sees the offer as well.
 fn is_shown(all: &[Transfer], transfer: &Transfer, id: &str) -> bool {
     if !transfer.is_offer_to_everyone() {
         return transfer.involves(id);

@@ -218,9 +218,11 @@ impl Transfer {
         }
     }
 
-    /// Returns the ID that participants see. All transfers of an offer share its UUID, unless the
-    /// offer is sealed: its sender has to tell the receivers apart, because only some may get
-    /// encrypted parts.
+    /// Returns the ID that participants see.
+    ///
+    /// If an offer's ID is a UUID rather than 32 plain digits, all of its transfers share that ID.
+    /// The exception is a sealed offer, whose sender can encrypt parts. That sender has to tell the
+    /// transfers apart, because only some receivers may be able to decrypt.
     pub(crate) fn public_id(&self) -> &str {
         let RoomTransfer {
             offer_id,
@@ -472,8 +474,8 @@ impl Transfer {
         if self.has_ended() {
             return Err(self.ended_error());
         }
-        // Always send a message: the status does not change if the receiver's absence had already
-        // paused it.
+        // If the transfer is already paused because its receiver is absent, the status may not
+        // change. Participants must be told anyway.
         self.notification.get_or_insert(Notification::Change);
         self.on_receiver_activity(now);
         if is_paused {
