@@ -428,6 +428,13 @@ fn parcel_is_deleted_after_its_download() {
             .status,
         404
     );
+
+    // A PDF reader may ask for a few short ranges, which must not be all that it ever gets.
+    let link = parcel("book", None);
+    let response = guest.ok("GET", &link, &[("Range", "bytes=0-0,5000-5000")], b"");
+    assert!(eventually(|| is_gone("book")), "the file was not deleted");
+    assert!(response.body == content, "the file was not delivered");
+
     parcel(
         "forgotten",
         Some((jiff::Timestamp::now() + Duration::from_secs(3)).to_string()),

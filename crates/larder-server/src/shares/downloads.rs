@@ -67,6 +67,16 @@ pub(crate) fn download_key(
     Some(DownloadKey::new(&link.key, etag, client))
 }
 
+/// Turns a request for several ranges into a request for the whole file, as RFC 9110 § 14.2 allows.
+/// The headers of a multipart response lack the file's size, so a few bytes would count as a
+/// complete download.
+pub(crate) fn ignore_multiple_ranges(request_headers: &mut HeaderMap) {
+    let ranges = request_headers.get_all(header::RANGE);
+    if ranges.iter().any(|range| range.as_bytes().contains(&b',')) {
+        request_headers.remove(header::RANGE);
+    }
+}
+
 /// Returns the full size of the file in a response, or 0 if the headers do not give it.
 pub(crate) fn file_size(headers: &HeaderMap) -> u64 {
     let text = |name| {

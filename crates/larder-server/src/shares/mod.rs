@@ -280,7 +280,10 @@ impl Shares {
         address: IpAddr,
     ) -> Result<Response> {
         let is_get = request.method() == Method::GET;
-        let (parts, _) = request.into_parts();
+        let (mut parts, _) = request.into_parts();
+        if link.downloads_left.is_some() {
+            downloads::ignore_multiple_ranges(&mut parts.headers);
+        }
         let mut response = self.service.show(parts, shared).await.map(Body::new);
 
         if response.status() == StatusCode::NOT_FOUND {
