@@ -32,11 +32,11 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
     let is_move = call.method().as_str() == "MOVE";
     // An invalid destination is reported only after the permission checks.
     let parsed = destination(&call);
-    let service = match &parsed {
+    let to_service = match &parsed {
         Ok(url) => call.service.clone().for_url(url),
         Err(_) => call.service.clone(),
     };
-    let is_cross_project = !Arc::ptr_eq(&service.drive, &call.service.drive);
+    let is_cross_project = !Arc::ptr_eq(&to_service.drive, &call.service.drive);
 
     // A copy modifies only the destination project.
     if is_move || !is_cross_project {
@@ -47,8 +47,8 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
             "files cannot be moved to another project: copy them there, and then delete them here";
         return Err(Failure::new(StatusCode::BAD_GATEWAY, message));
     }
-    if is_cross_project && service.role(&call.user) == Role::Viewer {
-        return Err(read_only_error(&service.drive));
+    if is_cross_project && to_service.role(&call.user) == Role::Viewer {
+        return Err(read_only_error(&to_service.drive));
     }
 
     let url = parsed?;
@@ -71,7 +71,7 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
     let to = Target {
         url,
         replace,
-        service,
+        service: to_service,
         is_cross_project,
     };
 
@@ -91,14 +91,18 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
         };
         let mut copier = copier.with_permission_check(&permission);
 
-        let move_attempts_left = Cell::new(MAX_MOVE_ATTEMPTS);
-        let may_retry =
-            |failure: &Failure| failure.is_concurrent_change() && move_attempts_left.get() > 0;
-        retry_on_conflict(may_retry, || {
-            if is_move && to.is_cross_project {
-                move_attempts_left.set(move_attempts_left.get() - 1);
+        if is_move && to.is_cross_project {
+            let attempts_left = Cell::new(MAX_MOVE_ATTEMPTS);
+            let may_retry =
+                |failure: &Failure| failure.is_concurrent_change() && attempts_left.get() > 0;
+            return retry_on_conflict(may_retry, || {
+                attempts_left.set(attempts_left.get() - 1);
                 move_across_projects(&call, &to, &actor, &mut copier)
-            } else if is_move {
+            });
+        }
+
+        retry_on_conflict(Failure::is_concurrent_change, || {
+            if is_move {
                 rename(&call, &to)
             } else {
                 copy(&call, &to, depth, &mut copier)
@@ -196,16 +200,16 @@ fn resolve_endpoints(
         ));
     }
 
-    let service = &call.service;
     let overlap_error = || {
         Failure::new(
             StatusCode::FORBIDDEN,
             "source and destination are the same, or one contains the other",
         )
     };
+    // The URL selects the project, so the source's service can also resolve the destination.
     let destination = to
         .url
-        .resolve(service, &call.lookup_budget, FinalSymlink::Keep)?;
+        .resolve(&call.service, &call.lookup_budget, FinalSymlink::Keep)?;
     let (location, replaces) = match destination {
         Resolved::Vacant { parent, name } => ((parent, name), false),
         Resolved::Found(FoundNode {

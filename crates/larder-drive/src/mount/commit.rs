@@ -214,6 +214,8 @@ impl WorkingFile {
 
     /// Returns true if the file's last name was removed locally, so that no frontend can see its
     /// content. Returns false for a file that the server removed, because local changes revive it.
+    /// Also returns false for a file that was purged from the catalog without a local unlink,
+    /// because its changes go to a separate file.
     pub(super) fn is_removed(&self) -> Result<bool> {
         let catalog = self.shared.drive.catalog();
         let Some(id) = self.commit_target() else {
@@ -471,14 +473,15 @@ impl WorkingFile {
 
     /// Rebases the file on the newly committed version.
     fn finish_commit(&self, snapshot: Snapshot, manifest: Manifest, root: ManifestRoot) {
-        let has_newer_changes = self.set_base(&snapshot, manifest);
+        let changed_before_rebase = self.set_base(&snapshot, manifest);
         let mut data = self.data.lock();
         data.committed_generation = snapshot.generation;
         data.root = root;
         if data.is_clean() {
             data.lease = None;
         }
-        let has_newer_changes = has_newer_changes || !data.is_clean();
+        // `set_base` released the lock on `data`, so another write may have arrived since.
+        let has_newer_changes = changed_before_rebase || !data.is_clean();
         self.live
             .lock()
             .record_commit(data.size - data.hole_bytes, has_newer_changes);

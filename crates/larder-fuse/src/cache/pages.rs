@@ -27,10 +27,10 @@ struct PageQueue {
     deferred: Vec<NodeId>,
     /// The number of times that each node is in `queue`, in `deferred`, or being processed.
     pending: RefCounts<NodeId>,
-    /// The number of nodes ever queued. `processed` counts how many of them have been processed or
-    /// deferred, which happens in queue order.
+    /// The number of nodes ever queued.
     pushed: u64,
-    processed: u64,
+    /// How many of those nodes have been processed or deferred, which happens in queue order.
+    processed_or_deferred: u64,
     is_shut_down: bool,
 }
 
@@ -118,7 +118,8 @@ impl PageDropQueue {
     pub(crate) fn flush(&self, timeout: Duration) -> bool {
         let mut state = self.state.lock();
         let pushed = state.pushed;
-        let is_behind = |state: &mut PageQueue| state.processed < pushed && !state.is_shut_down;
+        let is_behind =
+            |state: &mut PageQueue| state.processed_or_deferred < pushed && !state.is_shut_down;
         !self
             .changed
             .wait_while_for(&mut state, is_behind, timeout)
@@ -143,7 +144,7 @@ impl PageDropQueue {
             parking_lot::MutexGuard::unlocked(&mut state, || drop_pages(inode(id)));
             // A deferred node was already counted when it was deferred.
             if is_from_queue {
-                state.processed += 1;
+                state.processed_or_deferred += 1;
             }
             state.pending.remove(&id);
             self.changed.notify_all();
@@ -180,7 +181,7 @@ impl PageDropQueue {
                     .store(state.deferred.len(), Ordering::SeqCst);
                 return Some((id, true));
             }
-            state.processed += 1;
+            state.processed_or_deferred += 1;
             self.changed.notify_all();
         }
         None

@@ -37,8 +37,9 @@ const GRACE: Duration = Duration::from_secs(1);
 /// Once a call has wasted this much time on peers, which takes two unresponsive peers, it prefers
 /// the server.
 const PREFER_SERVER_AFTER: Duration = Duration::from_secs(2);
-/// Maximum timeout for a part, unless a single chunk needs longer. Once a call has wasted this much
-/// time on peers, every further timeout counts as a failure of the peer that timed out.
+/// Once a call has wasted this much time on peers, a peer that times out counts as failed.
+const FAIL_ON_TIMEOUT_AFTER: Duration = MAX_PART_TIMEOUT;
+/// Maximum timeout for a part, unless a single chunk needs longer.
 const MAX_PART_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum timeout for a single chunk: the time that the largest chunk takes at 3.5 KiB/s. Parts
 /// only go to the best source, so if a source this slow was chosen, there is no faster one.
@@ -141,9 +142,11 @@ impl WantedChunks {
         }
     }
 
-    /// Creates a call for a focused sync. Each part then covers every chunk for which its peer is
-    /// the best source. Chunks for which the server is the best source are not assigned to any
-    /// part.
+    /// Creates a call for a focused sync, in which the reader tells a peer which chunks of a file
+    /// it has, and the peer sends the rest.
+    ///
+    /// Each part covers every chunk for which its peer is the best source. The server is never
+    /// involved, so chunks for which the server is the best source are not assigned to any part.
     pub fn focused(count: usize) -> Self {
         Self {
             is_focused: true,
@@ -246,28 +249,28 @@ impl Sources {
             ranks.push(self.source(now, offer.source).rank(now, probe_server));
         }
 
-        // Find the best offer for each missing chunk. The first chunk decides the source.
+        // Below, `offer` is an index into `offers` and `ranks`, and `chunk` is an index into
+        // `is_missing` and `may_have`.
         let offers = &wanted.offers;
         let is_peer = |offer: usize| offer + 1 < offers.len();
         let prefers_server =
             wanted.wasted >= PREFER_SERVER_AFTER && !self.is_backing_off(now, SourceId::SERVER);
-        let candidates = |index| {
-            let ranked = ranks
-                .iter()
-                .enumerate()
-                .filter_map(|(offer, rank)| Some(((*rank)?, offer)));
-            ranked.filter(move |(_, offer): &(Duration, usize)| offers[*offer].may_have[index])
+        let candidates = |chunk: usize| {
+            let ranks = &ranks;
+            (0..offers.len())
+                .filter(move |&offer| ranks[offer].is_some() && offers[offer].may_have[chunk])
         };
-        let missing = (0..wanted.is_missing.len()).filter(|index| wanted.is_missing[*index]);
-        let best = missing.filter_map(|index| {
-            let (_, offer) = candidates(index)
-                .min_by_key(|(rank, offer)| (prefers_server && is_peer(*offer), *rank))?;
-            Some((index, offer))
-        });
-        let mut best = best
-            .filter(|(_, offer)| !wanted.is_focused || is_peer(*offer))
+        let best_offer = |chunk: usize| {
+            candidates(chunk).min_by_key(|&offer| (prefers_server && is_peer(offer), ranks[offer]))
+        };
+
+        // Pair each missing chunk with its best offer. The first pair decides the source.
+        let mut assignments = (0..wanted.is_missing.len())
+            .filter(|&chunk| wanted.is_missing[chunk])
+            .filter_map(|chunk| Some((chunk, best_offer(chunk)?)))
+            .filter(|&(_, offer)| !wanted.is_focused || is_peer(offer))
             .peekable();
-        let (_, chosen) = *best.peek()?;
+        let (_, chosen) = *assignments.peek()?;
         let is_server = offers[chosen].source == SourceId::SERVER;
         if is_server {
             self.slow_chunks = 0;
@@ -286,14 +289,14 @@ impl Sources {
         };
 
         let mut chunks = Vec::new();
-        for (index, _) in best.filter(|(_, offer)| *offer == chosen) {
+        for (chunk, _) in assignments.filter(|(_, offer)| *offer == chosen) {
             // A focused call has no limit. Chunks that only the server has may also exceed the
             // limit, which saves another round trip.
             if chunks.len() < max_chunks
                 || wanted.is_focused
-                || (is_server && candidates(index).count() == 1)
+                || (is_server && candidates(chunk).count() == 1)
             {
-                chunks.push(index);
+                chunks.push(chunk);
             }
         }
 
@@ -371,7 +374,7 @@ impl Sources {
 
         // An abandoned part is not a failure if it went to the server, which has no timeout, or if
         // the call has not wasted much time yet. The source may get the same chunks again.
-        let may_retry = wanted.wasted < MAX_PART_TIMEOUT || part.timeout.is_none();
+        let may_retry = part.source == SourceId::SERVER || wanted.wasted < FAIL_ON_TIMEOUT_AFTER;
         if outcome == PartOutcome::Abandoned && may_retry {
             return;
         }

@@ -146,10 +146,13 @@ pub fn with_placement(text: &str, path: &DrivePath, placement: Placement) -> Res
     let line = new_rule.to_string();
     if inherited.placement != placement {
         // The last matching rule wins, so insert the new rule right after the one that it
-        // overrides.
+        // overrides. `inherited.rule` counts only rules, whereas `lines` also holds comments and
+        // empty lines.
         let mut rule_lines = (0..lines.len()).filter(|at| parse_line(lines[*at]).is_some());
-        let overridden = inherited.rule.and_then(|rule| rule_lines.nth(rule));
-        lines.insert(overridden.map_or(0, |at| at + 1), &line);
+        let overridden_line = inherited
+            .rule
+            .and_then(|rule_index| rule_lines.nth(rule_index));
+        lines.insert(overridden_line.map_or(0, |at| at + 1), &line);
     }
     Ok(lines.iter().flat_map(|line| [*line, "\n"]).collect())
 }
@@ -159,8 +162,8 @@ fn is_hidden_pin(rule: &Rule, chosen: &Rules) -> bool {
     if rule.placement != Placement::Pinned {
         return false;
     }
-    // The path may refer to a file. Only `--no-subfolders` rules treat files and folders
-    // differently, and the pin is kept in that case.
+    // A rule does not say whether its path is a file or a folder, so assume a folder. The kind only
+    // matters if the parent has a `--no-subfolders` rule, which covers files but not subfolders.
     rule.path().is_some_and(|path| {
         chosen.placement(&path, NodeKind::Folder).placement == Placement::Excluded
     })

@@ -67,12 +67,14 @@ fn read_versions(
     limit: usize,
 ) -> Result<RecordPage<(VersionEntry, Option<String>)>> {
     let history = call.drive.history();
+    // `states` is sorted by end time, oldest first, so the page is filled by popping from the back.
     let mut states = match after {
         None => history.versions_near(path, RestorePoint::Latest)?,
         Some(cursor) => {
             let before = decode_cursor(&cursor.0)?;
             let mut states = history.versions_near(path, RestorePoint::At(Timestamp(before)))?;
-            // The versions are sorted by end time.
+            // The cursor is the end time of the previous page's oldest version. Keep only the
+            // versions that ended earlier.
             states.truncate(states.partition_point(|state| end_ns(state) < before));
             states
         }

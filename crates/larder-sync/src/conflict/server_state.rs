@@ -1,6 +1,8 @@
-//! The server's state of everything that a rejected entry touches. A node missing from this state
-//! counts as deleted, so `resolve` adds the nodes that earlier steps of the entry create. Used to
-//! rewrite a claimed entry after the server rejects it.
+//! When the server rejects an outbox entry, the entry is rewritten to fit the server's state of
+//! every name and node that it touches. This module holds that state.
+//!
+//! A node missing from the state counts as deleted, so `resolve` adds the nodes that earlier steps
+//! of the entry create.
 
 use larder_core::{ManifestRoot, Node, NodeId, NodeWithXattrs};
 use larder_device_proto::RemoteChange;

@@ -25,10 +25,11 @@ impl Round<'_> {
         // An item whose parent folder is not on the server yet is sent in a later round.
         paths.retain(|path| self.remote_folder(parent(path), &HashMap::new()).is_some());
 
-        // Upload only one link per hard-linked file, preferring a path that the server already has.
-        // The other links are created in the next round.
+        // If `a` and `b` are hard links to one file and neither is in sync, upload only `a`. The
+        // next round finds `a` in sync and links `b` to it, without sending the content again.
+        // Paths that the server already has sort first, so that they are chosen for the upload.
         paths.sort_by_key(|path| self.rows[path].remote_item().is_none());
-        let mut linked = HashSet::new();
+        let mut seen_files = HashSet::new();
         let mut to_upload = Vec::new();
         for path in paths {
             if let SideState::Present(item) = &self.rows[&path].local
@@ -36,7 +37,7 @@ impl Round<'_> {
                 && is_known_id(item.id)
                 && self.synced_hard_link(&path).is_none()
             {
-                let is_first_link = linked.insert(item.id);
+                let is_first_link = seen_files.insert(item.id);
                 if !is_first_link {
                     continue;
                 }
@@ -116,10 +117,11 @@ impl Round<'_> {
             self.tracker.record_copy(Side::Remote);
             return Ok(());
         };
-        if matches!(&row.local, SideState::Present(item) if item.has_hard_links)
-            && row.remote_item().is_none()
-        {
-            // `send` left this file's other hard links for the next round.
+
+        let has_hard_links = matches!(&row.local, SideState::Present(item) if item.has_hard_links);
+        if has_hard_links && row.remote_item().is_none() {
+            // `send` left this file's other hard links for the next round. Make sure that round
+            // runs, even if this failure means that the current round changes nothing.
             self.tracker.request_another_round();
         }
         self.tracker.record_failure(path, error)
@@ -187,6 +189,8 @@ impl Round<'_> {
 
         let needs_new_node = Self::would_affect_other_links(row);
         let (node, steps) = self.writer.replace(at, remote, &local, needs_new_node)?;
+
+        // If the steps reuse the server's node, it keeps its hard links. A new node has none.
         let new_id = ItemId {
             number: node.0,
             ..ItemId::default()
@@ -206,17 +210,17 @@ impl Round<'_> {
     /// Returns true if modifying the server's item would also affect hard links that are unchanged
     /// locally. This happens when an application has replaced one link of a hard-linked file.
     fn would_affect_other_links(row: &Row) -> bool {
-        let is_linked = row
+        let is_linked_on_server = row
             .remote_item()
             .is_some_and(|remote| remote.has_hard_links);
-        let is_same_linked_file = |item: &Item| {
-            item.has_hard_links
-                && row
-                    .base
-                    .as_ref()
-                    .is_some_and(|base| base.local.id == item.id)
+        // `base` is the state at the last sync. A file that was replaced since has a different id.
+        let is_still_linked_locally = match (&row.local, &row.base) {
+            (SideState::Present(item), Some(base)) => {
+                item.has_hard_links && item.id == base.local.id
+            }
+            _ => false,
         };
-        is_linked && !matches!(&row.local, SideState::Present(item) if is_same_linked_file(item))
+        is_linked_on_server && !is_still_linked_locally
     }
 
     /// Returns the server's item for another hard link to the same local file, if that link is

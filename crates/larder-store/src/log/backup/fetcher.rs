@@ -74,7 +74,8 @@ impl Fetcher {
         }
     }
 
-    /// See [`crate::ChunkStore::fetch`].
+    /// Fetches the offloaded chunks among `ids` in the background, then calls `on_done`. If there
+    /// is nothing to wait for, returns `on_done` without calling it.
     pub(super) fn fetch(
         self: &Arc<Self>,
         ids: &[ChunkId],
@@ -82,6 +83,8 @@ impl Fetcher {
     ) -> Option<FetchCallback> {
         let mut offloaded = self.offloaded(ids);
         let mut queue = self.queue.lock();
+        // If a recently fetched chunk is still offloaded, the disk had no room for it. Skip the
+        // chunk, so that the reader downloads it directly instead of waiting again.
         offloaded.retain(|(id, _)| !queue.recently_fetched.contains(id));
         if offloaded.is_empty() {
             return Some(on_done);
@@ -212,7 +215,8 @@ impl Fetcher {
             }
             remote.write_back(&*engine.segments.file(at.segment())?, at, bytes)
         };
-        // A small run may be fetched together with its surroundings. Otherwise, fetch only the run.
+        // On the second small read in a region, `fetch_region` fetches the whole region, including
+        // this run. If it returns false, the run still has to be fetched on its own.
         let is_fetched = remote.fetch_region(first.position, len as u32, write_back)?;
         if !is_fetched {
             let Some(bytes) = remote.read(first.position, len as u32)? else {
