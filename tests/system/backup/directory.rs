@@ -72,7 +72,8 @@ fn restored_drive_does_not_depend_on_the_backup_disk() {
     assert!(eventually(
         || backup_status(&replacement)["is_fetching"] == false
     ));
-    fs::remove_dir_all(&disk).expect("the backup is removed");
+    // The new server writes to the backup, so take the backup away in one step.
+    fs::rename(&disk, media.path("unplugged")).expect("the backup is moved");
     assert!(get(&mut server.client(), "film") == film);
 }
 
