@@ -373,3 +373,10 @@ impl RemoteSession {
         self.pusher.shut_down();
     }
 }
+
+impl Drop for RemoteSession {
+    fn drop(&mut self) {
+        // Each worker also stops when it is dropped, but not in the right order.
+        self.stop();
+    }
+}
