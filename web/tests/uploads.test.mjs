@@ -50,10 +50,11 @@ async function write(folder, path, content) {
   await writeFile(join(folder, path), content);
 }
 
-/** Returns how many small files a page has uploaded. One request may carry several. */
+/** Returns how many small files an upload request carries. */
+const filesOf = (request) => (request.url().endsWith("/changes") ? request.postDataJSON().deltas.length : 1);
+
+/** Returns how many small files a page has uploaded. */
 function filesSent(page) {
-  const filesOf = (request) =>
-    request.url().endsWith("/changes") ? request.postDataJSON().deltas.length : 1;
   return page.sent.reduce((sum, request) => sum + filesOf(request), 0);
 }
 
@@ -270,19 +271,20 @@ test("dropping a folder again after a crash uploads only the rest", async ({
   const first = await openFolder();
   await throttle(first, 200_000);
   // The last request is never answered, so the upload cannot finish before the crash.
+  // `filesSent` cannot identify it, because it may already include the requests after this one.
+  let filesRouted = 0;
   await first.route(/\/api\/tus|\/changes$/, async (route) => {
-    if (filesSent(first) < count) await route.continue();
+    filesRouted += filesOf(route.request());
+    if (filesRouted < count) await route.continue();
   });
-  await Promise.all([
-    first.waitForResponse(() => filesSent(first) > count / 3),
-    drop(folder, first, "Archive"),
-  ]);
+  await drop(folder, first, "Archive");
+  const countArrived = async () => (await server.json("/api/search?q=.bin&limit=1000")).items.length;
+  await expect.poll(() => filesRouted).toBeGreaterThan(count / 3);
+  await expect.poll(countArrived).toBeGreaterThan(0);
   const cdp = await first.context().newCDPSession(first);
   cdp.send("Page.crash").catch(() => {});
   await first.waitForEvent("crash");
   await first.context().close();
-  const countArrived = async () => (await server.json("/api/search?q=.bin&limit=1000")).items.length;
-  await expect.poll(countArrived).toBeGreaterThan(0);
   const arrived = await countArrived();
   expect(arrived).toBeLessThan(count);
 
