@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Cursor, DrivePath, DurationHistogram, KeepHosted, Name, NodeId, NodeWithXattrs,
-    OutboxEntry, Result,
+    ChunkId, Cursor, DrivePath, DurationHistogram, KeepHosted, Location, Name, NodeId,
+    NodeWithXattrs, OutboxEntry, Result,
 };
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome,
@@ -29,10 +29,11 @@ enum Call {
     ReserveIdRange,
     Rules,
     SetRules,
+    SetLocks,
 }
 
 /// The names of the calls in metrics, in the order of [`Call`].
-const CALL_NAMES: [&str; 12] = [
+const CALL_NAMES: [&str; 13] = [
     "project",
     "entries",
     "find",
@@ -45,6 +46,7 @@ const CALL_NAMES: [&str; 12] = [
     "range",
     "rules",
     "set_rules",
+    "set_locks",
 ];
 
 /// Counters of one kind of call.
@@ -198,6 +200,10 @@ impl Origin for CountedOrigin {
 
     fn reserve_id_range(&self) -> Result<u32> {
         self.count(Call::ReserveIdRange, |origin| origin.reserve_id_range())
+    }
+
+    fn set_locks(&self, files: &[Location]) -> Result<()> {
+        self.count(Call::SetLocks, |origin| origin.set_locks(files))
     }
 
     fn shut_down(&self) {

@@ -9,15 +9,15 @@ use crate::server::has_media_type;
 use bytes::Bytes;
 use http::{Method, header};
 use larder_core::{
-    ChunkId, Cursor, DrivePath, Error, KeepHosted, Name, NodeId, NodeWithXattrs, OutboxEntry,
-    Result, percent,
+    ChunkId, Cursor, DrivePath, Error, KeepHosted, Location, Name, NodeId, NodeWithXattrs,
+    OutboxEntry, Result, percent,
 };
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome,
     RemoteChange, RemoteProject, RulesRecord, SendingPause, TreePage, WaitOutcome, WantedSlices,
-    WireChange, WireChanges, WireEntry, WirePage, WireProject, WireResolvedPath, WireRulesUpdate,
-    WireSpace, WireTreePage, WireTreeRequest, encode_cursor, escape_bytes, parse_cursor,
-    parse_name, parse_number,
+    WireChange, WireChanges, WireEntry, WireLocation, WireLock, WireLockedFiles, WirePage,
+    WireProject, WireResolvedPath, WireRulesUpdate, WireSpace, WireTreePage, WireTreeRequest,
+    encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number,
 };
 use larder_drive::Clock;
 use larder_policy::NetworkMode;
@@ -446,6 +446,11 @@ impl Origin for HttpOrigin {
             cursor,
             more: changes.more,
             space,
+            locks: changes
+                .locks
+                .iter()
+                .map(WireLock::decode)
+                .collect::<Result<_>>()?,
         })
     }
 
@@ -483,6 +488,14 @@ impl Origin for HttpOrigin {
 
     fn reserve_id_range(&self) -> Result<u32> {
         self.request_id_range()
+    }
+
+    fn set_locks(&self, files: &[Location]) -> Result<()> {
+        let files = files.iter().map(WireLocation::new).collect();
+        let body =
+            serde_json::to_vec(&WireLockedFiles { files }).expect("plain values always serialize");
+        self.json::<WireLockedFiles>(Method::POST, "/editing", body)
+            .map(drop)
     }
 
     fn shut_down(&self) {

@@ -1,13 +1,14 @@
 //! Serves the change feed. A response contains the current state of each changed name and node, so
 //! it is safe to apply twice or late.
 
-use crate::Service;
 use crate::describe::{RESPONSE_BUDGET_BYTES, describe, json_bytes, linked_node};
+use crate::{Service, device_id};
 use http::{Response, StatusCode};
 use larder_api_common::{Body, Failure, Query, response};
 use larder_core::{Error, ErrorCode, ErrorKind, Name, NodeId, Result, stop};
 use larder_device_proto::{QuotaSpace, WireChange, WireChanges, WireNode, WireSpace, escape_bytes};
 use larder_drive::{Drive, Usage};
+use larder_services::Caller;
 use larder_store::CatalogChange;
 use larder_store::catalog::Cursor;
 use std::collections::{HashMap, HashSet};
@@ -21,13 +22,19 @@ const MAX_LIMIT: usize = 4096;
 /// Returns the changes after a cursor.
 pub(crate) async fn changes(
     service: Arc<Service>,
+    caller: Caller,
     query: &Query<'_>,
 ) -> Result<Response<Body>, Failure> {
     let after = query.after_cursor()?;
     let limit = query.limit(DEFAULT_LIMIT, MAX_LIMIT)?;
     let shared = service.clone();
     let read = move || {
-        let changes = changes_after(&shared, &after, limit)?;
+        let mut changes = changes_after(&shared, &after, limit)?;
+        if !changes.more {
+            let locks = shared.drive.locks();
+            let blocking = locks.blocking_device(&caller.user, device_id(&caller));
+            changes.locks = blocking.into_iter().map(Into::into).collect();
+        }
         Ok::<_, Failure>(response::large_json(&changes, shared.accepts_zstd)?)
     };
     service.queue.call(read).await
@@ -63,6 +70,7 @@ fn changes_after(
                 cursor,
                 more,
                 space: space(service)?,
+                locks: Vec::new(),
             });
         }
 
@@ -151,7 +159,7 @@ fn merge_changes(changes: Vec<CatalogChange>) -> Vec<MergedChange> {
             CatalogChange::Content(node) | CatalogChange::Attrs(node) => {
                 subjects.push(Subject::Node(node))
             }
-            // Devices mirror neither server records nor locks.
+            // Devices do not mirror server records, and the last page lists all current locks.
             CatalogChange::Record { .. } | CatalogChange::Lock(_) => {}
         }
     }

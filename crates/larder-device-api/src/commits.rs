@@ -4,13 +4,13 @@
 //! nodes, and `content_check` validates their chunks. A commit survives a process crash but not a
 //! power failure, so `wait_durable` must be called before responding.
 
-use crate::Service;
 use crate::changes::{Subject, name_state, node_state};
 use crate::chunk_lists::ChunkListCache;
 use crate::content_check::{ContentCheck, HostedChunks};
 use crate::describe::{RESPONSE_BUDGET_BYTES, json_bytes};
 use crate::ranges::GrantedRanges;
 use crate::shared_commit::shared_count;
+use crate::{Service, device_id};
 use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, response};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result, Role, stop};
@@ -41,7 +41,7 @@ pub(crate) async fn push(
 ) -> Result<Response<Body>, Failure> {
     let body = response::read_body(&head.headers, body, response::JSON, MAX_PUSH_BYTES).await?;
     let shared = service.clone();
-    let actor = actor(service.role, &caller);
+    let actor = actor(&service, &caller);
 
     let apply = move || {
         let PushRequest {
@@ -142,8 +142,9 @@ fn invalid_entry(index: usize, entry: &WireOutboxEntry, error: &Error) -> Failur
     Failure::invalid(&format!("entries[{index}]{step}"), reason)
 }
 
-fn actor(role: Role, caller: &Caller) -> Actor {
-    let is_owner = role == Role::Owner;
+/// Returns the actor for a device's changes, which the device's own locks do not block.
+pub(crate) fn actor(service: &Service, caller: &Caller) -> Actor {
+    let is_owner = service.role == Role::Owner;
     // A device whose user is both an owner and an admin may store setuid and setgid executables, as
     // it could on the server's own disk.
     let keeps_privileges = is_owner && caller.server_role == ServerRole::Admin;
@@ -152,6 +153,10 @@ fn actor(role: Role, caller: &Caller) -> Actor {
         is_owner,
         keeps_privileges,
         device,
+        lock_tokens: service
+            .drive
+            .locks()
+            .device_tokens(&caller.user, device_id(caller)),
         ..Actor::new(Frontend::Api, 0, 0, caller.user.as_str())
     }
 }

@@ -41,6 +41,7 @@ mod frames;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod hosts;
+mod locks;
 mod notifications;
 mod ranges;
 mod route;
@@ -103,6 +104,11 @@ impl Deref for Service {
     fn deref(&self) -> &ProjectAccess {
         &self.project
     }
+}
+
+/// Returns the ID of the caller's device, which is empty for the operator.
+fn device_id(caller: &Caller) -> &str {
+    caller.token().map_or("", |token| &token.id)
 }
 
 impl DeviceApi {
@@ -177,7 +183,8 @@ impl DeviceApi {
             }
             Route::Chunk(id, chunk) => chunks::send_chunk(service, id, chunk, head).await,
             Route::FileChunks => chunks::send_file_chunks(service, head, body).await,
-            Route::Changes => changes::changes(service, &query).await,
+            Route::Changes => changes::changes(service, caller, &query).await,
+            Route::Locks => locks::replace(service, caller, head, body).await,
             Route::Notifications => notifications::open(service, caller, &query, head).await,
             Route::MissingChunks => upload::missing(service, head, body).await,
             Route::UploadChunks => upload::store(service, head, body, query.growth_bytes()?).await,

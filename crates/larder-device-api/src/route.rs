@@ -4,7 +4,7 @@
 //! only require read permission.
 
 use crate::describe::RESPONSE_BUDGET_BYTES;
-use crate::rules;
+use crate::{locks, rules};
 use http::{HeaderValue, Method, StatusCode, header};
 use larder_api_common::Failure;
 use larder_core::chunker::MAX_BYTES as CHUNK_MAX_BYTES;
@@ -48,6 +48,7 @@ pub(crate) enum Route {
     HostSocket,
     Peers,
     Ranges,
+    Locks,
 }
 
 impl Route {
@@ -93,6 +94,7 @@ impl Route {
             ["holder"] => Route::HostSocket,
             ["peers"] => Route::Peers,
             ["ranges"] => Route::Ranges,
+            ["editing"] => Route::Locks,
             ["devices", id, "rules"] => Route::Rules((*id).to_owned()),
             ["nodes", id] => Route::Node(parse_node_id(id)?),
             ["nodes", id, "entries"] => Route::Entries(parse_node_id(id)?),
@@ -116,7 +118,7 @@ impl Route {
             // A request for the root node can read any chunk of the project. Writers may do that,
             // because they could also read any chunk by committing a file that refers to it.
             Route::Chunks(NodeId::ROOT) => Some(ProjectAction::Write),
-            Route::RegisterHosted | Route::HostSocket => Some(ProjectAction::Write),
+            Route::RegisterHosted | Route::HostSocket | Route::Locks => Some(ProjectAction::Write),
             _ => Some(ProjectAction::Read),
         }
     }
@@ -129,6 +131,7 @@ impl Route {
                 JSON_MEMORY_FACTOR * length.min(MAX_PUSH_BYTES) + RESPONSE_BUDGET_BYTES
             }
             Route::RegisterHosted => JSON_MEMORY_FACTOR * length.min(MAX_PUSH_BYTES),
+            Route::Locks => JSON_MEMORY_FACTOR * length.min(locks::MAX_BODY_BYTES),
             Route::Rules(_) => JSON_MEMORY_FACTOR * length.min(rules::MAX_BODY_BYTES),
             Route::UploadChunks => {
                 let batch_bytes = length.min(UPLOAD_MEMORY_BYTES);
@@ -164,6 +167,7 @@ impl Route {
             | Route::Ranges
             | Route::Tree
             | Route::FileChunks
+            | Route::Locks
             | Route::RegisterHosted => "POST",
             Route::Notifications | Route::HostSocket | Route::Peers => "GET",
             Route::Project

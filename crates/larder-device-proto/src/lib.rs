@@ -36,6 +36,7 @@ mod frame;
 pub mod fuzzing;
 mod host;
 mod limits;
+mod locks;
 mod messages;
 mod node;
 mod origin;
@@ -57,6 +58,9 @@ pub use limits::{
     CHUNK_ID_BYTES, MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS, MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES,
     MAX_PUSH_ENTRIES, MAX_SOURCES, MAX_TREE_FOLDERS, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS,
     MAX_XATTRS,
+};
+pub use locks::{
+    DEVICE_LOCK_TIMEOUT_S, MAX_DEVICE_LOCKS, MAX_FEED_LOCKS, RemoteLock, WireLock, WireLockedFiles,
 };
 pub use messages::{
     WireChange, WireChanges, WireIdRange, WireNotification, WirePage, WireProblem, WireProject,

@@ -2,7 +2,7 @@
 //! examples. New fields must be optional, to stay compatible with other releases.
 
 use crate::text::parse_number;
-use crate::{QuotaSpace, WireEntry, WireNode, WireOutboxEntry};
+use crate::{QuotaSpace, WireEntry, WireLock, WireNode, WireOutboxEntry};
 use larder_core::Result;
 use serde::{Deserialize, Serialize};
 
@@ -88,6 +88,9 @@ pub struct WireChanges {
     /// The project's quota usage, or `None` if it has no quota.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub space: Option<WireSpace>,
+    /// On the last page, the locks that block changes by this device.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub locks: Vec<WireLock>,
 }
 
 /// The quota usage of a project.

@@ -3,11 +3,11 @@
 //! All calls are blocking and have a timeout. Everything received from the server is validated
 //! before use.
 
-use crate::{Cancel, FileChunk, HostedFile, RulesRecord, SendingPause, WantedSlices};
+use crate::{Cancel, FileChunk, HostedFile, RemoteLock, RulesRecord, SendingPause, WantedSlices};
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Cursor, DrivePath, Error, KeepHosted, Name, NodeId, NodeWithXattrs, OutboxEntry,
-    Result,
+    ChunkId, Cursor, DrivePath, Error, KeepHosted, Location, Name, NodeId, NodeWithXattrs,
+    OutboxEntry, Result,
 };
 use std::time::Duration;
 
@@ -94,6 +94,8 @@ pub struct FeedPage {
     pub more: bool,
     /// The project's quota usage, or `None` if it has no quota.
     pub space: Option<QuotaSpace>,
+    /// On the last page, the locks that block changes by this device.
+    pub locks: Vec<RemoteLock>,
 }
 
 /// The server's response to pushed entries.
@@ -296,6 +298,17 @@ pub trait Origin: Send + Sync {
     /// # Errors
     /// `Denied` if the device does not have write access.
     fn reserve_id_range(&self) -> Result<u32>;
+
+    /// Locks up to [`MAX_DEVICE_LOCKS`](crate::MAX_DEVICE_LOCKS) files for this device, or renews
+    /// their locks, and releases its other locks. Skips files that are missing or in use.
+    ///
+    /// # Errors
+    /// `Denied` if the device does not have write access.
+    fn set_locks(&self, _files: &[Location]) -> Result<()> {
+        Err(Error::unsupported(
+            "the server does not lock files for devices",
+        ))
+    }
 
     /// Aborts all calls in progress and makes all later calls fail.
     fn shut_down(&self);

@@ -110,7 +110,8 @@ pub enum WireRemoval {
 }
 
 impl WireLocation {
-    fn new((parent, name): &Location) -> Self {
+    /// Encodes a location.
+    pub fn new((parent, name): &Location) -> Self {
         Self {
             parent: parent.to_string(),
             name: escape_bytes(name.as_bytes()),
@@ -125,7 +126,11 @@ impl WireLocation {
         }
     }
 
-    fn decode(&self) -> Result<Location> {
+    /// Parses the location.
+    ///
+    /// # Errors
+    /// `Corrupt` for an invalid id or name.
+    pub fn decode(&self) -> Result<Location> {
         Ok((parse_node_id(&self.parent)?, parse_name(&self.name)?))
     }
 

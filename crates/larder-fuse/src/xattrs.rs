@@ -312,6 +312,10 @@ impl View {
                 }
                 devices.join(", ")
             }
+            (b"locked_by", _) => match self.drive.locks().covering(node.id)?.pop() {
+                Some(lock) => lock.user,
+                None => return Err(Errno::ENODATA.into()),
+            },
             (b"versions", Some(_)) => {
                 let mut count = 0_usize;
                 for old in versions(self.drive.catalog(), node.id) {

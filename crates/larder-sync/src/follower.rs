@@ -1,8 +1,10 @@
 //! Follows the server's change feed and applies it to the device's mirror. The follower also keeps
 //! requesting the initial range of node ids, if the server denied it when the mirror was opened.
+//! While it is connected, it applies the server's locks to the drive.
 
 use crate::conflict::recover_lost_files;
 use crate::crawler::NamespaceCrawler;
+use crate::document_locks::DocumentLocks;
 use crate::{Mirror, SyncDeps};
 use larder_core::{Error, ErrorKind, NodeId, Result, Timestamp};
 use larder_drive::{Stoppable, Worker};
@@ -20,6 +22,8 @@ use std::time::Duration;
 const CHANGES_PER_COMMIT: usize = 1000;
 /// How long to wait for a notification before polling the feed again.
 const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(300);
+/// The shortest wait before asking whether a lock has expired.
+const MIN_LOCK_WAIT: Duration = Duration::from_secs(5);
 /// Maximum number of removed files and folders counted during reconciliation.
 const MAX_REMOVED_TRACKED: usize = 65_536;
 
@@ -34,6 +38,7 @@ pub struct FeedFollower {
 struct FollowTask {
     deps: SyncDeps,
     crawler: NamespaceCrawler,
+    document_locks: DocumentLocks,
     stopped: Mutex<bool>,
     wake: WaitQueue,
     /// The number of times that the connection was lost.
@@ -53,6 +58,7 @@ impl FeedFollower {
         let crawler = NamespaceCrawler::start(&deps.mirror, move || drive.jitter())?;
         let disconnects = AtomicU64::new(0);
         let shared = Arc::new(FollowTask {
+            document_locks: DocumentLocks::start(deps.clone())?,
             deps,
             crawler,
             stopped: Mutex::new(false),
@@ -125,6 +131,7 @@ impl Stoppable for FollowTask {
         self.wake.notify_all();
         self.deps.origin.shut_down();
         self.crawler.stop();
+        self.document_locks.stop();
     }
 }
 
@@ -141,6 +148,10 @@ impl FollowTask {
                 is_rejected = false;
                 continue;
             };
+
+            // Work has to go on while the device cannot learn that a lock was released.
+            self.deps.drive.locks().adopt(&[]);
+            self.document_locks.check(false);
 
             has_rules = false;
             *self.last_error.lock() = Some(error.to_string());
@@ -178,6 +189,7 @@ impl FollowTask {
     fn follow(&self, has_rules: bool) -> Result<()> {
         let _span = tracing::debug_span!("follow").entered();
         catch_up(&self.deps)?;
+        let timeout = self.apply_locks();
         *self.synced_at.lock() = Some(self.deps.drive.now());
         if !has_rules {
             self.refresh_rules()?;
@@ -191,11 +203,26 @@ impl FollowTask {
             .map_or(0, |placements| placements.current().record.version);
         let cursor = self.deps.mirror.cursor()?;
         let origin = &self.deps.origin;
-        let outcome = workers::idle(|| origin.wait(&cursor, rules_version, NOTIFICATION_TIMEOUT))?;
+        let outcome = workers::idle(|| origin.wait(&cursor, rules_version, timeout))?;
         if outcome.rules_changed {
             self.refresh_rules()?;
         }
         Ok(())
+    }
+
+    /// Applies the server's locks, and returns how long to wait for a notification. The wait ends
+    /// when a lock is due to expire, because the server announces neither expiry nor renewal.
+    fn apply_locks(&self) -> Duration {
+        let locks = self.deps.mirror.remote_locks.lock().clone();
+        self.deps.drive.locks().adopt(&locks);
+        self.document_locks.check(true);
+
+        match locks.iter().map(|lock| lock.remaining_s).min() {
+            Some(seconds) => {
+                Duration::from_secs(seconds.into()).clamp(MIN_LOCK_WAIT, NOTIFICATION_TIMEOUT)
+            }
+            None => NOTIFICATION_TIMEOUT,
+        }
     }
 
     /// Retries until the server grants the initial node ids. Polling is needed because the feed

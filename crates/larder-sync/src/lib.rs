@@ -43,6 +43,7 @@
 mod chunks;
 pub mod conflict;
 mod crawler;
+mod document_locks;
 mod download;
 pub mod evictor;
 pub mod folder;

@@ -5,6 +5,7 @@
 
 pub mod conflicts;
 pub mod deleted_folders;
+pub mod locks;
 pub mod names;
 pub mod restored;
 pub mod server_full;

@@ -30,6 +30,11 @@ impl Permit<'_> {
         if self.locks.catalog.locks().is_empty() {
             return None;
         }
+        // On a device, only applications are told about the server's locks. Other changes, such as
+        // those of a published folder, have already happened, and wait in the outbox.
+        if actor.frontend != Frontend::Mount && self.locks.catalog.outbox().is_some() {
+            return None;
+        }
         Some(Expect::Unlocked(self.locks.holder(actor)))
     }
 }

@@ -2,16 +2,18 @@
 //!
 //! The catalog stores the locks and rejects changes that violate them. This module acquires and
 //! releases locks. `check` prevents conflicts between locks and files that are open in a mount.
+//! `devices` takes locks for devices, and applies a server's locks on a device.
 
 mod check;
+mod devices;
 
 pub use larder_store::locks::Lock;
 
-use crate::{Actor, Clock, DriveDeps, FilesInUse};
+use crate::{Actor, Clock, DriveDeps, FilesInUse, Subscribers};
 use larder_core::{Error, NodeId, Result, Timestamp};
 use larder_store::catalog::{RawTable, ancestors, records};
 use larder_store::locks::{HeldLock, LockIndex, LockOp, LockWithAncestors, MAX_LOCK_TIMEOUT_S};
-use larder_store::{Catalog, ChunkStore, Commit, Durability, Op};
+use larder_store::{Catalog, CatalogChange, ChunkStore, Commit, Durability, Op};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -48,6 +50,8 @@ pub struct Locks {
     /// a file. This ensures that lock requests and opens see each other, and that all previously
     /// permitted commits have been applied.
     commit_lock: Arc<RwLock<()>>,
+    /// The drive's subscribers, which are notified when a lock is acquired or released.
+    pub(crate) subscribers: Subscribers,
 }
 
 impl Locks {
@@ -65,6 +69,7 @@ impl Locks {
             random,
             files_in_use,
             commit_lock: Arc::default(),
+            subscribers: Subscribers::default(),
         }
     }
 
@@ -114,7 +119,7 @@ impl Locks {
         let releases = expired.into_iter().map(LockOp::Release);
         match commit(catalog, deps.clock.now(), releases) {
             Err(error) if error.kind().is_full() => Ok(()),
-            result => result,
+            result => result.map(drop),
         }
     }
 
@@ -125,7 +130,7 @@ impl Locks {
     /// `NoSpace` above 10,000 locks in total or 1,000 for the actor's user.
     pub fn acquire(&self, actor: &Actor, request: LockRequest) -> Result<Lock> {
         let exempts_user = false;
-        self.acquire_inner(actor, request, exempts_user)
+        self.acquire_inner(actor, request, self.new_token(), exempts_user)
     }
 
     /// Locks a file against other users only: the actor's user needs no token to change the file.
@@ -142,13 +147,14 @@ impl Locks {
             timeout_s,
         };
         let exempts_user = true;
-        self.acquire_inner(actor, request, exempts_user)
+        self.acquire_inner(actor, request, self.new_token(), exempts_user)
     }
 
     fn acquire_inner(
         &self,
         actor: &Actor,
         request: LockRequest,
+        token: String,
         exempts_user: bool,
     ) -> Result<Lock> {
         if self.catalog.node(request.root)?.draft {
@@ -172,7 +178,7 @@ impl Locks {
         let uptime = self.clock.monotonic();
         let timeout_s = request.timeout_s.min(MAX_LOCK_TIMEOUT_S);
         let lock = Lock {
-            token: self.new_token(),
+            token,
             root: request.root,
             deep: request.deep,
             shared: request.shared,
@@ -211,6 +217,8 @@ impl Locks {
             let _ = self.apply(LockOp::Release(lock.token.clone()));
             return Err(error);
         }
+
+        self.subscribers.notify(&[CatalogChange::Lock(lock.root)]);
         Ok(lock)
     }
 
@@ -420,7 +428,7 @@ impl Locks {
     }
 
     fn apply(&self, change: LockOp) -> Result<()> {
-        commit(&*self.catalog, self.clock.now(), std::iter::once(change))
+        commit(&*self.catalog, self.clock.now(), std::iter::once(change)).map(drop)
     }
 
     /// Releases locks durably.
@@ -432,12 +440,11 @@ impl Locks {
         if tokens.is_empty() {
             return Ok(());
         }
-        commit(
-            &*self.catalog,
-            self.clock.now(),
-            tokens.into_iter().map(LockOp::Release),
-        )?;
+        let releases = tokens.into_iter().map(LockOp::Release);
+        let changes = commit(&*self.catalog, self.clock.now(), releases)?;
         drop(exclusive);
+
+        self.subscribers.notify(&changes);
         self.chunks.sync()
     }
 
@@ -484,12 +491,11 @@ fn commit(
     catalog: &dyn Catalog,
     at: Timestamp,
     changes: impl Iterator<Item = LockOp>,
-) -> Result<()> {
+) -> Result<Vec<CatalogChange>> {
     let ops: Vec<Op> = changes.map(Op::Lock).collect();
     if ops.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
-    catalog
-        .commit(Commit::new(at, ops, Durability::Process))
-        .map(drop)
+    let committed = catalog.commit(Commit::new(at, ops, Durability::Process))?;
+    Ok(committed.changes)
 }

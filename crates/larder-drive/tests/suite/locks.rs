@@ -478,3 +478,52 @@ fn restart_with_a_clock_set_ahead_does_not_expire_locks() {
     f.clock.advance(61 * SECOND);
     assert!(f.is_free(folder));
 }
+
+#[test]
+fn lock_of_a_device_blocks_all_other_clients_until_it_expires() {
+    let f = Fixture::new();
+    let node = f.folder(NodeId::ROOT, "plan");
+    let locks = f.drive.locks();
+    let set = |device, names: &[&str]| {
+        let files = names
+            .iter()
+            .map(|text| (NodeId::ROOT, name(text)))
+            .collect();
+        let locked = locks.set_for_device(&actor("ann"), device, files);
+        locked.expect("the request succeeds").len()
+    };
+    let is_blocked = |device| {
+        let pusher = Actor {
+            lock_tokens: locks.device_tokens("ann", device),
+            ..actor("ann")
+        };
+        let is_blocked = locks.check(&pusher, node, false).is_err();
+        assert_eq!(
+            locks.blocking_device("ann", device).len(),
+            usize::from(is_blocked)
+        );
+        is_blocked
+    };
+
+    assert_eq!(set("laptop", &["missing", "plan"]), 1);
+    assert_eq!(set("desk", &["plan"]), 0);
+    assert_eq!(["laptop", "desk"].map(is_blocked), [false, true]);
+
+    f.clock.advance(170 * SECOND);
+    assert_eq!(set("laptop", &["plan"]), 1);
+    f.clock.advance(170 * SECOND);
+    assert!(is_blocked("desk"), "the lock was renewed");
+    f.clock.advance(10 * SECOND);
+    assert!(f.is_free(node));
+
+    assert_eq!(set("desk", &["plan"]), 1);
+    set("desk", &[]);
+    assert!(f.is_free(node));
+
+    // The lock of the web app's editor only blocks other users.
+    locks
+        .acquire_for_user(&actor("ann"), node, 60)
+        .expect("the lock is acquired");
+    assert!(!is_blocked("desk"));
+    assert_eq!(locks.blocking_device("ed", "phone").len(), 1);
+}

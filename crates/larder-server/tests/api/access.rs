@@ -107,6 +107,11 @@ const EXPECTED: [(&str, RequestBody, Row); 24] = [
         RequestBody::Json("{}"),
         WRITE,
     ),
+    (
+        "POST /projects/PROJECT/editing",
+        RequestBody::Json(r#"{"files":[]}"#),
+        WRITE,
+    ),
     // These requests lack the required contents or the WebSocket handshake, so even authorized
     // callers get an error.
     (

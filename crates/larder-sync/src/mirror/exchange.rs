@@ -44,12 +44,16 @@ impl Mirror {
             cursor,
             more,
             space,
+            locks,
         } = self.origin.changes(&self.cursor()?, limit)?;
         let acknowledged = self.acknowledged_cursor()?;
         if let Some(last) = &acknowledged {
             self.check_acknowledged(last, &cursor)?;
         }
         *self.space.lock() = space;
+        if !more {
+            *self.remote_locks.lock() = locks;
+        }
 
         let store_guard = self.store_lock.lock();
         let mut records = Vec::new();

@@ -411,6 +411,7 @@ impl Origin for Server {
             cursor,
             more,
             space: None,
+            locks: Vec::new(),
         })
     }
 

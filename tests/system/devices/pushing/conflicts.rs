@@ -246,6 +246,9 @@ fn a_locked_file_does_not_delay_other_files() {
             .ok("PUT", &format!("/dav/home/{name}"), &[], b"first");
     }
     let device = world.device();
+    assert_eq!(device.names(), ["free", "locked"]);
+    // Only a device that does not know about a lock accepts changes to the file.
+    world.disconnect();
     let body = b"<D:lockinfo xmlns:D='DAV:'><D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/>\
                  </D:locktype></D:lockinfo>";
     let locked = world.server().client().ok(
@@ -262,6 +265,7 @@ fn a_locked_file_does_not_delay_other_files() {
     device.write("free", b"changed");
     fs::rename(device.path("locked"), device.path("renamed")).expect("the file is renamed");
     device.write("new", b"new");
+    world.reconnect();
     assert!(
         eventually(|| world.get("free") == b"changed"),
         "{}",
