@@ -103,7 +103,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("List all conflicts", "larder conflicts"),
     (
         "Keep the local version of a file",
-        "larder conflicts ~/Shared/home/plan.odt --keep local",
+        "larder conflicts ~/Shared/home/plan.odt --keep copy",
     ),
     (
         "Keep a folder available offline",

@@ -1,10 +1,73 @@
 //! Conflict records, which tell the user that a local change conflicted with another device's
 //! change, and that both results were kept.
 
-use larder_core::{Error, NodeId, Result, Timestamp};
+use larder_core::{Error, Location, NodeId, Result, Timestamp};
 use larder_store::Op;
 use larder_store::catalog::RawTable;
 use serde::{Deserialize, Serialize};
+
+/// The extended attribute in which a node carries its [`SharedConflict`] to other devices. Mounts
+/// do not show it. Resolving the conflict empties the value, which, unlike a removal, also succeeds
+/// if another device has done the same.
+pub const CONFLICT_XATTR: &[u8] = b"larder.conflict";
+/// Maximum number of conflicts that a device lists. Further conflicts are visible only through the
+/// names of their conflict copies.
+pub const MAX_CONFLICTS: usize = 10_000;
+/// Maximum size of a record from another device, in bytes.
+const MAX_SHARED_BYTES: usize = 16 << 10;
+
+/// A conflict of any kind, as it is stored and sent to other devices.
+#[derive(Clone, Debug)]
+pub struct SharedConflict {
+    /// The conflict.
+    pub conflict: Conflict,
+    /// Where the server's node was. Many programs save a file by replacing it, and the conflict
+    /// then continues with the new file at this location.
+    pub original: Option<Location>,
+}
+
+/// The stored form of a [`SharedConflict`]: the record of its conflict with one more field.
+#[derive(Serialize, Deserialize)]
+struct SharedRecord {
+    #[serde(flatten)]
+    conflict: serde_json::Value,
+    original: Option<Location>,
+}
+
+impl SharedConflict {
+    /// Decodes a record.
+    ///
+    /// # Errors
+    /// `Corrupt` for an invalid record.
+    pub fn decode(record: &[u8]) -> Result<Self> {
+        let shared = serde_json::from_slice::<SharedRecord>(record).ok();
+        Ok(Self {
+            conflict: Conflict::decode(record)?,
+            original: shared.and_then(|shared| shared.original),
+        })
+    }
+
+    /// Decodes the attribute [`CONFLICT_XATTR`] of `node`. Returns `None` if the conflict is
+    /// resolved or invalid, or if `node` only has the attribute because it is a copy of another
+    /// node.
+    pub fn from_xattr(node: NodeId, value: &[u8]) -> Option<Self> {
+        let shared = Self::decode(value).ok()?;
+        let is_own_copy =
+            matches!(shared.conflict.kind, ConflictKind::BothKept { theirs, .. } if theirs == node);
+        let is_valid =
+            value.len() <= MAX_SHARED_BYTES && shared.conflict.ours == node && !is_own_copy;
+        is_valid.then_some(shared)
+    }
+
+    /// Encodes the record.
+    pub fn encode(&self) -> Vec<u8> {
+        let record = SharedRecord {
+            conflict: serde_json::from_slice(&self.conflict.encode()).expect("a record is JSON"),
+            original: self.original.clone(),
+        };
+        serde_json::to_vec(&record).expect("plain values always serialize")
+    }
+}
 
 /// What the two sides disagreed about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -52,6 +52,7 @@ mod files_in_use;
 mod fragment;
 #[cfg(fuzzing)]
 pub mod fuzzing;
+pub mod git;
 mod history;
 mod horizon;
 mod indexing;

@@ -26,6 +26,7 @@ mod restored;
 pub(crate) use restored::RestoredPrivileges;
 
 use crate::acl::{self, Acl};
+use crate::conflict::CONFLICT_XATTR;
 use crate::reachability::is_in_tree;
 use crate::{Actor, Frontend};
 use larder_core::{Error, Node, NodeContent, NodeId, NodeKind, Result, existing};
@@ -172,7 +173,7 @@ fn check_name(op: &Op) -> Result<()> {
         .any(|namespace| name.len() > namespace.len() && name.starts_with(namespace))
         && !name.starts_with(VIRTUAL_PREFIX);
     let is_acl = (name == acl::ACCESS || name == acl::DEFAULT) && Acl::decode(value).is_ok();
-    if is_plain || is_acl || is_dead_property(name, value) {
+    if is_plain || is_acl || name == CONFLICT_XATTR || is_dead_property(name, value) {
         return Ok(());
     }
     Err(Error::invalid(format!(

@@ -27,11 +27,11 @@ pub struct ConflictsArgs {
     /// files [default: the current directory if it is in a mounted project, or else all mounts and
     /// synced folders]
     path: Option<PathBuf>,
-    /// Resolve the conflict by keeping the server's version, the local version, or both
+    /// Resolve the conflict by keeping the file, its conflict copy, or both
     #[arg(
         long,
         value_enum,
-        value_name = "server|local|both",
+        value_name = "file|copy|both",
         hide_possible_values = true,
         requires = "path"
     )]
@@ -41,9 +41,11 @@ pub struct ConflictsArgs {
 /// How a conflict is resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum KeepArg {
-    /// Keep the server's version
+    /// Keep the version that reached the server first
+    #[value(name = "file", alias = "server")]
     Server,
-    /// Keep the local version
+    /// Keep the version in the conflict copy, which may come from another device
+    #[value(name = "copy", alias = "local")]
     Local,
     /// Keep both files
     Both,
@@ -184,7 +186,7 @@ fn format_resolved(keep: Keep, response: &ConflictResponse) -> String {
     let [path, copy] = full_paths(response).map(|path| escape::line(&path).into_owned());
     match keep {
         Keep::Server => format!("Kept the server's version of {path}\n"),
-        Keep::Local => format!("Kept the local version of {path}\n"),
+        Keep::Local => format!("Kept the conflict copy as {path}\n"),
         Keep::Both => format!("Kept both files: {path} and {copy}\n"),
     }
 }

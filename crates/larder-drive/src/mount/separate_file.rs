@@ -7,8 +7,8 @@
 //! and every fsync would leave another conflict copy.
 
 use super::working_file::WorkingFile;
-use crate::acl;
 use crate::conflict::{Conflict, ConflictKind, ConflictSubject};
+use crate::{acl, git};
 use larder_core::name::MAX_NAME_BYTES;
 use larder_core::{
     Error, ErrorKind, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp,
@@ -216,6 +216,7 @@ impl WorkingFile {
         } else {
             NodeId::ROOT
         };
+        let (parent, name) = git::copy_location(catalog, &(parent, name));
         let actor = self.commit_actor();
         let id = catalog.new_id()?;
 

@@ -2,6 +2,7 @@
 
 use crate::mirror::none_if_gone;
 use larder_core::{Error, Name, Node, NodeId, NodeWithXattrs, Result, existing};
+use larder_drive::git;
 use larder_store::catalog::{Catalog, Location, MAX_CREATE_XATTRS_BYTES, entries};
 use std::collections::HashSet;
 
@@ -45,6 +46,15 @@ pub(super) fn location_of(catalog: &dyn Catalog, node: &Node) -> Result<Location
 
     // No name is known, so make one up from the node's id.
     Ok((NodeId::ROOT, Name::new(node.id.to_string())?))
+}
+
+/// Returns an unused location for a conflict copy of the node at `at`.
+pub(super) fn conflict_copy_location(
+    catalog: &dyn Catalog,
+    at: &Location,
+    label: &str,
+) -> Result<Location> {
+    unused_sibling_name(catalog, &git::copy_location(catalog, at), label)
 }
 
 /// Returns an unused name of the form `name (label).ext`, in the same folder as a name that is

@@ -1,17 +1,14 @@
 //! Conflict records, which tell the user about conflicts. A record is written in the same commit
 //! that rewrites the rejected entry, and is deleted by `settle`. Mounts write these records too, so
-//! their format is defined in `larder_drive::conflict`.
+//! their format is defined in `larder_drive::conflict`. The outbox shares them with other devices.
 
 use super::local;
 use crate::mirror::Mirror;
 use larder_core::{NodeId, Result};
-use larder_drive::conflict::Conflict;
+use larder_drive::conflict::{Conflict, ConflictKind, MAX_CONFLICTS, SharedConflict};
 use larder_store::catalog::{Catalog, Op, RawTable, records};
 use std::collections::HashSet;
 
-/// Maximum number of conflict records. Further conflicts are visible only through the names of
-/// their conflict copies.
-const MAX_RECORDS: usize = 10_000;
 /// Once the limit is reached, records for deleted nodes are pruned once per this many new
 /// conflicts.
 const PRUNE_INTERVAL: usize = 1000;
@@ -48,7 +45,7 @@ impl Mirror {
         };
 
         let mut ops = Vec::new();
-        if count >= MAX_RECORDS && count.is_multiple_of(PRUNE_INTERVAL) {
+        if count >= MAX_CONFLICTS && count.is_multiple_of(PRUNE_INTERVAL) {
             let live: HashSet<NodeId> = self
                 .conflicts()?
                 .iter()
@@ -70,10 +67,10 @@ impl Mirror {
             count = live.len();
         }
 
-        if count < MAX_RECORDS {
+        if count < MAX_CONFLICTS {
             ops.push(conflict.record_op());
         }
-        // Count the conflict even if it was not recorded. A count that stayed at `MAX_RECORDS`
+        // Count the conflict even if it was not recorded. A count that stayed at `MAX_CONFLICTS`
         // would prune on every conflict, instead of once per `PRUNE_INTERVAL`.
         *cached_count = Some(count + 1);
         Ok(ops)
@@ -87,9 +84,26 @@ pub(super) fn recorded_conflicts(catalog: &dyn Catalog) -> Result<Vec<Conflict>>
     let mut live = Vec::new();
     for record in records(catalog, RawTable::Conflicts) {
         let (_, value) = record?;
-        let conflict = Conflict::decode(&value)?;
+        let SharedConflict {
+            mut conflict,
+            original,
+        } = SharedConflict::decode(&value)?;
+
+        // Saving the original does not resolve the conflict, even if the save replaces its node.
+        if let ConflictKind::BothKept { theirs, .. } = &mut conflict.kind
+            && !is_live(*theirs)?
+            && let Some((parent, name)) = original
+            && let Ok(successor) = catalog.lookup_local(parent, &name)
+            && successor.id != conflict.ours
+        {
+            *theirs = successor.id;
+        }
+
         if is_live(conflict.theirs())? && is_live(conflict.ours)? {
             live.push(conflict);
+        }
+        if live.len() == MAX_CONFLICTS {
+            break;
         }
     }
     Ok(live)

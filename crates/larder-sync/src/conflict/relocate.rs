@@ -32,7 +32,7 @@ impl Replacement<'_> {
         let Some(occupant) = remote.lookup(&at).filter(|occupant| *occupant != node) else {
             return Ok(Some(at));
         };
-        let to = local::unused_sibling_name(self.store.catalog(), &at, self.options.label)?;
+        let to = local::conflict_copy_location(self.store.catalog(), &at, self.options.label)?;
         self.conflict = Some((occupant, node, ConflictSubject::Name));
         self.moved = Some((node, at, to.clone()));
         Ok(Some(to))

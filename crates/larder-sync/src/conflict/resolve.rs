@@ -505,7 +505,7 @@ impl Mirror {
             node, root, mtime, ..
         } = written;
         let id = self.allocate_id()?;
-        let at = local::unused_sibling_name(
+        let at = local::conflict_copy_location(
             self.local(),
             &local::location_of(self.local(), server_node)?,
             replacement.options.label,

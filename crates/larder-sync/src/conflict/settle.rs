@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Keep {
-    /// One file with the server's content.
+    /// One file with the content that reached the server first.
     Server,
-    /// One file with this device's content.
+    /// One file with the content of the conflict copy, whichever device wrote it.
     Local,
     /// Both files.
     Both,

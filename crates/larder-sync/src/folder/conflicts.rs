@@ -8,11 +8,14 @@ use super::journal::JournalRecord;
 use super::root::{LocalRoot, MARKER_FILE, TRASH};
 use super::round::Round;
 use larder_core::name::MAX_NAME_BYTES;
-use larder_core::{ChunkId, DAY_NS, Error, ErrorKind, Result, Timestamp};
+use larder_core::{ChunkId, DAY_NS, Error, ErrorKind, NodeId, Result, Timestamp};
 use larder_device_proto::{escape_bytes, unescape_bytes};
+use larder_drive::git;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{below, is_below, join, name, parent};
-use larder_policy::folder_sync::{ItemContent, Row, SideState, TreePath};
+use larder_policy::folder_sync::{
+    ItemContent, Row, Rows, SideState, SyncAction, SyncPlan, TreePath,
+};
 use larder_store::log::Disk;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -37,11 +40,25 @@ pub struct FolderConflict {
     /// The path of the file, with `%` and any byte that is not valid UTF-8 escaped as `%XX`.
     pub path: String,
     /// The path of the losing content within the folder, escaped in the same way. Empty if that
-    /// content is in the server's history.
+    /// content is in the server's history, and equal to `path` for a conflict with only one file.
     pub copy: String,
     /// When the conflict was found.
     #[serde(rename = "at")]
     pub found_at: Timestamp,
+    #[serde(default)]
+    pub(super) sharing: Sharing,
+}
+
+/// What the server knows about a [`FolderConflict`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Sharing {
+    /// Nothing.
+    #[default]
+    Local,
+    /// The server has the conflict on this node.
+    Shared(NodeId),
+    /// The server still has the conflict on this node, but the user has resolved it here.
+    Resolved(NodeId),
 }
 
 impl FolderConflict {
@@ -50,6 +67,7 @@ impl FolderConflict {
             path: escape_bytes(path),
             copy: escape_bytes(copy),
             found_at,
+            sharing: Sharing::Local,
         }
     }
 
@@ -115,10 +133,26 @@ impl FolderConflict {
         saved.map_err(|error| error.context(folder.display()))
     }
 
-    /// Deletes the conflict record. `data` is the synced folder's data directory.
-    pub fn delete_record(&self, data: &Path) -> Result<()> {
+    /// Stops listing the conflict, and leaves it to the next run to tell other devices. `data` is
+    /// the synced folder's data directory.
+    pub fn mark_resolved(&self, data: &Path) -> Result<()> {
+        let Sharing::Shared(node) = self.sharing else {
+            return self.delete_record(data);
+        };
+        let resolved = Self {
+            sharing: Sharing::Resolved(node),
+            ..self.clone()
+        };
+        resolved.save(&data.join(CONFLICTS_DIR))
+    }
+
+    pub(super) fn delete_record(&self, data: &Path) -> Result<()> {
         let file = data.join(CONFLICTS_DIR).join(self.file_name());
-        std::fs::remove_file(&file).map_err(|e| Error::io(file.display().to_string(), e))
+        match std::fs::remove_file(&file) {
+            // A run and `larder conflicts` may both delete the record.
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(|e| Error::io(file.display().to_string(), e)),
+        }
     }
 
     fn file_name(&self) -> String {
@@ -135,20 +169,12 @@ impl FolderConflict {
 pub fn folder_conflicts(data: &Path, folder: &Path, now: Timestamp) -> Vec<FolderConflict> {
     // If the disk is not mounted, every file appears to be missing.
     let has_marker = folder.join(MARKER_FILE).exists();
-    let Ok(files) = std::fs::read_dir(data.join(CONFLICTS_DIR)) else {
-        return Vec::new();
-    };
 
     let mut conflicts = Vec::new();
-    for file in files.flatten() {
-        // Skip temporary files left by an interrupted run.
-        if !file.file_name().as_bytes().ends_with(SUFFIX.as_bytes()) {
+    for conflict in read_records(data) {
+        if matches!(conflict.sharing, Sharing::Resolved(_)) {
             continue;
         }
-        let json = std::fs::read(file.path()).unwrap_or_default();
-        let Ok(conflict) = serde_json::from_slice::<FolderConflict>(&json) else {
-            continue;
-        };
 
         let is_in_server_history = conflict.copy.is_empty();
         let is_current = if is_in_server_history {
@@ -163,12 +189,57 @@ pub fn folder_conflicts(data: &Path, folder: &Path, now: Timestamp) -> Vec<Folde
             conflicts.push(conflict);
         } else if has_marker {
             // If this fails, the next call tries again.
-            let _ = std::fs::remove_file(file.path());
+            let _ = conflict.delete_record(data);
         }
     }
 
     conflicts.sort_by(|one, other| one.path.cmp(&other.path));
     conflicts
+}
+
+/// Returns all readable conflict records in a synced folder's data directory.
+pub(super) fn read_records(data: &Path) -> Vec<FolderConflict> {
+    let Ok(files) = std::fs::read_dir(data.join(CONFLICTS_DIR)) else {
+        return Vec::new();
+    };
+    files
+        .flatten()
+        // Skip temporary files left by an interrupted run.
+        .filter(|file| file.file_name().as_bytes().ends_with(SUFFIX.as_bytes()))
+        .filter_map(|file| serde_json::from_slice(&std::fs::read(file.path()).ok()?).ok())
+        .collect()
+}
+
+/// Moves the conflict copies that `plan` would make inside a git directory to the top of that
+/// directory. See [`git`].
+pub(super) fn relocate_git_copies(root: &LocalRoot, rows: &Rows, plan: &mut SyncPlan) {
+    let exists = |path: &[u8]| root.entry(path).is_ok_and(|entry| entry.stat().is_ok());
+    let is_git_dir = |folder: &[u8]| {
+        git::GIT_DIR_NAMES
+            .iter()
+            .all(|name| exists(&join(folder, name.as_bytes())))
+    };
+
+    for action in &mut plan.actions {
+        let SyncAction::SetAside { to, .. } = action else {
+            continue;
+        };
+        let mut copy = to.clone();
+        while !parent(&copy).is_empty() && !is_git_dir(parent(&copy)) {
+            let folder = parent(&copy);
+            copy = join(parent(folder), &git::prefixed(name(folder), name(&copy)));
+        }
+        if copy == *to || !is_git_dir(parent(&copy)) {
+            continue;
+        }
+
+        // The plan may have another action for any path in `rows`.
+        let numbered = (2..MAX_COPIES).map(|number| numbered_copy_path(&copy, number));
+        let mut candidates = std::iter::once(copy.clone()).chain(numbered);
+        if let Some(unused) = candidates.find(|path| !rows.contains_key(path) && !exists(path)) {
+            *to = unused;
+        }
+    }
 }
 
 /// Appends a number to the name of a conflict copy. If the result is too long, the part before the

@@ -10,6 +10,7 @@
 //! - `writer` modifies the server's folder, `root` and `entry` modify the local folder, and
 //!   `content` reads files. `times` syncs folder mtimes, and `trash` removes old trashed files.
 //! - `journal` stores the last common state, and `conflicts` records files changed on both sides.
+//!   `shared_conflicts` exchanges those records with other devices.
 //!   `names` handles name collisions on case-insensitive or normalizing file systems.
 //! - `tree` lists published folders, and `upload` copies files to the server once, for
 //!   `larder copy`. `originals` verifies and deletes the local files of a move.
@@ -32,6 +33,7 @@ mod round;
 mod run;
 mod scan;
 mod send;
+mod shared_conflicts;
 mod steps;
 mod summary;
 mod times;

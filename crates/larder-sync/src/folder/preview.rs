@@ -1,5 +1,6 @@
 //! A dry run of folder sync.
 
+use super::conflicts::relocate_git_copies;
 use super::filter::Filter;
 use super::run::FolderSync;
 use super::summary::RunTracker;
@@ -65,6 +66,7 @@ impl FolderSync {
             ..self.settings.options.clone()
         };
         let mut plan = plan(&rows, &options);
+        relocate_git_copies(&root, &rows, &mut plan);
         plan.actions.splice(0..0, renamed);
         Ok(plan)
     }

@@ -6,9 +6,10 @@ use super::journal::{FeedPosition, Journal};
 use super::pair::START_OVER_HINT;
 use crate::parallel::{MAX_THREADS, walk_levels};
 use larder_core::{
-    Cursor, Error, ErrorKind, Name, Node, NodeContent, NodeId, NodeWithXattrs, Result, Timestamp,
+    Cursor, Error, ErrorKind, Name, NodeContent, NodeId, NodeWithXattrs, Result, Timestamp,
 };
 use larder_device_proto::{FeedPage, FolderPage, MAX_TREE_FOLDERS, Origin, RemoteChange};
+use larder_drive::conflict::CONFLICT_XATTR;
 use larder_policy::folder_sync::path::{ancestors, below, join};
 use larder_policy::folder_sync::{Attributes, Item, ItemContent, ItemId, SideState, TreePath};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -30,6 +31,8 @@ pub(super) struct RemoteState {
     pub(super) moved: Vec<Subfolder>,
     /// The times of the folders that were reported or listed.
     pub(super) folders: HashMap<NodeId, RemoteTimes>,
+    /// The values of [`CONFLICT_XATTR`] on the nodes that were reported or listed.
+    pub(super) conflicts: BTreeMap<NodeId, Vec<u8>>,
 }
 
 /// The times of a folder on the server.
@@ -95,7 +98,10 @@ impl<'a> NodePaths<'a> {
 }
 
 impl RemoteState {
-    fn record_times(&mut self, node: &Node) {
+    fn record_node(&mut self, NodeWithXattrs { node, xattrs, .. }: &NodeWithXattrs) {
+        if let Some((_, value)) = xattrs.iter().find(|(name, _)| name == CONFLICT_XATTR) {
+            self.conflicts.insert(node.id, value.clone());
+        }
         if node.is_folder() {
             self.folders.insert(
                 node.id,
@@ -204,7 +210,7 @@ impl RemoteTree<'_> {
                             let is_known =
                                 node_paths.contains(parent) || node_paths.contains(node.node.id);
                             if is_known || nodes.contains_key(&node.node.id) {
-                                state.record_times(&node.node);
+                                state.record_node(&node);
                                 nodes.insert(node.node.id, self.item(&node));
                             }
                         }
@@ -212,7 +218,7 @@ impl RemoteTree<'_> {
                     RemoteChange::Node(node) => {
                         let id = node.node.id;
                         if node_paths.contains(id) || nodes.contains_key(&id) {
-                            state.record_times(&node.node);
+                            state.record_node(&node);
                             nodes.insert(id, self.item(&node));
                         }
                     }
@@ -306,7 +312,7 @@ impl RemoteTree<'_> {
     fn list(&self, folders: Vec<Subfolder>, state: &mut RemoteState) -> Result<()> {
         let is_excluded = |path: &[u8], is_folder| self.is_excluded(path, is_folder);
         for (path, node) in list_tree(self.origin, self.folder, folders, &is_excluded)? {
-            state.record_times(&node.node);
+            state.record_node(&node);
             self.record_item(&path, self.item(&node), &mut state.changes);
         }
         Ok(())

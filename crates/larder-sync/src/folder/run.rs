@@ -1,7 +1,7 @@
 //! The main loop of folder sync, which repeats rounds of comparing and syncing until nothing
 //! differs.
 
-use super::conflicts::CONFLICTS_DIR;
+use super::conflicts::{CONFLICTS_DIR, relocate_git_copies};
 use super::content::{ComparedFile, known_chunks};
 use super::filter::{Filter, sync_ignore_file_first};
 use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
@@ -10,6 +10,7 @@ use super::remote::{RemoteState, RemoteTree};
 use super::root::LocalRoot;
 use super::round::Round;
 use super::scan::{Scan, Scanner};
+use super::shared_conflicts::update_server_conflicts;
 use super::summary::{RunTracker, SyncSummary, display_path};
 use super::times::TimesDelay;
 use super::trash::Trash;
@@ -225,6 +226,7 @@ impl FolderSync {
             let commits_before = self.journal.lock().commit_count();
 
             let mut plan = plan(&comparison.rows, round.options);
+            relocate_git_copies(round.root, &comparison.rows, &mut plan);
             let mut deletion_warnings = Vec::new();
             if !comparison.rows.is_empty() {
                 let base_counts = self.journal.lock().counts();
@@ -248,6 +250,7 @@ impl FolderSync {
                     summary.kept = kept;
                     summary.warnings.extend(deletion_warnings);
                 });
+                round.exchange_conflicts(&self.deps.data_dir)?;
                 let is_watched = self.watcher.get().is_some();
                 return round.sync_times(is_watched.then_some(&self.times_delay));
             }
@@ -493,6 +496,8 @@ impl FolderSync {
     /// Records the position reached in the change feed, along with the server changes that are not
     /// synced yet.
     fn save_position(&self, remote: &RemoteState, filter: &Filter) -> Result<()> {
+        update_server_conflicts(&self.deps.data_dir, &remote.conflicts)?;
+
         let mut journal = self.journal.lock();
         let mut records = Vec::new();
         if journal.pair().patterns_hash != filter.hash {

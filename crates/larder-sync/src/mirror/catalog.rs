@@ -522,12 +522,9 @@ impl CatalogOverview for Mirror {
 
 /// Returns true if `op` is local to this device and is never sent to the server.
 fn is_local_only(op: &Op) -> bool {
-    matches!(
-        op,
-        Op::SetRecord { .. }
-            | Op::Lock(_)
-            | Op::Put(_)
-            | Op::Remove { .. }
-            | Op::PurgeHistory { .. }
-    )
+    match op {
+        Op::SetRecord { table, .. } => *table != RawTable::Conflicts,
+        Op::Lock(_) | Op::Put(_) | Op::Remove { .. } | Op::PurgeHistory { .. } => true,
+        _ => false,
+    }
 }

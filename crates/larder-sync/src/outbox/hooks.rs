@@ -1,7 +1,7 @@
 //! Hooks that let a device react to changes that the catalog makes internally, in the middle of an
 //! operation.
 
-use super::{dirty, file_removal, keys, link_counts, queue, times};
+use super::{conflicts, dirty, file_removal, keys, link_counts, queue, times};
 use larder_core::{Location, Node, NodeId, Result};
 use larder_store::catalog::RawTable;
 use larder_store::kv_catalog::{Txn, TxnHooks};
@@ -54,6 +54,7 @@ impl TxnHooks for DeviceHooks {
         if txn.read(&excess)?.is_some() {
             txn.write(excess, None);
         }
+        conflicts::forget(txn, node.id)?;
         file_removal::forget_removal(txn, node.id)?;
         times::forget_server_ctime(txn, node.id)
     }

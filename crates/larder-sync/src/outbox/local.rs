@@ -8,7 +8,7 @@
 //! step needs changes in both places.
 
 use super::queue::QueueState;
-use super::{dirty, file_removal, keys, known_entries, link_counts, queue, rewrite};
+use super::{conflicts, dirty, file_removal, keys, known_entries, link_counts, queue, rewrite};
 use larder_core::{
     Error, Location, MAX_CREATE_XATTRS_BYTES, ManifestRoot, Node, NodeId, NodeWithXattrs,
     OutboxStep, Result,
@@ -44,6 +44,7 @@ pub(crate) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
                 txn.apply_local(op)?;
                 dirty::mark_stale(txn, node)
             }
+            Op::SetRecord { .. } => conflicts::apply_record(txn, op, None),
             _ => txn.apply_local(op),
         };
     };

@@ -10,11 +10,12 @@
 //! - `server_state` applies the server's state to everything that is not dirty. `link_counts` and
 //!   `times` track where nodes differ from the server's, and `known_entries` tracks how much of
 //!   each folder is known.
-//! - `rewrite` replaces an entry after a rejection.
+//! - `rewrite` replaces an entry after a rejection, and `conflicts` shares conflict records.
 //! - `hooks` reacts to the catalog's internal changes, and `keys` defines the storage layout.
 //!
 //! See `docs/design/sync.md`.
 
+mod conflicts;
 mod dirty;
 mod file_removal;
 mod hooks;

@@ -2,7 +2,7 @@
 //! rejection.
 
 use super::queue::QueueState;
-use super::{dirty, file_removal, keys, known_entries, queue, server_state, times};
+use super::{conflicts, dirty, file_removal, keys, known_entries, queue, server_state, times};
 use larder_core::{
     Error, Location, ManifestRoot, Node, NodeId, NodeWithXattrs, OutboxStep, QueuedEntry, Result,
     Timestamp,
@@ -73,13 +73,16 @@ impl Rewrite {
         for (from, to) in merged {
             merge_queued(txn, number, from, *to)?;
         }
-        if let Some((node, from, to)) = moved {
+        if let Some((node, from, to)) = moved.clone() {
             move_queued(txn, number, node, [from, to])?;
         }
         for redirect in redirected {
             redirect_queued(txn, number, redirect)?;
         }
-        records.into_iter().try_for_each(|record| txn.apply(record))
+        for record in records {
+            conflicts::apply_record(txn, record, moved.as_ref())?;
+        }
+        Ok(())
     }
 }
 
@@ -336,7 +339,10 @@ fn move_queued(
         && txn.entry(from.0, &from.1)? == Some(node)
         && txn.is_alive(from.0)?
     {
+        let (old_folder, _) = from;
         txn.rename(from, to, Replace::Nothing)?;
+        // If the node has left its folder, no entry may be left to reset that folder's version.
+        dirty::mark_stale(txn, old_folder)?;
     }
     Ok(())
 }

@@ -4,9 +4,10 @@
 //! `dirty` tracks those changes. A node with local changes keeps its last name even if the server
 //! has removed it, and the mirror is then reconciled with the server later.
 
-use super::{dirty, file_removal, keys, known_entries, link_counts, queue, times};
+use super::{conflicts, dirty, file_removal, keys, known_entries, link_counts, queue, times};
 use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeWithXattrs, Result};
 use larder_device_proto::RemoteChange;
+use larder_drive::conflict::CONFLICT_XATTR;
 use larder_store::catalog::{CatalogChange, RawTable};
 use larder_store::kv_catalog::Txn;
 
@@ -199,6 +200,9 @@ fn apply_xattrs(
             local => local?.as_ref() == Some(&value),
         };
         if !is_same {
+            if name == CONFLICT_XATTR {
+                conflicts::adopt(txn, id, &value)?;
+            }
             txn.put_xattr(id, &name, Some(value));
             is_changed = true;
         }

@@ -2,6 +2,7 @@
 
 mod applications;
 mod changes;
+mod conflicts;
 mod deletions;
 mod faults;
 mod histories;

@@ -54,7 +54,7 @@ fn conflicts_are_listed_and_resolved_as_chosen() {
     let mut two = world.device();
     for (side, content) in [("local", &b"of the other"[..]), ("server", b"of the one")] {
         write_conflicting_changes(&world, &one, &mut two);
-        assert_eq!(conflicts(&one), Vec::<Value>::new());
+        assert!(eventually(|| conflicts(&one).len() == 1));
         let listed = conflicts(&two);
         let [conflict] = &listed[..] else {
             panic!("expected one conflict: {listed:?}")
@@ -92,7 +92,9 @@ fn conflicts_are_listed_and_resolved_as_chosen() {
         assert_eq!(conflicts(&two), Vec::<Value>::new());
     }
     write_conflicting_changes(&world, &one, &mut two);
-    resolve_keeping(&two, "letter.txt", "both");
+    assert!(eventually(|| conflicts(&one).len() == 1));
+    resolve_keeping(&one, "letter.txt", "both");
+    assert!(eventually(|| conflicts(&two).is_empty()));
     assert_eq!((two.names().len(), conflicts(&two).len()), (2, 0));
     let path = two.path("letter.txt").display().to_string();
     let no_conflict = two.env.run(&["conflicts", &path, "--keep", "server"], 30);

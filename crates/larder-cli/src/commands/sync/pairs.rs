@@ -138,6 +138,12 @@ impl SyncPair {
         let is_only_in_history = conflict.copy.is_empty();
         let trash_folder = trash_folder_name(Clock::system().now());
         match keep {
+            Keep::Server | Keep::Local if conflict.path == conflict.copy => {
+                let message = format!("{} has no other version to choose", path.display());
+                return Err(
+                    Error::unsupported(message).with_hint("delete it, or use `--keep both`")
+                );
+            }
             Keep::Server if is_only_in_history => {
                 let message = format!(
                     "the server's content of {} only exists as an earlier version",
@@ -154,7 +160,7 @@ impl SyncPair {
             Keep::Local | Keep::Both => {}
         }
 
-        conflict.delete_record(&self.data)?;
+        conflict.mark_resolved(&self.data)?;
         Ok(self.response(&conflict, Some(keep)))
     }
 
@@ -171,12 +177,13 @@ impl SyncPair {
         } else {
             copy
         };
+        let over = if file == copy { "recovered" } else { "content" };
         let at = time::rfc3339(conflict.found_at);
         ConflictResponse {
             mount: None,
             path: file,
             copy,
-            over: "content".to_owned(),
+            over: over.to_owned(),
             at,
             kept,
         }

@@ -3,8 +3,8 @@
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, commit, tree};
-use larder_core::Timestamp;
-use larder_drive::conflict::{ConflictKind, ConflictSubject};
+use larder_core::{NodeId, Timestamp};
+use larder_drive::conflict::{Conflict, ConflictKind, ConflictSubject};
 use larder_store::catalog::{Attrs, RawTable};
 use larder_store::{Catalog, Op};
 use larder_testkit::Server;
@@ -127,4 +127,91 @@ fn conflicted_file_shows_the_remote_content() {
     one.settle();
     assert_eq!(content("a"), Some(manifest_root(4)));
     assert_eq!(tree(&one.mirror).len(), 2);
+}
+
+/// Brings a device up to date, including folders that it has not listed, and returns its conflicts.
+fn listed(device: &Device) -> Vec<Conflict> {
+    device.settle();
+    tree(&device.mirror);
+    device.mirror.conflicts().expect("records are readable")
+}
+
+/// Saves a file as git and most editors do, by renaming a new file over it.
+fn replace(device: &Device, folder: NodeId, name: &str, content: u8) -> NodeId {
+    let new = device.create_node(folder, "new", Some(content));
+    device
+        .rename((folder, "new"), (folder, name))
+        .expect("the file is renamed");
+    new.expect("the file is created")
+}
+
+#[test]
+fn every_device_lists_a_conflict_until_one_resolves_it() {
+    let server = Server::new();
+    let [one, two] = [Device::new(&server), Device::new(&server)];
+    replace(&one, ROOT, "file", 1);
+    replace(&two, ROOT, "file", 2);
+    one.settle();
+    let recovered = Conflict {
+        ours: replace(&two, ROOT, "other", 3),
+        kind: ConflictKind::Recovered {
+            old_path: "/old".to_owned(),
+        },
+        at: Timestamp(1),
+    };
+    two.run(recovered.record_op())
+        .expect("the conflict is recorded");
+    assert_eq!(listed(&two).len(), 2);
+    assert_eq!(listed(&one), listed(&two));
+
+    // The conflict outlives its original node, even for a device that never knew that node.
+    let saved = replace(&one, ROOT, "file", 4);
+    let conflicts = listed(&one);
+    assert_eq!(conflicts[0].theirs(), saved);
+    let three = Device::new(&server);
+    assert_eq!(listed(&three), conflicts);
+
+    for conflict in conflicts {
+        for device in [&one, &three] {
+            device
+                .run(conflict.delete_op())
+                .expect("the conflict is resolved");
+        }
+    }
+    for device in [&one, &two, &three] {
+        assert_eq!(listed(device), []);
+    }
+}
+
+#[test]
+fn conflict_copies_in_a_git_directory_go_to_its_top() {
+    let server = Server::new();
+    let [one, two] = [Device::new(&server), Device::new(&server)];
+    let create = |parent, name, content| {
+        one.create_node(parent, name, content)
+            .expect("the node is created")
+    };
+    let git = create(ROOT, "repository", None);
+    let [refs, logs, _] = ["refs", "logs", "objects"].map(|name| create(git, name, None));
+    create(git, "HEAD", Some(0));
+    create(refs, "main", Some(0));
+    let log = create(logs, "HEAD", Some(0));
+    one.settle();
+    listed(&two);
+
+    for (device, content) in [(&one, 1), (&two, 2)] {
+        replace(device, refs, "main", content);
+        device.write(log, content).expect("the file is written");
+    }
+    // The second update of the branch cannot be merged into the first one.
+    two.mirror.claim_from(0, 9).expect("outbox is readable");
+    replace(&two, refs, "main", 3);
+    one.settle();
+
+    for device in [&two, &one] {
+        let copies: BTreeSet<NodeId> = listed(device).iter().map(|found| found.ours).collect();
+        let names = ["refs-main (conflict)", "logs-HEAD (conflict)"];
+        assert_eq!(copies, names.map(|name| device.lookup(git, name)).into());
+        assert_eq!(tree(&device.mirror).len(), 9);
+    }
 }

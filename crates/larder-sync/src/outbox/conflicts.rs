@@ -1,0 +1,91 @@
+//! Shares conflict records between devices.
+//!
+//! A record travels in the attribute [`CONFLICT_XATTR`] of its node, so the outbox, the feed and
+//! listings carry it like any other change. [`RawTable::Conflicts`] is the device's index of these
+//! records.
+
+use super::{keys, queue};
+use larder_core::{Location, NodeId, OutboxStep, Result};
+use larder_drive::conflict::{CONFLICT_XATTR, Conflict, ConflictKind, SharedConflict};
+use larder_store::Op;
+use larder_store::catalog::RawTable;
+use larder_store::kv_catalog::Txn;
+
+/// Applies an operation on a record. If it records or resolves a conflict, it is also queued.
+/// `moved` is the node that this commit renamed because its name was taken, with both locations.
+pub(super) fn apply_record(
+    txn: &mut Txn<'_>,
+    op: Op,
+    moved: Option<&(NodeId, Location, Location)>,
+) -> Result<()> {
+    let Op::SetRecord {
+        table: RawTable::Conflicts,
+        key,
+        value,
+    } = &op
+    else {
+        return txn.apply(op);
+    };
+
+    match (value, key.first_chunk()) {
+        (Some(record), _) => {
+            let shared = locate(txn, Conflict::decode(record)?, moved)?;
+            store_and_queue(txn, shared.conflict.ours, Some(shared.encode()))
+        }
+        (None, Some(id)) => store_and_queue(txn, NodeId(u64::from_be_bytes(*id)), None),
+        (None, None) => txn.apply(op),
+    }
+}
+
+/// Adds the location of the original file to a new conflict.
+fn locate(
+    txn: &Txn<'_>,
+    mut conflict: Conflict,
+    moved: Option<&(NodeId, Location, Location)>,
+) -> Result<SharedConflict> {
+    let mut original = None;
+    if let ConflictKind::BothKept { theirs, .. } = conflict.kind {
+        if let Some((_, from, (parent, name))) = moved {
+            original = Some(from.clone());
+            // A later save, which is still queued, may have replaced the node.
+            conflict.ours = txn.entry(*parent, name)?.unwrap_or(conflict.ours);
+        } else if let Some(node) = txn.find_node(theirs)? {
+            original = node.name.map(|name| (node.parent, name));
+        }
+    }
+    Ok(SharedConflict { conflict, original })
+}
+
+fn store_and_queue(txn: &mut Txn<'_>, node: NodeId, record: Option<Vec<u8>>) -> Result<()> {
+    txn.set_record(
+        RawTable::Conflicts,
+        &keys::node_record(node),
+        record.clone(),
+    )?;
+    if txn.find_node(node)?.is_none_or(|node| node.nlink == 0) {
+        return Ok(());
+    }
+
+    // The record gets its own entry, so that its rejection cannot hold back the file's content.
+    let step = OutboxStep::Xattr {
+        node,
+        name: CONFLICT_XATTR.to_vec(),
+        value: Some(record.unwrap_or_default()),
+    };
+    queue::append(txn, vec![step])
+}
+
+/// Updates the index after the server has sent a new `value` for the attribute of `node`.
+pub(super) fn adopt(txn: &mut Txn<'_>, node: NodeId, value: &[u8]) -> Result<()> {
+    let record = SharedConflict::from_xattr(node, value).map(|_| value.to_vec());
+    txn.set_record(RawTable::Conflicts, &keys::node_record(node), record)
+}
+
+/// Removes a node that is being purged from the index.
+pub(super) fn forget(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
+    let key = keys::node_record(node);
+    if txn.record(RawTable::Conflicts, &key)?.is_some() {
+        txn.set_record(RawTable::Conflicts, &key, None)?;
+    }
+    Ok(())
+}
