@@ -98,7 +98,7 @@ test("a paused computer uploads nothing, and its conflict can be resolved on the
   await button(page, "Resume").click();
   await expect(page.getByRole("link", { name: /Budget \(conflict from Laptop/ })).toBeVisible();
   await expectAccessible(page);
-  await button(page, "This device’s").click();
+  await button(page, "The copy").click();
   await expect.poll(() => server.text("Budget.txt")).toBe("of the laptop");
   await expect(page.getByText("changed in two places").first()).toHaveCount(0);
   expectNoFaults(page);

@@ -691,8 +691,8 @@ export const features: FeatureTexts = {
     conflictsCard: {
       title: "An zwei Orten geändert. Welche Datei gilt?",
       note: "Nichts geht verloren: Die andere bleibt als Version oder gelöschte Datei.",
-      copy: "Von diesem Gerät:",
-      keep_local: "Die dieses Geräts",
+      copy: "Konfliktkopie:",
+      keep_local: "Die Kopie",
       keep_server: "Die andere",
       keep_both: "Beide behalten",
     },

@@ -695,8 +695,8 @@ export const features = {
     conflictsCard: {
       title: "Changed in two places. Which version do you want?",
       note: "Nothing is lost: the other one is kept as an earlier version or a deleted file.",
-      copy: "From this device:",
-      keep_local: "This device’s",
+      copy: "Conflict copy:",
+      keep_local: "The copy",
       keep_server: "The other one",
       keep_both: "Keep both",
     },
