@@ -138,3 +138,15 @@ fn the_view_for_links_has_no_trash_at_any_depth() {
         .expect("it is listed");
     assert_eq!((page.items.len(), page.total), (1, 1));
 }
+
+#[test]
+fn search_and_recent_files_omit_the_trash() {
+    let f = trashed_from("album");
+    let search = f.unfiltered.search();
+    let found = search.by_name("x", None, 9).expect("the search works");
+    assert_eq!(found.entries, []);
+
+    let recent = search.recent(9).expect("the files are listed");
+    let paths: Vec<_> = recent.iter().map(|hit| hit.path.to_string()).collect();
+    assert_eq!(paths, ["/taken"]);
+}

@@ -5,7 +5,7 @@
 mod recent;
 
 use crate::Tree;
-use crate::names::{NameIndex, SearchMemory, is_clutter};
+use crate::names::{NameIndex, SearchMemory, is_clutter, is_trash_name};
 use larder_core::{DrivePath, Location, Name, Node, NodeId, Result, existing, stop};
 use recent::RecentFiles;
 use std::sync::Arc;
@@ -101,7 +101,7 @@ impl Search {
 
                 if folder != Some(parent) {
                     folder = Some(parent);
-                    folder_path = existing(self.tree.path_of(parent))?;
+                    folder_path = self.path_outside_trash(parent)?;
                 }
                 if let Some(folder_path) = &folder_path
                     && (wants_clutter || !is_clutter(name.as_bytes()))
@@ -133,7 +133,7 @@ impl Search {
             stop::check()?;
             // A file without a path is deleted or hidden from this caller.
             if let Some(node) = existing(self.tree.node(id))?
-                && let Some(path) = existing(self.tree.path_of(id))?
+                && let Some(path) = self.path_outside_trash(id)?
                 && !path
                     .names()
                     .last()
@@ -143,6 +143,17 @@ impl Search {
             }
         }
         Ok(hits)
+    }
+
+    /// Returns the path of a node, unless the node is deleted, hidden or in a desktop's trash.
+    fn path_outside_trash(&self, id: NodeId) -> Result<Option<DrivePath>> {
+        let path = existing(self.tree.path_of(id))?;
+        Ok(path.filter(|path| {
+            !path
+                .names()
+                .iter()
+                .any(|name| is_trash_name(name.as_bytes()))
+        }))
     }
 }
 
