@@ -47,7 +47,8 @@ pub struct FileVersion {
     /// When this version stopped being current. Null for the current version.
     #[schema(format = DateTime)]
     pub until: Option<String>,
-    /// True if this version stopped being current because it was deleted.
+    /// True if this version stopped being current because it was deleted, and not because another
+    /// file replaced it.
     pub deleted: bool,
     /// The current path of the file, if it has been moved.
     pub now_at: Option<String>,

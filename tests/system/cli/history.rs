@@ -301,8 +301,10 @@ fn status_shows_where_the_space_went_and_versions_can_be_purged() {
         2
     );
     assert!(eventually(|| has_mib([1, 0, 1, 2])), "{}", space());
-    client.ok("PUT", "/dav/home/old", &[], b"another file");
-    let partly = env.run(&["versions", "--purge", "home/old"], 60);
+    let destination = [("Destination", "/dav/home/moved")];
+    client.ok("MOVE", "/dav/home/vm.img", &destination, b"");
+    client.ok("PUT", "/dav/home/vm.img", &[], b"another file");
+    let partly = env.run(&["versions", "--purge", "home/vm.img"], 60);
     assert!(
         partly.code() == 1 && partly.stdout.contains("Kept 1 version of other files"),
         "{partly}"

@@ -159,9 +159,40 @@ fn editors_keep_links_and_stars() {
         for (number, script) in scripts.iter().enumerate() {
             desktop.check_save(&format!("{number}.txt"), script);
         }
+        // No save is listed as a deletion, and emptying the trash keeps the earlier versions.
+        desktop.restore_deleted(0);
+        desktop
+            .world
+            .server_env
+            .run(&["deleted", "--purge"], 60)
+            .ok();
+        for number in 0..scripts.len() {
+            let path = format!("projects/home/files/{}/{number}.txt", desktop.folder);
+            assert_eq!(
+                desktop.api("GET", &format!("{path}?version=1")),
+                "old\n",
+                "{path}"
+            );
+        }
+
         let link = desktop.share("report.txt");
         desktop.run("mv report.txt 2025.txt; echo secret >report.txt");
         assert_eq!(desktop.download(&link, "2025.txt"), "old\n200");
+    });
+}
+
+#[test]
+fn a_restored_version_has_its_link_and_its_star() {
+    on_both_mounts(&["curl"], |desktop| {
+        let link = desktop.share("a.txt");
+        desktop.run("sed -i s/old/new/ a.txt");
+        desktop.run("rm a.txt");
+
+        let path = format!("{}/a.txt", desktop.folder);
+        let restore = ["restore", &format!("home/{path}"), "--version", "1"];
+        desktop.world.server_env.run(&restore, 60).ok();
+        assert_eq!(desktop.download(&link, "a.txt"), "old\n200");
+        assert!(desktop.api("GET", "stars").contains(&path));
     });
 }
 

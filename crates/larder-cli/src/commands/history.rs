@@ -456,9 +456,10 @@ fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
         StoreRequest::Purge { path }.into(),
     )?)?;
     let freed_bytes = collect_garbage(&store)?;
-    let line = format_purged(&count(purged, "item"), freed_bytes);
+    let text = format_purged(&count(purged, "item"), freed_bytes)
+        + "\nFiles that still exist keep their earlier versions: see `larder versions --purge`";
     context.print(
-        &line,
+        &text,
         &json!({ "purged": purged, "freed_bytes": freed_bytes }),
     );
     Ok(ExitCode::SUCCESS)

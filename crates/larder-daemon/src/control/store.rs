@@ -276,8 +276,12 @@ pub fn purge(opened: &OpenDrive, path: Option<&DrivePath>) -> Result<usize> {
         .history()
         .purge_deleted_in(&actor::server(), path)?
     {
-        0 => Err(Error::not_found(format!("nothing was deleted at {path}"))
-            .with_hint("list deleted files with `larder deleted FOLDER`")),
+        0 => Err(
+            Error::not_found(format!("nothing was deleted at {path}")).with_hint(
+                "list deleted files with `larder deleted FOLDER`, or remove the earlier versions \
+                 of a file with `larder versions --purge`",
+            ),
+        ),
         count => Ok(count),
     }
 }

@@ -200,7 +200,7 @@ impl CatalogRecords for FilteredCatalog {
 impl CatalogHistory for FilteredCatalog {
     larder_store::forward_catalog!(this => this.inner;
         versions_page, deleted_page, deletions_at, all_deleted, author_at, next_removed_name, for_each_past_change,
-        removed_names_page, former_names, arrivals
+        removed_names_page, former_names, former_names_in, arrivals
     );
 }
 

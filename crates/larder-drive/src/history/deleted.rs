@@ -1,10 +1,13 @@
 //! Lists deleted entries, per folder or project-wide, and deletes them permanently on request.
 //! Expired history is purged separately, by `drive/purge.rs`.
+//!
+//! No list includes superseded or temporary files (see `saves`).
 
+use super::saves::{MAX_SAVES, Saves};
 use crate::drive::tree::is_concurrent_change;
 use crate::{Actor, History, is_in_tree, retry_on_conflict};
-use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, Result, existing};
-use larder_store::catalog::{Deleted, PAGE_SIZE, paginate};
+use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, Result, Timestamp, existing};
+use larder_store::catalog::{Deleted, PAGE_SIZE, paginate, versions};
 use larder_store::{Durability, Expect, Op};
 
 /// A name that was deleted from a folder.
@@ -52,6 +55,7 @@ impl History<'_> {
             entries: Vec::new(),
             next: None,
         };
+        let mut saves = Saves::new(*self);
         let mut after = after.cloned();
         while page.entries.len() < limit {
             let deletions =
@@ -63,7 +67,9 @@ impl History<'_> {
             after = Some(last.clone());
 
             for deletion in deletions {
-                if let Some(node) = self.deleted_node(&deletion)? {
+                if let Some(node) = self.deleted_node(&deletion)?
+                    && saves.is_listed(&deletion, &node)?
+                {
                     page.entries.push(DeletedEntry { deletion, node });
                 }
             }
@@ -85,6 +91,7 @@ impl History<'_> {
             entries: Vec::new(),
             next: deletions.last().cloned(),
         };
+        let mut saves = Saves::new(*self);
         // Entries are grouped by folder, so each folder is checked only once.
         let mut folder = NodeId::ROOT;
         let mut is_folder_in_tree = true;
@@ -93,7 +100,10 @@ impl History<'_> {
                 folder = deletion.parent;
                 is_folder_in_tree = is_in_tree(self.catalog(), folder)?;
             }
-            if is_folder_in_tree && let Some(node) = self.visible_deleted(&deletion)? {
+            if is_folder_in_tree
+                && let Some(node) = self.visible_deleted(&deletion)?
+                && saves.is_listed(&deletion, &node)?
+            {
                 page.entries.push(DeletedEntry { deletion, node });
             }
         }
@@ -161,12 +171,13 @@ impl History<'_> {
     /// Permanently deletes an entry returned by [`History::deleted_in`]. For a folder, this
     /// includes its contents and everything previously deleted from it. The nodes disappear from
     /// all frontends, even under former paths, and the next garbage collection frees their disk
-    /// space. Files with a hard link elsewhere are kept.
+    /// space. Files with a hard link elsewhere are kept. A file is purged together with the files
+    /// that it has superseded under its last name.
     ///
     /// # Errors
-    /// `NotFound` if the entry has been restored or purged; `Unsupported` for a file that still has
-    /// another name; `Locked` while a reader that started before the deletion may still be using
-    /// it.
+    /// `NotFound` if the entry has been restored or purged, or is an earlier version of a file that
+    /// still exists; `Unsupported` for a file that still has another name; `Locked` while a reader
+    /// that started before the deletion may still be using it.
     pub fn purge_deleted(&self, actor: &Actor, deletion: &Deleted) -> Result<()> {
         // An entry of a desktop's trash is still in the tree, so it has to be deleted first.
         if self.is_trashed(deletion)? {
@@ -186,21 +197,108 @@ impl History<'_> {
             );
             return Err(Error::unsupported(message));
         }
-        let may_be_in_use = self.commits.cap_at_oldest_reader(deletion.at) < deletion.at;
-        if may_be_in_use {
+        let mut saves = Saves::new(*self);
+        if saves.is_version_of_live_file(node.id)? {
+            let message = format!(
+                "{} is an earlier version of a file that still exists",
+                deletion.name
+            );
+            return Err(
+                Error::not_found(message).with_hint("purge the versions of that file instead")
+            );
+        }
+        if self.may_be_in_use(deletion.at) {
             let message = format!("{} may still be in use by a reader", deletion.name);
             return Err(Error::new(ErrorKind::Locked, message).with_hint("try again later"));
         }
 
-        let expect = vec![Expect::Version(node.id, node.version)];
-        let ops = vec![Op::Expire { node: node.id }];
+        let nodes = self.with_superseded(&mut saves, deletion, node)?;
+        self.expire(actor, nodes)
+    }
+
+    /// Returns a deleted node, and the files that it has superseded under its last name.
+    fn with_superseded(
+        &self,
+        saves: &mut Saves<'_>,
+        deletion: &Deleted,
+        node: Node,
+    ) -> Result<Vec<Node>> {
+        let mut nodes = vec![node];
+        for earlier in self.nodes_named(deletion.parent, &deletion.name, deletion.at)? {
+            if saves.is_version_of(earlier.node, deletion.node)?
+                && let Some(earlier) = self.retained_node(earlier.node)?
+                && !self.may_be_in_use(earlier.ctime)
+            {
+                nodes.push(earlier);
+            }
+        }
+        Ok(nodes)
+    }
+
+    /// Permanently deletes up to [`MAX_SAVES`] files that `file` has superseded, under any of its
+    /// names. Returns how many versions those files had.
+    pub(super) fn purge_superseded(&self, actor: &Actor, file: NodeId) -> Result<u64> {
+        // Find all of them first, because each purged file interrupts the series of saves.
+        let mut saves = Saves::new(*self);
+        let mut superseded = Vec::new();
+        for deletion in paginate(|last| self.catalog().all_deleted(last, PAGE_SIZE)) {
+            let deletion = deletion?;
+            if !self.may_be_in_use(deletion.at) && saves.is_version_of(deletion.node, file)? {
+                superseded.push(deletion);
+            }
+            if superseded.len() == MAX_SAVES {
+                break;
+            }
+        }
+
+        let mut count = 0;
+        for batch in superseded.chunks(PAGE_SIZE) {
+            let mut nodes = Vec::new();
+            for deletion in batch {
+                nodes.extend(self.still_deleted(deletion)?);
+            }
+            for node in &nodes {
+                count += 1;
+                for old in versions(self.catalog(), node.id) {
+                    if old?.node.size_bytes() > 0 {
+                        count += 1;
+                    }
+                }
+            }
+            self.expire(actor, nodes)?;
+        }
+        Ok(count)
+    }
+
+    /// Takes deleted nodes out of the history in one commit, provided that they are unchanged.
+    fn expire(&self, actor: &Actor, mut nodes: Vec<Node>) -> Result<()> {
+        nodes.sort_unstable_by_key(|node| node.id);
+        nodes.dedup_by_key(|node| node.id);
+        if nodes.is_empty() {
+            return Ok(());
+        }
+
+        let (expect, ops) = nodes
+            .iter()
+            .map(|node| {
+                (
+                    Expect::Version(node.id, node.version),
+                    Op::Expire { node: node.id },
+                )
+            })
+            .unzip();
         self.commits.commit(actor, expect, ops, Durability::Power)?;
         Ok(())
     }
 
+    /// Returns true if a reader that started before `deleted_at` is still active.
+    fn may_be_in_use(&self, deleted_at: Timestamp) -> bool {
+        self.commits.cap_at_oldest_reader(deleted_at) < deleted_at
+    }
+
     /// Permanently deletes the next 1,000 deleted nodes after `after`, across all folders, in one
     /// commit. Returns the cursor for the next batch, or `None` at the end. Skips nodes that a
-    /// reader may still be using.
+    /// reader may still be using, and earlier versions of files that still exist.
     ///
     /// # Errors
     /// `Unsupported` on a device; catalog errors.
@@ -213,8 +311,8 @@ impl History<'_> {
             .map(|(_, next)| next)
     }
 
-    /// Permanently deletes everything that was deleted at or below `path`, except nodes that a
-    /// reader may still be using. Returns the number of entries, not counting the contents of
+    /// Permanently deletes everything that was deleted at or below `path`, with the exceptions of
+    /// [`History::purge_all_deleted`]. Returns the number of entries, not counting the contents of
     /// deleted folders.
     ///
     /// # Errors
@@ -242,23 +340,28 @@ impl History<'_> {
     ) -> Result<(usize, Option<Deleted>)> {
         retry_on_conflict(is_concurrent_change, || {
             let deletions = self.catalog().all_deleted(after, PAGE_SIZE)?;
-            let mut expect = Vec::new();
-            let mut ops = Vec::new();
+            let mut saves = Saves::new(*self);
+            let mut nodes = Vec::new();
+            let mut count = 0;
             for deletion in &deletions {
-                let may_be_in_use = self.commits.cap_at_oldest_reader(deletion.at) < deletion.at;
-                if !may_be_in_use
+                if !self.may_be_in_use(deletion.at)
                     && let Some(node) = self.visible_deleted(deletion)?
                     && self.was_in(path, deletion)?
+                    && !saves.is_version_of_live_file(node.id)?
                 {
-                    expect.push(Expect::Version(node.id, node.version));
-                    ops.push(Op::Expire { node: node.id });
+                    // Superseded files may have been deleted under another name than `path`.
+                    if path.names().last() == Some(&deletion.name)
+                        && saves.is_listed(deletion, &node)?
+                    {
+                        nodes.extend(self.with_superseded(&mut saves, deletion, node)?);
+                    } else {
+                        nodes.push(node);
+                    }
+                    count += 1;
                 }
             }
 
-            let count = ops.len();
-            if count > 0 {
-                self.commits.commit(actor, expect, ops, Durability::Power)?;
-            }
+            self.expire(actor, nodes)?;
             Ok((count, deletions.last().cloned()))
         })
     }

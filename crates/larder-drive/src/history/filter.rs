@@ -1,7 +1,7 @@
 //! Searches a project's deletions by path, time and author.
 
 use super::deleted::DeletedEntry;
-use crate::desktop_trash::INFO_SUFFIX;
+use super::saves::Saves;
 use crate::{History, is_in_tree};
 use larder_core::{DrivePath, Node, NodeId, Result, Timestamp, existing, stop};
 use larder_store::DirEntry;
@@ -71,6 +71,7 @@ impl DeletionMatch {
 struct DeletionSearch<'a> {
     history: History<'a>,
     filter: &'a ChangeFilter,
+    saves: Saves<'a>,
     /// Cached authors, by commit time.
     authors: HashMap<Timestamp, Author>,
     /// The most recently looked up folder and its path. The path is `None` if the folder is
@@ -83,6 +84,7 @@ impl<'a> DeletionSearch<'a> {
         Self {
             history,
             filter,
+            saves: Saves::new(history),
             authors: HashMap::new(),
             folder: None,
         }
@@ -148,10 +150,7 @@ impl<'a> DeletionSearch<'a> {
     }
 
     fn check_match(&mut self, deletion: Deleted) -> Result<Option<DeletionMatch>> {
-        // Trashing a file on a desktop leaves a deleted `.trashinfo` file behind, which nobody
-        // wants to restore.
-        let is_trash_info = deletion.name.as_bytes().ends_with(INFO_SUFFIX);
-        if is_trash_info || !self.filter.matches_time(deletion.at) {
+        if !self.filter.matches_time(deletion.at) {
             return Ok(None);
         }
         let author = self.author(deletion.at)?;
@@ -165,8 +164,14 @@ impl<'a> DeletionSearch<'a> {
         if !self.filter.matches_path(&deleted_path) {
             return Ok(None);
         }
-        let node = self.history.visible_deleted(&deletion)?;
-        Ok(node.map(|node| DeletionMatch {
+        let Some(node) = self.history.visible_deleted(&deletion)? else {
+            return Ok(None);
+        };
+        if !self.saves.is_listed(&deletion, &node)? {
+            return Ok(None);
+        }
+
+        Ok(Some(DeletionMatch {
             entry: DeletedEntry { deletion, node },
             path: deleted_path,
             author,

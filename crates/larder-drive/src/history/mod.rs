@@ -6,6 +6,7 @@
 //! - `path_nodes` finds the nodes that have or had a path, and `states` bounds how many of their
 //!   states are held in memory.
 //! - `deleted` lists deleted entries, and `past` lists folders as of an earlier time.
+//! - `saves` recognizes the deletions that are only a step of saving a file.
 //! - `restore` restores a single state. `tree` restores the contents of a deleted folder, and
 //!   `rollback` returns a folder's contents to an earlier time. All three commit through `batches`.
 //! - `filter` searches deletions across the project, and `bulk` restores them in bulk.
@@ -26,6 +27,7 @@ mod path_nodes;
 mod problems;
 mod restore;
 mod rollback;
+mod saves;
 mod states;
 mod trashed;
 mod tree;
@@ -207,7 +209,8 @@ impl<'a> History<'a> {
     }
 
     /// Permanently deletes all earlier versions of a file, including those from before it got its
-    /// current path, and returns their number. Takes one commit per 1,000 versions.
+    /// current path and the files that it has superseded, and returns their number. Takes one
+    /// commit per 1,000 versions.
     ///
     /// # Errors
     /// `Invalid` if `file` is not a file; `Unavailable` if the work of this thread is canceled;
@@ -217,7 +220,7 @@ impl<'a> History<'a> {
             return Err(Error::invalid("only the versions of a file can be purged"));
         }
 
-        let mut count = 0;
+        let mut count = self.purge_superseded(actor, file.id)?;
         let mut after = None;
         loop {
             stop::check()?;

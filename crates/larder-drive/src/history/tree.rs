@@ -7,6 +7,7 @@ use crate::{Actor, History};
 use larder_core::{Error, Location, MINUTE_NS, Node, NodeId, OpId, Result, Timestamp, existing};
 use larder_store::Op;
 use larder_store::catalog::{Deleted, NewNode, PAGE_SIZE, XattrMode, paginate};
+use larder_store::kv_catalog::documents;
 
 /// Deletions at most this many nanoseconds apart count as one operation. `rm -r` deletes children
 /// first, and a busy disk may slow it down. Restoring too much does less harm than restoring too
@@ -290,6 +291,11 @@ impl<'a> TreeRestore<'a> {
         } else {
             (state.uid, state.gid)
         };
+
+        // A file that an editor has left as a backup is restored as a copy, with its links.
+        if let Some(op) = documents::restore_as_copy(catalog, state.id, id)? {
+            self.batches.push(op)?;
+        }
 
         let node = NewNode {
             id,

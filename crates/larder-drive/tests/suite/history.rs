@@ -11,6 +11,7 @@ mod past;
 mod point_in_time;
 mod properties;
 mod purged;
+mod saves;
 mod undo;
 mod view;
 

@@ -40,6 +40,10 @@ pub(crate) fn list_on_drive(call: &DriveCall<'_>) -> HandlerResult {
     }
 
     let to_entry = |(state, current_path): (VersionEntry, Option<String>)| {
+        let deleted = match path.names().last() {
+            Some(name) if state.deleted => !drive.history().ended_with_save(&state, name)?,
+            _ => false,
+        };
         Ok(FileVersion {
             number: state.number,
             kind: FileType::from_kind(state.node.kind),
@@ -47,7 +51,7 @@ pub(crate) fn list_on_drive(call: &DriveCall<'_>) -> HandlerResult {
             modified_at: time::rfc3339(state.node.mtime),
             since: time::rfc3339(state.since),
             until: state.until.map(time::rfc3339),
-            deleted: state.deleted,
+            deleted,
             now_at: current_path,
             by: change_author(drive.history().author_at(state.since)?),
         })

@@ -69,6 +69,9 @@ macro_rules! forward_catalog {
     (@former_names $to:tt) => { $crate::forward_catalog! { $to
         former_names(at: &Location, after: Option<&FormerName>, limit: usize) -> Result<Vec<FormerName>>
     } };
+    (@former_names_in $to:tt) => { $crate::forward_catalog! { $to
+        former_names_in(folder: NodeId, limit: usize) -> Result<Vec<FormerName>>
+    } };
     (@arrivals $to:tt) => { $crate::forward_catalog! { $to
         arrivals(at: &Location, after: Option<&Arrival>, limit: usize) -> Result<Vec<Arrival>>
     } };

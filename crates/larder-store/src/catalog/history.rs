@@ -93,6 +93,17 @@ pub struct FormerName {
     pub moved_at: Timestamp,
 }
 
+impl From<Deleted> for FormerName {
+    fn from(deletion: Deleted) -> Self {
+        Self {
+            parent: deletion.parent,
+            name: deletion.name,
+            node: deletion.node,
+            moved_at: deletion.at,
+        }
+    }
+}
+
 /// A page of the names that nodes have lost. See [`CatalogHistory::removed_names_page`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemovedNamesPage {
@@ -210,6 +221,10 @@ pub trait CatalogHistory {
         after: Option<&FormerName>,
         limit: usize,
     ) -> Result<Vec<FormerName>>;
+
+    /// Returns up to `limit` names in a folder that nodes have lost while they lived on under
+    /// another name, in no particular order. These are former names and removed hard links.
+    fn former_names_in(&self, folder: NodeId, limit: usize) -> Result<Vec<FormerName>>;
 
     /// Returns up to `limit` records of existing nodes acquiring a name, oldest first, after
     /// `after`.

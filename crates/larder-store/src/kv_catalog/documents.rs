@@ -3,13 +3,15 @@
 //! Most editors save by replacing a file with a new node. A *document* follows its node through
 //! renames. It passes to another file if the same author gives that file the document's name within
 //! a minute, and the old node is deleted or left with a backup name. Only files that were passed to
-//! [`track`] are followed.
+//! [`track`] are followed. The old node gets the document back if a restore or an undo returns the
+//! node to its name, and the document would otherwise be deleted.
 //!
 //! | key in [`RawTable::Documents`] | value |
 //! |---|---|
 //! | `a` | empty; present once any file is tracked |
 //! | `n` node:8 | `Document` |
 //! | `d` document:8 | id:8 of the current node; without this record, both have the same id |
+//! | `f` node:8 | `FormerDocument` |
 //! | `v` parent:8 name | id:8 of the tracked node that last vacated the name |
 //!
 //! See `docs/decisions/0705-links-follow-documents.md`.
@@ -49,6 +51,16 @@ struct VacatedName {
     /// The file that took the name within the save window, after the node had moved to a name that
     /// does not look like a backup. That file gets the document if the node is then deleted.
     successor: Option<NodeId>,
+}
+
+/// The document that a node has passed on.
+#[derive(Serialize, Deserialize)]
+struct FormerDocument {
+    id: NodeId,
+    /// The last names under which the node held the document.
+    locations: Vec<Location>,
+    /// The [`content_hash`] of the node at that time.
+    content_hash: [u8; 32],
 }
 
 /// Returns the node that currently holds a document. The node may be deleted.
@@ -111,6 +123,21 @@ pub fn track(catalog: &dyn Catalog, node: &Node) -> Result<(NodeId, Vec<Op>)> {
     Ok((id, ops))
 }
 
+/// Returns the operation that lets `copy` get back the document that `original` has passed on, if
+/// there is one. The operation must be committed no later than the copy is created.
+pub fn restore_as_copy(
+    catalog: &dyn Catalog,
+    original: NodeId,
+    copy: NodeId,
+) -> Result<Option<Op>> {
+    let former = catalog.record(TABLE, &former_key(original))?;
+    Ok(former.map(|value| Op::SetRecord {
+        table: TABLE,
+        key: former_key(copy),
+        value: Some(value),
+    }))
+}
+
 /// Updates the documents for the names that a commit has changed.
 pub(super) fn follow_changes(txn: &mut Txn<'_>) -> Result<()> {
     if txn.committed.changes.is_empty() || txn.record(TABLE, ANY_TRACKED)?.is_none() {
@@ -132,6 +159,13 @@ pub(super) fn follow_changes(txn: &mut Txn<'_>) -> Result<()> {
             _ => Ok(()),
         };
         ignore_damage(outcome)?;
+    }
+
+    // An undo may bring the old node back before it removes the new one, so this step comes last.
+    for change in &changes {
+        if let CatalogChange::Linked { parent, name, node } = change {
+            ignore_damage(take_back(txn, *node, (*parent, name.clone())))?;
+        }
     }
 
     txn.committed.changes = changes;
@@ -263,8 +297,14 @@ fn name_taken(
         return Ok(());
     };
 
+    // A file from the history is not a new version, and may never have been shared.
+    let before = txn.node_before(id)?;
+    if before.as_ref().is_some_and(|before| before.nlink == 0) {
+        return Ok(());
+    }
+
     // A new file took the name when it was created, however long it then took to write and upload.
-    let is_new = txn.node_before(id)?.is_none_or(|before| before.draft);
+    let is_new = before.is_none_or(|before| before.draft);
     let is_in_time = is_near(vacated.changed_at, changed_at)
         || (is_new && is_near(vacated.changed_at, file.btime));
     if !is_in_time || vacated.author != txn.author {
@@ -282,6 +322,43 @@ fn name_taken(
     store(txn, previous, &document)
 }
 
+/// Gives node `id` its former document back if the node has returned to `location`, and the
+/// document's current node is no longer in the tree, or is left with a backup name.
+fn take_back(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
+    let Some(bytes) = txn.record(TABLE, &former_key(id))? else {
+        return Ok(());
+    };
+    let former: FormerDocument = keys::decode(&bytes)?;
+    let has_returned =
+        former.locations.contains(&location) && txn.entry(location.0, &location.1)? == Some(id);
+    if !has_returned || load(txn, id)?.is_some() {
+        return Ok(());
+    }
+
+    // A backup that has been edited since holds content that was never shared.
+    let node = match txn.node_before(id)? {
+        Some(before) => before,
+        None => txn.node(id)?,
+    };
+    if content_hash(&node) != former.content_hash {
+        return Ok(());
+    }
+
+    let Some(current) = txn.record(TABLE, &document_key(former.id))? else {
+        return Ok(());
+    };
+    let current = keys::decode_id(&current)?;
+    let current_location = load(txn, current)?.and_then(|document| document.location);
+    let is_backup = current_location.is_some_and(|(_, name)| is_backup_name(&name, &location.1));
+    match txn.is_visible(current) {
+        Ok(true) if !is_backup => Ok(()),
+        Ok(_) => hand_over(txn, former.id, current, id, location),
+        // The current node is in a folder that is being restored.
+        Err(error) if error.kind() == ErrorKind::Unavailable => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
 /// Passes the document `id` from the node `from` to the node `to`, which is at `location`.
 fn hand_over(
     txn: &mut Txn<'_>,
@@ -290,6 +367,21 @@ fn hand_over(
     to: NodeId,
     location: Location,
 ) -> Result<()> {
+    if let Some(document) = load(txn, from)?
+        && let Some(node) = txn.find_node(from)?
+    {
+        let former = FormerDocument {
+            id,
+            locations: document
+                .vacated
+                .into_iter()
+                .map(|vacated| vacated.location)
+                .collect(),
+            content_hash: content_hash(&node),
+        };
+        txn.set_record(TABLE, &former_key(from), Some(keys::encode(&former)))?;
+    }
+
     untrack(txn, from)?;
     txn.set_record(TABLE, &document_key(id), Some(to.0.to_be_bytes().to_vec()))?;
     store(
@@ -303,9 +395,17 @@ fn hand_over(
     )
 }
 
+/// Removes the records of a node that is being purged.
+pub(super) fn forget(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
+    if txn.record(TABLE, &former_key(node))?.is_some() {
+        txn.set_record(TABLE, &former_key(node), None)?;
+    }
+    untrack(txn, node)
+}
+
 /// Stops tracking a node. The `d` record that points at the node stays, because a share link would
 /// otherwise fall back to the document's first node, which may still exist as a backup.
-pub(super) fn untrack(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
+fn untrack(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
     let Some(document) = load(txn, node)? else {
         return Ok(());
     };
@@ -346,8 +446,13 @@ fn changed_at(txn: &Txn<'_>, node: NodeId, index: usize) -> Timestamp {
         .map_or(txn.at, |(_, time)| *time)
 }
 
-fn is_near(a: Timestamp, b: Timestamp) -> bool {
+/// Returns true if two changes are close enough in time to be steps of one save.
+pub fn is_near(a: Timestamp, b: Timestamp) -> bool {
     a.0.abs_diff(b.0) <= SAVE_WINDOW_NS.unsigned_abs()
+}
+
+fn content_hash(node: &Node) -> [u8; 32] {
+    blake3::hash(&keys::encode(&node.content)).into()
 }
 
 fn load(txn: &Txn<'_>, node: NodeId) -> Result<Option<Document>> {
@@ -362,6 +467,10 @@ fn store(txn: &mut Txn<'_>, node: NodeId, document: &Document) -> Result<()> {
 
 fn node_key(node: NodeId) -> Vec<u8> {
     [&b"n"[..], &node.0.to_be_bytes()].concat()
+}
+
+fn former_key(node: NodeId) -> Vec<u8> {
+    [&b"f"[..], &node.0.to_be_bytes()].concat()
 }
 
 fn document_key(document: NodeId) -> Vec<u8> {

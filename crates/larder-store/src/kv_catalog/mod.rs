@@ -494,6 +494,10 @@ impl CatalogHistory for KvCatalog {
         pairs.iter().map(|(_, value)| keys::decode(value)).collect()
     }
 
+    fn former_names_in(&self, folder: NodeId, limit: usize) -> Result<Vec<FormerName>> {
+        queries::former_names_in(&*self.kv, folder, limit)
+    }
+
     fn arrivals(
         &self,
         (parent, name): &Location,

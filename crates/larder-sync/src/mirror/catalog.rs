@@ -506,7 +506,8 @@ impl CatalogRecords for Mirror {
 
 impl CatalogHistory for Mirror {
     larder_store::forward_catalog!(this => this.local();
-        versions_page, deleted_page, deletions_at, next_removed_name, former_names, arrivals
+        versions_page, deleted_page, deletions_at, next_removed_name, former_names,
+        former_names_in, arrivals
     );
 }
 

@@ -159,7 +159,7 @@ impl<S: Catalog> CatalogRecords for Faulty<S> {
 impl<S: Catalog> CatalogHistory for Faulty<S> {
     larder_store::forward_catalog!(this => this.read()?;
         versions_page, deleted_page, deletions_at, all_deleted, author_at, next_removed_name, for_each_past_change,
-        removed_names_page, former_names, arrivals
+        removed_names_page, former_names, former_names_in, arrivals
     );
 }
 

@@ -305,6 +305,10 @@ impl CatalogHistory for PastCatalog {
         Err(present_only_error())
     }
 
+    fn former_names_in(&self, _: NodeId, _: usize) -> Result<Vec<FormerName>> {
+        Ok(Vec::new())
+    }
+
     fn former_names(
         &self,
         _: &Location,

@@ -15,7 +15,7 @@ fn by_user(user: &str) -> ChangeFilter {
 }
 
 impl Fixture {
-    fn deleted_paths(&self, filter: &ChangeFilter) -> Vec<String> {
+    pub(super) fn deleted_paths(&self, filter: &ChangeFilter) -> Vec<String> {
         let mut paths = Vec::new();
         let mut before = None;
         loop {
@@ -71,7 +71,8 @@ fn finds_and_restores_the_deletions_of_a_user_and_can_revert_that() {
     f.advance_secs(3600);
     f.rm("/4");
     f.rm("/a");
-    // For each path, the newest deletion wins.
+    // For each path, the newest deletion wins. Without the pause, the new file would be a save.
+    f.advance_secs(61);
     f.put("/4", "again");
     f.rm("/4");
     assert_eq!(f.deleted_paths(&by_user("ann")), ["/4", "/a", "/4"]);
@@ -142,6 +143,8 @@ fn one_failure_does_not_block_other_restores() {
         f.put(file, "old");
         f.rm(file);
     }
+    // Without the pause, the new file would be a save.
+    f.advance_secs(61);
     f.put("/2", "new");
     let found = f
         .drive

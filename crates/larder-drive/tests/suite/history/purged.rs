@@ -8,7 +8,7 @@ use larder_store::{Durability, Op};
 
 impl Fixture {
     /// Permanently deletes the last entry in a folder's list of deleted names.
-    fn purge_deleted(&self, folder: &str) {
+    pub(super) fn purge_deleted(&self, folder: &str) {
         let page = self
             .drive
             .history()
@@ -45,7 +45,7 @@ impl Fixture {
     }
 
     /// Returns the past and current contents of a path, oldest first.
-    fn contents(&self, text: &str) -> Vec<String> {
+    pub(super) fn contents(&self, text: &str) -> Vec<String> {
         let versions = match self.drive.history().versions(&path(text)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Vec::new(),
             versions => versions.expect("the history is readable"),
@@ -247,6 +247,8 @@ fn purging_all_versions_keeps_the_current_content_and_other_files() {
     f.put("/old", "before the move");
     f.put("/a", "another file");
     f.rm("/a");
+    // Within a minute, the next file with this name would be a new version.
+    f.advance_secs(61);
     f.put("/old", "moved");
     f.mv("/old", "/a");
     // More versions than one commit takes.

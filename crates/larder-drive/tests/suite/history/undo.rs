@@ -9,7 +9,7 @@ use larder_store::{Durability, Op};
 use larder_testkit::scaled;
 use std::time::Duration;
 
-fn by_ben() -> ChangeFilter {
+pub(super) fn by_ben() -> ChangeFilter {
     ChangeFilter {
         user: Some("ben".to_owned()),
         ..ChangeFilter::default()
@@ -26,7 +26,7 @@ fn problem_paths(report: &UndoReport) -> Vec<String> {
 }
 
 impl Fixture {
-    fn undo(&mut self, filter: &ChangeFilter) -> UndoReport {
+    pub(super) fn undo(&mut self, filter: &ChangeFilter) -> UndoReport {
         self.as_user("admin", "server");
         self.advance_secs(1);
         self.drive

@@ -262,7 +262,7 @@ impl Txn<'_> {
             return Ok(());
         }
 
-        documents::ignore_damage(documents::untrack(self, node.id))?;
+        documents::ignore_damage(documents::forget(self, node.id))?;
         self.delete_permanently(&node)
     }
 }

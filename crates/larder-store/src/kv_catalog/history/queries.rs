@@ -29,6 +29,23 @@ pub(in crate::kv_catalog) fn next_removed_name(
     Ok(next)
 }
 
+/// Returns up to `limit` of a folder's former names and removed hard links.
+pub(in crate::kv_catalog) fn former_names_in(
+    kv: &dyn Kv,
+    folder: NodeId,
+    limit: usize,
+) -> Result<Vec<FormerName>> {
+    let mut names = Vec::new();
+    let prefix = keys::history_in_folder(keys::FORMER_NAMES, folder);
+    for (_, value) in kv.scan(&prefix, None, limit)? {
+        names.push(keys::decode(&value)?);
+    }
+    for (_, value) in kv.scan(&keys::unlinked_in_folder(folder), None, limit - names.len())? {
+        names.push(FormerName::from(keys::decode::<Deleted>(&value)?));
+    }
+    Ok(names)
+}
+
 /// Calls `visit` for each change in the history since `since`.
 pub(in crate::kv_catalog) fn visit_past_changes(
     kv: &dyn Kv,

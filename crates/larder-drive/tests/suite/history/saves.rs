@@ -1,0 +1,246 @@
+//! Tests files that editors save by replacing them: such a save is not a deletion, and a file that
+//! comes back has its document, to which links and stars refer.
+
+use super::undo::by_ben;
+use super::{Fixture, path};
+use larder_core::{ErrorKind, NodeId};
+use larder_drive::{ChangeFilter, Destination, RestorePoint};
+use larder_store::catalog::Replace;
+use larder_store::{Durability, Op};
+
+/// Ways to give the file `/a.txt` the content `TEXT`.
+const SAVES: [&str; 7] = [
+    "put /tmp TEXT; mv /tmp /a.txt",
+    "rm /a.txt; put /a.txt TEXT",
+    "put /4913 x; rm /4913; mv /a.txt /a.txt~; put /a.txt TEXT; rm /a.txt~",
+    "put /9F.tmp TEXT; mv /a.txt /~WRL1.tmp; mv /9F.tmp /a.txt; rm /~WRL1.tmp",
+    "mv /a.txt /aside; put /a.txt TEXT; rm /aside",
+    "put /tmp TEXT; ln /a.txt /a.bak; mv /tmp /a.txt; rm /a.bak",
+    "put /.a.txt.swp x; wait; put /b TEXT; wait; mv /b /a.txt; rm /.a.txt.swp",
+];
+
+impl Fixture {
+    fn run_script(&mut self, script: &str) {
+        for step in script.split("; ") {
+            self.advance_secs(1);
+            match step.split(' ').collect::<Vec<_>>()[..] {
+                ["put", file, text] => self.put(file, text),
+                ["rm", file] => self.rm(file),
+                ["mv", from, to] => {
+                    let to = Destination {
+                        to: self.location(to),
+                        replace: Replace::Posix,
+                        expect: Vec::new(),
+                    };
+                    self.drive
+                        .rename(&self.actor, self.location(from), to)
+                        .expect(step);
+                }
+                ["ln", from, to] => {
+                    let (parent, name) = self.location(to);
+                    let ops = vec![Op::Link {
+                        node: self.id(from),
+                        parent,
+                        name,
+                    }];
+                    self.drive
+                        .commit(&self.actor, Vec::new(), ops, Durability::Process)
+                        .expect(step);
+                }
+                ["star", file] => {
+                    let ops = self
+                        .drive
+                        .favorites()
+                        .set_ops("ann", self.id(file), true)
+                        .expect(step);
+                    self.drive
+                        .commit(&self.actor, Vec::new(), ops, Durability::Process)
+                        .expect(step);
+                }
+                ["as", user] => self.as_user(user, "laptop"),
+                ["wait"] => self.advance_secs(3600),
+                _ => panic!("unknown step {step}"),
+            }
+        }
+    }
+
+    /// Returns a drive in which `/a.txt` had the contents 1, 2 and 3, and the file's first node.
+    fn saved_twice(save: &str) -> (Self, NodeId) {
+        let mut f = Fixture::new();
+        f.put("/a.txt", "1");
+        let first = f.id("/a.txt");
+        for text in ["2", "3"] {
+            f.run_script(&format!("{}; wait", save.replace("TEXT", text)));
+        }
+        (f, first)
+    }
+
+    /// Returns the names that were deleted from the root, on which all lists must agree.
+    fn listed_as_deleted(&self) -> String {
+        let names = self.deleted("/");
+        let all = self
+            .drive
+            .history()
+            .all_deleted(None, 99)
+            .expect("the history is readable");
+        assert_eq!(all.entries.len(), names.len());
+        assert_eq!(
+            self.deleted_paths(&ChangeFilter::default()).len(),
+            names.len()
+        );
+        names.join(" ")
+    }
+
+    fn empty_trash(&self, at: &str) {
+        self.drive
+            .history()
+            .purge_deleted_in(&self.actor, &path(at))
+            .expect("the trash is emptied");
+    }
+
+    fn starred_path(&self) -> Option<String> {
+        let stars = self
+            .drive
+            .favorites()
+            .list("ann")
+            .expect("the stars are readable");
+        self.drive
+            .path_of(stars[0])
+            .ok()
+            .map(|path| path.to_string())
+    }
+}
+
+#[test]
+fn versions_of_a_live_file_are_neither_listed_nor_purged_as_deleted() {
+    for save in SAVES {
+        for (then, file) in [("wait", "/a.txt"), ("mv /a.txt /c.txt", "/c.txt")] {
+            let (mut f, first) = Fixture::saved_twice(save);
+            f.run_script(&format!("{then}; put /real x; rm /real"));
+            assert_eq!(f.listed_as_deleted(), "real", "{save}");
+
+            let history = f.drive.history();
+            let deletion = history.find_deletion(first).expect("the node is deleted");
+            let purged = history.purge_deleted(&f.actor, &deletion);
+            assert_eq!(
+                purged.map_err(|error| error.kind()),
+                Err(ErrorKind::NotFound)
+            );
+            f.empty_trash("/");
+            assert_eq!(f.contents("/a.txt"), ["1", "2", "3"], "{save}");
+            assert!(f.contents("/real").is_empty() && f.contents("/.a.txt.swp").is_empty());
+
+            assert_eq!(f.purge_versions(file), 2, "{save}");
+            assert_eq!(f.contents("/a.txt"), ["3"], "{save}");
+        }
+    }
+}
+
+#[test]
+fn a_deleted_file_is_listed_once_and_purged_with_its_versions() {
+    for save in SAVES {
+        for purged_path in [None, Some("/"), Some("/a.txt")] {
+            let (mut f, _) = Fixture::saved_twice(save);
+            f.run_script("rm /a.txt");
+            assert_eq!(f.listed_as_deleted(), "a.txt", "{save}");
+
+            match purged_path {
+                Some(at) => f.empty_trash(at),
+                None => f.purge_deleted("/"),
+            }
+            assert_eq!(f.listed_as_deleted(), "", "{save}");
+            assert!(f.contents("/a.txt").is_empty(), "{save}");
+        }
+    }
+}
+
+#[test]
+fn deletions_that_only_resemble_saves_are_listed() {
+    for (script, expected) in [
+        ("rm /a; wait; put /a 2", "a"),
+        ("rm /a; put /b 2; wait; mv /b /a", "a"),
+        ("rm /a; as ben; put /a 2", "a"),
+        ("mv /a /b; put /a 2; wait; rm /b", "b"),
+        ("mv /a /b; put /a 2; mv /a /c; rm /b", "b"),
+        ("mv /a /a~; rm /a~", "a~"),
+        ("put /sediments 2; rm /sediments", "sediments"),
+    ] {
+        let mut f = Fixture::new();
+        f.run_script(&format!("put /a 1; {script}"));
+        assert_eq!(f.listed_as_deleted(), expected, "{script}");
+    }
+}
+
+#[test]
+fn an_unlisted_file_with_a_temporary_name_can_be_restored() {
+    for (deleted, is_undo) in [("/d/x.tmp", false), ("/d", false), ("/d/x.tmp", true)] {
+        let mut f = Fixture::new();
+        f.mkdir("/d");
+        f.run_script(&format!("put /d/x.tmp real; as ben; rm {deleted}"));
+        assert!(f.deleted("/d").is_empty());
+
+        if is_undo {
+            f.undo(&by_ben());
+        } else {
+            f.restore(deleted, RestorePoint::Latest, None)
+                .expect("the path is restored");
+        }
+        assert_eq!(f.tree()["/d/x.tmp"].as_deref(), Some("real"));
+    }
+}
+
+#[test]
+fn undo_and_restore_bring_a_document_back() {
+    let leaves_backup = "mv /a.txt /a.txt~; put /a.txt TEXT";
+    for save in SAVES.into_iter().chain([leaves_backup]) {
+        for (then, starred) in [
+            ("wait", Some("/a.txt")),
+            ("rm /a.txt", None),
+            ("mv /a.txt /c", Some("/c")),
+        ] {
+            let script = format!("as ben; {save}; wait; {then}; wait");
+            let prepare = || {
+                let mut f = Fixture::new();
+                f.run_script("put /a.txt 1; star /a.txt");
+                let before = f.drive.now();
+                f.run_script(&script);
+                (f, before)
+            };
+
+            let (mut f, _) = prepare();
+            f.undo(&by_ben());
+            assert_eq!(f.starred_path().as_deref(), Some("/a.txt"), "{script}");
+            f.advance_secs(3600);
+            f.drive
+                .history()
+                .revert_last_undo(&f.actor)
+                .expect("the undo is taken back");
+            // If no newer file comes back, the document follows the rename to the backup's name.
+            let backup = (save == leaves_backup).then_some("/a.txt~");
+            assert_eq!(f.starred_path().as_deref(), starred.or(backup), "{script}");
+
+            // A restore leaves a renamed file where it is, with its document.
+            let (f, before) = prepare();
+            f.restore("/", RestorePoint::At(before), None)
+                .expect("the folder is restored");
+            assert_eq!(
+                f.starred_path().as_deref(),
+                starred.or(Some("/a.txt")),
+                "{script}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_document_never_returns_to_content_that_it_did_not_have() {
+    let mut f = Fixture::new();
+    f.run_script("put /a secret; as ben; rm /a; wait; put /a public; star /a");
+    f.undo(&by_ben());
+    assert_eq!(f.tree()["/a"].as_deref(), Some("secret"));
+    assert_eq!(f.starred_path(), None);
+
+    let mut f = Fixture::new();
+    f.run_script("put /a 1; star /a; mv /a /a~; put /a 2; put /a~ secret; rm /a; wait; mv /a~ /a");
+    assert_eq!(f.starred_path(), None);
+}
