@@ -63,8 +63,13 @@ pub struct Share {
     /// allowed.
     pub upload_bytes: Option<u64>,
     /// The link as a URL, or as a path if the server does not know its public URL. Because it
-    /// contains the secret token, it is only returned to its creator. Null for other users.
+    /// contains the secret token, it is only returned to its creator, and only with credentials
+    /// that may create links. Otherwise null.
     pub link: Option<String>,
+    /// True if the link does not work at the moment, because its target is deleted, it has expired
+    /// or has no downloads left, or its creator may no longer share.
+    #[serde(default)]
+    pub inactive: bool,
     /// How many times the link has been opened.
     pub opened: u64,
     /// When the link was last opened, or null if never.

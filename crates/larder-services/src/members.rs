@@ -142,6 +142,24 @@ impl Members {
         self.prepare_member(caller, project, new_member, Precondition::Absent)
     }
 
+    /// Checks that the caller could add `user` to a project that is split from `project`.
+    ///
+    /// # Errors
+    /// As for [`Self::add`].
+    pub fn check_can_add(&self, caller: &Caller, project: &str, user: &str) -> Result<()> {
+        let member = NewMember {
+            user: user.to_owned(),
+            role: Role::Viewer,
+        };
+        match self.add(caller, project, member) {
+            // The prepared commit is dropped.
+            Ok(_) => Ok(()),
+            // The split carries over the existing members.
+            Err(error) if error.kind() == ErrorKind::Exists => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Prepares a commit that gives a user a role. If `precondition` is `Absent`, the user must not
     /// be a member yet.
     fn prepare_member(

@@ -448,6 +448,23 @@ fn parcel_is_deleted_after_its_download() {
 }
 
 #[test]
+fn share_list_shows_the_links_that_reach_a_path() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut owner = server.client();
+    owner.ok("MKCOL", "/dav/home/trip/", &[], b"");
+    put(&mut owner, "/dav/home/trip/a%20b", b"public");
+    put(&mut owner, "/dav/home/diary", b"private");
+    let (created, _) = share(&env, &["home/trip"]);
+
+    let list = |path| env.json(&["share", "list", path], 60);
+    assert_eq!(list("home/trip/a b")[0]["id"], created["id"]);
+    assert_eq!(list("home")[0]["id"], created["id"]);
+    assert_eq!(list("home/diary"), json!([]));
+    server.stop();
+}
+
+#[test]
 fn links_expire_by_default() {
     let env = TestEnv::new();
     let server = env.start();

@@ -7,8 +7,8 @@ use crate::context::CliContext;
 use crate::output::{Fields, Table, count, size};
 use crate::project_path::ProjectPath;
 use clap::{Args, Subcommand};
+use larder_core::Result;
 use larder_core::percent::encoded;
-use larder_core::{Result, Role};
 use larder_rest_proto::{NewShare, Project, Share, ShareKind};
 use larder_services::generate_password;
 use serde_json::{Value, json};
@@ -32,9 +32,12 @@ enum ShareCommand {
     /// device cannot create links that keep working after the device is removed.
     Create(CreateArgs),
     /// List share links
+    ///
+    /// For a file or folder, lists the working links of all members that reach it, including links
+    /// to the folders above it.
     List {
-        /// Project name or ID [default: all projects that you can edit]
-        project: Option<String>,
+        /// Project, or a file or folder in a project [default: all your projects]
+        path: Option<String>,
     },
     /// Revoke a share link
     Revoke {
@@ -89,10 +92,8 @@ impl ShareArgs {
             | ShareCommand::Revoke {
                 project: target, ..
             }
-            | ShareCommand::List {
-                project: Some(target),
-            } => ProjectPath::parse(target)?,
-            ShareCommand::List { project: None } => {
+            | ShareCommand::List { path: Some(target) } => ProjectPath::parse(target)?,
+            ShareCommand::List { path: None } => {
                 list_all(context, &self.server.find(context)?)?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -109,7 +110,12 @@ impl ShareArgs {
                 })?;
             }
             ShareCommand::List { .. } => {
-                let listed = Value::Array(server.list(&shares_path)?);
+                let api_path = if target.path.is_empty() {
+                    shares_path
+                } else {
+                    format!("{shares_path}?path={}", encoded(&target.path))
+                };
+                let listed = Value::Array(server.list(&api_path)?);
                 context.show_entries::<Share>(&listed, |shares| format_shares(shares, &[]))?;
             }
             ShareCommand::Revoke { id, .. } => {
@@ -175,11 +181,10 @@ impl CreateArgs {
     }
 }
 
-/// Prints the links of all projects that the user can edit. The server lists no links of other
-/// projects.
+/// Prints the links of all projects of which the user is a member.
 fn list_all(context: &CliContext, server: &ApiServer) -> Result<()> {
     let mut projects: Vec<Project> = server.list("/api/projects")?;
-    projects.retain(|project| matches!(project.role, Some(Role::Owner | Role::Editor)));
+    projects.retain(|project| project.role.is_some());
     let mut shares = Vec::new();
     for project in &projects {
         shares.extend(
@@ -229,10 +234,14 @@ fn format_shares(shares: &[Share], projects: &[Project]) -> String {
             Some(project) => format!("{} {}", project.name, format_path(share)),
             None => format_path(share),
         };
+        let mut allows = format_permissions(share);
+        if share.inactive {
+            allows += " (inactive)";
+        }
         table.add([
             id.clone(),
             opens,
-            format_permissions(share),
+            allows,
             password.into(),
             format_expiry(share.expires.as_deref()),
             by.clone(),

@@ -57,10 +57,21 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
 pub(crate) fn split(call: &ApiCall) -> HandlerResult {
     let request: ProjectSplit = call.json()?;
     let caller = call.require_caller()?;
+    let project = call.param("project");
+
+    // A split cannot be taken back, so reject it if the step that it prepares would fail.
+    let query = call.query()?;
+    if query.flag("for_invite")? {
+        call.services.invites().check_can_create(caller, project)?;
+    }
+    if let Some(user) = query.non_empty("for_user")? {
+        call.services
+            .members()
+            .check_can_add(caller, project, &user)?;
+    }
+
     run_idempotent(call, |_| {
-        let id = call
-            .services
-            .split_project(caller, call.param("project"), &request)?;
+        let id = call.services.split_project(caller, project, &request)?;
         Ok(Reply::json(
             StatusCode::CREATED,
             &describe(call.services.projects().info(caller, &id)?),

@@ -4,6 +4,7 @@
 use crate::call::ApiCall;
 use crate::conditional_update::denied_as_conflict;
 use crate::create::create;
+use crate::files::parse_path;
 use crate::page::PageRequest;
 use crate::reply::{HandlerResult, Reply};
 use http::StatusCode;
@@ -11,15 +12,27 @@ use larder_core::Result;
 use larder_rest_proto::CreatedShare;
 use larder_services::Prepared;
 
-/// Lists the share links of a project.
+/// Lists the share links of a project, or only those that reach the path in the query.
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let project = call.param("project");
+    let path_text = call.query()?.text("path")?;
+    let path = match &path_text {
+        Some(text) => Some(parse_path("path", text)?),
+        None => None,
+    };
+
     // Read only once, because the service deliberately returns fewer links if their paths are long.
-    PageRequest::unfiltered(call)?.single_read().fill(
-        |after, limit| call.services.shares().list(caller, project, after, limit),
-        Ok,
-    )
+    let shares = call.services.shares();
+    PageRequest::from_call(call, &format!("{path_text:?}"))?
+        .single_read()
+        .fill(
+            |after, limit| match &path {
+                Some(path) => shares.list_reaching(caller, project, path, after, limit),
+                None => shares.list(caller, project, after, limit),
+            },
+            Ok,
+        )
 }
 
 /// Lists the share links that the caller has created, across all projects.

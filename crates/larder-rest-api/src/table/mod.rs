@@ -324,6 +324,18 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
              more people. Share links and stars follow it. An admin must be an owner or editor of \
              the project.",
     )
+    .query(&[
+        (
+            "for_user",
+            Text,
+            "Fail without a change unless the caller may add this user to the new project.",
+        ),
+        (
+            "for_invite",
+            Flag,
+            "Fail without a change unless the caller may invite people to the new project.",
+        ),
+    ])
     .takes::<messages::ProjectSplit>()
     .returns::<messages::Project>(201)
     .as_job(),
@@ -582,8 +594,13 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         invites::remove,
     )
     .summary("Revokes an invitation. Users who have already joined with it remain members."),
-    Endpoint::new("GET", "/api/projects/{project}/shares", SHARE, shares::list)
-        .summary("Lists the share links of a project.")
+    Endpoint::new("GET", "/api/projects/{project}/shares", READ, shares::list)
+        .summary("Lists the share links that the members of a project have created.")
+        .query(&[(
+            "path",
+            Text,
+            "Only the working links that reach this path, including links to folders above it.",
+        )])
         .lists::<messages::Share>(),
     Endpoint::new("POST", "/api/projects/{project}/shares", SHARE, shares::add)
         .summary(

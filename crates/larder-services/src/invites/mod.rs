@@ -68,6 +68,21 @@ impl Invites {
         })
     }
 
+    /// Checks that the caller may invite people to a project, and therefore also to a project that
+    /// is split from it. Returns the project's number.
+    ///
+    /// # Errors
+    /// As for [`Self::create`].
+    pub fn check_can_create(&self, caller: &Caller, project: &str) -> Result<ProjectNumber> {
+        let found = self.access.resolve(caller, project)?;
+        authorize(caller, found.number, found.role, ProjectAction::Manage)?;
+        self.access.check_can_invite(caller, found.number)?;
+        // Otherwise someone with stolen credentials could invite themselves and keep the new
+        // account.
+        self.callers.require_recent_login(caller)?;
+        Ok(found.number)
+    }
+
     /// Prepares an invitation to a project. Returns the invitation and its secret, which is not
     /// stored.
     ///
@@ -82,12 +97,7 @@ impl Invites {
         project: &str,
         request: &NewInvite,
     ) -> Result<Prepared<(InviteRecord, String)>> {
-        let found = self.access.resolve(caller, project)?;
-        authorize(caller, found.number, found.role, ProjectAction::Manage)?;
-        self.access.check_can_invite(caller, found.number)?;
-        // Otherwise someone with stolen credentials could invite themselves and keep the new
-        // account.
-        self.callers.require_recent_login(caller)?;
+        let number = self.check_can_create(caller, project)?;
 
         let expires =
             self.validate_expiry(time::parse_optional("expires", request.expires.as_deref())?)?;
@@ -109,7 +119,7 @@ impl Invites {
         let Versioned {
             version,
             record: project,
-        } = self.records.project(found.number)?;
+        } = self.records.project(number)?;
         if project.is_deleted() {
             return Err(unknown_project());
         }

@@ -1,12 +1,15 @@
-//! Lists share links, either by project or by creator across all projects.
+//! Lists share links, by project, by the path that they reach, or by creator across all projects.
 
 use super::{ShareLinks, incoming, secret_context};
 use crate::access::{ProjectAction, authorize};
 use crate::callers::Caller;
 use crate::records::{LinkVisits, MemberRecord, RecordPage, ShareLink, Versioned, project_range};
-use larder_core::{DrivePath, Result, Role, existing};
+use larder_core::{DrivePath, NodeId, Result, Role, existing, stop};
+use larder_drive::is_in_tree;
 use larder_rest_proto::{Share, time};
+use larder_store::Catalog;
 use larder_store::catalog::{RecordCursor, RecordRange};
+use std::collections::HashSet;
 
 /// A page of share links is cut short once its paths exceed this many bytes in total. A single path
 /// can be 512 KiB.
@@ -27,8 +30,59 @@ impl ShareLinks {
     ) -> Result<RecordPage<Share>> {
         let handle = self
             .access
-            .open_project(caller, project, ProjectAction::Share)?;
+            .open_project(caller, project, ProjectAction::Read)?;
         self.list_range(caller, &project_range(handle.number), after, limit)
+    }
+
+    /// Returns a page of the working links of all members that reach `path`, sorted by ID. These
+    /// are the links to the file or folder itself, and the links that show a folder above it.
+    ///
+    /// # Errors
+    /// Errors from [`authorize`]; `NotFound` for an unknown project or path; store errors.
+    pub fn list_reaching(
+        &self,
+        caller: &Caller,
+        project: &str,
+        path: &DrivePath,
+        after: Option<&RecordCursor>,
+        limit: usize,
+    ) -> Result<RecordPage<Share>> {
+        let handle = self
+            .access
+            .open_project(caller, project, ProjectAction::Read)?;
+        let catalog = handle.drive.catalog();
+        let node = handle.drive.resolve(path)?.id;
+        let folders = folders_above(catalog, node)?;
+
+        let all: Vec<Versioned<ShareLink>> = self
+            .records
+            .all(Some(ShareLink::BY_CREATOR), &project_range(handle.number))?;
+        let mut links = Vec::new();
+        for Versioned { record: link, .. } in all {
+            let target = link.current_node(catalog)?;
+            let reaches = target == node || (link.kind.allows_read() && folders.contains(&target));
+            let is_after_cursor = after.is_none_or(|after| link.id.as_bytes() > &after.0[..]);
+            if reaches && is_after_cursor && self.is_active(&link)? && is_in_tree(catalog, target)?
+            {
+                links.push(link);
+            }
+        }
+
+        let count = links.len();
+        links.sort_unstable_by(|a, b| a.id.cmp(&b.id));
+        links.truncate(limit);
+        let items = self.with_paths(caller, links)?;
+        let next = match items.last() {
+            Some(last) if items.len() < count => Some(RecordCursor(last.id.clone().into_bytes())),
+            _ => None,
+        };
+        Ok(RecordPage { items, next })
+    }
+
+    /// Returns true if a new visitor can use the link, provided that its target exists.
+    fn is_active(&self, link: &ShareLink) -> Result<bool> {
+        let is_used_up = link.downloads_left == Some(0) && !link.kind.allows_upload();
+        Ok(!is_used_up && self.is_live(link)?)
     }
 
     /// Returns a page of the links that the caller has created, across all projects. As with
@@ -146,7 +200,14 @@ impl ShareLinks {
         let path = existing(drive.path_of(id))?;
         let node = existing(drive.node(id))?;
 
-        let decrypted = if link.creator == caller.user {
+        let inactive = path.is_none() || !self.is_active(&link)?;
+
+        // A token that cannot create links must not learn a secret, which would outlive the token.
+        let may_see_secret = link.creator == caller.user
+            && self
+                .access
+                .permits(caller, link.project, ProjectAction::Share)?;
+        let decrypted = if may_see_secret {
             let cipher = self.secrets_key.cipher()?;
             cipher.decrypt(&secret_context(&link.id), &link.encrypted_secret)
         } else {
@@ -173,8 +234,25 @@ impl ShareLinks {
             files: link.max_uploads,
             upload_bytes,
             link: secret.map(|secret| format!("{}/s/{secret}", self.public_url)),
+            inactive,
             opened: visits.as_ref().map_or(0, |visits| visits.record.count),
             last_opened_at: visits.map(|visits| time::rfc3339(visits.record.last_visit_at)),
         })
     }
+}
+
+/// Returns all folders that contain a node at any depth, through any of its hard links.
+fn folders_above(catalog: &dyn Catalog, node: NodeId) -> Result<HashSet<NodeId>> {
+    let mut folders = HashSet::new();
+    let mut pending = vec![node];
+    while let Some(id) = pending.pop() {
+        stop::check()?;
+        for (parent, _) in catalog.names(id)? {
+            let is_new = folders.insert(parent);
+            if is_new {
+                pending.push(parent);
+            }
+        }
+    }
+    Ok(folders)
 }

@@ -35,7 +35,7 @@ use larder_store::catalog::RecordRange;
 use larder_store::kv_catalog::documents;
 use larder_store::{Commit, Durability};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 /// The maximum number of share links per project.
@@ -61,6 +61,9 @@ pub struct ShareLinks {
     received: Mutex<HashMap<String, incoming::Received>>,
     /// What each link has fetched from the backup, by link ID.
     fetch_budgets: Mutex<HashMap<String, Arc<Mutex<fetch_budget::FetchBudget>>>>,
+    /// The IDs of recently revoked one-time links. Their records cannot tell a download that it has
+    /// to stop, because a link that was downloaded is removed in the same way.
+    revoked_parcels: Mutex<VecDeque<String>>,
 }
 
 impl ShareLinks {
@@ -79,6 +82,7 @@ impl ShareLinks {
             upload_locks: KeyedLocks::default(),
             received: Mutex::default(),
             fetch_budgets: Mutex::default(),
+            revoked_parcels: Mutex::default(),
         })
     }
 
@@ -219,7 +223,7 @@ impl ShareLinks {
             changes.audit(share_event(&link.record, caller, "share-removed"));
             if link.record.is_parcel() {
                 // `remove_expired` later removes the link together with its file.
-                self.expire_parcel(&link.record)?;
+                self.revoke_parcel(&link.record)?;
                 return self.records.commit(changes);
             }
             self.remove_links(changes, link.record.project, &[link])

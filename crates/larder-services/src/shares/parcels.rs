@@ -16,6 +16,10 @@ use std::time::Duration;
 /// The default lifetime of a one-time link, in nanoseconds.
 pub(super) const PARCEL_LIFETIME_NS: i64 = HOUR_NS;
 
+/// The maximum number of revoked one-time links that are remembered. A download notices the
+/// revocation as soon as it is committed, so only the most recent ones matter.
+const MAX_REVOKED_PARCELS: usize = 1000;
+
 /// Checks that a file can be shared as a one-time link. Files created more than an hour ago are
 /// rejected, because they were not uploaded for this purpose and may be the only copy.
 pub(super) fn check_parcel_file(file: &Node, downloads: Option<u64>, now: Timestamp) -> Result<()> {
@@ -32,6 +36,16 @@ pub(super) fn check_parcel_file(file: &Node, downloads: Option<u64>, now: Timest
 }
 
 impl ShareLinks {
+    /// Expires a one-time link, and aborts its downloads.
+    pub(super) fn revoke_parcel(&self, link: &ShareLink) -> Result<()> {
+        let mut revoked = self.revoked_parcels.lock();
+        revoked.push_front(link.id.clone());
+        revoked.truncate(MAX_REVOKED_PARCELS);
+        drop(revoked);
+
+        self.expire_parcel(link)
+    }
+
     /// Expires a one-time link immediately, because it was downloaded or revoked.
     /// [`ShareLinks::remove_expired`] then cleans up.
     pub fn expire_parcel(&self, link: &ShareLink) -> Result<()> {

@@ -122,11 +122,13 @@ impl ShareLinks {
     /// Repeats the permission check during a long request. Returns true if the link still exists
     /// and its creator may still share the project's files.
     ///
-    /// If a record cannot be read, the link is assumed to be valid. One-time links always pass,
-    /// because they expire while their last bytes are in flight and cannot be downloaded again.
+    /// If a record cannot be read, the link is assumed to be valid. A one-time link passes until
+    /// it is revoked, because it expires while its last bytes are in flight and cannot be
+    /// downloaded again.
     pub fn is_still_valid(&self, link: &ShareLink) -> bool {
         if link.is_parcel() {
-            return true;
+            let is_revoked = self.revoked_parcels.lock().contains(&link.id);
+            return !is_revoked && self.creator_may_share(link).unwrap_or(true);
         }
         match self.live_share(&link.key) {
             Ok(found) => found.is_some(),
@@ -140,19 +142,23 @@ impl ShareLinks {
         let Some(Versioned { record: link, .. }) = found else {
             return Ok(None);
         };
-        if link
+        Ok(self.is_live(&link)?.then_some(link))
+    }
+
+    /// Returns true if the link has not expired, and its creator may still share.
+    pub(super) fn is_live(&self, link: &ShareLink) -> Result<bool> {
+        let has_expired = link
             .expires
-            .is_some_and(|expires_at| expires_at <= self.records.latest_now())
-        {
-            return Ok(None);
-        }
+            .is_some_and(|expires_at| expires_at <= self.records.latest_now());
+        Ok(!has_expired && self.creator_may_share(link)?)
+    }
+
+    fn creator_may_share(&self, link: &ShareLink) -> Result<bool> {
         if self.callers.active_account(&link.creator)?.is_none() {
-            return Ok(None);
+            return Ok(false);
         }
-        let may_share =
-            self.access
-                .permits_user(&link.creator, link.project, ProjectAction::Share)?;
-        Ok(may_share.then_some(link))
+        self.access
+            .permits_user(&link.creator, link.project, ProjectAction::Share)
     }
 
     /// Returns true if `password` is correct or the link has no password. Verification takes as

@@ -9,8 +9,8 @@ use larder_core::{DrivePath, ErrorCode, ErrorKind, Name, NodeId, Result, Role, T
 use larder_drive::{Actor, Drive, Frontend, WriteTarget};
 use larder_rest_proto::time::rfc3339;
 use larder_services::{
-    Caller, NewShare, ProjectAction, ProjectRecord, ServerRole, Services, ShareKind, ShareLink,
-    ShareTarget, ShareUpdate, UserChange, retry,
+    Caller, NewShare, ProjectAction, ProjectRecord, Scopes, ServerRole, Services, ShareKind,
+    ShareLink, ShareTarget, ShareUpdate, UserChange, retry,
 };
 use larder_store::catalog::{RecordTable, Unlink};
 use larder_store::{Durability, Op};
@@ -1107,4 +1107,93 @@ fn links_have_a_budget_for_offloaded_files() {
     assert_eq!(error_kind(reader.read(0, 5)), ErrorKind::RateLimited);
     store.clock.advance(29 * DAY);
     reader.read(0, 5).expect("a new period has started");
+}
+
+#[test]
+fn every_member_sees_the_links_that_reach_a_path_but_not_their_secrets() -> Result<()> {
+    let Fixture {
+        services,
+        ann,
+        project,
+        drive,
+        ..
+    } = fixture();
+    let [ben, vic] = users(&services, ["ben", "vic"]);
+    set_role(&services, &ann, &project, "ben", Role::Editor)?;
+    set_role(&services, &ann, &project, "vic", Role::Viewer)?;
+    let parent = drive
+        .make_folder(&actor(), NodeId::ROOT, name("d"), 0o755)?
+        .id;
+    let node = drive.resolve(&DrivePath::parse("a")?)?.id;
+    let hard_link = Op::Link {
+        node,
+        parent,
+        name: name("same"),
+    };
+    drive.commit(&actor(), Vec::new(), vec![hard_link], Durability::Process)?;
+
+    let inbox = NewShare {
+        kind: Some(ShareKind::Upload),
+        ..new_share("")
+    };
+    create_link(&services, &ann, &project, &inbox)?;
+    create_link(&services, &ann, &project, &new_share("d"))?;
+    create_link(&services, &ben, &project, &new_share("a"))?;
+
+    // Returns the creator of each link, followed by `+` if the caller gets the secret.
+    let reaching = |caller: &Caller, path: &str| -> Result<String> {
+        let path = DrivePath::parse(path)?;
+        let mut found = Vec::new();
+        let mut after = None;
+        loop {
+            let page =
+                services
+                    .shares()
+                    .list_reaching(caller, &project, &path, after.as_ref(), 1)?;
+            for share in page.items {
+                found.push(share.by + if share.link.is_some() { "+" } else { "" });
+            }
+            after = page.next;
+            if after.is_none() {
+                found.sort();
+                return Ok(found.join(" "));
+            }
+        }
+    };
+    assert_eq!(reaching(&ann, "d/same")?, "ann+ ben");
+    assert_eq!(reaching(&ben, "a")?, "ann ben+");
+    assert_eq!(reaching(&vic, "a")?, "ann ben");
+    assert_eq!(reaching(&vic, "/")?, "ann");
+    assert_eq!(reaching(&vic, "b")?, "", "an upload link shows no files");
+
+    let mut token = ann.clone();
+    token.scopes = Scopes::Write;
+    assert_eq!(reaching(&token, "a")?, "ann ben");
+    set_role(&services, &ann, &project, "ben", Role::Viewer)?;
+    assert_eq!(reaching(&vic, "a")?, "ann");
+    Ok(())
+}
+
+#[test]
+fn download_of_a_parcel_outlives_its_expiry_but_not_its_revocation() -> Result<()> {
+    let Fixture {
+        services,
+        ann,
+        project,
+        ..
+    } = fixture();
+    let parcel = |path| NewShare {
+        parcel: Some(true),
+        ..new_share(path)
+    };
+    let (downloaded, _) = create_link(&services, &ann, &project, &parcel("a"))?;
+    let (revoked, _) = create_link(&services, &ann, &project, &parcel("b"))?;
+
+    let shares = services.shares();
+    shares.expire_parcel(&downloaded)?;
+    shares.remove(&ann, &project, &revoked.id)?;
+    shares.remove_expired()?;
+    assert!(shares.is_still_valid(&downloaded));
+    assert!(!shares.is_still_valid(&revoked));
+    Ok(())
 }

@@ -160,7 +160,7 @@ const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/projects/{project}/invites", MANAGE),
     ("POST /api/projects/{project}/invites", RECENT_OWNER),
     ("DELETE /api/projects/{project}/invites/{id}", MANAGE),
-    ("GET /api/projects/{project}/shares", SHARE),
+    ("GET /api/projects/{project}/shares", READ_FILES),
     ("POST /api/projects/{project}/shares", SHARE),
     (
         "GET /api/shares",
@@ -547,4 +547,34 @@ fn api_docs_load_no_external_resources() {
     );
     wrong.assert_problem(405, "unsupported");
     assert_eq!(wrong.header("allow"), Some("GET, POST"));
+}
+
+#[test]
+fn a_split_changes_nothing_if_the_step_that_it_prepares_would_fail() {
+    let world = World::new();
+    let People {
+        project,
+        owner,
+        viewer,
+        ..
+    } = People::new(&world);
+    let mkdir = json!({ "deltas": [{ "op": "mkdir", "path": "trip" }] });
+    ok(
+        &world,
+        &owner,
+        &format!("POST /api/projects/{project}/changes"),
+        mkdir,
+    );
+
+    let session = aged_session(&world, &owner, HOUR_NS);
+    let split = |query: &str| {
+        let line = format!("POST /api/projects/{project}/split?{query}");
+        send(&world, Ok(&session), &line, &[], &json!({ "path": "trip" }))
+    };
+    assert_eq!(
+        split("for_invite=true").json()["code"],
+        "recent-login-required"
+    );
+    assert_eq!(split("for_user=nobody").json()["code"], "user-not-found");
+    assert_eq!(split(&format!("for_user={}", viewer.user)).status, 201);
 }
