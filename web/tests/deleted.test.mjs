@@ -154,7 +154,7 @@ test("the changes of one device can be previewed and undone by keyboard, and the
   expectNoFaults(page);
 });
 
-test("a group lists the newest file first and temporary files last, and restores the newest", async ({
+test("a group omits saves and temporary files, and its undo lists what it skips", async ({
   server,
   openDeleted,
 }) => {
@@ -163,21 +163,26 @@ test("a group lists the newest file first and temporary files last, and restores
     ["notes.txt", "old and long"],
     ["notes.txt", "new"],
     ["4913", ""],
+    ["taken.txt", "mine"],
     [".notes.txt.swp", "swap"],
   ];
   for (const [name, body] of files) {
-    await server.send("PUT", `/dav/private/${name}`, { by, body });
-    await server.send("DELETE", `/dav/private/${name}`, { by });
+    await server.send("PUT", `/dav/home/${name}`, { by, body });
+    await server.send("DELETE", `/dav/home/${name}`, { by });
   }
+  await server.put("taken.txt", "from someone else");
   const page = await openDeleted(by);
-  const group = page.getByRole("region", { name: "4 files deleted by you" });
-  await group.getByText("1 more").click();
-  await expect(group.getByRole("list")).toHaveText(/^notes\.txt.*3 B.*12 B.*\.swp.*4913/s, {
-    useInnerText: true,
-  });
+  const group = page.getByRole("region", { name: "2 files deleted by you" });
   await group.getByRole("button", { name: "Undo this" }).click();
-  await expect(page.getByText("Restored 3 items")).toBeVisible();
-  await expect
-    .poll(async () => (await server.send("GET", "/dav/private/notes.txt", { by })).text())
-    .toBe("new");
+  await expect(page.getByRole("list", { name: "1 item skipped" })).toHaveText(/^taken\.txt Another file/);
+  await closeWithEscape(page);
+  await expect(page.getByText("Restored “notes.txt”")).toBeVisible();
+  await expect.poll(() => server.text("notes.txt")).toBe("new");
+
+  // The details pane shows only the versions that did not end with a deletion.
+  const { items } = await server.json("/api/projects/home/versions?path=notes.txt");
+  expect(items.map(({ size, deleted }) => [size, deleted])).toEqual([
+    [3, false],
+    [12, false],
+  ]);
 });

@@ -5,7 +5,7 @@ import { refresh } from "../api/events";
 import type { DeletedFile, Project } from "../api/types";
 import { showToast } from "../components/toasts";
 import { reportSkipped, revertLastUndo, type Skipped } from "../history/result";
-import { itemProblem } from "../files/changes";
+import { nameOf } from "../files/paths";
 import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().deleted.deletions;
@@ -92,6 +92,7 @@ export async function restore(deletions: Deletion[]) {
   const restored: string[] = [];
   const problems: Skipped["problems"] = [];
   let count = 0;
+  let restoredPath = "";
   for (const project of new Set(deletions.map((deletion) => deletion.project))) {
     const inProject = deletions.filter((deletion) => deletion.project === project);
     // If a path was deleted more than once, restore its latest state.
@@ -101,14 +102,15 @@ export async function restore(deletions: Deletion[]) {
       body: { ids: [...newest.values()] },
     });
     count += response.restored;
+    restoredPath = response.paths[0] ?? restoredPath;
     problems.push(...response.problems);
     if (response.restored) restored.push(project);
   }
   refresh();
-  const problemText = problems.length
-    ? texts().problems(problems.length, itemProblem(problems[0]!).message)
-    : "";
-  showToast(texts().restored(count, deletions[0]!.name) + problemText, async () => {
+  reportSkipped(featureTexts().history.result.partlyRestored, { problems, problem_count: problems.length });
+  if (count === 0) return;
+
+  showToast(texts().restored(count, nameOf(restoredPath)), async () => {
     const skipped: Skipped = { problems: [], problem_count: 0 };
     for (const project of restored) {
       const result = await revertLastUndo(project);

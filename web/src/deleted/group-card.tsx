@@ -32,11 +32,6 @@ const MEDIA_TYPES: [RegExp, string][] = [
 ];
 const typeByName = (name: string) => MEDIA_TYPES.find(([extension]) => extension.test(name))?.[1] ?? null;
 
-/** Swap, backup and lock files of Vim, Emacs, sed, GNOME and office suites. Vim creates `4913` as a probe. */
-const TEMPORARY_NAME =
-  /^(\..+\.sw[a-px]x?|4913|sed\w{6}|#.+#|.+(~|\.tmp)|(\.#|~\$|\.~lock\.|\.goutputstream-).+)$/;
-const isTemporary = ({ type, name }: Deletion) => type !== "folder" && TEMPORARY_NAME.test(name);
-
 const INITIAL_ROWS = 3;
 const ROWS_PER_CLICK = 100;
 
@@ -61,8 +56,6 @@ interface CardProps {
 
 export function GroupCard(props: CardProps) {
   const [rowCount, setRowCount] = createSignal(INITIAL_ROWS);
-  // The sort is stable, so the newest deletions stay first.
-  const rows = () => props.group.toSorted((a, b) => Number(isTemporary(a)) - Number(isTemporary(b)));
   const bytes = () => props.group.reduce((sum, item) => sum + item.size, 0);
   const details = () => [
     formatDateTime(props.group[0].deleted_at),
@@ -102,7 +95,7 @@ export function GroupCard(props: CardProps) {
         </Show>
       </header>
       <ul>
-        <For each={rows().slice(0, rowCount())}>
+        <For each={props.group.slice(0, rowCount())}>
           {(item) => <DeletedRow item={item} onPurged={props.onPurged} />}
         </For>
         <Show when={props.group.length > rowCount()}>

@@ -35,7 +35,7 @@ export interface Change {
 type Result = Schemas["FileResult"];
 
 /** Explains why one item of a batch failed. */
-export function itemProblem({ code, message }: { code: string; message: string }): Problem {
+function itemProblem({ code, message }: { code: string; message: string }): Problem {
   return Problem.from(409, { code, detail: message });
 }
 
