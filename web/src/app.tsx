@@ -29,7 +29,7 @@ import { LoginDialog, LoginPage } from "./session/login";
 import { showWelcome } from "./people/welcome";
 import { me, server } from "./session/session";
 import { loadPreferences } from "./settings/preferences";
-import { loadLinks } from "./sharing/links";
+import { watchLinks } from "./sharing/project-links";
 import { loadStars } from "./starred/stars";
 import { onEvents } from "./api/events";
 
@@ -95,8 +95,9 @@ export function App() {
 
 function Page() {
   onMount(() => attempt(async () => (projects().length || (await loadProjects()), showWelcome())));
-  onMount(() => attempt(async () => void (await Promise.all([loadLinks(), loadStars(), loadPreferences()]))));
+  onMount(() => attempt(async () => void (await Promise.all([loadStars(), loadPreferences()]))));
   onMount(() => attempt(recoverDrafts));
+  watchLinks();
   // The server requests a reload when someone shares a project with the user, or changes the user's role.
   onCleanup(onEvents((events) => events ?? loadProjects().catch(() => {})));
   createEffect(() => {

@@ -2,7 +2,7 @@
 
 import { expect } from "@playwright/test";
 import { expectAccessible, expectNoFaults } from "./assertions.mjs";
-import { closeWithEscape } from "./browser.mjs";
+import { closeWithEscape, routeFirst } from "./browser.mjs";
 import { test as base } from "./fixtures.mjs";
 import { button, link } from "./locators.mjs";
 
@@ -53,6 +53,28 @@ test("a person gets one folder of a private project, and its link keeps working 
   await expect(page.getByText("deleted by Ben Berg")).toBeVisible();
   expectNoFaults(page);
   expectNoFaults(other);
+});
+
+test("a folder stays in place if the password prompt for an invitation is closed", async ({
+  server,
+  anna,
+  openAs,
+}) => {
+  await server.send("MKCOL", "/dav/private/Trip", { by: anna });
+  const page = await openAs(anna, "/p/private", { hasWorker: false });
+  // This is the server's response to a session that is older than 10 minutes.
+  await routeFirst(page, /split\?for_invite=true/, (route) =>
+    route.fulfill({ status: 403, json: { code: "recent-login-required" } }),
+  );
+  await button(page, "More for Trip").click();
+  await page.getByRole("menuitem", { name: "Share" }).click();
+  await button(page, "Share this folder with a person").click();
+  await button(page, "Copy invitation link").click();
+  await button(page.getByRole("dialog", { name: "Log in" }), "Close").click();
+  await expect(page.getByText("Nothing was changed.")).toBeVisible();
+
+  await button(page, "Copy invitation link").click();
+  await expect(page.getByText("the person you’re inviting")).toBeVisible();
 });
 
 test("the project page asks before it changes rights, and renames and deletes", async ({

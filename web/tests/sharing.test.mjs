@@ -81,6 +81,57 @@ test("a link can be created with one click, restricted and revoked @gate", async
   expectNoFaults(guest, { except: /40[134]/ });
 });
 
+test("members see the links of others and of parent folders, and an owner revokes them", async ({
+  server,
+  anna,
+  ben,
+  openAs,
+}) => {
+  const share = async (by, path) =>
+    (await server.send("POST", "/api/projects/home/shares", { by, body: { path } })).json();
+  await share(server.admin, "Site photos");
+  const { token } = await share(anna, "Site photos/front.txt");
+  await share(anna, "Site photos/front.txt");
+  await server.put("Site photos/back.txt");
+  const openShare = async (page) => {
+    await page.getByRole("button", { name: "More for front.txt" }).click();
+    await page.getByRole("menuitem", { name: "Share" }).click();
+    return page.getByRole("region", { name: "Other links" });
+  };
+
+  const editor = await openAs(ben, "/p/home/Site%20photos", { size: "phone", scheme: "dark" });
+  for (const name of ["Link", "Folder link"])
+    await expect(editor.getByRole("img", { name, exact: true })).toBeVisible();
+  const seen = await openShare(editor);
+  await expect(editor.getByText("Off, but other links still work.")).toBeVisible();
+  await expect(seen.getByRole("listitem")).toHaveCount(3);
+  await expect(seen.getByRole("button")).toHaveCount(0);
+  await expectAccessible(editor);
+
+  const page = await openAs(anna, "/p/home/Site%20photos");
+  const revoke = async (path) => {
+    await page.getByRole("button", { name: `Revoke: ${path}`, exact: true }).press("Enter");
+    await page.getByRole("button", { name: "Revoke", exact: true }).press("Enter");
+  };
+  const others = await openShare(page);
+  await page.getByRole("switch", { checked: true }).click();
+  await expect(page.getByRole("switch")).not.toBeChecked();
+  await expect(others.getByRole("listitem")).toHaveCount(2);
+  await revoke("Site photos/front.txt");
+  await expect(others.getByRole("listitem")).toHaveText([/Site photos.*Created by admin/]);
+  expect((await fetch(`${server.url}/s/${token}`)).status).toBe(404);
+  await closeWithEscape(page);
+
+  await page.goto(`${server.url}/projects/home`);
+  await revoke("Site photos");
+  await expect(page.getByText("Nothing in this project is shared with a link.")).toBeVisible();
+  await page.goBack();
+  await openShare(page);
+  await expect(page.getByText("Only members of the project can open this.")).toBeVisible();
+  expectNoFaults(page);
+  expectNoFaults(editor);
+});
+
 /** Chooses *Send* in a file's menu, and returns the link that was copied. */
 async function send(page, name) {
   await page.getByRole("button", { name: `More for ${name}` }).click();
@@ -121,7 +172,7 @@ test("a one-time link is listed and revoked separately from the file's ordinary 
   const oneTime = await send(page, "offer.txt");
   await page.getByRole("button", { name: "More for offer.txt" }).click();
   await page.getByRole("menuitem", { name: "Share" }).click();
-  await expect(page.getByText("a link with a download limit still works")).toBeVisible();
+  await expect(page.getByText("Off, but other links still work.")).toBeVisible();
   await page.getByRole("switch", { checked: false }).click();
   await expect(page.getByText("Link copied. It expires on")).toBeVisible();
   const ordinary = await copied(page);

@@ -120,7 +120,7 @@ export const core: CoreTexts = {
       on: (device) => `Auf ${device}`,
       seen: (time) => `, zuletzt da: ${time}`,
     },
-    badges: { link: "Link", star: "Markiert" },
+    badges: { link: "Link", folderLink: "Ordner-Link", star: "Markiert" },
     dropZone: { drop: (folder) => `Loslassen, um sie in „${folder}“ abzulegen` },
   },
 
@@ -215,6 +215,7 @@ export const core: CoreTexts = {
       "link-traffic-limit": "Das Datenvolumen dieses Links ist aufgebraucht. Bitte um einen neuen.",
       "user-not-found": "Niemand hat diesen Namen. Prüfe deine Eingabe.",
       "already-member": "Diese Person ist schon Mitglied.",
+      "recent-login-required": "Versuche es noch einmal und melde dich zur Bestätigung an.",
       "last-owner": "Jedes Projekt braucht einen Besitzer. Wähle zuerst einen anderen.",
     },
   },
@@ -561,7 +562,6 @@ export const features: FeatureTexts = {
     deletions: {
       restored: (n, name) =>
         n === 1 ? `„${name}“ wiederhergestellt` : `${formatNumber(n)} Elemente wiederhergestellt`,
-      problems: (n, what) => ` ${formatNumber(n)} bleiben gelöscht: ${what}.`,
       purged: (n, name) =>
         n === 1 ? `„${name}“ ist endgültig gelöscht` : `${formatNumber(n)} Elemente sind endgültig gelöscht`,
     },
@@ -971,12 +971,14 @@ export const features: FeatureTexts = {
       folderTitle: (folder) => `„${folder}“ mit einer Person teilen`,
       becomesProject: (project) =>
         `Dieser Ordner wird aus „${project}“ herausgelöst und zu einem eigenen Projekt. Wen du hinzufügst, sieht nur diesen Ordner.`,
-      keepsAccess: "Wer jetzt Zugriff hat, behält ihn. Links und Sterne funktionieren weiter.",
+      keepsAccess:
+        "Alle Mitglieder behalten ihren Zugriff. Sterne und Links funktionieren weiter, aber ein Link zu einem übergeordneten Ordner enthält diesen nicht mehr.",
+      needsLogin: "Nichts wurde geändert. Versuche es noch einmal und bestätige, dass du es bist.",
       devices: (project) =>
         `Der Ordner verschwindet von Geräten und Apps, die nur „${project}“ nutzen. Füge dort das neue Projekt hinzu.`,
       homeMount:
         "Das gilt auch für ~/Larder auf dem Server. Dieser Befehl zeigt alle deine Projekte in ~/Shared:",
-      history: (project) => `Frühere Versionen bleiben in „${project}“, bei den gelöschten Dateien.`,
+      history: (project) => `Frühere Versionen bleiben im Verlauf von „${project}“.`,
       everything: (project) => `Wen du hinzufügst, sieht alles in „${project}“.`,
       share: "Teilen",
       moving: "Der Ordner wird zum Projekt …",
@@ -1015,6 +1017,9 @@ export const features: FeatureTexts = {
       missing: "Dieses Projekt wurde gelöscht, oder du bist kein Mitglied",
       files: "Dateien zeigen",
       members: "Mitglieder",
+      links: "Links",
+      linksNote: "Die Links aller Mitglieder. Sie geben Zugriff ohne Konto.",
+      noLinks: "Nichts in diesem Projekt ist per Link geteilt.",
       membersNote: "Mitglieder sehen jede Datei in diesem Projekt.",
       invite: "Einladen",
       roleTitle: "Zugriff ändern?",
@@ -1392,6 +1397,16 @@ export const features: FeatureTexts = {
       never: "Nie",
       days: (n) => (n === 1 ? "In 1 Tag" : n === 365 ? "In einem Jahr" : `In ${n} Tagen`),
     },
+    linksCard: {
+      byYou: "Von dir erstellt",
+      by: (name) => `Erstellt von ${name}`,
+      upload: "Nur Hochladen",
+      both: "Erlaubt Hochladen",
+      inactive: "Gilt zurzeit nicht",
+      revokeTitle: "Link widerrufen?",
+      revokeText: (name) =>
+        `Der Link zu „${name}“ gilt dann für niemanden mehr. Das lässt sich nicht rückgängig machen.`,
+    },
     linksPage: {
       title: "Meine Links",
       empty: "Noch keine Links",
@@ -1424,7 +1439,13 @@ export const features: FeatureTexts = {
       title: (name) => `„${name}“ teilen`,
       anyone: "Alle mit dem Link",
       off: "Nur Mitglieder des Projekts können das öffnen.",
-      limited: "Aus, aber ein Link mit begrenzten Downloads gilt noch. Siehe „Meine Links“.",
+      offButOthers: "Aus, aber andere Links gelten noch.",
+      others: "Andere Links",
+      othersNote: (n) =>
+        n === 0
+          ? "Es gilt kein anderer Link."
+          : `${n === 1 ? "Dieser Link gibt" : "Diese Links geben"} Zugriff ohne Konto.`,
+      othersUnknown: "Andere Links ließen sich nicht prüfen.",
       never: "Ohne Konto. Noch hat ihn niemand geöffnet.",
       opened: (n) => `Ohne Konto. ${n === 1 ? "Einmal" : `${n}-mal`} geöffnet.`,
       copy: "Link kopieren",

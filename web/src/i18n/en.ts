@@ -122,7 +122,7 @@ export const core = {
       on: (device: string) => `On ${device}`,
       seen: (time: string) => `, last seen ${time}`,
     },
-    badges: { link: "Link", star: "Starred" },
+    badges: { link: "Link", folderLink: "Folder link", star: "Starred" },
     dropZone: { drop: (folder: string) => `Drop to add to “${folder}”` },
   },
 
@@ -219,6 +219,7 @@ export const core = {
       "link-traffic-limit": "This link has reached its traffic limit. Ask for a new one.",
       "user-not-found": "Nobody has this name. Check the spelling.",
       "already-member": "This person is already a member.",
+      "recent-login-required": "Try again, and log in to confirm it’s you.",
       "last-owner": "Every project needs an owner. Choose another one first.",
     } satisfies Partial<Record<Schemas["ErrorCode"], unknown>>,
   },
@@ -565,7 +566,6 @@ export const features = {
     deletions: {
       restored: (n: number, name: string) =>
         n === 1 ? `Restored “${name}”` : `Restored ${formatNumber(n)} items`,
-      problems: (n: number, what: string) => ` ${formatNumber(n)} could not be restored: ${what}.`,
       purged: (n: number, name: string) =>
         n === 1 ? `Permanently deleted “${name}”` : `Permanently deleted ${formatNumber(n)} items`,
     },
@@ -973,11 +973,13 @@ export const features = {
       folderTitle: (folder: string) => `Share “${folder}” with a person`,
       becomesProject: (project: string) =>
         `This folder will move out of “${project}” and become its own project. People you add will see only this folder.`,
-      keepsAccess: "Everyone who has access now keeps it. Links and stars keep working.",
+      keepsAccess:
+        "All members keep their access. Stars and links keep working, but a link to a folder above no longer includes this one.",
+      needsLogin: "Nothing was changed. To share this folder, try again and confirm that it’s you.",
       devices: (project: string) =>
         `The folder disappears from devices and apps that use only “${project}”. Add the new project there.`,
       homeMount: "The folder also leaves ~/Larder on the server. To see all your projects in ~/Shared, run:",
-      history: (project: string) => `Earlier versions stay in “${project}”, under Deleted files.`,
+      history: (project: string) => `Earlier versions stay in the history of “${project}”.`,
       everything: (project: string) => `People you add will see everything in “${project}”.`,
       share: "Share",
       moving: "Turning the folder into a project …",
@@ -1013,6 +1015,9 @@ export const features = {
       missing: "This project was deleted, or you are not a member",
       files: "Show files",
       members: "Members",
+      links: "Links",
+      linksNote: "The links of all members. They give access without an account.",
+      noLinks: "Nothing in this project is shared with a link.",
       membersNote: "Members see every file in this project.",
       invite: "Invite",
       roleTitle: "Change access?",
@@ -1382,6 +1387,16 @@ export const features = {
       never: "Never",
       days: (n: number) => (n === 1 ? "In 1 day" : n === 365 ? "In a year" : `In ${n} days`),
     },
+    linksCard: {
+      byYou: "Created by you",
+      by: (name: string) => `Created by ${name}`,
+      upload: "Uploads only",
+      both: "Allows uploads",
+      inactive: "Not working at the moment",
+      revokeTitle: "Revoke this link?",
+      revokeText: (name: string) =>
+        `The link to “${name}” will stop working for everyone. This cannot be undone.`,
+    },
     linksPage: {
       title: "Links I shared",
       empty: "No links yet",
@@ -1416,7 +1431,13 @@ export const features = {
       title: (name: string) => `Share “${name}”`,
       anyone: "Anyone with the link",
       off: "Only members of the project can open this.",
-      limited: "Off, but a link with a download limit still works. See “Links I shared”.",
+      offButOthers: "Off, but other links still work.",
+      others: "Other links",
+      othersNote: (n: number) =>
+        n === 0
+          ? "No other link works."
+          : `${n === 1 ? "This link gives" : "These links give"} access without an account.`,
+      othersUnknown: "Could not check for other links.",
       never: "No account needed. Not opened yet.",
       opened: (n: number) => `No account needed. Opened ${n === 1 ? "once" : `${n} times`}.`,
       copy: "Copy link",

@@ -16,7 +16,6 @@ import { AddressWarning } from "../sharing/address-warning";
 import { roleOptions } from "./roles";
 import { nameOf } from "../files/paths";
 import { loadProjects } from "../layout/projects";
-import { loadLinks } from "../sharing/links";
 import { loadStars } from "../starred/stars";
 import { loadMembers } from "./names";
 
@@ -52,19 +51,23 @@ function InviteDialog(props: { project: Project; path: string; onClose: () => vo
     setBusy(false);
   }
 
-  /** Returns the ID of the project to invite people to, which the first call creates from the folder. */
-  async function ensureProject(): Promise<string> {
+  /**
+   * Returns the ID of the project to invite people to, which the first call creates from the folder. `query`
+   * names the next step, so that the server checks it, and asks for the password, before the folder moves.
+   */
+  async function ensureProject(query: { for_user: string } | { for_invite: true }): Promise<string> {
     if (!isFolder()) return project().id;
     setStatus({ text: texts().moving });
-    const request = { params: { project: props.project.id }, body: { path: props.path } };
+    const request = { params: { project: props.project.id }, query, body: { path: props.path } };
     const hasQuota = props.project.quota != null;
     const created = await api.post("/api/projects/{project}/split", request).catch((problem: Problem) => {
+      if (problem.code === "recent-login-required") throw new Error(texts().needsLogin);
       if (problem.code === "unsupported") throw new Error(texts().published);
       if (problem.code === "conflict") throw new Error(texts().busy);
       throw problem.code === "denied" && hasQuota ? new Error(texts().adminsOnly) : problem;
     });
     setNewProject(created);
-    await Promise.all([loadProjects(), loadLinks(), loadStars()]);
+    await Promise.all([loadProjects(), loadStars()]);
     navigate(folderUrl(created.name, ""));
     return created.id;
   }
@@ -80,8 +83,9 @@ function InviteDialog(props: { project: Project; path: string; onClose: () => vo
     const current = members.find(({ user }) => user === person.name)?.role;
     if (current && (current !== "viewer" || role() === "viewer"))
       return { text: texts().hasAccess(person.display_name, project().name, current !== "viewer") };
-    const request = { params: { project: await ensureProject() }, body: { user: person.name, role: role() } };
     try {
+      const params = { project: await ensureProject({ for_user: person.name }) };
+      const request = { params, body: { user: person.name, role: role() } };
       if (current) await api.patch("/api/projects/{project}/members", request);
       else await api.post("/api/projects/{project}/members", request);
     } catch (error) {
@@ -99,7 +103,7 @@ function InviteDialog(props: { project: Project; path: string; onClose: () => vo
 
   const invite = () =>
     runWithStatus(async () => {
-      const params = { project: await ensureProject() };
+      const params = { project: await ensureProject({ for_invite: true }) };
       const created = await api.post("/api/projects/{project}/invites", { params, body: { role: role() } });
       const link = absoluteUrl(created.link);
       return (await copyToClipboard(link)) ? { text: texts().copied } : { text: texts().made, link };

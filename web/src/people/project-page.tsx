@@ -1,4 +1,4 @@
-// A project's members, name and settings. Every change of rights asks for confirmation.
+// A project's members, name, settings and share links. Every change of rights asks for confirmation.
 
 import { For, Show, createEffect, createResource, type JSX } from "solid-js";
 import { folderUrl, navigate, pageUrl, route } from "../router";
@@ -8,11 +8,14 @@ import { Card } from "../components/card";
 import { confirm } from "../components/confirm";
 import { openDialog } from "../components/dialog";
 import { Icon } from "../components/icon";
+import { latestValue } from "../components/latest-value";
 import { openMenu, type Command } from "../components/menu";
 import { EmptyState } from "../components/states";
 import { showToast } from "../components/toasts";
 import { findProject, loadProjects } from "../layout/projects";
 import { me } from "../session/session";
+import { LinksCard } from "../sharing/links-card";
+import { fetchLinks, linksVersion } from "../sharing/project-links";
 import { featureTexts } from "../i18n/features";
 import { Avatar } from "./avatar";
 import { openInviteDialog } from "./invite-dialog";
@@ -44,6 +47,7 @@ export default function ProjectPage() {
             <div class="cols">
               <MembersCard project={project()} />
               <SettingsCard project={project()} />
+              <ProjectLinks project={project()} />
             </div>
           </div>
         </>
@@ -102,6 +106,20 @@ function MembersCard(props: { project: Project }) {
         )}
       </For>
     </Card>
+  );
+}
+
+function ProjectLinks(props: { project: Project }) {
+  const [links] = createResource(
+    () => ({ id: props.project.id, version: linksVersion() }),
+    ({ id }) => fetchLinks(id),
+  );
+  const note = () => {
+    if (links.error) return (links.error as Error).message;
+    return latestValue(links)?.length === 0 ? texts().noLinks : texts().linksNote;
+  };
+  return (
+    <LinksCard title={texts().links} note={note()} project={props.project} links={latestValue(links) ?? []} />
   );
 }
 

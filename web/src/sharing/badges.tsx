@@ -1,25 +1,37 @@
-// Badges in a file list for entries that the user has starred or shared with a link.
+// Badges in a file list for entries that the user has starred, or that any member's link reaches.
 
-import { Show } from "solid-js";
+import { Show, createMemo } from "solid-js";
 import type { Entry } from "../api/types";
 import { Icon } from "../components/icon";
 import { isStarred } from "../starred/stars";
 import { coreTexts } from "../i18n";
-import { linksTo } from "./links";
+import { findProject } from "../layout/projects";
+import { activeLinks, isBelow } from "./project-links";
 
 const texts = () => coreTexts().files.badges;
 
 export function Badges(props: { project: string; entry: Entry }) {
+  const linkText = createMemo(() => {
+    // Guests have no projects.
+    const project = findProject(props.project);
+    const links = project ? activeLinks(project.id) : [];
+    const path = props.entry.path;
+    if (links.some((link) => link.path === path)) return texts().link;
+    return links.some((link) => link.kind !== "upload" && isBelow(path, link.path!)) && texts().folderLink;
+  });
+
   return (
     <>
       <Show when={isStarred(props.project, props.entry)}>
         <Icon name="star" small class="muted" label={texts().star} />
       </Show>
-      <Show when={linksTo(props.project, props.entry.path).length > 0}>
-        <span class="tag desktop-only">
-          <Icon name="link" small />
-          {texts().link}
-        </span>
+      <Show when={linkText()}>
+        {(text) => (
+          <span class="tag" role="img" aria-label={text()}>
+            <Icon name="link" small />
+            <span class="desktop-only">{text()}</span>
+          </span>
+        )}
       </Show>
     </>
   );

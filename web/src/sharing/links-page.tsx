@@ -1,7 +1,7 @@
 // The user's share links in all projects: what they point to, how often they were opened, and when they
 // expire.
 
-import { For, Show, onMount } from "solid-js";
+import { For, Show, createSignal, onMount } from "solid-js";
 import type { Link } from "../api/types";
 import { nameOf, parentOf, displayName } from "../files/paths";
 import { formatFutureDate, formatRelativeTime } from "../format";
@@ -19,15 +19,16 @@ import "./links.css";
 const texts = () => featureTexts().sharing.linksPage;
 
 export default function LinksPage() {
-  onMount(() => attempt(loadLinks));
+  const [isLoaded, setLoaded] = createSignal(false);
+  onMount(() => attempt(() => loadLinks().then(() => setLoaded(true))));
   return (
     <>
       <header class="page-header">
         <h1>{texts().title}</h1>
       </header>
       <Show
-        when={links().length > 0}
-        fallback={<EmptyState title={texts().empty} text={texts().emptyHint} />}
+        when={isLoaded() && links().length > 0}
+        fallback={isLoaded() && <EmptyState title={texts().empty} text={texts().emptyHint} />}
       >
         <div class="links">
           <AddressWarning />

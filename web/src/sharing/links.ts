@@ -1,9 +1,10 @@
-// The user's share links, used by the share dialog, the links page and the badges in file lists.
+// The user's own share links, used by the share dialog and the links page.
 
 import { createSignal } from "solid-js";
 import { api } from "../api/client";
 import type { Link, Schemas } from "../api/types";
 import { absoluteUrl } from "./address";
+import { invalidateLinks } from "./project-links";
 
 export type LinkKind = Link["kind"];
 
@@ -44,6 +45,7 @@ export function createOneTimeLink(project: string, path: string): Promise<Link> 
 async function addLink(project: string, body: Schemas["NewShare"]): Promise<Link> {
   const created = await api.post("/api/projects/{project}/shares", { params: { project }, body });
   setLinks((all) => [...all, created]);
+  invalidateLinks();
   return created;
 }
 
@@ -53,11 +55,13 @@ export async function changeLink(link: Link, body: LinkChange) {
     body,
   });
   setLinks((all) => all.map((item) => (item.id === link.id ? changed : item)));
+  invalidateLinks();
 }
 
 export async function removeLink(link: Link) {
   await api.delete("/api/projects/{project}/shares/{id}", { params: { project: link.project, id: link.id } });
   setLinks((all) => all.filter((item) => item.id !== link.id));
+  invalidateLinks();
 }
 
 /** Returns a link's URL, or `undefined` if the server can no longer decrypt the link's secret. */

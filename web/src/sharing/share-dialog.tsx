@@ -1,16 +1,19 @@
 // Shares a file or folder with the project's members, or with anyone through a link.
 
-import { Show, createSignal, onMount, untrack } from "solid-js";
+import { Show, createMemo, createResource, createSignal, onMount, untrack } from "solid-js";
 import type { Link, Project } from "../api/types";
 import { findProject } from "../layout/projects";
 import { Members } from "../people/members";
 import { copyToClipboard } from "../components/clipboard";
 import { Dialog, openDialog } from "../components/dialog";
 import { Icon } from "../components/icon";
+import { latestValue } from "../components/latest-value";
 import { featureTexts } from "../i18n/features";
 import { AddressWarning } from "./address-warning";
 import { LinkSettings } from "./link-settings";
 import { linkUrl, linksTo, loadLinks, createLink, removeLink } from "./links";
+import { LinksCard } from "./links-card";
+import { fetchLinks, isBelow, linksVersion } from "./project-links";
 
 const texts = () => featureTexts().sharing.shareDialog;
 
@@ -29,13 +32,29 @@ export function openShareDialog(target: ShareTarget) {
   if (project) openDialog((close) => <ShareDialog {...target} projectInfo={project} onClose={close} />);
 }
 
+/** Loads the working links that expose the target, or anything inside it. */
+async function fetchExposingLinks({ project, path, isFolder }: ShareTarget): Promise<Link[]> {
+  const [reaching, all] = await Promise.all([fetchLinks(project, path), isFolder ? fetchLinks(project) : []]);
+  return [...reaching, ...all.filter((link) => !link.inactive && isBelow(link.path!, path))];
+}
+
 function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () => void }) {
   const [status, setStatus] = createSignal<string>();
   const [isBusy, setBusy] = createSignal(false);
   const [linkId, setLinkId] = createSignal(untrack(() => props.linkId));
   const entryLinks = () => linksTo(props.projectInfo.id, props.path);
   const link = () => entryLinks().find((item) => (linkId() ? item.id === linkId() : item.downloads == null));
-  onMount(() => runWithStatus(loadLinks));
+  const [areOwnLinksLoaded, setOwnLinksLoaded] = createSignal(false);
+  onMount(() => runWithStatus(() => loadLinks().then(() => void setOwnLinksLoaded(true))));
+
+  const [exposing] = createResource(() => ({ ...props, version: linksVersion() }), fetchExposingLinks);
+  /** The links that the switch does not control; `undefined` while they are unknown. */
+  const otherLinks = () =>
+    areOwnLinksLoaded()
+      ? latestValue(exposing)?.filter(({ id }) => id !== (link()?.id ?? linkId()))
+      : undefined;
+  // The card stays after its last link was revoked, because it has the focus.
+  const showsOtherLinks = createMemo((wasShown) => wasShown || Boolean(otherLinks()?.length));
 
   /** Runs a change and shows the result inline, because the dialog covers the toasts. */
   async function runWithStatus(change: () => Promise<string | void>) {
@@ -60,13 +79,17 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
       setLinkId(created.id);
       return copyLink(created);
     }
+    // Keep the switch from moving on to the user's next link.
+    setLinkId(existing.id);
     await removeLink(existing);
     return texts().stopped;
   }
 
   function describeLink(shareLink: Link | undefined): string {
-    if (!shareLink) return entryLinks().some((item) => item.downloads) ? texts().limited : texts().off;
-    return shareLink.opened > 0 ? texts().opened(shareLink.opened) : texts().never;
+    if (shareLink) return shareLink.opened > 0 ? texts().opened(shareLink.opened) : texts().never;
+    const others = otherLinks();
+    if (!others) return "";
+    return others.length > 0 ? texts().offButOthers : texts().off;
   }
 
   return (
@@ -124,6 +147,21 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
           )}
         </Show>
       </section>
+      <Show when={exposing.error}>
+        <p class="small danger" role="alert">
+          {texts().othersUnknown} {(exposing.error as Error).message}
+        </p>
+      </Show>
+      <Show when={showsOtherLinks() && otherLinks()}>
+        {(others) => (
+          <LinksCard
+            title={texts().others}
+            note={texts().othersNote(others().length)}
+            project={props.projectInfo}
+            links={others()}
+          />
+        )}
+      </Show>
     </Dialog>
   );
 }
