@@ -4,8 +4,13 @@
 //! lets other devices see them atomically, for example a database with its journal, or an index
 //! with the files that it refers to. It also saves space, because every commit rewrites the
 //! folder's record.
+//!
+//! Two versions of one file never share a commit, because the history finds versions by time.
 
+use larder_core::NodeId;
 use larder_store::catalog::{OutboxEntry, OutboxStep};
+use larder_store::kv_catalog::documents::is_backup_name;
+use std::collections::HashSet;
 
 /// Maximum total size of the files in one shared commit, in bytes. Checking that the server has all
 /// their chunks takes about a second, and a retried request checks them again.
@@ -14,9 +19,20 @@ const MAX_SHARED_COMMIT_BYTES: u64 = 64 << 30;
 /// Returns how many leading `entries` can share a commit: at least one, and at most `max_count`.
 pub(crate) fn shared_count(entries: &[OutboxEntry], max_count: usize) -> usize {
     let mut bytes = 0_u64;
+    let mut written_files = HashSet::new();
     for (index, entry) in entries.iter().take(max_count).enumerate() {
-        for root in entry.steps.iter().filter_map(OutboxStep::manifest_root) {
-            bytes = bytes.saturating_add(root.size_bytes);
+        let mut superseded = entry.steps.iter().filter_map(superseded_file);
+        if superseded.any(|file| written_files.contains(&file)) {
+            return index;
+        }
+
+        for step in &entry.steps {
+            if let Some(root) = step.manifest_root()
+                && root.size_bytes > 0
+            {
+                bytes = bytes.saturating_add(root.size_bytes);
+                written_files.extend(step.subject());
+            }
         }
         if bytes > MAX_SHARED_COMMIT_BYTES {
             return index.max(1);
@@ -25,20 +41,29 @@ pub(crate) fn shared_count(entries: &[OutboxEntry], max_count: usize) -> usize {
     entries.len().min(max_count).max(1)
 }
 
+/// Returns the file whose current version a step ends.
+fn superseded_file(step: &OutboxStep) -> Option<NodeId> {
+    match step {
+        OutboxStep::Content { node, .. } => Some(*node),
+        OutboxStep::Rename { node, from, to, .. } if is_backup_name(&to.1, &from.1) => Some(*node),
+        _ => step.removed_file(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_core::{ManifestRoot, NodeId, OpId, Timestamp};
+    use larder_core::{ManifestRoot, OpId, Timestamp};
 
     #[test]
-    fn very_large_files_get_their_own_commits() {
-        let entry = |size_bytes| {
+    fn very_large_files_and_further_versions_get_their_own_commits() {
+        let entry = |(file, size_bytes)| {
             let manifest_root = ManifestRoot {
                 size_bytes,
                 ..ManifestRoot::default()
             };
             let step = OutboxStep::Content {
-                node: NodeId(7),
+                node: NodeId(file),
                 was: None,
                 head: manifest_root,
                 mtime: Timestamp(1),
@@ -49,11 +74,14 @@ mod tests {
                 times: Vec::new(),
             }
         };
+        let versions = [(1, 1), (2, 1), (1, 1), (2, 1)].map(entry);
+        assert_eq!(shared_count(&versions, 9), 2);
+
         let entries = [
-            1,
-            MAX_SHARED_COMMIT_BYTES - 1,
-            1,
-            MAX_SHARED_COMMIT_BYTES + 1,
+            (1, 1),
+            (2, MAX_SHARED_COMMIT_BYTES - 1),
+            (3, 1),
+            (4, MAX_SHARED_COMMIT_BYTES + 1),
         ]
         .map(entry);
         assert_eq!(

@@ -8,7 +8,7 @@
 //! has no record of what it sent after that backup.
 
 use super::catalog::Mirror;
-use crate::outbox::record_sent;
+use crate::outbox::{give_up_version, record_sent};
 use larder_core::{QueuedEntry, Result};
 use larder_store::Durability;
 use larder_store::kv_catalog::Txn;
@@ -120,6 +120,15 @@ impl Mirror {
                 record_sent(txn, all_from, earlier)
             })?;
         }
+        Ok(())
+    }
+
+    /// Lets later changes supersede the content of an open entry that cannot be sent, so that an
+    /// earlier version never blocks the current one.
+    pub fn give_up_version(&self, entry: &QueuedEntry) -> Result<()> {
+        self.store.edit((self.now)(), Durability::Process, |txn| {
+            give_up_version(txn, entry.number)
+        })?;
         Ok(())
     }
 

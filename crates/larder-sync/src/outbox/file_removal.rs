@@ -3,7 +3,7 @@
 //! `local` does this before queuing the deletion. If the file is later restored locally, the record
 //! shows that its content has to be sent after all.
 
-use super::{dirty, keys, queue};
+use super::{dirty, keys, queue, versions};
 use larder_core::{
     Attrs, Error, Location, ManifestRoot, NodeId, OutboxStep, QueuedEntry, Removal, Result,
 };
@@ -39,7 +39,7 @@ pub(super) struct DroppedChanges {
 }
 
 /// Removes the queued contents of a deleted file from the outbox, except contents that may have
-/// reached the server.
+/// reached the server or that become versions.
 pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<DroppedChanges> {
     let mut dropped = DroppedChanges::default();
     let Some(flag) = dirty::node_flag(txn, id)? else {
@@ -50,6 +50,7 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
     let mut remaining_steps = flag.count;
     let mut own_entries = Vec::new();
     let mut is_linked = false;
+    let mut ended_at = txn.at();
     for number in (first..=flag.last_entry).rev() {
         if remaining_steps == 0 {
             break;
@@ -67,6 +68,13 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
         let [step] = &entry.steps[..] else { break };
         if queue::is_sent(txn, number)? {
             break;
+        }
+
+        if step.manifest_root().is_some() {
+            if versions::try_keep(txn, &entry, ended_at)? {
+                break;
+            }
+            ended_at = versions::trailer(txn, number)?.queued_at;
         }
 
         remaining_steps = remaining_steps.saturating_sub(1);

@@ -5,7 +5,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `p`, entry number (8 bytes) | operation id and steps of an outbox entry |
+//! | `p`, entry number (8 bytes) | operation id, steps and `EntryTrailer` of an outbox entry |
 //! | `e` | `QueueState` |
 //! | `k`, node id (8 bytes) | `DirtyFlag` of a node |
 //! | `l`, parent id (8 bytes), name | `DirtyFlag` of a name |
@@ -37,6 +37,8 @@ pub(super) const RECONCILE_MARKER: &[u8] = b"doubt";
 /// Record key for the numbers of the entries that were skipped when later ones were claimed for
 /// sending, and can therefore still be modified. Stored in JSON.
 pub(super) const OPEN_NUMBERS: &[u8] = b"kept-back";
+/// Record key for the total size of the unsent versions, in JSON.
+pub(super) const VERSION_BYTES: &[u8] = b"version-bytes";
 
 /// Returns the key of a raw record about a node.
 pub(crate) fn node_record(id: NodeId) -> Vec<u8> {

@@ -2,13 +2,15 @@
 //!
 //! A change is coalesced into its node's last entry if that entry is still open (not yet claimed
 //! for sending) and one step can express both. A new file that is renamed before being sent is
-//! created directly under its final name.
+//! created directly under its final name. Neither applies to content that `versions` keeps.
 //!
 //! `larder-store/src/catalog/entry_ops.rs` converts steps back into operations, so a new kind of
 //! step needs changes in both places.
 
 use super::queue::QueueState;
-use super::{conflicts, dirty, file_removal, keys, known_entries, link_counts, queue, rewrite};
+use super::{
+    conflicts, dirty, file_removal, keys, known_entries, link_counts, queue, rewrite, versions,
+};
 use larder_core::{
     Error, Location, MAX_CREATE_XATTRS_BYTES, ManifestRoot, Node, NodeId, NodeWithXattrs,
     OutboxStep, Result,
@@ -336,6 +338,12 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
     // If another step touches `from`, this file may have replaced an older file there. The server
     // must then see it under that name, so that it can inherit the older file's share links.
     if dirty::name_flag(txn, from)?.is_some_and(|flag| flag.count > 1) {
+        return Ok(false);
+    }
+
+    // An editor may be moving the file aside to save it again. The version belongs to the history
+    // of the name that it had until now.
+    if versions::would_keep(txn, &entry)? {
         return Ok(false);
     }
 

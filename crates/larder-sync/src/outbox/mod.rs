@@ -5,7 +5,7 @@
 //! outbox entry are stored atomically. None of them contacts the server.
 //!
 //! - `local` applies and queues a local change, and `file_removal` cancels entries that a deletion
-//!   makes unnecessary.
+//!   makes unnecessary. `versions` decides which replaced content is sent nevertheless.
 //! - `queue` stores the entries, and `dirty` flags the names and nodes that they touch.
 //! - `server_state` applies the server's state to everything that is not dirty. `link_counts` and
 //!   `times` track where nodes differ from the server's, and `known_entries` tracks how much of
@@ -27,14 +27,15 @@ mod queue;
 mod rewrite;
 mod server_state;
 mod times;
+mod versions;
 
 pub(crate) use dirty::mark_stale;
 pub(crate) use known_entries::KnownEntries;
 pub(crate) use local::{apply as apply_local, start_session};
 pub use queue::QueueState;
 pub(crate) use queue::{ReconcileMarker, acknowledge, finish_reconcile};
-pub(crate) use rewrite::record_sent;
 pub use rewrite::{Redirect, Rewrite};
+pub(crate) use rewrite::{give_up_version, record_sent};
 pub use server_state::apply_remote;
 pub(crate) use times::record_server_ctime;
 

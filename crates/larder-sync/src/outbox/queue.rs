@@ -3,6 +3,7 @@
 //!
 //! An entry is *open*, and can be modified, until it is *claimed* for sending.
 
+use super::versions::{self, EntryTrailer, Fate};
 use super::{dirty, keys};
 use larder_core::{OpId, OutboxStep, QueuedEntry, Result};
 use larder_store::catalog::RawTable;
@@ -72,22 +73,25 @@ pub(super) fn coalesce_or_append(txn: &mut Txn<'_>, step: OutboxStep) -> Result<
     if let Some(flag) = dirty::node_flag(txn, id)?
         && !is_sent(txn, flag.last_entry)?
         && let Some(mut entry) = get_entry(txn, flag.last_entry)?
-        && let [only_step] = &mut entry.steps[..]
+        && let [only_step] = &entry.steps[..]
         && only_step.subject() == Some(id)
     {
-        let is_coalesced = only_step.coalesce(&step);
+        let replaces_content = matches!(step, OutboxStep::Content { .. });
+        if replaces_content && versions::try_keep(txn, &entry, txn.at())? {
+            return append(txn, vec![step]);
+        }
+        let is_coalesced = entry.steps[0].coalesce(&step);
         if !is_coalesced {
             return append(txn, vec![step]);
         }
 
-        if matches!(step, OutboxStep::Content { .. }) {
+        if replaces_content {
             // Move the entry to the end, because the new content may refer to files that later
             // entries create. This is safe, because none of those entries touches this file.
             append_as(txn, entry.op_id, entry.steps.clone())?;
             return dequeue(txn, entry);
         }
-        save_entry(txn, &entry);
-        return Ok(());
+        return save_entry(txn, &entry);
     }
     append(txn, vec![step])
 }
@@ -106,14 +110,17 @@ pub(super) fn append_as(txn: &mut Txn<'_>, op_id: OpId, steps: Vec<OutboxStep>) 
     let mut state = queue_state(txn)?;
     let number = state.next_number;
     dirty::mark_all(txn, &steps, number)?;
-    save_entry(
-        txn,
-        &QueuedEntry {
-            number,
-            op_id,
-            steps,
-        },
-    );
+    let entry = QueuedEntry {
+        number,
+        op_id,
+        steps,
+    };
+    let trailer = EntryTrailer {
+        queued_at: txn.at(),
+        fate: Fate::Undecided,
+    };
+    versions::save_with_trailer(txn, &entry, trailer);
+
     state.next_number += 1;
     state.len += 1;
     save_queue_state(txn, state);
@@ -122,6 +129,7 @@ pub(super) fn append_as(txn: &mut Txn<'_>, op_id: OpId, steps: Vec<OutboxStep>) 
 
 pub(super) fn dequeue(txn: &mut Txn<'_>, entry: QueuedEntry) -> Result<()> {
     dirty::unmark_all(txn, &entry.steps)?;
+    versions::refund(txn, entry.number)?;
     txn.write(keys::entry(entry.number), None);
     let mut state = queue_state(txn)?;
     state.len = state.len.saturating_sub(1);
@@ -209,8 +217,7 @@ pub(super) fn replace(txn: &mut Txn<'_>, old: &QueuedEntry, new: &QueuedEntry) -
     // Set the new flags first, so that names and nodes touched by both entries stay dirty.
     dirty::mark_all(txn, &new.steps, new.number)?;
     dirty::unmark_all(txn, &old.steps)?;
-    save_entry(txn, new);
-    Ok(())
+    save_entry(txn, new)
 }
 
 /// Returns the sorted numbers of the entries that were skipped when later ones were claimed for
@@ -238,11 +245,11 @@ pub(super) fn get_entry(txn: &Txn<'_>, number: u64) -> Result<Option<QueuedEntry
     bytes.map(|bytes| parse_entry(number, &bytes)).transpose()
 }
 
-pub(super) fn save_entry(txn: &mut Txn<'_>, entry: &QueuedEntry) {
-    txn.write(
-        keys::entry(entry.number),
-        Some(encode(&(entry.op_id.0, &entry.steps))),
-    );
+/// Overwrites the entry with the same number, and keeps that entry's trailer.
+pub(super) fn save_entry(txn: &mut Txn<'_>, entry: &QueuedEntry) -> Result<()> {
+    let trailer = versions::trailer(txn, entry.number)?;
+    versions::save_with_trailer(txn, entry, trailer);
+    Ok(())
 }
 
 pub(super) fn queue_state(txn: &Txn<'_>) -> Result<QueueState> {

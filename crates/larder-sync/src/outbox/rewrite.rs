@@ -2,7 +2,9 @@
 //! rejection.
 
 use super::queue::QueueState;
-use super::{conflicts, dirty, file_removal, keys, known_entries, queue, server_state, times};
+use super::{
+    conflicts, dirty, file_removal, keys, known_entries, queue, server_state, times, versions,
+};
 use larder_core::{
     Error, Location, ManifestRoot, Node, NodeId, NodeWithXattrs, OutboxStep, QueuedEntry, Result,
     Timestamp,
@@ -119,6 +121,19 @@ pub(crate) fn record_sent(txn: &mut Txn<'_>, before: u64, except: Vec<u64>) -> R
     Ok(())
 }
 
+/// Lets both queued and future changes to a file supersede its content in the open entry `number`,
+/// however long that content has lasted.
+pub(crate) fn give_up_version(txn: &mut Txn<'_>, number: u64) -> Result<()> {
+    if let Some(entry) = queue::get_entry(txn, number)?
+        && entry.has_content()
+        && !queue::is_sent(txn, number)?
+    {
+        versions::mark_expendable(txn, &entry)?;
+        coalesce_later(txn, number)?;
+    }
+    Ok(())
+}
+
 /// Replaces the steps of an entry; without steps the entry is removed.
 fn rewrite(txn: &mut Txn<'_>, number: u64, steps: Vec<OutboxStep>) -> Result<()> {
     let entry = queue::get_entry(txn, number)?
@@ -219,6 +234,14 @@ fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
 
     let mut later = LaterEntries::touching(id, number, txn)?;
     while let Some(mut next) = later.next(txn)? {
+        let ends_content = |step: &OutboxStep| {
+            matches!(step, OutboxStep::Content { .. }) || step.removed_file() == Some(id)
+        };
+        let ended_at = versions::trailer(txn, next.number)?.queued_at;
+        if next.steps.iter().any(ends_content) && versions::try_keep(txn, &entry, ended_at)? {
+            return Ok(());
+        }
+
         let [step] = &mut entry.steps[..] else {
             return Ok(());
         };
@@ -235,7 +258,7 @@ fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
             if matches!(later_step, OutboxStep::Content { .. }) {
                 entry = queue::replace_later(txn, entry, next)?;
             } else {
-                queue::save_entry(txn, &entry);
+                queue::save_entry(txn, &entry)?;
                 queue::dequeue(txn, next)?;
             }
             continue;
@@ -253,7 +276,7 @@ fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
         {
             later_step.set_expected_removed_content(expected_content.clone());
             file_removal::record_unsent_removal(txn, id, expected_content.as_ref())?;
-            queue::save_entry(txn, &next);
+            queue::save_entry(txn, &next)?;
             queue::dequeue(txn, entry)?;
         }
         return Ok(());
@@ -274,7 +297,7 @@ fn cancel_if_removed(txn: &mut Txn<'_>, creation: &QueuedEntry) -> Result<bool> 
     let Some(removal) = queue::get_entry(txn, flag.last_entry)? else {
         return Ok(false);
     };
-    let [last @ OutboxStep::Unlink { .. }] = &removal.steps[..] else {
+    let [last] = &removal.steps[..] else {
         return Ok(false);
     };
     if last.removed_file() != Some(id) {
@@ -293,9 +316,50 @@ fn cancel_if_removed(txn: &mut Txn<'_>, creation: &QueuedEntry) -> Result<bool> 
 
     // `cancel_creation` takes the newest entry first.
     own_entries.reverse();
-    queue::dequeue(txn, removal)?;
+    let mut ended_at = versions::trailer(txn, removal.number)?.queued_at;
+    for entry in own_entries.iter().filter(|entry| entry.has_content()) {
+        if versions::try_keep(txn, entry, ended_at)? {
+            return Ok(false);
+        }
+        ended_at = versions::trailer(txn, entry.number)?.queued_at;
+    }
+
+    let mut remaining = removal.clone();
+    if let [OutboxStep::Rename { to, over, .. }] = &mut remaining.steps[..] {
+        *over = take_replaced(txn, &mut own_entries, to)?;
+        queue::replace(txn, &removal, &remaining)?;
+    } else {
+        queue::dequeue(txn, removal)?;
+    }
     file_removal::cancel_creation(txn, own_entries)?;
     Ok(true)
+}
+
+/// Returns the file that one of `entries` replaces at `at`, and removes that file from the entry.
+/// The next save can then replace the file instead, so that the name never disappears on the
+/// server.
+fn take_replaced(
+    txn: &mut Txn<'_>,
+    entries: &mut [QueuedEntry],
+    at: &Location,
+) -> Result<Option<(NodeId, Option<ManifestRoot>)>> {
+    for entry in entries {
+        let original = entry.clone();
+        let [OutboxStep::Rename { to, over, .. }] = &mut entry.steps[..] else {
+            continue;
+        };
+        if let Some((id, _)) = over
+            && to == at
+            && dirty::node_flag(txn, *id)?.is_some_and(|flag| flag.last_entry == original.number)
+        {
+            let replaced = over.take();
+            queue::replace(txn, &original, entry)?;
+            return Ok(replaced);
+        }
+        // Only the newest rename can have given the file its last name.
+        break;
+    }
+    Ok(None)
 }
 
 /// Records that `node` is named `to` instead of `from` on the server.

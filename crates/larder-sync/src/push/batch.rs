@@ -18,7 +18,7 @@ use larder_device_proto::MAX_PUSH_ENTRIES;
 use larder_policy::push::{Cut, DeferredEntries, PushEvent};
 use larder_policy::{PushSchedule, Tick};
 use larder_store::catalog::OutboxStep;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 /// Maximum total size of the new files sent ahead in one batch, unless a single file is larger.
 const MAX_BATCH_BYTES: u64 = 64 << 20;
@@ -178,7 +178,13 @@ impl Batch {
                 .iter()
                 .any(|step| matches!(step, OutboxStep::Unlink { .. }))
         };
-        let preferences: [fn(&QueuedEntry) -> bool; 3] = [is_addition, deletes_nothing, |_| true];
+        // An editor that saves by renaming leaves a chain of entries in which each one waits for
+        // the previous one. Sorting those by kind would take several requests per version.
+        let earlier_saves = entries_with_reused_names(&self.entries);
+        let goes_first =
+            |entry: &QueuedEntry| is_addition(entry) || earlier_saves.contains(&entry.number);
+        let preferences: [&dyn Fn(&QueuedEntry) -> bool; 3] =
+            [&goes_first, &deletes_nothing, &|_| true];
 
         for is_preferred in preferences {
             let mut waiting = DeferredEntries::default();
@@ -206,6 +212,21 @@ impl Batch {
         self.truncate(max_len);
         self.skipped.sort_unstable();
     }
+}
+
+/// Returns the numbers of the entries that change a name which a later entry changes again.
+fn entries_with_reused_names(entries: &[QueuedEntry]) -> HashSet<u64> {
+    let mut later_names = HashSet::new();
+    let mut numbers = HashSet::new();
+    for entry in entries.iter().rev() {
+        for name in entry.steps.iter().flat_map(|step| step.touched().names) {
+            let is_last_change = later_names.insert(name);
+            if !is_last_change {
+                numbers.insert(entry.number);
+            }
+        }
+    }
+    numbers
 }
 
 /// Returns true if the entry's file has since been deleted locally. Such an entry is sent even if

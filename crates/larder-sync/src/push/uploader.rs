@@ -324,6 +324,7 @@ impl Uploader {
         match error.kind() {
             kind if kind.is_full() && entry.needs_space() => {
                 self.mirror.reopen(slice::from_ref(entry))?;
+                self.mirror.give_up_version(entry)?;
                 let error = self.with_path(entry, &error);
                 let wasted_bytes = 0;
                 self.report(PushEvent::NoSpace(entry, error, wasted_bytes));
@@ -491,6 +492,7 @@ impl Uploader {
             }
             self.mirror.reopen(slice::from_ref(&claimed))?;
         }
+        self.mirror.give_up_version(entry)?;
 
         let error = self.with_path(entry, error);
         self.report(PushEvent::NoSpace(entry, error, wasted_bytes));
@@ -507,6 +509,7 @@ impl Uploader {
             if is_handled {
                 return Ok(());
             }
+            self.mirror.give_up_version(entry)?;
         }
         if let Some(rewrite) = self.mirror.without_server_content(entry) {
             return self.mirror.rewrite(rewrite, Vec::new());

@@ -20,6 +20,7 @@ mod reconcile;
 mod restored;
 mod times;
 mod two_devices;
+mod versions;
 
 use device::Device;
 use larder_core::{ErrorKind, Name, NodeId, NodeKind, NodeWithXattrs, Result, Timestamp};

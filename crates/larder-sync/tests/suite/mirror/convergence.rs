@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use std::collections::BTreeSet;
 
 /// Returns the sizes of all file contents on the server, including old versions and deleted files.
-fn all_content_sizes(server: &Server, nodes: &[NodeId]) -> BTreeSet<u64> {
+pub fn all_content_sizes(server: &Server, nodes: &[NodeId]) -> BTreeSet<u64> {
     let mut sizes = BTreeSet::new();
     for id in nodes {
         let versions = server.catalog.versions(*id).expect("there are versions");

@@ -1,0 +1,150 @@
+//! Decides whether unsent content that has been replaced or deleted is still sent, so that it
+//! becomes a version in the server's history.
+//!
+//! See `docs/decisions/0790-offline-versions-are-ordinary-entries.md`.
+
+use super::keys;
+use larder_core::{MINUTE_NS, OutboxStep, QueuedEntry, Result, SECOND_NS, Timestamp};
+use larder_store::catalog::RawTable;
+use larder_store::kv_catalog::{Txn, decode, encode};
+use serde::{Deserialize, Serialize};
+
+const MIB: u64 = 1 << 20;
+/// How long content has to last to become a version.
+const MIN_LIFETIME_NS: i64 = MINUTE_NS;
+/// How long content of up to [`SMALL_FILE_BYTES`] has to last, since it costs little to send.
+const MIN_SMALL_LIFETIME_NS: i64 = 10 * SECOND_NS;
+const SMALL_FILE_BYTES: u64 = MIB;
+/// The total size of unsent versions beyond which content has to last a minute per MiB.
+const THINNING_BYTES: u64 = 256 * MIB;
+/// The maximum total size of unsent versions.
+const MAX_BYTES: u64 = 1024 * MIB;
+/// The minimum size that a version counts with, which bounds the number of versions.
+const MIN_COST_BYTES: u64 = 32 << 10;
+
+/// The facts that are stored after an entry's steps.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct EntryTrailer {
+    /// When the entry's content was written.
+    pub(super) queued_at: Timestamp,
+    pub(super) fate: Fate,
+}
+
+/// What happens to an entry's content once the content is replaced.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Fate {
+    /// It depends on how long the content lasts.
+    Undecided,
+    /// The content is sent, and counts toward the total size of unsent versions.
+    Kept { cost_bytes: u64 },
+    /// The content is dropped, because it cannot be sent and would block its replacement.
+    Expendable,
+}
+
+/// Returns the trailer of entry `number`. The entries of 0.1.0 have none, and count as old.
+pub(super) fn trailer(txn: &Txn<'_>, number: u64) -> Result<EntryTrailer> {
+    let bytes = txn.read(&keys::entry(number))?.unwrap_or_default();
+    match decode::<(u128, Vec<OutboxStep>, EntryTrailer)>(&bytes) {
+        Ok((_, _, trailer)) => Ok(trailer),
+        Err(_) => Ok(EntryTrailer {
+            queued_at: Timestamp(0),
+            fate: Fate::Undecided,
+        }),
+    }
+}
+
+pub(super) fn save_with_trailer(txn: &mut Txn<'_>, entry: &QueuedEntry, trailer: EntryTrailer) {
+    let value = encode(&(entry.op_id.0, &entry.steps, trailer));
+    txn.write(keys::entry(entry.number), Some(value));
+}
+
+/// Keeps the content of `entry`, which was replaced at `ended_at`, if it deserves a version.
+/// Returns false if the caller may drop the content.
+pub(super) fn try_keep(
+    txn: &mut Txn<'_>,
+    entry: &QueuedEntry,
+    ended_at: Timestamp,
+) -> Result<bool> {
+    let mut trailer = trailer(txn, entry.number)?;
+    if let Fate::Kept { .. } = trailer.fate {
+        return Ok(true);
+    }
+    let Some(cost_bytes) = cost_if_deserving(txn, entry, trailer, ended_at)? else {
+        return Ok(false);
+    };
+
+    trailer.fate = Fate::Kept { cost_bytes };
+    save_with_trailer(txn, entry, trailer);
+    save_total_bytes(txn, total_bytes(txn)? + cost_bytes)?;
+    Ok(true)
+}
+
+/// Returns true if the content of `entry` would be kept if it were replaced now.
+pub(super) fn would_keep(txn: &Txn<'_>, entry: &QueuedEntry) -> Result<bool> {
+    let trailer = trailer(txn, entry.number)?;
+    Ok(cost_if_deserving(txn, entry, trailer, txn.at())?.is_some())
+}
+
+/// Makes the content of `entry` [`Fate::Expendable`].
+pub(super) fn mark_expendable(txn: &mut Txn<'_>, entry: &QueuedEntry) -> Result<()> {
+    let mut trailer = trailer(txn, entry.number)?;
+    if !matches!(trailer.fate, Fate::Expendable) {
+        refund(txn, entry.number)?;
+        trailer.fate = Fate::Expendable;
+        save_with_trailer(txn, entry, trailer);
+    }
+    Ok(())
+}
+
+/// Subtracts entry `number` from the total size, if the entry is a version.
+pub(super) fn refund(txn: &mut Txn<'_>, number: u64) -> Result<()> {
+    let total_bytes = total_bytes(txn)?;
+    if total_bytes > 0
+        && let Fate::Kept { cost_bytes } = trailer(txn, number)?.fate
+    {
+        save_total_bytes(txn, total_bytes.saturating_sub(cost_bytes))?;
+    }
+    Ok(())
+}
+
+/// Returns the size that the content of `entry` counts with, or `None` if it deserves no version.
+fn cost_if_deserving(
+    txn: &Txn<'_>,
+    entry: &QueuedEntry,
+    trailer: EntryTrailer,
+    ended_at: Timestamp,
+) -> Result<Option<u64>> {
+    let lifetime_ns = ended_at.0.saturating_sub(trailer.queued_at.0);
+    if lifetime_ns < MIN_SMALL_LIFETIME_NS || matches!(trailer.fate, Fate::Expendable) {
+        return Ok(None);
+    }
+    let Some(root) = entry.manifest_roots().next() else {
+        return Ok(None);
+    };
+    // The content of a published file is never stored, so it is gone once it has been replaced.
+    if root.size_bytes == 0 || txn.record(RawTable::Hosted, &root.digest())?.is_some() {
+        return Ok(None);
+    }
+
+    let cost_bytes = root.allocated_bytes.max(MIN_COST_BYTES);
+    let new_total_bytes = total_bytes(txn)?.saturating_add(cost_bytes);
+    let required_ns = if new_total_bytes > MAX_BYTES {
+        return Ok(None);
+    } else if new_total_bytes > THINNING_BYTES {
+        MIN_LIFETIME_NS * cost_bytes.div_ceil(MIB) as i64
+    } else if cost_bytes > SMALL_FILE_BYTES {
+        MIN_LIFETIME_NS
+    } else {
+        MIN_SMALL_LIFETIME_NS
+    };
+    Ok((lifetime_ns >= required_ns).then_some(cost_bytes))
+}
+
+fn total_bytes(txn: &Txn<'_>) -> Result<u64> {
+    keys::from_json(txn.record(RawTable::PushState, keys::VERSION_BYTES)?)
+}
+
+fn save_total_bytes(txn: &mut Txn<'_>, bytes: u64) -> Result<()> {
+    let record = (bytes > 0).then(|| keys::to_json(&bytes));
+    txn.set_record(RawTable::PushState, keys::VERSION_BYTES, record)
+}
