@@ -399,19 +399,19 @@ fn half_written_files_neither_delay_shutdown_nor_get_lost() {
     signal(device.id(), libc::SIGTERM);
     assert_exits(&device);
     let log = world.device.log();
-    assert!(log.contains("changed (kept 1)"), "{log}");
+    assert!(log.contains("changed (incomplete 1)"), "{log}");
     drop((changed, longer, device));
     signal(world.server().id(), libc::SIGCONT);
 
     let device = world.mount();
     assert_eq!(
         names(&world.device.mount_point()),
-        ["changed", "changed (kept 1)", "longer"]
+        ["changed", "changed (incomplete 1)", "longer"]
     );
     let read = |name| world.read(name).expect("the file is read");
     assert!(read("longer") == [&old[..], &vec![0; offset], b"at the end"].concat());
     assert!(read("changed") == old);
-    let kept = read("changed (kept 1)");
+    let kept = read("changed (incomplete 1)");
     assert_eq!(kept.len(), old.len());
     assert_eq!(&kept[offset..offset + 12], b"half-written");
     // The chunk around the write is missing; all others are there.

@@ -33,8 +33,13 @@ fn save_separately(file: &WorkingFile, cause: Error) -> Result<()> {
     let Some(salvaged) = file.salvage()? else {
         return Ok(());
     };
-    let name = match file.create_separate_file(&salvaged.root, salvaged.mtime, Durability::Process)
-    {
+    let created = file.create_separate_file(
+        "incomplete",
+        &salvaged.root,
+        salvaged.mtime,
+        Durability::Process,
+    );
+    let name = match created {
         Err(error) if error.kind() == ErrorKind::Exists => return Err(cause),
         created => created?.name,
     };

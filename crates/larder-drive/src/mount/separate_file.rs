@@ -20,6 +20,8 @@ use std::sync::atomic::Ordering;
 
 /// Maximum number of numbered names to try.
 pub(super) const MAX_NUMBERED_NAMES: u32 = 1000;
+/// The label in the name of an intact separate file.
+const KEPT_LABEL: &str = "kept";
 /// The permission bits of a mode.
 const PERMISSIONS: u16 = 0o777;
 /// Maximum number of attempts at a commit if the separate file keeps changing.
@@ -115,7 +117,8 @@ impl WorkingFile {
         let actor = self.commit_actor();
         for _ in 0..MAX_ATTEMPTS {
             let Some(copy) = self.find_separate_file(edit.base)? else {
-                let created = self.create_separate_file(edit.root, edit.mtime, durability)?;
+                let created =
+                    self.create_separate_file(KEPT_LABEL, edit.root, edit.mtime, durability)?;
                 self.set_separate_file(created.id, &created.committed);
                 return Ok(());
             };
@@ -187,12 +190,13 @@ impl WorkingFile {
     }
 
     /// Creates a sibling file with the same owner and permissions, for content that cannot be
-    /// published in this file.
+    /// published in this file. Its name is `NAME (label N)`.
     ///
     /// # Errors
     /// Store errors; `Exists` if no name is free.
     pub(super) fn create_separate_file(
         &self,
+        label: &str,
         root: &ManifestRoot,
         mtime: Timestamp,
         durability: Durability,
@@ -229,7 +233,7 @@ impl WorkingFile {
         })?;
 
         for number in 1..=MAX_NUMBERED_NAMES {
-            let name = numbered_name(&name, number)?;
+            let name = labeled_name(&name, label, number)?;
             let new_node = NewNode {
                 id,
                 kind: NodeKind::File,
@@ -280,7 +284,11 @@ impl WorkingFile {
 
 /// Returns `name (kept N)`, truncating a long name to fit.
 pub(super) fn numbered_name(name: &Name, number: u32) -> Result<Name> {
-    let suffix = format!(" (kept {number})");
+    labeled_name(name, KEPT_LABEL, number)
+}
+
+fn labeled_name(name: &Name, label: &str, number: u32) -> Result<Name> {
+    let suffix = format!(" ({label} {number})");
     let bytes = name.as_bytes();
     let max_len = bytes.len().min(MAX_NAME_BYTES - suffix.len());
     // Cutting a character in half would make the name invalid UTF-8, which some clients do not

@@ -21,8 +21,13 @@ use std::sync::atomic::Ordering;
 /// deeper, the folders nearest to the recovered node are kept.
 const MAX_RECREATED_DEPTH: usize = 64;
 
+/// The label in the name of a file that has zeros in place of lost content.
+const INCOMPLETE_LABEL: &str = "incomplete";
+
 /// A rewritten entry that creates its nodes in the recovery folder.
 struct Recovery {
+    /// True if parts of the entry's content are lost.
+    is_incomplete: bool,
     /// The name of the recovery folder.
     recovery_folder: Name,
     steps: Vec<OutboxStep>,
@@ -43,7 +48,17 @@ impl Mirror {
         remote: &ServerState,
         options: &ResolveOptions<'_>,
     ) -> Result<Option<Rewrite>> {
-        let mut recovery = Recovery::new(Name::new(options.recovery_folder)?);
+        let recovery = Recovery::new(Name::new(options.recovery_folder)?);
+        self.recover_with(recovery, entry, remote, options)
+    }
+
+    fn recover_with(
+        &self,
+        mut recovery: Recovery,
+        entry: &QueuedEntry,
+        remote: &ServerState,
+        options: &ResolveOptions<'_>,
+    ) -> Result<Option<Rewrite>> {
         // If the server uses a new node's id for a different node, the new node needs a fresh id
         // wherever it is located.
         let is_id_taken = |node: &Node| remote.exists(node.id) && !remote.is_same_node(node);
@@ -57,11 +72,12 @@ impl Mirror {
                 // The node is already in the recovery folder, and can keep its id.
                 OutboxStep::Create { at, node }
                     if !is_id_taken(&node.node)
+                        && (node.node.is_folder() || !recovery.is_incomplete)
                         && self.is_below(at, &recovery.recovery_folder, &entry.steps)? =>
                 {
                     // The entry has been recovered before. Recovering it again only helps if
-                    // another of its nodes needs a fresh id.
-                    if !has_taken_ids {
+                    // another of its nodes needs a fresh id, or a name that says it is incomplete.
+                    if !has_taken_ids && !recovery.is_incomplete {
                         return Ok(None);
                     }
                     let at = recovery.remap_location(at);
@@ -149,15 +165,18 @@ impl Mirror {
 
     /// Builds the rewrite, to be passed to [`Mirror::rewrite`], for an entry whose content this
     /// device has partly lost. `entry` holds the surviving content, which goes to the recovery
-    /// folder. The file itself reverts to the server's content.
+    /// folder as `NAME (incomplete)`. The file itself reverts to the server's content.
     pub fn recover_salvaged(
         &self,
         entry: &QueuedEntry,
         options: &ResolveOptions<'_>,
     ) -> Result<Rewrite> {
-        let rewrite = self.recover(entry, &ServerState::default(), options)?;
-        // `None` means that the entry already writes to the recovery folder.
-        Ok(rewrite.unwrap_or_else(|| Rewrite::new(entry, entry.steps.clone())))
+        let recovery = Recovery {
+            is_incomplete: true,
+            ..Recovery::new(Name::new(options.recovery_folder)?)
+        };
+        let rewrite = self.recover_with(recovery, entry, &ServerState::default(), options)?;
+        Ok(rewrite.expect("an incomplete entry is always rewritten"))
     }
 
     /// Copies `files`, which are in `folder`, to the same path under `recovery_folder`, and returns
@@ -286,7 +305,11 @@ impl Mirror {
     ) -> Result<()> {
         let old_folder_path = local::last_known_path(self.local(), at.0)?;
         let parent = self.ensure_folder(&old_folder_path, recovery)?;
-        let mut to = (parent, at.1.clone());
+        let mut to = if recovery.is_incomplete {
+            (parent, at.1.with_label(INCOMPLETE_LABEL)?)
+        } else {
+            (parent, at.1.clone())
+        };
         if recovery.used_names.contains_key(&to) || local::local_entry(self.local(), &to)?.is_some()
         {
             to = local::unused_sibling_name(self.local(), &to, options.label)?;
@@ -462,6 +485,7 @@ impl Mirror {
 impl Recovery {
     fn new(recovery_folder: Name) -> Self {
         Self {
+            is_incomplete: false,
             recovery_folder,
             steps: Vec::new(),
             used_names: HashMap::new(),

@@ -322,6 +322,15 @@ fn copy_of_a_purged_file_is_recovered_and_does_not_block_the_outbox() {
         [true],
         "only the recovery folder exists, and no copy looks intact"
     );
+    let recovered = server
+        .catalog
+        .list(entries[0].node.id, None, 10)
+        .expect("the folder is listed");
+    let names: Vec<String> = recovered
+        .iter()
+        .map(|entry| entry.name.to_string())
+        .collect();
+    assert_eq!(names, ["copy (incomplete)", "second copy (incomplete)"]);
 }
 
 #[test]

@@ -117,10 +117,13 @@ fn unmount_salvages_writes_to_a_damaged_file() {
         .mount
         .final_sync()
         .expect_err("the rest of the chunk is missing");
-    assert!(error.to_string().contains("damaged (kept 1)"), "{error}");
+    assert!(
+        error.to_string().contains("damaged (incomplete 1)"),
+        "{error}"
+    );
     assert_eq!(
         world
-            .committed("damaged (kept 1)")
+            .committed("damaged (incomplete 1)")
             .expect("the copy is committed"),
         b"C\0\0\0\0\0\0"
     );
