@@ -398,7 +398,7 @@ fn check_mount(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Fin
         return Finding::problem(check, mount.dead_message());
     }
     if let Some(message) = mount.write_permission_hint() {
-        return Finding::problem(check, message);
+        return unwritable_mount(mount, message);
     }
 
     let hidden = larder_fuse::count_hidden_entries(&mount.dir)
@@ -422,6 +422,16 @@ fn check_mount(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Fin
                 format!("{dir}; run `sudo larder doctor` to check whether it hides files");
             Finding::fine(check, message)
         }
+    }
+}
+
+/// Reports a mount in which this user cannot write. For someone else's mount, that may well be
+/// intended, so `message` is only advice.
+fn unwritable_mount(mount: &mount_table::MountEntry, message: String) -> Finding {
+    Finding {
+        check: "mounted",
+        ok: !mount.is_own(),
+        message,
     }
 }
 
@@ -484,7 +494,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_root_checks_the_mounts_of_other_users() {
+    fn mounts_of_other_users_are_checked_only_by_root_and_need_not_be_writable() {
         let mount_by = |user: u32| mount_table::MountEntry {
             source: "/data".into(),
             dir: "/mount".into(),
@@ -494,5 +504,8 @@ mod tests {
         assert!(should_check(&mount_by(own_uid), false) && should_check(&mount_by(0), false));
         assert!(!should_check(&mount_by(own_uid + 1), false));
         assert!(should_check(&mount_by(own_uid + 1), true));
+
+        assert!(unwritable_mount(&mount_by(own_uid + 1), String::new()).ok);
+        assert!(!unwritable_mount(&mount_by(own_uid), String::new()).ok);
     }
 }
