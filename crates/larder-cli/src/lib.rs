@@ -31,6 +31,7 @@ mod screen;
 mod sync_state;
 mod systemd;
 mod target;
+mod version_times;
 
 use api::audit::AuditArgs;
 use api::copy::CopyArgs;

@@ -323,8 +323,7 @@ fn report_removed(mirror: &Mirror, unlinked: &HashSet<NodeId>) {
     if removed > 0 {
         tracing::warn!(
             removed,
-            "removed files or folders that the server no longer has; `larder deleted --local` \
-             lists them"
+            "removed files or folders that the server no longer has"
         );
     }
 }

@@ -210,7 +210,6 @@ fn a_device_uses_the_servers_history_unless_it_is_offline() {
     let [doc, gone] = ["doc", "gone"].map(|name| device.path(name).display().to_string());
     let count = |arguments: &[&str]| device.env.json(arguments, 60).as_array().map(Vec::len);
     assert_eq!(count(&["versions", &doc]), Some(3));
-    assert_eq!(count(&["versions", &doc, "--local"]), Some(2));
 
     assert_eq!(
         device
@@ -254,6 +253,38 @@ fn a_device_uses_the_servers_history_unless_it_is_offline() {
     );
     assert_eq!(device.read("doc"), b"first");
     world.reconnect();
+    world.shut_down(vec![device]);
+}
+
+#[test]
+fn offline_version_is_restored_by_the_time_of_its_save() {
+    let Some(world) = World::new() else { return };
+    let mut device = world.device();
+    device.write("doc", b"morning");
+    device.push();
+    world.disconnect();
+    device.write("doc", b"evening");
+    let evening = now();
+    // A restart keeps the next save from being merged, without waiting for the content to age.
+    device.process.take().expect("the device is running").stop();
+    device.mount(&world);
+    device.write("doc", b"mistake");
+    world.reconnect();
+    device.push();
+
+    let doc = device.path("doc").display().to_string();
+    let versions = device.env.json(&["versions", &doc], 60);
+    assert_ne!(versions[1]["since"], versions[1]["until"], "{versions}");
+    let restored = device
+        .env
+        .run(&["restore", &doc, "--at", &evening], 60)
+        .ok();
+    assert!(restored.stderr.contains("using version 2"), "{restored}");
+    assert_eq!(world.get("doc"), b"evening");
+
+    let past = format!("/dav/home@{evening}/doc");
+    let then = world.server().client().ok("GET", &past, &[], b"");
+    assert_eq!(then.text(), "morning", "the past never changes");
     world.shut_down(vec![device]);
 }
 

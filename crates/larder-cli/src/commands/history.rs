@@ -1,18 +1,19 @@
 //! `larder versions`, `larder deleted` and `larder restore`.
 //!
-//! These commands use the REST API of the local drive or of a server. A device only knows the
-//! history that it has seen, so it uses its own history only if its server is unreachable or does
-//! not know the path.
+//! These commands use the REST API of the local drive or of a server. A file has one history,
+//! which is on the server. A device falls back to the part that it has seen only if its server is
+//! unreachable or does not know the path.
 
 use crate::api::api_server::{ApiServer, ServerOption};
 use crate::api::undo::format_problems;
 use crate::context::CliContext;
 use crate::output::{self, Table, count, size};
 use crate::project_path::{ProjectPath, is_local_path};
+use crate::version_times::VersionsAt;
 use crate::{escape, progress, prompt, target};
 use clap::Args;
 use larder_core::percent::encoded;
-use larder_core::{DrivePath, Error, ErrorKind, Result};
+use larder_core::{DrivePath, Error, ErrorKind, Result, Timestamp, existing};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::{ControlRequest, StoreRequest};
@@ -25,6 +26,7 @@ use larder_rest_proto::{
 };
 use larder_services::HOME;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -33,35 +35,14 @@ use std::process::ExitCode;
 const MAX_VERSIONS: usize = 2000;
 /// How long a device waits for its changes to be uploaded before it asks for the server's history.
 const UPLOAD_WAIT_MS: u64 = 3000;
-const LOCAL_HINT: &str =
-    "to use this device's own history, add --local to both the listing and this command";
-
-/// Selects the history to use on a device.
-#[derive(Args, Clone, Copy, Debug)]
-struct LocalOption {
-    /// On a device, use its own history instead of the server's. It has only what the device has
-    /// seen
-    #[arg(long)]
-    local: bool,
-}
-
-impl LocalOption {
-    /// Returns the device's history if `--local` was given, and otherwise `source`.
-    fn or(self, source: Source) -> Source {
-        if self.local { Source::Device } else { source }
-    }
-}
 
 /// The history that a request may use on a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
-    /// The device's own history.
-    Device,
     /// The server's history without a fallback, for a request with a version number or a cursor,
     /// which would mean something else in the device's history.
     Server,
-    /// Like `Server`, but for a request that has no `--local` option. Also fails if the server
-    /// still lacks some of the device's changes.
+    /// Like `Server`, but also fails if the server still lacks some of the device's changes.
     ServerOnly,
     /// The server's history if possible, and otherwise the device's.
     Any,
@@ -77,10 +58,8 @@ pub struct VersionsArgs {
     path: PathBuf,
     /// Permanently remove all earlier versions of this file to free their space. The current
     /// version stays
-    #[arg(long, conflicts_with = "local")]
+    #[arg(long)]
     purge: bool,
-    #[command(flatten)]
-    local: LocalOption,
 }
 
 /// List deleted files and folders that can be restored
@@ -99,8 +78,6 @@ pub struct DeletedArgs {
     /// applies to all projects
     #[arg(long, conflicts_with_all = ["limit", "after"])]
     purge: bool,
-    #[command(flatten)]
-    local: LocalOption,
 }
 
 /// Restore one file or folder from its history
@@ -116,14 +93,13 @@ pub struct RestoreArgs {
     /// Version number, as shown by `larder versions`
     #[arg(long, value_name = "N", conflicts_with = "at")]
     version: Option<u64>,
-    /// Restore the state at this time, such as 2026-11-20T18:00:00Z, or 2h for two hours ago
+    /// Restore the state at this time, such as 2026-11-20T18:00:00Z, or 2h for two hours ago. A
+    /// folder gets the state that the server had, without work that was uploaded later
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
     /// Restore to this path instead, which must not exist yet
     #[arg(long, value_name = "PATH")]
     to: Option<PathBuf>,
-    #[command(flatten)]
-    local: LocalOption,
 }
 
 /// One page of a folder's deleted entries.
@@ -154,16 +130,14 @@ impl VersionsArgs {
         if self.purge {
             return purge_versions(context, history);
         }
-        let versions: Vec<Value> =
-            history.request(context, self.local.or(Source::Any), |server, api_path| {
-                server.list_up_to(
-                    &format!("{api_path}/versions?path={}", encoded(&history.path)),
-                    MAX_VERSIONS,
-                )
+        let (versions, is_fallback) =
+            history.request(context, Source::Any, |server, api_path| {
+                let versions: Vec<Value> = history.versions(server, api_path)?;
+                Ok((versions, history.is_fallback(server)))
             })?;
         context.show(
             &versions.into_iter().rev().collect(),
-            |versions: Vec<FileVersion>| format_versions(&versions),
+            |versions: Vec<FileVersion>| format_versions(&versions, is_fallback),
         )?;
         Ok(ExitCode::SUCCESS)
     }
@@ -207,11 +181,11 @@ impl DeletedArgs {
     }
 
     fn list(&self, context: &CliContext, folder: &PathHistory, title: &str) -> Result<()> {
-        let source = self.local.or(if self.after.is_some() {
+        let source = if self.after.is_some() {
             Source::Server
         } else {
             Source::Any
-        });
+        };
         let page = folder.request(context, source, |server, api_path| {
             let list_path = format!("{api_path}/trash?path={}", encoded(&folder.path));
             server.page::<Value>(&list_path, self.after.clone(), self.limit)
@@ -232,10 +206,7 @@ impl RestoreArgs {
     /// restored.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let at = match self.at {
-            Some(at) => Some(time::rfc3339_nanos(time::parse(
-                &at,
-                Clock::system().now(),
-            )?)),
+            Some(at) => Some(time::parse(&at, Clock::system().now())?),
             None => None,
         };
         let history = PathHistory::find(context, &self.path)?;
@@ -244,19 +215,27 @@ impl RestoreArgs {
             None => None,
         };
 
-        let version = VersionToRestore {
-            path: history.path.clone(),
-            number: self.version,
-            at,
-            to,
-        };
-        let source = match (version.number, &version.at) {
+        let source = match (self.version, at) {
             (Some(_), _) => Source::Server,
             (None, Some(_)) => Source::Any,
             (None, None) => Source::InSync,
         };
 
-        let response = history.request(context, self.local.or(source), |server, api_path| {
+        let response = history.request(context, source, |server, api_path| {
+            let number = match at {
+                Some(at) => history.choose_version(server, api_path, at)?,
+                None => self.version,
+            };
+            let version = VersionToRestore {
+                path: history.path.clone(),
+                number,
+                at: if number.is_some() {
+                    None
+                } else {
+                    at.map(time::rfc3339_nanos)
+                },
+                to: to.clone(),
+            };
             server.request(
                 "POST",
                 &format!("{api_path}/versions/restore"),
@@ -266,6 +245,7 @@ impl RestoreArgs {
 
         let restored: RestoredFile = client::decode(&response)?;
         context.print(format_restored(&restored).trim_end(), &response);
+
         Ok(if restored.problem_count == 0 {
             ExitCode::SUCCESS
         } else {
@@ -333,6 +313,65 @@ impl PathHistory {
         }))
     }
 
+    /// Returns the versions of the path, newest first.
+    fn versions<T: DeserializeOwned>(&self, server: &ApiServer, api_path: &str) -> Result<Vec<T>> {
+        let list_path = format!("{api_path}/versions?path={}", encoded(&self.path));
+        server.list_up_to(&list_path, MAX_VERSIONS)
+    }
+
+    /// Returns true if `server` is a device that responds in place of its server.
+    fn is_fallback(&self, server: &ApiServer) -> bool {
+        let is_mirror =
+            |store: &StoreSettings| matches!(ProjectUrl::read(&store.data), Ok(Some(_)));
+        std::ptr::eq(server, &self.server) && self.store.as_ref().is_some_and(is_mirror)
+    }
+
+    /// Tells the user which version of a file the time `at` stands for. Returns the version's
+    /// number if a device saved it offline, because the server only finds versions by the time of
+    /// their arrival.
+    fn choose_version(
+        &self,
+        server: &ApiServer,
+        api_path: &str,
+        at: Timestamp,
+    ) -> Result<Option<u64>> {
+        if self.path.trim_matches('/').is_empty() {
+            return Ok(None);
+        }
+        let versions = existing(self.versions(server, api_path))?.unwrap_or_default();
+        let VersionsAt {
+            arrived,
+            late,
+            is_replayed,
+        } = VersionsAt::find(&versions, at)?;
+
+        if self.is_fallback(server) {
+            // A device records no versions for the changes of others, so newer content can appear
+            // to have been there all along.
+            if arrived.is_some_and(|arrived| arrived.modified > at) {
+                let error = Error::not_found("this device does not have the version of that time");
+                return Err(error.with_hint("try again when the server is reachable"));
+            }
+            return Ok(None);
+        }
+
+        let (chosen, other) = if is_replayed {
+            (late, arrived)
+        } else {
+            (arrived, late)
+        };
+        if let Some(chosen) = chosen {
+            eprintln!("larder: using {chosen}");
+        }
+        if let Some(other) = other {
+            eprintln!("larder: that time also matches {other}: select it with --version");
+        }
+        Ok(match chosen {
+            Some(chosen) if is_replayed => Some(chosen.number),
+            _ => None,
+        })
+    }
+
     /// Calls `send` with the server that has the history, and with the API path of the project
     /// there.
     fn request<T>(
@@ -342,9 +381,7 @@ impl PathHistory {
         send: impl Fn(&ApiServer, &str) -> Result<T>,
     ) -> Result<T> {
         let own_history = || send(&self.server, &self.api_path);
-        if source == Source::Device {
-            return own_history();
-        }
+
         let Some(store) = &self.store else {
             return own_history();
         };
@@ -362,8 +399,9 @@ impl PathHistory {
             .and_then(|server| Ok((server.project_api_path(url.stable_id())?, server)));
         let (api_path, server) = match connected {
             Ok(connected) => connected,
-            Err(error) if source == Source::ServerOnly => return Err(error),
-            Err(error) if source == Source::Server => return Err(error.with_hint(LOCAL_HINT)),
+            Err(error) if matches!(source, Source::Server | Source::ServerOnly) => {
+                return Err(error);
+            }
             Err(error) => {
                 let reason = escape::line(error.message());
                 eprintln!(
@@ -383,9 +421,7 @@ impl PathHistory {
                 return Err(error.with_hint("wait for the upload, and try again"));
             }
             if source == Source::InSync {
-                return Err(
-                    error.with_hint("wait for the upload, choose a time with --at, or add --local")
-                );
+                return Err(error.with_hint("wait for the upload, or choose a time with --at"));
             }
             eprintln!(
                 "larder: the server's history may be incomplete: {}",
@@ -528,14 +564,21 @@ fn format_purged(what: &str, freed_bytes: u64) -> String {
     format!("Permanently removed {what}{freed}")
 }
 
-fn format_versions(versions: &[FileVersion]) -> String {
+/// Formats a table of versions. Only the server numbers versions and knows when they arrived.
+fn format_versions(versions: &[FileVersion], is_fallback: bool) -> String {
     let mut table = Table::new([
-        "Version", "Modified", "Size", "Kind", "Until", "By", "Now at",
+        "Version", "Modified", "Arrived", "Size", "Kind", "Until", "By", "Now at",
     ]);
     for version in versions {
+        let (number, arrived) = if is_fallback {
+            ("-".to_owned(), "-".to_owned())
+        } else {
+            (version.number.to_string(), to_local(&version.since))
+        };
         table.add([
-            version.number.to_string(),
+            number,
             to_local(&version.modified_at),
+            arrived,
             size(version.size),
             version.kind.as_str().to_owned(),
             version

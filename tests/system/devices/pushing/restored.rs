@@ -182,12 +182,7 @@ fn device_keeps_pushed_files_that_a_restored_server_lost() {
     assert_free_is_rejected();
     world.proxy.drop_requests_to(None);
     let recovered = wait_for_recovery(&device, &["before"]);
-    let is_reported = || {
-        device
-            .env
-            .log()
-            .contains("`larder deleted --local` lists them")
-    };
+    let is_reported = || device.env.log().contains("that the server no longer has");
     assert!(within(SYNC_TIMEOUT, is_reported), "{}", device.env.log());
     device.push();
     assert_eq!(
