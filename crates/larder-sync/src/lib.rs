@@ -72,7 +72,9 @@ pub use parallel::{group_by_size, parallel_for_each};
 pub use part_file::{PartFile, supports_syncfs};
 pub use pinner::Pinner;
 pub use publish::{Publication, PublishSettings, PublishStatus};
-pub use push::{ConflictSettings, PushStatus, Pusher, StepOutcome, UnsentFiles, Uploader};
+pub use push::{
+    ConflictSettings, HeldChanges, PushStatus, Pusher, StepOutcome, UnsentFiles, Uploader,
+};
 pub use receiver::{ReceiveControl, Receiver};
 pub use residency::PathResidency;
 pub use served_chunks::ServedChunks;

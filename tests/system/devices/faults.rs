@@ -286,6 +286,9 @@ fn revoked_token_suggests_a_login_and_loses_nothing() {
     world.device.log_in(world.proxy.address());
     let device = world.mount();
     assert!(world.read("big").expect("the file is read") == big);
+    let held = world.device.run(&["push", &file], 30);
+    assert_eq!(held.code(), 1, "{held}");
+    world.device.run(&["push", &file, "--send-held"], 30).ok();
     let sent = || {
         world
             .server()
@@ -295,6 +298,58 @@ fn revoked_token_suggests_a_login_and_loses_nothing() {
     assert!(eventually(
         || sent().is_ok_and(|response| response.body == b"kept")
     ));
+    world.shut_down(device);
+}
+
+#[test]
+fn changes_of_a_revoked_device_are_held_after_a_new_login() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    world.put("photo", b"intact");
+    let device = world.mount();
+    assert_eq!(names(&world.device.mount_point()), ["photo"]);
+    let mount = world.device.mount_point().display().to_string();
+    let folder = world.device.path("synced");
+    fs::create_dir(&folder).expect("the folder is created");
+    let folder_text = folder.display().to_string();
+    let sync = ["sync", &folder_text, "home/synced"];
+    world.device.run(&sync, 60).ok();
+
+    let devices = world.server_env.json(&["access", "list"], 30);
+    let id = devices[0]["id"].as_str().expect("there is an id");
+    world.server_env.run(&["access", "remove", id], 30).ok();
+    for file in [world.file("photo"), folder.join("note")] {
+        fs::write(file, b"encrypted").expect("the file is written");
+    }
+    world.device.log_in(world.proxy.address());
+    fs::write(world.file("later"), b"new work").expect("the file is written");
+
+    let held = world.device.run(&["push", &mount], 30);
+    assert!(
+        held.code() == 1 && held.stdout.contains("1 overwritten"),
+        "{held}"
+    );
+    world
+        .device
+        .run(&["push", &mount, "--discard-held", "--wait"], 60)
+        .ok();
+    let get = |path| world.server().client().ok("GET", path, &[], b"").text();
+    assert_eq!(
+        ["/dav/home/photo", "/dav/home/later"].map(get),
+        ["intact", "new work"]
+    );
+    assert!(eventually(|| world
+        .read("photo")
+        .is_ok_and(|body| body == b"intact")));
+
+    let held = world.device.run(&sync, 60);
+    assert!(held.stderr.contains("1 local change held"), "{held}");
+    world
+        .device
+        .run(&[&sync[..], &["--send-held"]].concat(), 60)
+        .ok();
+    assert_eq!(get("/dav/home/synced/note"), "encrypted");
     world.shut_down(device);
 }
 

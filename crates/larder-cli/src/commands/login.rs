@@ -92,6 +92,7 @@ impl LoginArgs {
                 "Next: run `larder mount {url}` to see your files in ~/Shared\n"
             ));
         }
+        super::push::announce_login(context, &url);
         Ok(ExitCode::SUCCESS)
     }
 }

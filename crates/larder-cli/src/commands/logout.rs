@@ -15,7 +15,7 @@ use std::process::ExitCode;
 /// Log out of a server
 ///
 /// Removes this device from the server and deletes its saved token. The local data of mounts is
-/// kept, and any pending changes are uploaded after the next login.
+/// kept. After the next login, `larder push` lets you send or discard any pending changes.
 #[derive(Args, Debug)]
 pub struct LogoutArgs {
     /// Server URL, such as https://host:4918

@@ -3,7 +3,7 @@
 
 use crate::context::CliContext;
 use crate::output::{Fields, count, prefixed, size};
-use crate::{escape, progress, target};
+use crate::{escape, progress, prompt, target};
 use clap::Args;
 use larder_core::Result;
 use larder_daemon::clock::tick;
@@ -11,8 +11,9 @@ use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::{PushResponse, UnsentChanges};
+use larder_sync::HeldChanges;
 use serde_json::json;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -33,6 +34,12 @@ pub struct PushArgs {
         requires = "wait"
     )]
     timeout: u64,
+    /// Upload the changes that are held because this machine has logged in as a new device
+    #[arg(long)]
+    send_held: bool,
+    /// Drop those changes instead, and return their files to the server's state
+    #[arg(long, conflicts_with = "send_held")]
+    discard_held: bool,
 }
 
 impl PushArgs {
@@ -50,6 +57,11 @@ impl PushArgs {
         let mounts = target::mounted().unwrap_or_default();
         let has_several = drives.len() > 1;
         target::for_each_drive(drives, |(store, _)| {
+            let mount = mounts.iter().find(|(data, _)| *data == store.data);
+            let dir = mount.map_or(Path::new(""), |(_, dir)| dir);
+            if self.send_held || self.discard_held {
+                end_hold(&store, dir, self.discard_held)?;
+            }
             if self.wait && !context.options.json {
                 announce_wait(&store)?;
             }
@@ -65,21 +77,95 @@ impl PushArgs {
                 0
             };
 
-            let mount = mounts.iter().find(|(data, _)| *data == store.data);
             let response = progress::send_request(&store, ControlRequest::Push { wait_ms });
             let response = response.map_err(|error| match mount {
                 Some((_, dir)) if has_several => error.context(dir.display()),
                 _ => error,
             })?;
-            combined = merge(std::mem::take(&mut combined), client::decode(&response)?);
+            let mut response: PushResponse = client::decode(&response)?;
+            response.held = response.held.map(|held| in_mount(held, dir));
+            combined = merge(std::mem::take(&mut combined), response);
             Ok(())
         })?;
 
         context.show(&json!(combined), |response: PushResponse| {
             format_response(&response, context.options.verbose)
         })?;
-        Ok(ExitCode::SUCCESS)
+        let needs_user = combined.held.is_some();
+        Ok(if needs_user {
+            ExitCode::FAILURE
+        } else {
+            ExitCode::SUCCESS
+        })
     }
+}
+
+/// Sends or discards the held changes of the project that is mounted at `dir`, if there are any.
+/// Asks for confirmation on a terminal.
+fn end_hold(store: &StoreSettings, dir: &Path, discard: bool) -> Result<()> {
+    let response = progress::send_request(store, ControlRequest::Push { wait_ms: 0 })?;
+    let Some(held) = client::decode::<PushResponse>(&response)?.held else {
+        return Ok(());
+    };
+
+    eprint!("{}", held_fields(&in_mount(held, dir)));
+    let question = if discard {
+        "Discard these changes? This cannot be undone. [y/N] "
+    } else {
+        "Send these changes? [y/N] "
+    };
+    if !prompt::is_interactive() || prompt::confirm(question)? {
+        progress::send_request(store, ControlRequest::EndHold { discard })?;
+        if discard {
+            eprintln!("larder: discarded the held changes");
+        }
+    }
+    Ok(())
+}
+
+/// Makes the running mounts of the server at `url` notice a new login, and warns about the mounts
+/// that now hold changes.
+pub fn announce_login(context: &CliContext, url: &str) {
+    for (data, dir) in target::remotes().unwrap_or_default() {
+        // A mount that does not respond notices the login with its next request.
+        if target::mirrors(&data, url)
+            && let Ok(store) = context.store_in(Some(data))
+            && let Ok(Some(response)) =
+                client::send_to_running(&store, &ControlRequest::Push { wait_ms: 0 })
+            && let Ok(PushResponse { held: Some(_), .. }) = client::decode(&response)
+        {
+            eprintln!(
+                "larder: {} has changes from before this login, and uploads nothing until you \
+                 review them with `larder push`",
+                escape::line(&dir.to_string_lossy())
+            );
+        }
+    }
+}
+
+/// Puts the mount point `dir` in front of the paths in `held`.
+fn in_mount(mut held: HeldChanges, dir: &Path) -> HeldChanges {
+    for path in &mut held.paths {
+        *path = format!("{}{path}", dir.display());
+    }
+    held
+}
+
+fn held_fields(held: &HeldChanges) -> Fields {
+    let HeldChanges {
+        overwritten,
+        deleted,
+        moved,
+        created,
+        paths,
+    } = held;
+    let mut fields = Fields::default();
+    fields.add(
+        "Held",
+        format!("{overwritten} overwritten, {deleted} deleted, {moved} moved, {created} new"),
+    );
+    fields.add_each("Such as", paths.iter().map(|path| escape::line(path)));
+    fields
 }
 
 /// Merges the responses of two projects.
@@ -88,7 +174,18 @@ fn merge(first: PushResponse, second: PushResponse) -> PushResponse {
     let b = second.unsent;
     let mut not_stored = first.not_stored.unwrap_or_default();
     not_stored.extend(second.not_stored.unwrap_or_default());
+    let held = match (first.held, second.held) {
+        (Some(a), Some(b)) => Some(HeldChanges {
+            overwritten: a.overwritten + b.overwritten,
+            deleted: a.deleted + b.deleted,
+            moved: a.moved + b.moved,
+            created: a.created + b.created,
+            paths: [a.paths, b.paths].concat(),
+        }),
+        (a, b) => a.or(b),
+    };
     PushResponse {
+        held,
         unsent: UnsentChanges {
             changes: a.changes + b.changes,
             error: a.error.or(b.error),
@@ -121,6 +218,13 @@ fn announce_wait(store: &StoreSettings) -> Result<()> {
 
 fn format_response(response: &PushResponse, verbose: bool) -> String {
     let mut fields = Fields::default();
+    if let Some(held) = &response.held {
+        fields = held_fields(held);
+        fields.add(
+            "Next",
+            "repeat this command with --send-held or --discard-held",
+        );
+    }
     add_changes(&mut fields, &response.unsent, verbose);
     fields.add_each("Not stored", response.not_stored.iter().flatten());
     let is_sent = response.unsent.changes == 0 && response.not_stored.is_none();

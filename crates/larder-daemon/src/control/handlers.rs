@@ -126,6 +126,7 @@ impl RequestHandler {
                 encode(self.manifest(&DrivePath::parse(path)?, after.as_ref(), reads))
             }
             ControlRequest::Push { wait_ms } => encode(self.push(Duration::from_millis(wait_ms))),
+            ControlRequest::EndHold { discard } => encode(self.end_hold(discard)),
             ControlRequest::Fetch {
                 path,
                 priority,

@@ -59,6 +59,11 @@ pub enum ControlRequest {
         /// How long to wait for all changes to be sent, in milliseconds.
         wait_ms: u64,
     },
+    /// Send or discard the changes that are held because of a new login.
+    EndHold {
+        /// True to discard the changes.
+        discard: bool,
+    },
     /// Fetch a file, or all files in a folder.
     Fetch {
         /// The file or folder to fetch.

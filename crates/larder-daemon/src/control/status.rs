@@ -19,7 +19,7 @@ use larder_policy::transfer::percent_of;
 use larder_rest_api::describe_space;
 use larder_rest_proto::SpaceUsage;
 use larder_services::HOME;
-use larder_sync::PublishStatus;
+use larder_sync::{HeldChanges, PublishStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -157,6 +157,9 @@ pub struct UnsentChanges {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PushResponse {
+    /// The changes that wait for the user's decision, because of a new login.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held: Option<HeldChanges>,
     /// The changes that have not been sent yet.
     #[serde(flatten)]
     pub unsent: UnsentChanges,
@@ -368,6 +371,17 @@ impl RequestHandler {
         }))
     }
 
+    fn mirror_session(&self) -> Result<&RemoteSession> {
+        let session = self.opened().remote_session();
+        session.ok_or_else(|| Error::invalid("this is not a mount of a server's project"))
+    }
+
+    /// Sends or discards a mirror's held changes, and then pushes without waiting.
+    pub fn end_hold(&self, discard: bool) -> Result<PushResponse> {
+        self.mirror_session()?.pusher.end_hold(discard)?;
+        self.push(Duration::ZERO)
+    }
+
     /// Pushes a mirror's changes now, and waits up to `wait` for all of them to be sent.
     ///
     /// If `wait` is zero and no mount is running, nothing would send the changes after this command
@@ -378,10 +392,8 @@ impl RequestHandler {
     /// `Invalid` if the drive is not a mirror, `NoSpace` if files could not be stored on this
     /// device, and `Unavailable` if changes remain when the time is up.
     pub fn push(&self, wait: Duration) -> Result<PushResponse> {
-        let session = self
-            .opened()
-            .remote_session()
-            .ok_or_else(|| Error::invalid("this is not a mount of a server's project"))?;
+        let session = self.mirror_session()?;
+        let held = session.held_changes()?;
 
         if wait.is_zero() {
             // Send changes now, even changes that would normally be delayed. This is what
@@ -419,6 +431,7 @@ impl RequestHandler {
         }
 
         Ok(PushResponse {
+            held,
             unsent: self.unsent()?.unwrap_or_default(),
             not_stored: self.not_stored(),
         })

@@ -30,6 +30,10 @@ pub struct RegisteredServer {
     pub user: String,
     /// The device's name on the server.
     pub device: String,
+    /// The device's ID on the server, which changes if the machine logs in after a revocation.
+    /// Empty in a login from 0.1.0.
+    #[serde(default)]
+    pub device_id: String,
     /// Token with which the device authenticates.
     pub token: String,
     /// PEM certificates to trust instead of the system's roots, or the fingerprint of a single
@@ -182,8 +186,20 @@ impl RegisteredServer {
     /// # Errors
     /// `Invalid` for bad certificates, and errors from spawning a thread.
     pub fn origin(&self, project: &str, limiter: Arc<dyn RateLimiter>) -> Result<HttpOrigin> {
+        self.guarded_origin(project, limiter, |_| true)
+    }
+
+    /// Like [`RegisteredServer::origin`], but picks up a new login only if `accept_device` returns
+    /// true for its device ID. This is for clients that have changes waiting.
+    pub fn guarded_origin(
+        &self,
+        project: &str,
+        limiter: Arc<dyn RateLimiter>,
+        accept_device: impl Fn(&str) -> bool + Send + Sync + 'static,
+    ) -> Result<HttpOrigin> {
+        let connection = self.guarded_connection(accept_device)?;
         Ok(HttpOrigin::new(
-            self.connection()?.with_rate_limiter(limiter),
+            connection.with_rate_limiter(limiter),
             project,
         ))
     }
@@ -194,9 +210,20 @@ impl RegisteredServer {
     /// # Errors
     /// `Invalid` for bad certificates, and errors from spawning a thread.
     pub fn connection(&self) -> Result<ApiClient> {
+        self.guarded_connection(|_| true)
+    }
+
+    fn guarded_connection(
+        &self,
+        accept_device: impl Fn(&str) -> bool + Send + Sync + 'static,
+    ) -> Result<ApiClient> {
         let connection = self.connection_with(&Credentials::Token(&self.token))?;
         let url = self.url.clone();
-        let reload_token = move || Self::load(&url).ok().map(|server| server.token);
+        let reload_token = move || {
+            let server = Self::load(&url).ok()?;
+            let is_accepted = accept_device(&server.device_id);
+            is_accepted.then_some(server.token)
+        };
         let url = self.url.clone();
         let reload_trust_anchors = move || {
             let server = Self::load(&url).ok()?;
@@ -300,6 +327,7 @@ mod tests {
             url: url.into(),
             user: text(),
             device: text(),
+            device_id: text(),
             token: text(),
             ca: None,
             insecure_http: false,

@@ -89,6 +89,13 @@ impl Login {
         // Send the existing token, if any, so that the server recognizes this as the same device.
         let existing = RegisteredServer::load(&url).ok();
         let existing_token = existing.as_ref().map(|server| server.token.as_str());
+        // A login from 0.1.0 has no device ID. Renewing it must not look like a new device, so its
+        // ID stays empty.
+        let valid_without_id = match &existing {
+            Some(server) if server.device_id.is_empty() && server.check().is_ok() => Some(server),
+            _ => None,
+        };
+
         let name = self.device.unwrap_or_else(machine_name);
         let registered = if self.in_browser {
             let connection = ApiClient::new(&url, &Credentials::Browser, certificates)?;
@@ -96,8 +103,7 @@ impl Login {
             let NewCredentials { user, token } =
                 register_in_browser(&connection, &name, existing_token, show)?;
             RegisteredDevice {
-                // A browser login does not return the ID, and the saved login does not need it.
-                id: String::new(),
+                id: find_device_id(&url, &token, ca.as_deref())?,
                 name,
                 user,
                 token,
@@ -118,10 +124,15 @@ impl Login {
             )?
         };
 
+        let device_id = match valid_without_id {
+            Some(renewed) if renewed.user == registered.user => String::new(),
+            _ => registered.id,
+        };
         let server = RegisteredServer {
             url,
             user: registered.user,
             device: registered.name,
+            device_id,
             token: registered.token,
             ca,
             insecure_http: self.insecure_http,
@@ -148,6 +159,18 @@ fn register_device(
         headers.push((HeaderName::from_static(REPLACES_HEADER), token));
     }
     connection.post("/api/devices", &headers, body)
+}
+
+/// Asks the server for the ID of the device with this token, which a browser login does not return.
+fn find_device_id(url: &str, token: &str, ca: Option<&str>) -> Result<String> {
+    #[derive(serde::Deserialize)]
+    struct Device {
+        id: String,
+    }
+
+    let connection = ApiClient::new(url, &Credentials::Token(token), parse_trust_anchors(ca)?)?;
+    let device: Device = connection.json(http::Method::GET, "/api/devices/current", Vec::new())?;
+    Ok(device.id)
 }
 
 fn machine_name() -> String {

@@ -21,8 +21,8 @@ use larder_server::system::clock::format_day;
 use larder_store::kv_catalog::Transactional;
 use larder_store::{Catalog, ChunkStore};
 use larder_sync::{
-    ConflictPolicy, ConflictSettings, FeedFollower, LabelFn, Mirror, Pinner, Publication,
-    PublishSettings, PublishStatus, Pusher, ServedChunks, SyncDeps,
+    ConflictPolicy, ConflictSettings, FeedFollower, HeldChanges, LabelFn, Mirror, Pinner,
+    Publication, PublishSettings, PublishStatus, Pusher, ServedChunks, SyncDeps,
 };
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
@@ -109,9 +109,16 @@ impl RemoteSession {
 
         let meter = BandwidthMeter(limiter.clone());
         let deadline = settings.fetch.deadline;
+        // A new login may be used only after the mirror has held the previous device's changes.
+        let mirror_cell: Arc<OnceLock<Weak<Mirror>>> = Arc::default();
+        let login_mirror = mirror_cell.clone();
+        let accept_device = move |id: &str| {
+            let mirror = login_mirror.get().and_then(Weak::upgrade);
+            mirror.is_some_and(|mirror| mirror.set_device(id).is_ok())
+        };
         let http = Arc::new(
             server
-                .origin(project_url.stable_id(), Arc::new(meter))?
+                .guarded_origin(project_url.stable_id(), Arc::new(meter), accept_device)?
                 .with_deadline(deadline),
         );
         http.set_network_mode(limiter.network_mode());
@@ -168,6 +175,9 @@ impl RemoteSession {
             actor::server(),
             recovery_folder,
         );
+
+        mirror.set_device(&server.device_id)?;
+        mirror_cell.get_or_init(|| Arc::downgrade(&mirror));
 
         let follower = FeedFollower::start(deps.clone())?;
         let pusher = Pusher::start(
@@ -263,6 +273,16 @@ impl RemoteSession {
     /// Returns true if files can be changed on this device.
     pub fn is_writable(&self) -> bool {
         self.mirror.is_writable()
+    }
+
+    /// Checks for a new login, and returns the changes that are held because of one.
+    pub fn held_changes(&self) -> Result<Option<HeldChanges>> {
+        let login = RegisteredServer::load(&self.server);
+        if let Err(error) = login.and_then(|login| self.mirror.set_device(&login.device_id)) {
+            // The connection repeats the check before it uses a new login.
+            tracing::debug!(%error, "cannot check for a new login");
+        }
+        self.mirror.held_changes()
     }
 
     /// Returns the URL of the server.

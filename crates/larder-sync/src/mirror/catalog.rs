@@ -56,6 +56,8 @@ pub struct Mirror {
     pub(super) single_flight: SingleFlight,
     /// Serializes pushing changes and reading the feed.
     pub(super) server_request_lock: Mutex<()>,
+    /// Keeps the device's id from changing during a push.
+    pub(super) device_lock: Mutex<()>,
     /// Held while subtrees are being loaded.
     pub(super) subtrees_lock: Mutex<()>,
     /// Set while the last claim of outbox entries is not yet durable. Entries are claimed, and thus
@@ -102,6 +104,7 @@ impl Mirror {
             now,
             single_flight: SingleFlight::default(),
             server_request_lock: Mutex::new(()),
+            device_lock: Mutex::new(()),
             subtrees_lock: Mutex::new(()),
             is_claim_volatile: AtomicBool::new(false),
             reconcile_queue: Mutex::default(),

@@ -15,6 +15,10 @@ use larder_store::catalog::{
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
+/// Why a held outbox is not sent.
+pub(crate) const HELD_REASON: &str = "uploads are held, because this machine has logged in as a \
+                                      new device: review its earlier changes with `larder push`";
+
 /// The result of a push.
 #[derive(Debug)]
 pub struct MirrorPush {
@@ -164,7 +168,7 @@ impl Mirror {
 
     /// Checks whether the user has become read-only, after the server has rejected a change. A
     /// device that was removed is not treated as read-only, because it has lost read access too. It
-    /// keeps accepting changes, and sends them after the next login.
+    /// keeps accepting changes, and holds them after the next login.
     pub fn check_permission(&self) {
         let Some(ids) = self.ids().filter(|ids| ids.may_write()) else {
             return;
@@ -347,6 +351,11 @@ impl Mirror {
         // Block the feed during the push. Otherwise a feed page that was requested earlier could be
         // stored after the response, and overwrite it with older state.
         let _guard = self.server_request_lock.lock();
+        let _device_guard = self.device_lock.lock();
+        if self.is_held()? {
+            return Err(Error::unavailable(HELD_REASON));
+        }
+
         let mut times = SentTimes::default();
         let sent = entries
             .iter()

@@ -6,7 +6,7 @@
 //!   folder. `subtrees` loads many folders with one request.
 //! - `exchange` applies the change feed and pushes outbox entries, which `claim` freezes while they
 //!   are in flight. `ids` allocates node ids, and `sent_times` supplies the timestamps that a
-//!   device sends.
+//!   device sends. `hold` keeps the changes of a revoked device from being sent.
 //! - `reconcile` compares the entire mirror with the server, and `reconcile_progress` tracks its
 //!   progress. `acknowledged` detects when a restored server makes that necessary.
 //!
@@ -19,6 +19,7 @@ mod acknowledged;
 mod catalog;
 mod claim;
 mod exchange;
+mod hold;
 pub(crate) mod ids;
 mod reconcile;
 mod reconcile_progress;
@@ -28,5 +29,6 @@ mod subtrees;
 mod update;
 
 pub use catalog::Mirror;
+pub(crate) use exchange::HELD_REASON;
 pub use exchange::MirrorPush;
 pub(crate) use reconcile::none_if_gone;

@@ -39,6 +39,11 @@ pub(super) const RECONCILE_MARKER: &[u8] = b"doubt";
 pub(super) const OPEN_NUMBERS: &[u8] = b"kept-back";
 /// Record key for the total size of the unsent versions, in JSON.
 pub(super) const VERSION_BYTES: &[u8] = b"version-bytes";
+/// Record key for the id under which the server knows this device.
+pub(crate) const DEVICE: &[u8] = b"device";
+/// Record key for the number below which entries belong to a previous device, in JSON. The outbox
+/// is held while this record exists.
+pub(crate) const HELD_BELOW: &[u8] = b"held-below";
 
 /// Returns the key of a raw record about a node.
 pub(crate) fn node_record(id: NodeId) -> Vec<u8> {

@@ -35,7 +35,7 @@ pub(crate) use local::{apply as apply_local, start_session};
 pub use queue::QueueState;
 pub(crate) use queue::{ReconcileMarker, acknowledge, finish_reconcile};
 pub use rewrite::{Redirect, Rewrite};
-pub(crate) use rewrite::{give_up_version, record_sent};
+pub(crate) use rewrite::{give_up_version, hold, record_sent};
 pub use server_state::apply_remote;
 pub(crate) use times::record_server_ctime;
 

@@ -9,7 +9,7 @@ use larder_core::{
     Error, Location, ManifestRoot, Node, NodeId, NodeWithXattrs, OutboxStep, QueuedEntry, Result,
     Timestamp,
 };
-use larder_store::catalog::{Op, Replace, step_to_ops};
+use larder_store::catalog::{Op, RawTable, Replace, step_to_ops};
 use larder_store::kv_catalog::{OUTBOX_PREFIX, Txn};
 use std::collections::HashSet;
 
@@ -91,7 +91,10 @@ impl Rewrite {
 /// Records that the entries below `before` may have reached the server, apart from those in
 /// `except`. If this makes an entry modifiable again, the changes that were queued while it counted
 /// as sent are coalesced into it.
-pub(crate) fn record_sent(txn: &mut Txn<'_>, before: u64, except: Vec<u64>) -> Result<()> {
+pub(crate) fn record_sent(txn: &mut Txn<'_>, before: u64, mut except: Vec<u64>) -> Result<()> {
+    let held_below: u64 = keys::from_json(txn.record(RawTable::PushState, keys::HELD_BELOW)?)?;
+    except.retain(|number| *number >= held_below);
+
     let state = queue::queue_state(txn)?;
     let before = before.min(state.next_number);
     if before > state.sealed_below {
@@ -119,6 +122,17 @@ pub(crate) fn record_sent(txn: &mut Txn<'_>, before: u64, except: Vec<u64>) -> R
         }
     }
     Ok(())
+}
+
+/// Marks all entries as held. They count as sent, so that new work is not merged into them.
+pub(crate) fn hold(txn: &mut Txn<'_>) -> Result<()> {
+    let state = queue::queue_state(txn)?;
+    if state.len == 0 {
+        return Ok(());
+    }
+    record_sent(txn, u64::MAX, Vec::new())?;
+    let held_below = keys::to_json(&state.next_number);
+    txn.set_record(RawTable::PushState, keys::HELD_BELOW, Some(held_below))
 }
 
 /// Lets both queued and future changes to a file supersede its content in the open entry `number`,

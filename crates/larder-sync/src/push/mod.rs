@@ -22,6 +22,7 @@ mod superseded;
 mod unsent;
 mod uploader;
 
+use crate::mirror::HELD_REASON;
 use crate::outbox::QueueState;
 use crate::{ConflictPolicy, LabelFn, Mirror, SyncDeps};
 use arrivals::QueueTimes;
@@ -33,7 +34,7 @@ use larder_store::workers::WaitQueue;
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-pub use unsent::UnsentFiles;
+pub use unsent::{HeldChanges, UnsentFiles};
 use uploader::Resolutions;
 pub use uploader::{StepOutcome, Uploader};
 
@@ -150,7 +151,11 @@ impl Pusher {
             .first()
             .and_then(|entry| state.queue_times.arrival_time(entry.number))
             .map(|at| at.elapsed());
-        let stall_reason = state.stall_reason.clone();
+        let stall_reason = if self.shared.mirror.is_held()? {
+            Some(HELD_REASON.to_owned())
+        } else {
+            state.stall_reason.clone()
+        };
 
         Ok(PushStatus {
             entries,
@@ -181,8 +186,9 @@ impl Pusher {
             if is_sent && drive.unsaved().is_empty() {
                 return Ok(true);
             }
+            let is_held = self.shared.mirror.is_held()?;
             let has_given_up = is_sent && retries == MAX_UNSAVED_RETRIES;
-            if state.stopped || Instant::now() >= deadline || has_given_up {
+            if state.stopped || Instant::now() >= deadline || has_given_up || is_held {
                 return Ok(false);
             }
 
@@ -209,7 +215,8 @@ impl Pusher {
         self.shared.wakeup.notify_all();
         loop {
             let is_sent = self.shared.mirror.queue_state()?.len == 0;
-            if is_sent || state.stopped || state.stall_reason.is_some() {
+            let is_stalled = state.stall_reason.is_some() || self.shared.mirror.is_held()?;
+            if is_sent || state.stopped || is_stalled {
                 return Ok(false);
             }
             let was_notified = self.shared.wakeup.wait_until(&mut state, deadline);
@@ -217,6 +224,19 @@ impl Pusher {
                 return Ok(true);
             }
         }
+    }
+
+    /// Sends the held changes, or drops them if `discard` is set. See [`Mirror::set_device`].
+    pub fn end_hold(&self, discard: bool) -> Result<()> {
+        if discard {
+            self.shared.mirror.discard_held()?;
+        } else {
+            self.shared.mirror.send_held()?;
+        }
+        // The last failure was that of the previous login.
+        self.shared.state.lock().stall_reason = None;
+        self.retry_now();
+        Ok(())
     }
 
     /// Sets the policy for future conflicts.

@@ -1,13 +1,16 @@
-//! Summarizes the unsent changes for the user when a project is unmounted.
+//! Summarizes the unsent changes for the user when a project is unmounted or its outbox is held.
 
 use super::Pusher;
-use larder_core::{NodeId, Result};
+use crate::Mirror;
+use larder_core::{NodeId, OutboxStep, Result};
 use larder_device_proto::MAX_PUSH_ENTRIES;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Maximum number of entries read to compute the totals.
 const MAX_ENTRIES_READ: usize = 100_000;
+/// Maximum number of paths in a summary of held changes.
+const MAX_HELD_PATHS: usize = 10;
 
 /// Changes that the server does not have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -19,6 +22,69 @@ pub struct UnsentFiles {
     pub files: u64,
     /// The total size of these files, in bytes. The server may have parts of them.
     pub bytes: u64,
+}
+
+/// What the held changes of a previous device would do on the server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct HeldChanges {
+    /// The number of changes that replace the content of a file.
+    pub overwritten: u64,
+    /// The number of deletions.
+    pub deleted: u64,
+    /// The number of renames and moves.
+    pub moved: u64,
+    /// The number of new files and folders.
+    pub created: u64,
+    /// The first few paths that would change.
+    pub paths: Vec<String>,
+}
+
+impl Mirror {
+    /// Summarizes the held changes, which takes reading all of them. Returns `None` unless the
+    /// outbox is held.
+    pub fn held_changes(&self) -> Result<Option<HeldChanges>> {
+        if !self.is_held()? {
+            return Ok(None);
+        }
+
+        let mut held = HeldChanges::default();
+        let mut number = 0;
+        loop {
+            let page = self.held_entries(number)?;
+            let Some(last) = page.last() else {
+                return Ok(Some(held));
+            };
+            number = last.number + 1;
+
+            for step in page.iter().flat_map(|entry| &entry.steps) {
+                match step {
+                    OutboxStep::Content { .. } | OutboxStep::Rename { over: Some(_), .. } => {
+                        held.overwritten += 1
+                    }
+                    OutboxStep::Unlink { .. } => held.deleted += 1,
+                    OutboxStep::Rename { .. } | OutboxStep::Exchange { .. } => held.moved += 1,
+                    OutboxStep::Create { .. }
+                    | OutboxStep::Link { .. }
+                    | OutboxStep::Undelete { .. } => held.created += 1,
+                    OutboxStep::Attrs { .. } | OutboxStep::Xattr { .. } => {}
+                }
+            }
+            for entry in &page {
+                let is_about_root = entry
+                    .steps
+                    .iter()
+                    .all(|step| step.subject() == Some(NodeId::ROOT));
+                if held.paths.len() < MAX_HELD_PATHS
+                    && !is_about_root
+                    && let Some(path) = self.entry_path(entry)?
+                    && !held.paths.contains(&path)
+                {
+                    held.paths.push(path);
+                }
+            }
+        }
+    }
 }
 
 impl Pusher {

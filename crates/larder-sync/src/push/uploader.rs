@@ -43,7 +43,7 @@ pub enum StepOutcome {
     Skipped,
     /// The outbox is empty.
     Idle,
-    /// Pushes are paused.
+    /// Pushes are paused, or the outbox [is held](Mirror::is_held).
     Paused,
     /// All entries are waiting. The next one is due after this delay.
     Deferred(Duration),
@@ -160,6 +160,10 @@ impl Uploader {
     }
 
     fn try_step(&mut self) -> Result<StepOutcome> {
+        if self.mirror.is_held()? {
+            return Ok(StepOutcome::Paused);
+        }
+
         self.report_new_entries()?;
         let outcome = match self.schedule.next(self.now) {
             PushAction::Send => self.send_batch()?,

@@ -9,6 +9,7 @@ mod convergence;
 mod device;
 mod documents;
 mod histories;
+mod hold;
 mod identical;
 mod link_counts;
 mod listing_races;

@@ -88,6 +88,10 @@ pub struct SyncArgs {
     /// Discard the saved sync state: copy missing files in both directions, and delete nothing
     #[arg(long, help_heading = "Conflicts and deletions")]
     start_over: bool,
+    /// Upload the local changes even though this machine has logged in as a new device since the
+    /// last run
+    #[arg(long, help_heading = "Conflicts and deletions")]
+    send_held: bool,
     /// Download rate limit, such as 2MiB/s
     #[arg(long, value_name = "RATE", help_heading = "Bandwidth")]
     limit_down: Option<String>,
@@ -126,7 +130,14 @@ impl SyncArgs {
         let server = target::server(self.server.as_deref())?;
         // The limiter thread must live until the sync finishes.
         let (rate_limiter, _limiter_worker) = self.rate_limiter()?;
-        let origin = Arc::new(server.origin(project, rate_limiter)?);
+        let device_id = server.device_id.clone();
+        let is_same_device = move |id: &str| {
+            if id != device_id {
+                tracing::warn!("this machine has logged in as a new device; restart `larder sync`");
+            }
+            id == device_id
+        };
+        let origin = Arc::new(server.guarded_origin(project, rate_limiter, is_same_device)?);
         // The peer socket must also live until the sync finishes.
         let _peers = if context.has_peers() {
             Some(PeerSocket::start(&origin, None, random::jitter)?)
@@ -164,7 +175,14 @@ impl SyncArgs {
             context.show(&steps(&plan), |_: Value| format_plan(&plan))?;
             return Ok(ExitCode::SUCCESS);
         }
-        pair.save()?;
+        if pair.has_other_device(&server.device_id) && !self.send_held {
+            if self.start_over {
+                // Such a run has no preview, and uploads every file that differs.
+                return Err(held_error("local changes"));
+            }
+            check_nothing_to_send(&sync.preview()?)?;
+        }
+        pair.save(&server.device_id)?;
         if self.watch {
             watch::run(context, &sync, &origin, &pair.local)?;
             return Ok(ExitCode::SUCCESS);
@@ -284,6 +302,38 @@ fn exclude_patterns(folders: &[PathBuf]) -> String {
         format!("\n/{}", String::from_utf8_lossy(&path))
     };
     folders.iter().map(pattern).collect()
+}
+
+/// Fails if `plan` changes anything on the server. The previous device may have been revoked
+/// because of an attack, which the run would resume.
+fn check_nothing_to_send(plan: &SyncPlan) -> Result<()> {
+    let changes_server = |action: &&SyncAction| {
+        matches!(
+            action,
+            SyncAction::MakeFolder(Side::Remote, _)
+                | SyncAction::Copy(Side::Remote, _)
+                | SyncAction::Delete(Side::Remote, _)
+                | SyncAction::SetAside { .. }
+                | SyncAction::Rename {
+                    on: Side::Remote,
+                    ..
+                }
+        )
+    };
+    let held = plan.actions.iter().filter(changes_server).count() as u64;
+    if held == 0 {
+        return Ok(());
+    }
+
+    Err(held_error(&count(held, "local change")))
+}
+
+fn held_error(changes: &str) -> Error {
+    let message = format!("{changes} held, because this machine has logged in as a new device");
+    Error::conflict(message).with_hint(
+        "list the changes with --dry-run, and add --send-held to upload them; to discard a change, \
+         delete the local file and add --start-over as well",
+    )
 }
 
 /// Prints the summary of a run.

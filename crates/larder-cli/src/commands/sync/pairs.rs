@@ -40,6 +40,9 @@ struct PairRecord {
     local: String,
     /// URL of the remote folder.
     remote: String,
+    /// The ID of the device that last synced the pair.
+    #[serde(default)]
+    device_id: String,
 }
 
 impl PairRecord {
@@ -66,12 +69,18 @@ impl SyncPair {
         })
     }
 
+    /// Returns true if the pair was last synced by another device than `device_id`.
+    pub fn has_other_device(&self, device_id: &str) -> bool {
+        PairRecord::read(&self.data).is_some_and(|saved| saved.device_id != device_id)
+    }
+
     /// Saves the pair's record, unless it is unchanged.
-    pub fn save(&self) -> Result<()> {
+    pub fn save(&self, device_id: &str) -> Result<()> {
         let local = escape_bytes(self.local.as_os_str().as_bytes());
         let record = PairRecord {
             local,
             remote: self.remote.clone(),
+            device_id: device_id.to_owned(),
         };
         if PairRecord::read(&self.data).is_some_and(|saved| saved == record) {
             return Ok(());
@@ -210,7 +219,7 @@ mod tests {
         };
         // Each write replaces the file, which gives it a new inode.
         let inodes = ["https://host/a", "https://host/a", "https://host/b"].map(|remote| {
-            pair(remote).save().expect("the pair is saved");
+            pair(remote).save("device").expect("the pair is saved");
             std::fs::metadata(data.path().join(PAIR_FILE))
                 .expect("the file exists")
                 .ino()
