@@ -31,6 +31,7 @@ mod screen;
 mod sync_state;
 mod systemd;
 mod target;
+mod vanished;
 mod version_times;
 
 use api::audit::AuditArgs;

@@ -219,6 +219,46 @@ fn project_stays_mounted_at_its_second_mount_point() {
 }
 
 #[test]
+fn work_in_a_vanished_project_is_reported_and_can_be_exported() {
+    let Some(team) = Team::start() else { return };
+    let mounted = team.mount();
+    let dir = team.device.mount_point().display().to_string();
+    let run = |arguments: &[&str]| team.device.run(arguments, TIMEOUT_SECS);
+    fs::write(team.file("photos/cached"), "sent").expect("the file is written");
+    run(&["push", &dir, "--wait"]).ok();
+    names(&team.file("photos"));
+    let membership = format!("/api/projects/{}/members/anna", team.photos_id);
+    team.owner().ok("DELETE", &membership, &[], b"");
+    fs::write(team.file("photos/unsent"), "only here").expect("the file is written");
+    assert!(eventually(|| run(&["status", &dir])
+        .stdout
+        .contains("out of the mount")));
+    mounted.stop();
+
+    let mounted = team.mount();
+    let pushed = run(&["push", &dir]);
+    assert!(
+        pushed.code() == 1 && !pushed.stdout.contains("All changes sent"),
+        "{pushed}"
+    );
+    let advice = run(&["status", &dir]).stderr;
+    assert!(advice.contains("project photos"), "{advice}");
+    let data = advice.split_whitespace().last().expect("there is a path");
+    let target = team.device.path("exported");
+    run(&["export", data, &target.display().to_string()]);
+    assert_eq!(read(&target.join("home/cached")).as_deref(), Some("sent"));
+    assert_eq!(
+        read(&target.join("home/unsent")).as_deref(),
+        Some("only here")
+    );
+
+    fs::remove_dir_all(data).expect("the directory is deleted");
+    assert_eq!(run(&["push", &dir]).ok().stderr, "");
+    mounted.stop();
+    team.shut_down();
+}
+
+#[test]
 fn mount_follows_project_membership_changes() {
     let Some(team) = Team::start() else { return };
     let mounted = team.mount();

@@ -3,7 +3,7 @@
 
 use crate::context::CliContext;
 use crate::output::{Fields, count, prefixed, size};
-use crate::{escape, progress, prompt, target};
+use crate::{escape, progress, prompt, target, vanished};
 use clap::Args;
 use larder_core::Result;
 use larder_daemon::clock::tick;
@@ -54,6 +54,10 @@ impl PushArgs {
 
         let started = tick();
         let mut combined = PushResponse::default();
+        let stores: Vec<StoreSettings> = drives.iter().map(|(store, _)| store.clone()).collect();
+        let stranded_changes = vanished::report(context, self.path.as_deref(), &stores);
+        combined.unsent.changes = stranded_changes;
+
         let mounts = target::mounted().unwrap_or_default();
         let has_several = drives.len() > 1;
         target::for_each_drive(drives, |(store, _)| {
@@ -91,7 +95,8 @@ impl PushArgs {
         context.show(&json!(combined), |response: PushResponse| {
             format_response(&response, context.options.verbose)
         })?;
-        let needs_user = combined.held.is_some();
+        let needs_user =
+            combined.held.is_some() || combined.unsent.project_gone || stranded_changes > 0;
         Ok(if needs_user {
             ExitCode::FAILURE
         } else {
@@ -193,6 +198,7 @@ fn merge(first: PushResponse, second: PushResponse) -> PushResponse {
             rejected: a.rejected + b.rejected,
             conflicts: a.conflicts + b.conflicts,
             recovered: a.recovered + b.recovered,
+            project_gone: a.project_gone || b.project_gone,
         },
         not_stored: (!not_stored.is_empty()).then_some(not_stored),
     }
@@ -227,7 +233,7 @@ fn format_response(response: &PushResponse, verbose: bool) -> String {
     }
     add_changes(&mut fields, &response.unsent, verbose);
     fields.add_each("Not stored", response.not_stored.iter().flatten());
-    let is_sent = response.unsent.changes == 0 && response.not_stored.is_none();
+    let is_sent = response.unsent.is_all_sent() && response.not_stored.is_none();
     format!(
         "{}{fields}",
         if is_sent { "All changes sent\n" } else { "" }
@@ -243,11 +249,19 @@ pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
         rejected,
         conflicts,
         recovered,
+        project_gone,
     } = unsent;
 
     if *changes > 0 {
         let reason = prefixed(": ", error.as_ref());
         fields.add("Not sent", format!("{}{reason}", count(*changes, "change")));
+    }
+    if *project_gone {
+        fields.add(
+            "Problem",
+            "a mounted project is no longer available on the server: copy its cached and unsent \
+             files out of the mount",
+        );
     }
     if *conflicts > 0 {
         let conflicts = count(*conflicts, "conflict");

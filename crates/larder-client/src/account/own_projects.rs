@@ -39,6 +39,9 @@ pub struct KnownProjects {
     pub server: String,
     /// The projects.
     pub projects: Vec<OwnProject>,
+    /// The projects that are no longer listed, but still have a data directory on this device.
+    #[serde(default)]
+    pub vanished: Vec<OwnProject>,
 }
 
 impl KnownProjects {
@@ -196,6 +199,7 @@ mod tests {
         let known = KnownProjects {
             server: "https://host".into(),
             projects: vec![project],
+            vanished: Vec::new(),
         };
         known.save(folder.path()).expect("the list is saved");
         assert_eq!(KnownProjects::load(folder.path()), Some(known));

@@ -151,6 +151,16 @@ pub struct UnsentChanges {
     pub conflicts: u64,
     /// Number of files and folders that were moved to a recovery folder.
     pub recovered: u64,
+    /// True if the server no longer has the project, or no longer shows it to this user.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub project_gone: bool,
+}
+
+impl UnsentChanges {
+    /// Returns true if the server has all changes.
+    pub fn is_all_sent(&self) -> bool {
+        self.changes == 0 && !self.project_gone
+    }
 }
 
 /// The response to `larder push`.
@@ -368,6 +378,7 @@ impl RequestHandler {
             rejected: status.resolved,
             conflicts: status.conflicts,
             recovered: status.recovered,
+            project_gone: session.is_project_gone(),
         }))
     }
 

@@ -163,12 +163,8 @@ impl ProjectUrl {
         }
     }
 
-    /// Returns the data directory inside `folder` that mirrors project `id` of `server`, creating
-    /// it if necessary.
-    ///
-    /// # Errors
-    /// Errors from [`ProjectUrl::prepare`].
-    pub fn prepare_in(folder: &Path, server: &str, id: &str) -> Result<PathBuf> {
+    /// Returns the data directory inside `folder` that mirrors project `id` of `server`, if any.
+    pub fn find_in(folder: &Path, server: &str, id: &str) -> Option<PathBuf> {
         let is_mirror = |data: &PathBuf| {
             let project_url = Self::read(data).ok().flatten();
             project_url.is_some_and(|project_url| {
@@ -178,7 +174,15 @@ impl ProjectUrl {
         // Search all entries rather than only `id`, because the directory has a different name if
         // the user previously mounted this project on its own.
         let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-        match entries.map(|entry| entry.path()).find(is_mirror) {
+        entries.map(|entry| entry.path()).find(is_mirror)
+    }
+
+    /// Like [`ProjectUrl::find_in`], but creates the data directory if necessary.
+    ///
+    /// # Errors
+    /// Errors from [`ProjectUrl::prepare`].
+    pub fn prepare_in(folder: &Path, server: &str, id: &str) -> Result<PathBuf> {
+        match Self::find_in(folder, server, id) {
             Some(data) => Ok(data),
             None => {
                 let project_url = Self {

@@ -275,6 +275,11 @@ impl RemoteSession {
         self.mirror.is_writable()
     }
 
+    /// See [`Mirror::is_project_gone`].
+    pub fn is_project_gone(&self) -> bool {
+        self.mirror.is_project_gone()
+    }
+
     /// Checks for a new login, and returns the changes that are held because of one.
     pub fn held_changes(&self) -> Result<Option<HeldChanges>> {
         let login = RegisteredServer::load(&self.server);

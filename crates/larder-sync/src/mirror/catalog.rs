@@ -71,6 +71,8 @@ pub struct Mirror {
     pub(crate) recovered_total: AtomicU64,
     /// See [`Outbox::is_recovering`].
     pub(crate) is_recovering: AtomicBool,
+    /// See [`Mirror::is_project_gone`].
+    pub(super) is_project_gone: AtomicBool,
     /// Serializes storing the server's state.
     pub(super) store_lock: Mutex<()>,
     ids: Option<IdAllocator>,
@@ -111,6 +113,7 @@ impl Mirror {
             conflict_count: Mutex::default(),
             recovered_total: AtomicU64::new(0),
             is_recovering: AtomicBool::new(false),
+            is_project_gone: AtomicBool::new(false),
             store_lock: Mutex::new(()),
             ids: None,
             session_id,

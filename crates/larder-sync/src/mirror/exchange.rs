@@ -35,6 +35,12 @@ impl Mirror {
         *self.space.lock()
     }
 
+    /// Returns true if the server no longer has the project, or no longer shows it to this user.
+    /// Eviction then pauses, because the cache may hold the last copy of its files.
+    pub fn is_project_gone(&self) -> bool {
+        self.is_project_gone.load(Ordering::Relaxed)
+    }
+
     /// Applies up to `limit` changes from the server. Returns the resulting local changes, and
     /// whether more are pending.
     ///
@@ -43,13 +49,20 @@ impl Mirror {
     /// from this device. Call [`Mirror::reconcile`] to recover.
     pub fn follow(&self, limit: usize) -> Result<(Vec<CatalogChange>, bool)> {
         let request_guard = self.server_request_lock.lock();
+        let page = self.origin.changes(&self.cursor()?, limit);
+        match page.as_ref().map_err(Error::kind) {
+            Ok(_) => self.is_project_gone.store(false, Ordering::Relaxed),
+            Err(ErrorKind::NotFound) => self.is_project_gone.store(true, Ordering::Relaxed),
+            Err(_) => {}
+        }
+
         let FeedPage {
             changes: remote_changes,
             cursor,
             more,
             space,
             locks,
-        } = self.origin.changes(&self.cursor()?, limit)?;
+        } = page?;
         let acknowledged = self.acknowledged_cursor()?;
         if let Some(last) = &acknowledged {
             self.check_acknowledged(last, &cursor)?;
@@ -453,7 +466,7 @@ impl Outbox for Mirror {
     }
 
     fn is_recovering(&self) -> bool {
-        self.is_recovering.load(Ordering::Relaxed)
+        self.is_recovering.load(Ordering::Relaxed) || self.is_project_gone()
     }
 
     fn server_keeps_history(&self) -> Result<bool> {

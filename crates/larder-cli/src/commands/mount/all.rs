@@ -17,6 +17,7 @@ use larder_daemon::drive::mount_table::{self, MountEntry};
 use larder_daemon::drive::projects_folder::ProjectsFolder;
 use larder_daemon::ready::Ready;
 use larder_daemon::remote::credentials::RegisteredServer;
+use larder_daemon::remote::project_url::ProjectUrl;
 use larder_daemon::sd_notify;
 use larder_daemon::signals::{BlockingSignals, WakeReason};
 use std::fs::{File, TryLockError};
@@ -313,9 +314,21 @@ impl AllProjects<'_> {
                 "too many projects; some were not mounted"
             );
         }
+
+        let MountAllPlan { server, data, .. } = self.plan;
+        let mut vanished = match &self.saved_projects {
+            Some(saved) => [&saved.vanished[..], &saved.projects].concat(),
+            None => Vec::new(),
+        };
+        vanished.retain(|old| {
+            projects.iter().all(|project| project.id != old.id)
+                && ProjectUrl::find_in(data, server, &old.id).is_some()
+        });
+
         let updated = KnownProjects {
-            server: self.plan.server.clone(),
+            server: server.clone(),
             projects,
+            vanished,
         };
         if self.saved_projects.as_ref() == Some(&updated) {
             return;

@@ -10,7 +10,7 @@ mod text;
 use crate::context::CliContext;
 use crate::systemd::{SERVICE, Unit};
 use crate::target::absolute;
-use crate::{escape, output, progress, screen, target};
+use crate::{escape, output, progress, screen, target, vanished};
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::backup::status::BackupResponse;
@@ -67,6 +67,7 @@ impl StatusArgs {
         }
 
         let (stores, request) = self.drives(context)?;
+        vanished::report(context, self.path.as_deref(), &stores);
         if stores.is_empty() {
             return print_servers(context);
         }

@@ -3,11 +3,8 @@
 use crate::commands::mount::autostart;
 use crate::context::CliContext;
 use crate::output::{Fields, count, prefixed};
-use crate::target;
+use crate::{target, vanished};
 use larder_core::Error;
-use larder_daemon::control::client;
-use larder_daemon::control::protocol::ControlRequest;
-use larder_daemon::control::status::StatusResponse;
 use larder_daemon::remote::credentials::RegisteredServer;
 use larder_daemon::remote::project_url::{ProjectUrl, devices_folder};
 use serde::Serialize;
@@ -95,20 +92,7 @@ fn format_with_hint(error: &Error) -> String {
 /// Returns the name of an unmounted project and its number of unsent changes, if it has any.
 fn unsent_changes(context: &CliContext, data: PathBuf) -> Option<(String, u64)> {
     let project = ProjectUrl::read(&data).ok()??.project;
-    let store = context.store_in(Some(data)).ok()?;
-    let response = client::execute(
-        &store,
-        ControlRequest::Status {
-            path: None,
-            space: false,
-        },
-        &|_| {},
-    )
-    .ok()?;
-    let changes = client::decode::<StatusResponse>(&response)
-        .ok()?
-        .unsent?
-        .changes;
+    let changes = vanished::unsent_changes(context, data)?;
     (changes > 0).then_some((project, changes))
 }
 

@@ -112,7 +112,7 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     }
 
     if let Some(unsent) = &status.unsent {
-        if unsent.changes == 0 && status.not_stored.is_none() {
+        if unsent.is_all_sent() && status.not_stored.is_none() {
             fields.add("Changes", "all sent");
         }
         add_changes(&mut fields, unsent, detail.verbose);
