@@ -22,7 +22,9 @@ pub(crate) fn shared_count(entries: &[OutboxEntry], max_count: usize) -> usize {
     let mut written_files = HashSet::new();
     for (index, entry) in entries.iter().take(max_count).enumerate() {
         let mut superseded = entry.steps.iter().filter_map(superseded_file);
-        if superseded.any(|file| written_files.contains(&file)) {
+        if superseded.any(|file| written_files.contains(&file))
+            && !ends_only_version(entries, index)
+        {
             return index;
         }
 
@@ -39,6 +41,18 @@ pub(crate) fn shared_count(entries: &[OutboxEntry], max_count: usize) -> usize {
         }
     }
     entries.len().min(max_count).max(1)
+}
+
+/// Returns true if the entry at `index` deletes a file that an earlier entry creates, and no later
+/// entry reuses the name. Such a file goes straight into the history, and is never visible.
+fn ends_only_version(entries: &[OutboxEntry], index: usize) -> bool {
+    let [OutboxStep::Unlink { at, node: file, .. }] = &entries[index].steps[..] else {
+        return false;
+    };
+    let mut earlier = entries[..index].iter().flat_map(|entry| &entry.steps);
+    let mut later = entries[index + 1..].iter().flat_map(|entry| &entry.steps);
+    earlier.any(|step| matches!(step, OutboxStep::Create { node, .. } if node.node.id == *file))
+        && !later.any(|step| step.touched().names.contains(at))
 }
 
 /// Returns the file whose current version a step ends.

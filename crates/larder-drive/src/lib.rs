@@ -107,6 +107,7 @@ pub use files_in_use::{FilesInUse, WriteGuard};
 pub use history::{
     BulkRestore, ChangeFilter, DeletedEntry, DeletedPage, DeletionMatch, History, Moment, PastPage,
     Problem, Problems, RestorePoint, Restored, UndoAction, UndoReport, UndoneChange, VersionEntry,
+    is_temporary_name,
 };
 pub use horizon::SnapshotPin;
 pub use keyed_locks::{KeyedLock, KeyedLocks};

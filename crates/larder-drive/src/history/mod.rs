@@ -40,6 +40,7 @@ pub use filter::{ChangeFilter, DeletionMatch};
 pub use past::{Moment, PastPage};
 pub use problems::{Problem, Problems};
 pub use restore::Restored;
+pub use saves::is_temporary_name;
 pub use states::RestorePoint;
 pub use undo::{UndoAction, UndoReport, UndoneChange};
 

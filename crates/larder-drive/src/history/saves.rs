@@ -278,7 +278,7 @@ impl History<'_> {
 
 /// Returns true for the swap, backup and lock files of editors and office suites, and for the
 /// records of a desktop's trash.
-fn is_temporary_name(name: &Name) -> bool {
+pub fn is_temporary_name(name: &Name) -> bool {
     const PREFIXES: [&[u8]; 4] = [b".#", b"~$", b".~lock.", b".goutputstream-"];
     const SUFFIXES: [&[u8]; 4] = [b"~", b".tmp", b".kate-swp", INFO_SUFFIX];
 

@@ -88,20 +88,6 @@ pub(super) fn local_entry(catalog: &dyn Catalog, at: &Location) -> Result<Option
     none_if_gone(catalog.lookup(at.0, &at.1))
 }
 
-/// Returns the file that now has the last name of the deleted file `id`, because an editor has
-/// saved by replacing it. Returns `id` if there is no such file.
-pub(super) fn newest_save(catalog: &dyn Catalog, id: NodeId) -> Result<NodeId> {
-    if let Some(file) = local_node(catalog, id)?
-        && file.is_file()
-        && file.nlink == 0
-        && let Some(name) = file.name
-        && let Some(successor) = local_entry(catalog, &(file.parent, name))?
-    {
-        return Ok(successor.id);
-    }
-    Ok(id)
-}
-
 /// Returns a node with as many of its extended attributes as fit in one step. The rewrite sends the
 /// rest.
 pub(super) fn with_xattrs(catalog: &dyn Catalog, node: Node) -> Result<NodeWithXattrs> {

@@ -160,7 +160,7 @@ impl Mirror {
         let merged = merged.into_iter().collect();
         let records = match conflict {
             Some((theirs, ours, subject)) => self.record_conflict_ops(&Conflict {
-                ours: local::newest_save(self.local(), ours)?,
+                ours,
                 kind: ConflictKind::BothKept { theirs, subject },
                 at: options.at,
             })?,

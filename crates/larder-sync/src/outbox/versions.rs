@@ -3,8 +3,9 @@
 //!
 //! See `docs/decisions/0790-offline-versions-are-ordinary-entries.md`.
 
-use super::keys;
-use larder_core::{MINUTE_NS, OutboxStep, QueuedEntry, Result, SECOND_NS, Timestamp};
+use super::{dirty, keys};
+use larder_core::{MINUTE_NS, Node, OutboxStep, QueuedEntry, Result, SECOND_NS, Timestamp};
+use larder_drive::{is_clutter, is_temporary_name};
 use larder_store::catalog::RawTable;
 use larder_store::kv_catalog::{Txn, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,8 @@ use serde::{Deserialize, Serialize};
 const MIB: u64 = 1 << 20;
 /// How long content has to last to become a version.
 const MIN_LIFETIME_NS: i64 = MINUTE_NS;
-/// How long content of up to [`SMALL_FILE_BYTES`] has to last, since it costs little to send.
+/// How long an edit of a file of up to [`SMALL_FILE_BYTES`] has to last. A mistake often follows
+/// right after a save, and the server gets the file anyway.
 const MIN_SMALL_LIFETIME_NS: i64 = 10 * SECOND_NS;
 const SMALL_FILE_BYTES: u64 = MIB;
 /// The total size of unsent versions beyond which content has to last a minute per MiB.
@@ -41,7 +43,8 @@ pub(super) enum Fate {
     Expendable,
 }
 
-/// Returns the trailer of entry `number`. The entries of 0.1.0 have none, and count as old.
+/// Returns the trailer of entry `number`. The entries of 0.1.0 have none, and count as old. A
+/// damaged entry is reported when its steps are read.
 pub(super) fn trailer(txn: &Txn<'_>, number: u64) -> Result<EntryTrailer> {
     let bytes = txn.read(&keys::entry(number))?.unwrap_or_default();
     match decode::<(u128, Vec<OutboxStep>, EntryTrailer)>(&bytes) {
@@ -118,11 +121,17 @@ fn cost_if_deserving(
     if lifetime_ns < MIN_SMALL_LIFETIME_NS || matches!(trailer.fate, Fate::Expendable) {
         return Ok(None);
     }
-    let Some(root) = entry.manifest_roots().next() else {
+    let [step] = &entry.steps[..] else {
         return Ok(None);
     };
+    let Some(root) = step.manifest_root() else {
+        return Ok(None);
+    };
+    if root.size_bytes == 0 || writes_temporary_file(txn, step)? {
+        return Ok(None);
+    }
     // The content of a published file is never stored, so it is gone once it has been replaced.
-    if root.size_bytes == 0 || txn.record(RawTable::Hosted, &root.digest())?.is_some() {
+    if txn.record(RawTable::Hosted, &root.digest())?.is_some() {
         return Ok(None);
     }
 
@@ -132,12 +141,38 @@ fn cost_if_deserving(
         return Ok(None);
     } else if new_total_bytes > THINNING_BYTES {
         MIN_LIFETIME_NS * cost_bytes.div_ceil(MIB) as i64
-    } else if cost_bytes > SMALL_FILE_BYTES {
+    } else if cost_bytes > SMALL_FILE_BYTES || matches!(step, OutboxStep::Create { .. }) {
         MIN_LIFETIME_NS
     } else {
         MIN_SMALL_LIFETIME_NS
     };
     Ok((lifetime_ns >= required_ns).then_some(cost_bytes))
+}
+
+/// Returns true if `step` writes a swap file, a lock file or similar. A file that has been renamed
+/// does not count, because editors move documents to such names while saving.
+fn writes_temporary_file(txn: &Txn<'_>, step: &OutboxStep) -> Result<bool> {
+    let Some(id) = step.subject() else {
+        return Ok(false);
+    };
+    let Some(Node {
+        parent,
+        name: Some(name),
+        ..
+    }) = txn.find_node(id)?
+    else {
+        return Ok(false);
+    };
+    if !is_temporary_name(&name) && !is_clutter(name.as_bytes()) {
+        return Ok(false);
+    }
+
+    // Besides `step`, a file that was moved aside has at least its rename in the outbox.
+    let has_other_steps = dirty::node_flag(txn, id)?.is_some_and(|flag| flag.count > 1);
+    match step {
+        OutboxStep::Create { at, .. } if *at != (parent, name) => Ok(false),
+        _ => Ok(!has_other_steps),
+    }
 }
 
 fn total_bytes(txn: &Txn<'_>) -> Result<u64> {

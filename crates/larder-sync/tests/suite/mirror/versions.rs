@@ -67,6 +67,21 @@ fn lasting_states_are_sent_however_they_were_saved() -> Result<()> {
 }
 
 #[test]
+fn temporary_and_short_lived_files_are_not_sent() -> Result<()> {
+    let server = Server::new();
+    let device = Device::new(&server);
+    for (file, lifetime_ns) in [(".f.swp", HOUR_NS), ("secret", 59 * SECOND_NS)] {
+        device.create_node(ROOT, file, Some(0))?;
+        wait(&device, lifetime_ns);
+        device.remove(ROOT, file)?;
+    }
+
+    device.settle();
+    assert_eq!(sizes_on(&server), [].into());
+    Ok(())
+}
+
+#[test]
 fn versions_are_thinned_out_and_bounded() -> Result<()> {
     let server = Server::new();
     let device = Device::new(&server);
