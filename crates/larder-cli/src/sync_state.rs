@@ -2,8 +2,10 @@
 
 use crate::context::CliContext;
 use larder_core::{ChunkId, Result};
+use larder_daemon::config::options::ServerOptions;
 use larder_daemon::config::{data_directory, paths};
 use larder_sync::SharedIds;
+use larder_sync::folder::OwnFiles;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
@@ -22,6 +24,14 @@ pub fn state_directory(context: &CliContext) -> Option<PathBuf> {
         }
     }
     Some(paths::user_data()?.join(STATE_DIR))
+}
+
+/// Returns the files that no command may send anywhere.
+pub fn own_files(context: &CliContext) -> OwnFiles {
+    let configured = context
+        .config
+        .own_files(&context.options, &ServerOptions::default());
+    configured.with(state_directory(context))
 }
 
 /// Returns the pool of IDs for new nodes in `project` on `server`. All of this user's synced

@@ -165,6 +165,16 @@ impl Drop for FolderWatcher {
 }
 
 impl FolderChanges {
+    /// Returns the changes that [`FolderChanges::wait`] has yet to return.
+    pub(crate) fn pending(&self) -> ChangedFolders {
+        let state = self.state.lock();
+        if state.all_changed {
+            ChangedFolders::All
+        } else {
+            ChangedFolders::Some(state.folders.clone())
+        }
+    }
+
     fn handle_event(&self, event: notify::Result<Event>) {
         let mut state = self.state.lock();
         match event {

@@ -8,7 +8,7 @@ use crate::context::CliContext;
 use crate::escape;
 use crate::progress::Bar;
 use crate::project_path::{ProjectPath, is_local_path};
-use crate::sync_state::shared_ids;
+use crate::sync_state::{own_files, shared_ids};
 use clap::Args;
 use larder_client::HttpOrigin;
 use larder_client::transfer::{
@@ -160,6 +160,7 @@ impl CopyArgs {
         let upload_deps = UploadDeps {
             origin,
             ids,
+            own_files: &own_files(output.context),
             clock: Clock::system(),
             random: random::fill,
             on_event,
@@ -170,7 +171,7 @@ impl CopyArgs {
             return upload(&files, self.wait, deps);
         }
 
-        let guard = MoveGuard::new(output.context)?;
+        let guard = MoveGuard::new()?;
         let files = Upload::new_move(upload_deps, &sources, &folder, &|path| guard.check(path))?;
         upload(&files, self.wait, deps).map_err(|error| match error.kind() {
             ErrorKind::NoSpace => error.with_hint(

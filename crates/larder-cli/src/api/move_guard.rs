@@ -1,10 +1,8 @@
 //! Decides which local paths `larder copy --move` must leave alone, because deleting them would
 //! damage a drive or delete files on a server.
 
-use crate::context::CliContext;
-use crate::sync_state::state_directory;
 use larder_core::{Error, Result};
-use larder_daemon::config::{SYSTEM_CONFIG_FILE, paths};
+use larder_daemon::config::paths;
 use larder_daemon::control::publication;
 use larder_daemon::drive::mount_table;
 use larder_sync::folder::MARKER_FILE;
@@ -21,11 +19,11 @@ const MAX_KEY_FILE_BYTES: u64 = 16 * 1024;
 pub(super) struct MoveGuard(Vec<(PathBuf, String)>);
 
 impl MoveGuard {
-    /// Lists the mounts, the published folders and Larder's own files.
+    /// Lists the mounts and the published folders.
     ///
     /// # Errors
     /// Errors from reading the mount table.
-    pub(super) fn new(context: &CliContext) -> Result<Self> {
+    pub(super) fn new() -> Result<Self> {
         let mut in_use = Vec::new();
         for mount in mount_table::all()? {
             in_use.push((mount.dir, "a Larder mount".to_owned()));
@@ -38,19 +36,6 @@ impl MoveGuard {
             ));
         }
 
-        let own = [
-            paths::config_directory(),
-            paths::devices_data(),
-            paths::published_data(),
-            state_directory(context),
-            context.options.config.clone(),
-            context.store().ok().and_then(|store| store.encryption_key),
-        ];
-        for path in own.into_iter().flatten().chain(configured_files(context)) {
-            for part in target_and_links(&path) {
-                in_use.push((part, "used by Larder itself".to_owned()));
-            }
-        }
         Ok(Self(in_use))
     }
 
@@ -72,47 +57,6 @@ impl MoveGuard {
             None => Ok(()),
         }
     }
-}
-
-/// Returns the certificates and secrets that any configuration file names. The server may use a
-/// different configuration file than this command does.
-fn configured_files(context: &CliContext) -> Vec<PathBuf> {
-    let configs = [
-        context.options.config.clone(),
-        paths::user_config(),
-        Some(SYSTEM_CONFIG_FILE.into()),
-    ];
-
-    let mut files = Vec::new();
-    for config in configs.into_iter().flatten() {
-        let Ok(text) = fs::read_to_string(config) else {
-            continue;
-        };
-        let settings: toml::Table = toml::from_str(&text).unwrap_or_default();
-        for key in [
-            "tls-cert",
-            "tls-key",
-            "encryption-key",
-            "backup-key",
-            "oidc-client-secret",
-        ] {
-            if let Some(file) = settings.get(key).and_then(toml::Value::as_str) {
-                files.push(PathBuf::from(file));
-            }
-        }
-    }
-    files
-}
-
-/// Returns the target of `path`, and the components of `path` that are symlinks.
-fn target_and_links(path: &Path) -> Vec<PathBuf> {
-    // Resolves the directory of a symlink without following the symlink itself.
-    let locate = |link: &Path| Some(link.parent()?.canonicalize().ok()?.join(link.file_name()?));
-    let links = path
-        .ancestors()
-        .filter(|part| part.is_symlink())
-        .filter_map(locate);
-    links.chain(path.canonicalize().ok()).collect()
 }
 
 /// Describes the PEM block that `line` starts, if a server could need it for TLS. Source: RFC 7468.

@@ -3,6 +3,7 @@
 
 use super::serve::base_plan;
 use crate::context::CliContext;
+use crate::sync_state::own_files;
 use crate::target;
 use clap::{Args, ValueEnum};
 use larder_core::percent::encoded;
@@ -75,6 +76,9 @@ impl PublishArgs {
     /// already published; errors from opening the drive and from the server.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let dir = local_folder(&self.dir)?;
+        let own_files = own_files(context);
+        own_files.check_outside(&dir)?;
+
         let RegisteredServer {
             url: server, token, ..
         } = target::server(self.server.as_deref())?;
@@ -102,12 +106,9 @@ impl PublishArgs {
             percent: self.max_delete,
         };
         let keep = self.keep_at_server.into();
-        // Exclude private folders, including our own data directory. Publishing a change writes to
-        // that directory, which would in turn count as another change.
-        let excluded = paths::private_folders(&dir, data.canonicalize().ok());
         let settings = PublishSettings {
             dir,
-            excluded,
+            own_files,
             folder,
             keep,
             login_hash,

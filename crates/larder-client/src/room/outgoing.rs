@@ -4,6 +4,7 @@
 use super::layout::Layout;
 use larder_core::{Error, ErrorKind, Name, Result};
 use larder_rest_proto::{MAX_ROOM_FILES, RoomFile};
+use larder_sync::folder::OwnFiles;
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
@@ -22,9 +23,8 @@ pub struct OutgoingFiles {
     pub(super) files: Vec<RoomFile>,
     /// The file of a single-file offer. Its path is empty.
     pub(super) single_file: Option<RoomFile>,
-    /// Folder entries that were skipped because they are neither files nor folders, or their names
-    /// are not UTF-8.
-    pub skipped: Vec<PathBuf>,
+    /// Folder entries that were skipped, each with the reason.
+    pub skipped: Vec<(PathBuf, &'static str)>,
     sources: Vec<Source>,
     layout: Layout,
     /// The hash of the content that was read so far.
@@ -54,7 +54,7 @@ fn change_token(file: &Metadata) -> ChangeToken {
 struct Listing {
     files: Vec<RoomFile>,
     sources: Vec<Source>,
-    skipped: Vec<PathBuf>,
+    skipped: Vec<(PathBuf, &'static str)>,
 }
 
 impl OutgoingFiles {
@@ -62,13 +62,15 @@ impl OutgoingFiles {
     /// folders.
     ///
     /// # Errors
-    /// `Invalid` if there is nothing to send, a path is neither a file nor a folder, or two paths
-    /// have the same name; `TooLarge` for more than 100,000 files; disk errors.
-    pub fn list(paths: &[PathBuf]) -> Result<Self> {
+    /// `Invalid` if there is nothing to send, a path is neither a file nor a folder or belongs to
+    /// `own_files`, or two paths have the same name; `TooLarge` for more than 100,000 files; disk
+    /// errors.
+    pub fn list(paths: &[PathBuf], own_files: &OwnFiles) -> Result<Self> {
         let mut listing = Listing::default();
         let mut names: Vec<String> = Vec::new();
         for path in paths {
             let metadata = path.metadata().map_err(|e| path_error(path, e))?;
+            own_files.check_outside(path)?;
             let name = file_name(path)?;
             if !metadata.is_file() && !metadata.is_dir() {
                 return Err(Error::invalid(format!(
@@ -84,7 +86,7 @@ impl OutgoingFiles {
             }
             // A single path becomes the root of the offer.
             let relative_path = if paths.len() == 1 { "" } else { name.as_str() };
-            listing.add(path, relative_path, &metadata)?;
+            listing.add(path, relative_path, &metadata, own_files)?;
             names.push(name);
         }
 
@@ -201,7 +203,13 @@ impl OutgoingFiles {
 
 impl Listing {
     /// Adds a file, or the contents of a folder. `relative_path` is its path within the offer.
-    fn add(&mut self, path: &Path, relative_path: &str, metadata: &Metadata) -> Result<()> {
+    fn add(
+        &mut self,
+        path: &Path,
+        relative_path: &str,
+        metadata: &Metadata,
+        own_files: &OwnFiles,
+    ) -> Result<()> {
         if metadata.is_file() {
             // Check readability now, while the user is still watching.
             rustix::fs::access(path, rustix::fs::Access::READ_OK)
@@ -237,10 +245,19 @@ impl Listing {
         for entry in entries {
             let metadata = entry.metadata().map_err(|e| path_error(&entry.path(), e))?;
             match entry.file_name().to_str() {
-                Some(name) if metadata.is_file() || metadata.is_dir() => {
-                    self.add(&entry.path(), &format!("{folder}{name}"), &metadata)?
+                _ if own_files.contains(&entry.path()) => {
+                    self.skipped.push((entry.path(), "used by Larder itself"))
                 }
-                _ => self.skipped.push(entry.path()),
+                Some(name) if metadata.is_file() || metadata.is_dir() => self.add(
+                    &entry.path(),
+                    &format!("{folder}{name}"),
+                    &metadata,
+                    own_files,
+                )?,
+                _ => {
+                    let reason = "not a regular file or folder, or its name is not UTF-8";
+                    self.skipped.push((entry.path(), reason));
+                }
             }
         }
 

@@ -6,7 +6,7 @@
 //! - `options` defines the flags and environment variables.
 //! - `server` resolves the server settings, `certificate` the TLS settings, `provider` the OpenID
 //!   login settings, `backup` the backup settings and `database` the cluster setting.
-//! - `key_file` reads encryption keys.
+//! - `key_file` reads encryption keys, and `own_files` lists the files that stay on this machine.
 //! - `backup_record` is the backup configuration saved in a data directory.
 //! - `paths` locates the current user's directories, and `data_directory` creates and checks a
 //!   drive's directory.
@@ -21,6 +21,7 @@ mod database;
 pub mod key_file;
 pub mod logging;
 pub mod options;
+mod own_files;
 pub mod paths;
 mod provider;
 pub mod server;

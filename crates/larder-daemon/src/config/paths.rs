@@ -132,29 +132,6 @@ pub fn logins_directory() -> Option<PathBuf> {
     Some(config_directory()?.join("servers"))
 }
 
-/// Returns the folders inside `dir` that must never be sent to another machine, as paths relative
-/// to `dir`.
-///
-/// These are the folder with the user's saved logins, and the data directories of drives, mounts
-/// and published folders. If a data directory is in a custom location, pass it as `data`. The path
-/// `dir` must not contain symlinks.
-pub fn private_folders(dir: &Path, data: Option<PathBuf>) -> Vec<PathBuf> {
-    let standard = [
-        logins_directory(),
-        personal_data(),
-        devices_data(),
-        published_data(),
-    ];
-    let candidates = standard.into_iter().chain([data]).flatten();
-    let relative_paths = candidates.filter_map(|folder| {
-        let folder = folder.canonicalize().unwrap_or(folder);
-        folder.strip_prefix(dir).ok().map(Path::to_path_buf)
-    });
-    relative_paths
-        .filter(|folder| folder != Path::new(""))
-        .collect()
-}
-
 /// Returns the error for a user who has no home directory, and therefore no default data directory.
 pub fn no_home_error() -> Error {
     Error::invalid("--data is required: this user has no home directory")
@@ -197,15 +174,5 @@ mod tests {
         for path in ["/srv/~/drive", "~anna/drive", "./~/drive", "drive"] {
             assert_eq!(expand_tilde(path.into()), Path::new(path));
         }
-    }
-
-    #[test]
-    fn private_folders_are_found_at_any_depth() {
-        let temp_dir = tempfile::tempdir().expect("the temporary folder is created");
-        let dir = temp_dir.path().canonicalize().expect("the folder exists");
-        let found = |data: &str| private_folders(&dir, Some(dir.join(data)));
-        assert_eq!(found("in/data"), [Path::new("in/data")]);
-        assert!(found("").is_empty(), "the user chose the folder itself");
-        assert_eq!(private_folders(Path::new("/"), None).len(), 4);
     }
 }

@@ -1,6 +1,6 @@
 //! Server settings: listen address, certificate, proxies, limits, uploads and rooms.
 
-use super::options::{DEFAULT_PORT, ServerOptions, parse_listen_address};
+use super::options::{DEFAULT_PORT, GlobalOptions, ServerOptions, parse_listen_address};
 use super::{Config, check_range, paths};
 use crate::notify::NotifyTarget;
 use larder_core::{Error, Result};
@@ -13,6 +13,7 @@ use larder_server::proxy::TrustedProxies;
 use larder_server::proxy::public_url::PublicUrl;
 use larder_server::tls::CertificateSource;
 use larder_services::UploadSettings;
+use larder_sync::folder::OwnFiles;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -68,9 +69,8 @@ pub struct ServerSettings {
     pub notify: Option<NotifyTarget>,
     /// The folders to show in place, as absolute paths. They need not exist.
     pub show: Vec<PathBuf>,
-    /// The configuration file and the secret files that it or the server's flags name, as canonical
-    /// paths.
-    pub secret_files: Vec<PathBuf>,
+    /// The files that a shown folder leaves out, in addition to those of the store's settings.
+    pub own_files: OwnFiles,
 }
 
 impl Config {
@@ -124,28 +124,8 @@ impl Config {
             rooms: self.rooms(options)?,
             notify: self.notify(options)?,
             show: self.show(options)?,
-            secret_files: self.secret_files(options),
+            own_files: self.own_files(&GlobalOptions::default(), options),
         })
-    }
-
-    /// Returns the configuration file and every key or secret file that a setting names. A file is
-    /// still secret if a flag overrides the setting that names it.
-    fn secret_files(&self, options: &ServerOptions) -> Vec<PathBuf> {
-        let named = [
-            &self.path,
-            &self.file.encryption_key,
-            &self.file.tls_key,
-            &self.file.backup_key,
-            &self.file.oidc_client_secret,
-            &options.tls_key,
-            &options.backup.backup_key,
-            &options.provider.oidc_client_secret,
-        ];
-        named
-            .into_iter()
-            .flatten()
-            .filter_map(|path| path.canonicalize().ok())
-            .collect()
     }
 
     /// Returns the folders to show in place, as absolute paths without duplicates. Ignores empty

@@ -2,11 +2,12 @@
 
 use super::mount_table;
 use crate::actor;
+use crate::config::StoreSettings;
 use crate::config::server::ServerSettings;
-use crate::config::{StoreSettings, paths};
 use larder_core::{Error, Result};
 use larder_drive::Actor;
 use larder_services::{Services, ShownProject};
+use larder_sync::folder::OwnFiles;
 use larder_sync::{Publication, PublishStatus};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -39,8 +40,16 @@ impl ShownFolders {
             }
         }
 
+        let own_files = server
+            .own_files
+            .with(own_folders(store))
+            .with(store.encryption_key.clone());
         for dir in &server.show {
-            let state = match self.show(services, dir, excluded_paths(dir, store, server)) {
+            let state = match self.show(
+                services,
+                dir,
+                own_files.with([resolved(dir).join("lost+found")]),
+            ) {
                 Ok(name) if dir.is_dir() => {
                     format!("is the project `{name}` (read-only, not backed up)")
                 }
@@ -55,7 +64,8 @@ impl ShownFolders {
     }
 
     /// Starts the publisher of a folder, and returns the name of its project.
-    fn show(&self, services: &Services, dir: &Path, excluded: Vec<PathBuf>) -> Result<String> {
+    fn show(&self, services: &Services, dir: &Path, own_files: OwnFiles) -> Result<String> {
+        own_files.check_outside(dir)?;
         let ShownProject {
             number,
             name,
@@ -68,7 +78,7 @@ impl ShownFolders {
             ..actor::server()
         };
         let publication =
-            Publication::start_in_place(drive, actor, dir.to_owned(), excluded, |source| {
+            Publication::start_in_place(drive, actor, dir.to_owned(), own_files, |source| {
                 services.hosts().attach_folder(number, source);
             })?;
         self.0.lock().insert(dir.to_owned(), publication);
@@ -118,24 +128,6 @@ pub fn check(dirs: &[PathBuf], store: &StoreSettings, mount_point: Option<PathBu
         }
     }
     Ok(())
-}
-
-/// Returns the paths that members must not see. Those inside `dir` are relative to it.
-fn excluded_paths(dir: &Path, store: &StoreSettings, server: &ServerSettings) -> Vec<PathBuf> {
-    let dir = resolved(dir);
-    let mut private = own_folders(store);
-    if let Some(key_file) = &store.encryption_key {
-        private.push(resolved(key_file));
-    }
-    private.extend_from_slice(&server.secret_files);
-    let mut excluded = paths::private_folders(&dir, None);
-    excluded.extend(
-        private
-            .iter()
-            .map(|path| path.strip_prefix(&dir).unwrap_or(path).to_owned()),
-    );
-    excluded.push("lost+found".into());
-    excluded
 }
 
 /// Returns the folders that the server writes to. If they were shown, each scan would cause another

@@ -3,10 +3,11 @@
 //!
 //! See `docs/decisions/0435-folder-sync-propagates-deletions.md`.
 
-use super::row::{ItemChange, ItemContent, Row, Rows, SideState};
-use super::{SyncAction, SyncPlan};
+use super::row::{CommonState, ItemChange, ItemContent, Row, Rows, SideState};
+use super::{SyncAction, SyncPlan, TreePath};
 use crate::conflict::Side;
 use larder_core::{Error, Result};
+use std::collections::BTreeMap;
 
 /// Default maximum percentage of files that a run may delete on one side.
 const DEFAULT_MAX_PERCENT: u64 = 50;
@@ -98,6 +99,19 @@ pub struct ItemCounts {
     pub items: u64,
     /// All items except folders.
     pub files: u64,
+}
+
+impl ItemCounts {
+    /// Counts the items of a common state.
+    pub fn of(synced: &BTreeMap<TreePath, CommonState>) -> Self {
+        let files = synced
+            .values()
+            .filter(|base| !base.remote.content.is_folder());
+        Self {
+            items: synced.len() as u64,
+            files: files.count() as u64,
+        }
+    }
 }
 
 fn describe_side(side: Side) -> &'static str {

@@ -23,6 +23,7 @@ pub mod path;
 mod plan;
 mod renames;
 mod row;
+mod simulation;
 
 pub use aliases::{LocalAliases, RealNames, alias_candidates};
 pub use folder_times::FolderTimes;
@@ -33,3 +34,4 @@ pub use renames::{detect_renames, files_to_read};
 pub use row::{
     Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, Row, Rows, SideState,
 };
+pub use simulation::Simulation;

@@ -10,7 +10,7 @@ use super::row::{Item, ItemContent, ItemId, Row, Rows, SideState};
 use super::{SyncAction, TreePath};
 use crate::conflict::Side;
 use larder_core::ManifestRoot;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
 /// Maps an item's path in the common state to its current path on one side.
 type Moves<'a> = BTreeMap<&'a [u8], &'a [u8]>;
@@ -57,9 +57,19 @@ pub fn files_to_read(rows: &Rows) -> Vec<TreePath> {
 
 /// Returns the renames to replay on either side, along with any parent folders to create. If both
 /// sides moved an item, the server's location wins.
-pub fn detect_renames(rows: &Rows) -> Vec<SyncAction> {
+///
+/// `may_move` tells whether a local folder can move as a whole from one path to another. If not,
+/// its synced contents move individually.
+pub fn detect_renames(rows: &Rows, may_move: &dyn Fn(&[u8], &[u8]) -> bool) -> Vec<SyncAction> {
     let local = moves(rows, Side::Local);
-    let remote = moves(rows, Side::Remote);
+    let mut remote = moves(rows, Side::Remote);
+    remote.retain(|base_path, to| {
+        let is_folder = rows[*to]
+            .content(Side::Remote)
+            .is_some_and(ItemContent::is_folder);
+        !is_folder || may_move(local.get(base_path).unwrap_or(base_path), to)
+    });
+
     let moved_paths: BTreeSet<&[u8]> = local.keys().chain(remote.keys()).copied().collect();
     let mut planner = RenamePlanner {
         rows,
@@ -84,7 +94,8 @@ pub fn detect_renames(rows: &Rows) -> Vec<SyncAction> {
 /// Finds the items whose path on `side` differs from the common state.
 fn moves(rows: &Rows, side: Side) -> Moves<'_> {
     let mut by_id: HashMap<ItemId, (&TreePath, &ItemContent)> = HashMap::new();
-    let mut by_content: HashMap<&ManifestRoot, &TreePath> = HashMap::new();
+    // Files with the same content are paired in the order of their paths.
+    let mut by_content: HashMap<&ManifestRoot, VecDeque<&TreePath>> = HashMap::new();
     for (path, row) in rows {
         if *row.state(side) != SideState::Gone {
             continue;
@@ -98,7 +109,7 @@ fn moves(rows: &Rows, side: Side) -> Moves<'_> {
         if let ItemContent::File(root) = &base.remote.content
             && root.size_bytes > 0
         {
-            by_content.insert(root, path);
+            by_content.entry(root).or_default().push_back(path);
         }
     }
 
@@ -112,7 +123,9 @@ fn moves(rows: &Rows, side: Side) -> Moves<'_> {
             .filter(|(_, content)| is_same_kind(content, &item.content));
         let base_path = match (id_match, &item.content) {
             (Some((base_path, _)), _) => Some(*base_path),
-            (None, ItemContent::File(root)) => by_content.get(root).copied(),
+            (None, ItemContent::File(root)) => {
+                by_content.get_mut(root).and_then(VecDeque::pop_front)
+            }
             (None, _) => None,
         };
         if let Some(base_path) = base_path {

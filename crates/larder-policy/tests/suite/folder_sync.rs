@@ -419,7 +419,7 @@ fn a_moved_folder_is_one_rename() {
             to,
         },
     ];
-    assert_eq!(detect_renames(&rows), expected);
+    assert_eq!(detect_renames(&rows, &|_, _| true), expected);
 }
 
 #[test]

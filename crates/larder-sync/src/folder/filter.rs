@@ -3,21 +3,27 @@
 //!
 //! Excluded paths are never deleted. Each side keeps whatever it has.
 //!
+//! No change on the server may expose an excluded item. The ignore file is therefore not synced,
+//! folders never carry items out of their exclusion, and local items that the rules stop hiding are
+//! added to the ignore file.
+//!
 //! If the folder is the root of a disk, it contains the desktop's trash. The trash is always
 //! excluded, so that trashing a file deletes it on the server.
 
+use super::entry::EntryStat;
 use super::journal::{Journal, JournalRecord};
+use super::own_files::OwnFiles;
 use super::pair::{FolderDeps, FolderSettings};
 use super::root::LocalRoot;
-use super::summary::RunTracker;
+use super::summary::display_path;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
-use larder_core::{ChunkId, DrivePath, Error, ErrorKind, Name, NodeKind, Result};
+use larder_core::{ChunkId, DrivePath, Error, ErrorKind, Name, Node, NodeKind, Result};
 use larder_drive::is_trash_name;
-use larder_policy::conflict::Side;
-use larder_policy::folder_sync::path::{ancestors, name};
-use larder_policy::folder_sync::{Row, Rows, SyncAction, SyncPlan};
+use larder_policy::folder_sync::path::{ancestors, is_below, join, name, rebase};
+use larder_policy::folder_sync::{SyncAction, SyncPlan, TreePath};
 use larder_policy::selective_sync::Rules;
-use rustix::fs::{self, Mode, OFlags};
+use larder_store::log::Disk;
+use rustix::fs::{self, FileType, Mode, OFlags};
 use rustix::io::Errno;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -25,78 +31,58 @@ use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// The ignore file at the root of the synced folder. The file itself is synced.
+/// The ignore file at the root of the synced folder.
 const IGNORE_FILE: &str = ".larderignore";
 /// Maximum size of the ignore file, which is read in every round.
 const MAX_IGNORE_FILE_BYTES: u64 = 1 << 20;
+/// The file in the pair's data directory with the rules that the last selective run applied.
+const RULES_FILE: &str = "rules";
+/// The comment above the patterns that Larder adds to the ignore file.
+const KEPT_COMMENT: &str =
+    "# This device's rules used to exclude these items. Remove a line to sync its item.";
 
-/// Exclude patterns in gitignore(5) syntax.
+/// Decides which paths are synced.
 pub(super) struct Filter {
-    patterns: Gitignore,
-    /// The device's rules if they apply, and the path of the synced folder in its project.
-    selection: Option<(Rules, DrivePath)>,
+    /// The patterns of the ignore file, in gitignore(5) syntax.
+    ignore_file: Gitignore,
+    /// The patterns of the user's exclude list.
+    exclude_list: Gitignore,
+    /// The device's rules, if they apply.
+    selection: Option<Selection>,
+    own_files: OwnFiles,
+    /// The paths of Larder's own files, which the server must not create either.
+    own_paths: Vec<TreePath>,
+    rules_change: Option<RulesChange>,
     /// A hash of the patterns and rules, used to detect changes.
     pub(super) hash: u64,
 }
 
-impl Filter {
-    /// Returns the current filter of a pair.
-    ///
-    /// # Errors
-    /// Same as [`check_patterns`]; `Invalid` if the rules hide the whole folder; errors from the
-    /// server.
-    pub(super) fn load(deps: &FolderDeps, settings: &FolderSettings) -> Result<Self> {
-        let mut filter = Self::read(&deps.local, &settings.excluded)?;
-        let text = if settings.is_selective {
-            deps.origin.rules(None)?.text
-        } else {
-            String::new()
-        };
-        if !text.is_empty() {
-            let rules = Rules::parse_stored(&text)?;
-            if !rules.placement(&deps.remote, NodeKind::Folder).is_shown() {
-                let message = format!("this device's selective sync rules exclude {}", deps.remote);
-                return Err(Error::invalid(message).with_hint("see `larder rules`"));
-            }
-            filter.hash ^= ChunkId::from_body(text.as_bytes()).prefix();
-            filter.selection = Some((rules, deps.remote.clone()));
+/// A device's rules, and the path of the synced folder in its project.
+struct Selection {
+    rules: Rules,
+    folder: DrivePath,
+}
+
+/// Rules that differ from those of the last run.
+struct RulesChange {
+    text: String,
+    /// The local items that only the old rules exclude.
+    exposed: Vec<TreePath>,
+}
+
+impl Selection {
+    fn parse(text: &str, folder: &DrivePath) -> Result<Option<Self>> {
+        if text.is_empty() {
+            return Ok(None);
         }
-        Ok(filter)
+        Ok(Some(Self {
+            rules: Rules::parse_stored(text)?,
+            folder: folder.clone(),
+        }))
     }
 
-    /// Reads the patterns in `.larderignore`, followed by the user's `excluded` patterns. Later
-    /// patterns take precedence.
-    ///
-    /// # Errors
-    /// Same as [`check_patterns`].
-    pub(super) fn read(folder: &Path, excluded: &str) -> Result<Self> {
-        let ignore_file_text = read_ignore_file(&folder.join(IGNORE_FILE))?;
-        let hash =
-            ChunkId::from_body(format!("{ignore_file_text}\0{excluded}").as_bytes()).prefix();
-        Ok(Self {
-            patterns: compile(&ignore_file_text, excluded)?,
-            selection: None,
-            hash,
-        })
-    }
-
-    /// Returns true if `path` is excluded. Assumes that none of its ancestors is excluded.
-    pub(super) fn excludes(&self, path: &[u8], is_folder: bool) -> bool {
-        LocalRoot::is_reserved(name(path))
-            || (is_folder && is_trash_name(path))
-            || self
-                .patterns
-                .matched(Path::new(OsStr::from_bytes(path)), is_folder)
-                .is_ignore()
-            || self.is_deselected(path, is_folder)
-    }
-
-    /// Returns true if the device's rules hide `path`. They never hide the ignore file, which also
-    /// applies to the selected folders.
-    fn is_deselected(&self, path: &[u8], is_folder: bool) -> bool {
-        let Some((rules, folder)) = &self.selection else {
-            return false;
-        };
+    fn hides(&self, path: &[u8], is_folder: bool) -> bool {
+        let Self { rules, folder } = self;
         let mut in_project = folder.clone();
         for component in path.split(|byte| *byte == b'/') {
             let Ok(component) = Name::new(component) else {
@@ -109,7 +95,202 @@ impl Filter {
         } else {
             NodeKind::File
         };
-        !is_ignore_file(path) && !rules.placement(&in_project, kind).is_shown()
+        !rules.placement(&in_project, kind).is_shown()
+    }
+}
+
+impl Filter {
+    /// Returns the current filter of a pair, without writing anything.
+    ///
+    /// # Errors
+    /// Same as [`Filter::read`]; `Invalid` if the rules hide the whole folder; errors from the
+    /// server.
+    pub(super) fn load(
+        deps: &FolderDeps,
+        settings: &FolderSettings,
+        root: &LocalRoot,
+    ) -> Result<Self> {
+        let mut filter = Self::read(&deps.local, &settings.excluded, &deps.own_files)?;
+        if !settings.is_selective {
+            return Ok(filter);
+        }
+
+        let text = deps.origin.rules(None)?.text;
+        filter.selection = Selection::parse(&text, &deps.remote)?;
+        if let Some(Selection { rules, folder }) = &filter.selection {
+            if !rules.placement(folder, NodeKind::Folder).is_shown() {
+                let message = format!("this device's selective sync rules exclude {folder}");
+                return Err(Error::invalid(message).with_hint("see `larder rules`"));
+            }
+            filter.hash ^= ChunkId::from_body(text.as_bytes()).prefix();
+        }
+
+        let old_text = match std::fs::read_to_string(deps.data_dir.join(RULES_FILE)) {
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => String::new(),
+            read => read.map_err(|e| Error::io("the rules of the last sync", e))?,
+        };
+        if old_text == text {
+            return Ok(filter);
+        }
+
+        let mut exposed = Vec::new();
+        if let Some(old) = Selection::parse(&old_text, &deps.remote)? {
+            exposed = filter.find(root, b"", |path, is_folder| {
+                old.hides(path, is_folder) && !filter.excludes(path, is_folder)
+            });
+            filter.ignore_file =
+                compile(IGNORE_FILE, &extended_ignore_file(&deps.local, &exposed)?)?;
+        }
+        filter.rules_change = Some(RulesChange { text, exposed });
+        Ok(filter)
+    }
+
+    /// Combines the patterns in `.larderignore`, the user's `excluded` patterns and `own_files`.
+    ///
+    /// # Errors
+    /// `Invalid` for a bad pattern, invalid UTF-8 or a symlink. `TooLarge` for more than 1 MiB. Any
+    /// local I/O error.
+    pub(super) fn read(folder: &Path, excluded: &str, own_files: &OwnFiles) -> Result<Self> {
+        let ignored = read_ignore_file(&folder.join(IGNORE_FILE))?;
+        let own_paths = own_files.locate_in(folder);
+        let hashed = [ignored.as_bytes(), excluded.as_bytes(), &own_paths.join(&0)].join(&0);
+        Ok(Self {
+            ignore_file: compile(IGNORE_FILE, &ignored)?,
+            exclude_list: compile("--exclude-from", excluded)?,
+            selection: None,
+            own_files: own_files.clone(),
+            own_paths,
+            rules_change: None,
+            hash: ChunkId::from_body(&hashed).prefix(),
+        })
+    }
+
+    /// Records new rules, after adding the items that they would expose to the ignore file.
+    pub(super) fn save_rules(&self, deps: &FolderDeps) -> Result<()> {
+        let Some(RulesChange { text, exposed }) = &self.rules_change else {
+            return Ok(());
+        };
+        if !exposed.is_empty() {
+            let patterns = extended_ignore_file(&deps.local, exposed)?;
+            Disk::new(deps.local.clone(), None).replace(IGNORE_FILE, patterns.as_bytes())?;
+        }
+        Disk::new(deps.data_dir.clone(), None).replace(RULES_FILE, text.as_bytes())
+    }
+
+    /// Tells the user about the items that [`Filter::save_rules`] adds to the ignore file.
+    pub(super) fn warning(&self) -> Option<String> {
+        self.rules_change.as_ref()?.exposed.first()?;
+        Some(format!(
+            "local items that this device's rules no longer exclude are added to {IGNORE_FILE}; \
+             to sync them, remove their lines there"
+        ))
+    }
+
+    /// Returns true if `path` is excluded. Assumes that none of its ancestors is excluded.
+    pub(super) fn excludes(&self, path: &[u8], is_folder: bool) -> bool {
+        let file = Path::new(OsStr::from_bytes(path));
+        is_internal(name(path))
+            || (is_folder && is_trash_name(path))
+            || self.own_paths.iter().any(|own| own == path)
+            || self.ignore_file.matched(file, is_folder).is_ignore()
+            || self.exclude_list.matched(file, is_folder).is_ignore()
+            || self
+                .selection
+                .as_ref()
+                .is_some_and(|rules| rules.hides(path, is_folder))
+    }
+
+    /// Like [`Filter::excludes`], but also recognizes Larder's own files under other names.
+    pub(super) fn excludes_local(&self, path: &[u8], stat: &EntryStat) -> bool {
+        self.excludes(path, stat.kind == FileType::Directory) || self.own_files.contains_inode(stat)
+    }
+
+    /// Returns true if moving a local folder neither changes which of its items are excluded, nor
+    /// affects Larder's own files.
+    pub(super) fn may_move(&self, root: &LocalRoot, from: &[u8], to: &[u8]) -> bool {
+        if self
+            .own_paths
+            .iter()
+            .any(|own| is_below(own, from) || is_below(own, to))
+        {
+            return false;
+        }
+        if self.ignore_file.is_empty() && self.exclude_list.is_empty() && self.selection.is_none() {
+            return true;
+        }
+
+        let affected = self.find(root, from, |path, is_folder| {
+            self.excludes(path, is_folder) != self.excludes(&rebase(path, from, to), is_folder)
+        });
+        affected.is_empty()
+    }
+
+    /// Removes the conflict copies that [`Filter::may_move`] forbids from `plan`, and returns a
+    /// warning for each.
+    pub(super) fn hold_back(&self, root: &LocalRoot, plan: &mut SyncPlan) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for action in std::mem::take(&mut plan.actions) {
+            match &action {
+                SyncAction::SetAside { path, to } if !self.may_move(root, path, to) => {
+                    warnings.push(format!(
+                        "{} contains excluded items here, but is a file on the server; rename that file",
+                        display_path(path)
+                    ));
+                }
+                _ => plan.actions.push(action),
+            }
+        }
+        warnings
+    }
+
+    /// Returns true if `folder` is a local folder that contains an excluded item.
+    pub(super) fn excludes_any_in(&self, root: &LocalRoot, folder: &[u8]) -> bool {
+        !self
+            .find(root, folder, |path, is_folder| {
+                self.excludes(path, is_folder)
+            })
+            .is_empty()
+    }
+
+    /// Returns the topmost local items below `top` that match, given their path and whether they
+    /// are folders. Does not enter excluded folders. An unreadable folder counts as a match.
+    fn find(
+        &self,
+        root: &LocalRoot,
+        top: &[u8],
+        matches: impl Fn(&[u8], bool) -> bool,
+    ) -> Vec<TreePath> {
+        use std::io::ErrorKind::{NotADirectory, NotFound};
+
+        let mut found = Vec::new();
+        let mut folders = vec![top.to_vec()];
+        while let Some(folder) = folders.pop() {
+            let (dir, names) = match root.names(&folder) {
+                Ok(listed) => listed,
+                Err(e) if matches!(e.kind(), NotFound | NotADirectory) => continue,
+                Err(_) => {
+                    found.push(folder);
+                    continue;
+                }
+            };
+
+            for name in names {
+                let Ok(stat) = EntryStat::read_at(&dir, &name) else {
+                    continue;
+                };
+                let path = join(&folder, &name);
+                let is_folder = stat.kind == FileType::Directory;
+                if matches(&path, is_folder) {
+                    found.push(path);
+                } else if is_folder
+                    && root.is_same_file_system(&stat)
+                    && !self.excludes(&path, true)
+                {
+                    folders.push(path);
+                }
+            }
+        }
+        found
     }
 
     /// Returns true if `path` or any of its ancestors is excluded.
@@ -119,10 +300,10 @@ impl Filter {
     }
 
     /// Drops the common state of newly excluded items, so that they do not look deleted if they are
-    /// included again later. Returns the number of items dropped.
-    pub(super) fn forget_excluded(&self, journal: &mut Journal) -> Result<usize> {
+    /// included again later.
+    pub(super) fn forget_excluded(&self, journal: &mut Journal) -> Result<()> {
         if journal.pair().patterns_hash == self.hash {
-            return Ok(0);
+            return Ok(());
         }
 
         let excluded = journal.all().filter(|(path, common_state)| {
@@ -131,27 +312,65 @@ impl Filter {
         let records: Vec<_> = excluded
             .map(|(path, _)| JournalRecord::Forgotten(path.clone()))
             .collect();
-        let count = records.len();
-        journal.commit(records)?;
-        Ok(count)
+        journal.commit(records)
     }
 }
 
-/// Returns true if `path` is the ignore file.
-pub(super) fn is_ignore_file(path: &[u8]) -> bool {
-    path == IGNORE_FILE.as_bytes()
+/// Stops a first run whose user may rely on an ignore file in the server's `folder`.
+pub(super) fn check_remote_ignore_file(deps: &FolderDeps, folder: &Node) -> Result<()> {
+    if deps.local.join(IGNORE_FILE).exists()
+        || deps
+            .origin
+            .lookup(folder.id, &Name::new(IGNORE_FILE)?)?
+            .is_none()
+    {
+        return Ok(());
+    }
+    let message = format!("the server's {IGNORE_FILE} does not apply to this machine");
+    Err(Error::invalid(message)
+        .with_hint("download it into the local folder, or create an empty one there"))
 }
 
-/// Validates an ignore file downloaded to the temporary path `path`, before it is moved into
-/// position. An invalid file would stop every later run from starting, and thus from downloading a
-/// fix.
-///
-/// # Errors
-/// `Invalid` for a bad pattern, invalid UTF-8 or a symlink. `TooLarge` for more than 1 MiB. Any
-/// local I/O error.
-pub(super) fn check_patterns(path: &Path) -> Result<()> {
-    compile(&read_ignore_file(path)?, "")?;
-    Ok(())
+/// Returns true for the names of sync's own files. An ignore file counts at any depth, because a
+/// subfolder may be synced separately, and in any case, because the disk may ignore case.
+pub(super) fn is_internal(name: &[u8]) -> bool {
+    LocalRoot::is_reserved(name) || name.eq_ignore_ascii_case(IGNORE_FILE.as_bytes())
+}
+
+/// Returns the text of the ignore file in `folder`, followed by a pattern for each of `paths`.
+fn extended_ignore_file(folder: &Path, paths: &[TreePath]) -> Result<String> {
+    let mut lines = vec![
+        read_ignore_file(&folder.join(IGNORE_FILE))?,
+        KEPT_COMMENT.to_owned(),
+    ];
+    lines.extend(paths.iter().map(|path| pattern_for(path)));
+    let text = lines.join("\n") + "\n";
+
+    if text.len() as u64 > MAX_IGNORE_FILE_BYTES {
+        let message = format!(
+            "this device's new rules would upload {} excluded items",
+            paths.len()
+        );
+        return Err(Error::new(ErrorKind::TooLarge, message)
+            .with_hint(format!("exclude them in {IGNORE_FILE} for one run")));
+    }
+    Ok(text)
+}
+
+/// Returns a pattern for `path`, with the wildcard `?` for every byte that might be special.
+fn pattern_for(path: &[u8]) -> String {
+    let mut pattern = String::from("/");
+    for chunk in path.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            if character.is_alphanumeric() || "/.-_".contains(character) {
+                pattern.push(character);
+            } else {
+                pattern += &"?".repeat(character.len_utf8());
+            }
+        }
+        pattern += &"?".repeat(chunk.invalid().len());
+    }
+    pattern
 }
 
 /// Reads the file at `path`, treating a missing file as empty. Symlinks are not followed, because
@@ -193,67 +412,19 @@ fn read_text(file: File) -> Result<String> {
     String::from_utf8(text).map_err(|_| Error::invalid(format!("{IGNORE_FILE} is not valid UTF-8")))
 }
 
-fn compile(ignore_file_text: &str, excluded: &str) -> Result<Gitignore> {
+fn compile(file: &str, text: &str) -> Result<Gitignore> {
     let mut builder = GitignoreBuilder::new("");
-    for (file, text) in [
-        (IGNORE_FILE, ignore_file_text),
-        ("--exclude-from", excluded),
-    ] {
-        for (line, number) in text.lines().zip(1..) {
-            // Do not quote the line. It may be private, and errors from scheduled runs are sent to
-            // the server.
-            let added = builder.add_line(None, line);
-            added.map_err(|_| {
-                Error::invalid(format!("{file} has an invalid pattern in line {number}"))
-            })?;
-        }
+    for (line, number) in text.lines().zip(1..) {
+        // Do not quote the line. It may be private, and errors from scheduled runs are sent to
+        // the server.
+        let added = builder.add_line(None, line);
+        added.map_err(|_| {
+            Error::invalid(format!("{file} has an invalid pattern in line {number}"))
+        })?;
     }
     builder
         .build()
         .map_err(|_| Error::invalid("too many patterns"))
-}
-
-/// Makes sure that the ignore file is updated before anything else, since it affects all other
-/// paths.
-///
-/// If the plan changes the local ignore file, this drops all other actions and returns true.
-///
-/// Once the ignore file has failed to sync in this run, this returns false, and normally leaves the
-/// plan as it is. But if only the server has an ignore file, the other actions are still dropped,
-/// because they would upload files that the server's patterns exclude.
-pub(super) fn sync_ignore_file_first(
-    plan: &mut SyncPlan,
-    rows: &Rows,
-    tracker: &RunTracker<'_>,
-) -> bool {
-    let changes_patterns = |action: &SyncAction| match action {
-        SyncAction::Copy(Side::Local, path)
-        | SyncAction::Delete(Side::Local, path)
-        | SyncAction::SetAside { path, .. } => is_ignore_file(path),
-        _ => false,
-    };
-    let is_only_on_server = |row: &Row| {
-        row.base.is_none() && !row.exists_on(Side::Local) && row.exists_on(Side::Remote)
-    };
-
-    let has_failed = tracker
-        .failed_paths()
-        .iter()
-        .any(|path| is_ignore_file(path));
-    let goes_first = if has_failed {
-        rows.get(IGNORE_FILE.as_bytes())
-            .is_some_and(is_only_on_server)
-    } else {
-        plan.actions.iter().any(changes_patterns)
-    };
-
-    if goes_first {
-        plan.actions.retain(|action| match action {
-            SyncAction::Forget(path) => is_ignore_file(path),
-            action => changes_patterns(action),
-        });
-    }
-    goes_first && !has_failed
 }
 
 #[cfg(test)]
@@ -265,7 +436,7 @@ mod tests {
     fn folder_named_like_the_ignore_file_adds_no_patterns() {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
         let hash = || {
-            Filter::read(dir.path(), "")
+            Filter::read(dir.path(), "", &OwnFiles::new([]))
                 .expect("the patterns are valid")
                 .hash
         };
@@ -278,10 +449,27 @@ mod tests {
     fn latin_1_ignore_file_is_invalid_not_corrupt() {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
         std::fs::write(dir.path().join(IGNORE_FILE), b"caf\xe9\n").expect("the file is written");
-        let error = Filter::read(dir.path(), "")
+        let error = Filter::read(dir.path(), "", &OwnFiles::new([]))
             .map(|_| ())
             .expect_err("the text is in Latin-1");
         assert_eq!((error.kind(), error.hint()), (ErrorKind::Invalid, None));
+    }
+
+    #[test]
+    fn added_pattern_matches_any_name() {
+        for path in [
+            "Jörg [old]/{a}*\\ ".as_bytes(),
+            "#–\n".as_bytes(),
+            b"caf\xe9",
+        ] {
+            let filter = Filter::read(
+                Path::new("/there/is/none"),
+                &pattern_for(path),
+                &OwnFiles::new([]),
+            )
+            .expect("the pattern is valid");
+            assert!(filter.excludes(path, false), "{path:?}");
+        }
     }
 
     #[test]
@@ -293,7 +481,9 @@ mod tests {
                 if patterns.len() > 50 {
                     return;
                 }
-                let Ok(filter) = Filter::read(Path::new("/there/is/none"), patterns) else {
+                let Ok(filter) =
+                    Filter::read(Path::new("/there/is/none"), patterns, &OwnFiles::new([]))
+                else {
                     return;
                 };
                 filter.excludes_with_ancestors(b"b/a \xff.log", false);

@@ -4,7 +4,7 @@
 //!   plan the actions, and repeats until none are left. `preview` is a dry run. `pair` verifies
 //!   that the two folders are the same ones as last time.
 //! - `scan` finds local changes, `remote` finds server changes, and `filter` applies exclude
-//!   patterns.
+//!   patterns. `own_files` lists what never leaves the machine, and `displaced` finds reused paths.
 //! - `round` holds the state of one comparison. `steps`, `send` and `receive` execute the plan, and
 //!   `summary` collects statistics.
 //! - `writer` modifies the server's folder, `root` and `entry` modify the local folder, and
@@ -19,11 +19,13 @@
 
 mod conflicts;
 mod content;
+pub(crate) mod displaced;
 mod entry;
 mod filter;
 mod journal;
 mod names;
 mod originals;
+mod own_files;
 mod pair;
 mod preview;
 mod receive;
@@ -44,7 +46,9 @@ mod writer;
 
 pub use conflicts::{FolderConflict, folder_conflicts};
 pub use journal::is_syncing;
+pub use own_files::OwnFiles;
 pub use pair::{FolderDeps, FolderSettings};
+pub use preview::Preview;
 pub use remote::list_tree;
 pub use root::{MARKER_FILE, TRASH};
 pub use run::FolderSync;

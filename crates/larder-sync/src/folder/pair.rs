@@ -2,6 +2,7 @@
 //! server that was replaced or restored, must not look like a mass deletion.
 
 use super::journal::{Journal, Pair};
+use super::own_files::OwnFiles;
 use super::root::{LocalRoot, MARKER_FILE};
 use crate::shared_ids::SharedIds;
 use larder_core::{DrivePath, Error, ErrorKind, Name, Node, Result, Timestamp};
@@ -23,6 +24,8 @@ pub struct FolderDeps {
     pub remote: DrivePath,
     /// The local folder.
     pub local: PathBuf,
+    /// The local items that are never synced, in either direction.
+    pub own_files: OwnFiles,
     /// The data directory for the pair's state.
     pub data_dir: PathBuf,
     /// The node id allocator shared by all folders that this device syncs with the project.

@@ -1,24 +1,39 @@
-//! A dry run of folder sync.
+//! A dry run of folder sync, which plays the rounds of a run in memory.
 
 use super::conflicts::relocate_git_copies;
-use super::filter::Filter;
-use super::run::FolderSync;
+use super::displaced::Displaced;
+use super::filter::{Filter, check_remote_ignore_file};
+use super::root::LocalRoot;
+use super::run::{FolderSync, MAX_ROUNDS};
 use super::summary::RunTracker;
 use larder_core::Result;
 use larder_drive::maintenance::TaskProgress;
-use larder_policy::folder_sync::path::is_below;
-use larder_policy::folder_sync::{Options, SyncAction, SyncPlan, TreePath, detect_renames, plan};
+use larder_policy::conflict::Side;
+use larder_policy::folder_sync::path::{ancestors, rebase};
+use larder_policy::folder_sync::{
+    ItemContent, Options, Rows, Simulation, SyncAction, SyncPlan, TreePath, detect_renames, plan,
+};
+use std::collections::{HashMap, HashSet};
+
+/// The result of a dry run.
+#[derive(Debug)]
+pub struct Preview {
+    /// The steps of all rounds.
+    pub plan: SyncPlan,
+    /// The reasons for holding back other steps.
+    pub warnings: Vec<String>,
+}
 
 impl FolderSync {
-    /// Returns the plan for the first round of [`FolderSync::run`], without modifying either
-    /// folder.
+    /// Returns the steps that [`FolderSync::run`] takes if none of them fails, without modifying
+    /// either folder.
     ///
     /// # Errors
     /// Same as [`FolderSync::run`].
-    pub fn preview(&self) -> Result<SyncPlan> {
+    pub fn preview(&self) -> Result<Preview> {
         let unused_trash_name = String::new();
         let root = self.open_root(unused_trash_name)?;
-        let filter = Filter::load(&self.deps, &self.settings)?;
+        let filter = Filter::load(&self.deps, &self.settings, &root)?;
         let silent = |_: &TaskProgress| {};
         let tracker = RunTracker::new(&silent);
 
@@ -36,38 +51,118 @@ impl FolderSync {
             None => return Err(self.deps.remote_missing_error()),
         };
 
-        let mut rows = self
-            .compare(&root, &filter, folder.as_ref(), &tracker)?
-            .rows;
-        let is_excluded_as_file = |path: &[u8]| filter.excludes_with_ancestors(path, false);
-        rows.retain(|path, _| !is_excluded_as_file(path));
-
-        // Leave renamed items out of the plan, so that they are reported only as renames.
-        let renamed = detect_renames(&rows);
-        for action in &renamed {
-            if let SyncAction::Rename {
-                base_path,
-                from,
-                to,
-                ..
-            } = action
-            {
-                let is_unaffected = |path: &TreePath| {
-                    [base_path, from, to]
-                        .iter()
-                        .all(|renamed| path != *renamed && !is_below(path, renamed))
-                };
-                rows.retain(|path, _| is_unaffected(path));
+        let mut comparison = self.compare(&root, &filter, folder.as_ref(), &tracker)?;
+        if let Some(folder) = &folder {
+            if is_new_pair {
+                check_remote_ignore_file(&self.deps, folder)?;
             }
+            self.compare_moved(&root, &filter, folder, &mut comparison, &tracker)?;
         }
+        let mut rows = comparison.rows;
+        self.read_files(&root, possibly_synced_files(&rows), &mut rows, &tracker)?;
+
+        let mut synced = self.journal.lock().common_states().clone();
+        synced.extend(self.copied_folders(&root));
+        let mut simulation = Simulation::new(synced, rows);
+        simulation.exclude(|path, is_folder| filter.excludes_with_ancestors(path, is_folder));
 
         let options = Options {
             is_first_sync: is_first_run || is_new_pair,
             ..self.settings.options.clone()
         };
-        let mut plan = plan(&rows, &options);
-        relocate_git_copies(&root, &rows, &mut plan);
-        plan.actions.splice(0..0, renamed);
-        Ok(plan)
+        self.simulate_rounds(simulation, &root, &filter, &options)
     }
+
+    fn simulate_rounds(
+        &self,
+        mut simulation: Simulation,
+        root: &LocalRoot,
+        filter: &Filter,
+        options: &Options,
+    ) -> Result<Preview> {
+        let may_move = |from: &[u8], to: &[u8]| filter.may_move(root, from, to);
+        let mut steps = SyncPlan::default();
+        let mut warnings = Vec::new();
+        // The paths that parked items had before, by their temporary paths.
+        let mut parked = HashMap::new();
+
+        for _ in 0..MAX_ROUNDS {
+            let rows = simulation.rows();
+            let parking =
+                Displaced::find(&rows, simulation.common_states(), root).parking_actions(&rows)?;
+            for action in &parking {
+                simulation.apply(action);
+                if let SyncAction::Rename { from, to, .. } = action {
+                    parked.insert(to.clone(), from.clone());
+                }
+            }
+            if !parking.is_empty() {
+                continue;
+            }
+
+            let mut actions = detect_renames(&rows, &may_move);
+            if actions.is_empty() {
+                let mut plan = plan(&rows, options);
+                relocate_git_copies(root, &rows, &mut plan);
+                warnings =
+                    self.settings
+                        .max_delete
+                        .hold_back(&rows, &mut plan, &simulation.counts())?;
+                warnings.extend(filter.hold_back(root, &mut plan));
+                actions = plan.actions;
+            }
+            actions.retain(|action| match action {
+                SyncAction::Delete(Side::Local, path) => !filter.excludes_any_in(root, path),
+                _ => true,
+            });
+            if actions.is_empty() {
+                break;
+            }
+
+            for mut action in actions {
+                if !simulation.is_ready(&action) {
+                    continue;
+                }
+                simulation.apply(&action);
+                if let SyncAction::Rename { from: path, .. } | SyncAction::Delete(_, path) =
+                    &mut action
+                {
+                    *path = path_before_parking(path, &parked);
+                }
+                steps.actions.push(action);
+            }
+        }
+
+        warnings.extend(filter.warning());
+        Ok(Preview {
+            plan: steps,
+            warnings,
+        })
+    }
+}
+
+/// Returns the unread files that may only have been touched or renamed. A run finds that out while
+/// it sends them.
+fn possibly_synced_files(rows: &Rows) -> Vec<TreePath> {
+    let bases = rows.values().filter_map(|row| row.base.as_ref());
+    let sizes: HashSet<u64> = bases.map(|base| base.remote.content.size_bytes()).collect();
+
+    let mut paths = Vec::new();
+    for (path, row) in rows {
+        if let Some(ItemContent::Unread(size_bytes)) = row.content(Side::Local)
+            && sizes.contains(size_bytes)
+        {
+            paths.push(path.clone());
+        }
+    }
+    paths
+}
+
+fn path_before_parking(path: &[u8], parked: &HashMap<TreePath, TreePath>) -> TreePath {
+    for temporary in ancestors(path).chain([path]) {
+        if let Some(before) = parked.get(temporary) {
+            return rebase(path, temporary, before);
+        }
+    }
+    path.to_vec()
 }

@@ -2,7 +2,6 @@
 //! and durable.
 
 use super::entry::{self, LocalEntry};
-use super::filter::{check_patterns, is_ignore_file};
 use super::journal::{JournalRecord, PendingStep, StepKind};
 use super::root::{INCOMING_DIR, LocalRoot};
 use super::round::Round;
@@ -15,14 +14,11 @@ use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
 use larder_device_proto::Cancel;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::join;
-use larder_policy::folder_sync::{
-    Attributes, ChangeToken, CommonState, Item, ItemContent, TreePath,
-};
+use larder_policy::folder_sync::{ChangeToken, CommonState, Item, ItemContent, TreePath};
 use rustix::io::Errno;
 use std::collections::HashSet;
-use std::ffi::OsStr;
 use std::fs::File;
-use std::os::unix::ffi::OsStrExt;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum number of files that are flushed and moved into place as one batch.
@@ -258,16 +254,6 @@ impl Round<'_> {
         !is_linked_on_server && is_linked().unwrap_or(false)
     }
 
-    /// Returns the attributes to apply to a local item. The ignore file always stays readable,
-    /// because every run has to read it.
-    fn local_attributes(&self, path: &TreePath) -> Attributes {
-        let mut wanted = self.rows[path].wanted_attributes(Side::Local);
-        if is_ignore_file(path) {
-            wanted.mode |= 0o400;
-        }
-        wanted
-    }
-
     /// Gives a local item the server's attributes.
     fn set_attributes(&self, path: &TreePath, flush: FlushFn<'_>) -> Result<JournalRecord> {
         let row = &self.rows[path];
@@ -278,7 +264,7 @@ impl Round<'_> {
             return Err(Error::conflict("it changed during the sync"));
         };
 
-        let wanted = self.local_attributes(path);
+        let wanted = self.rows[path].wanted_attributes(Side::Local);
         let file = match remote.content {
             ItemContent::File(_) => Some(entry.open().map_err(io_error)?),
             _ => None,
@@ -323,7 +309,7 @@ impl Round<'_> {
             .ok_or_else(|| Error::conflict("it changed during the sync"))?
             .clone();
         let node = NodeId(remote.id.number);
-        let wanted = self.local_attributes(path);
+        let wanted = self.rows[path].wanted_attributes(Side::Local);
 
         let path_hash = ChunkId::from_body(path).prefix();
         let link_name = format!("{path_hash:016x}-link");
@@ -381,10 +367,6 @@ impl Round<'_> {
         let path = &staged.path;
         let io_error = |e| LocalRoot::io_error(path, e);
         let received = self.root.staging_entry(&staged.name).map_err(io_error)?;
-        if is_ignore_file(path) {
-            let incoming = self.root.absolute(INCOMING_DIR.as_bytes());
-            check_patterns(&incoming.join(OsStr::from_bytes(&staged.name)))?;
-        }
 
         let target = if let Some(expected) = self.rows[path].local_change_token() {
             let target = self.root.entry(path).map_err(io_error)?;

@@ -45,6 +45,10 @@ const MAX_INDIVIDUAL_SYNCS: usize = 16;
 /// See statfs(2).
 const VERBATIM_FILE_SYSTEMS: [u32; 5] =
     [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x0102_1994];
+/// Magic numbers of the file systems that may renumber their inodes: FAT, exFAT, FUSE, CIFS and
+/// SMB2.
+const RENUMBERING_FILE_SYSTEMS: [u32; 5] =
+    [0x4d44, 0x2011_bab0, 0x6573_5546, 0xff53_4d42, 0xfe53_4d42];
 
 /// A change in one folder that may also affect other folders.
 #[derive(PartialEq, Eq, Hash)]
@@ -74,8 +78,8 @@ pub(super) struct LocalRoot {
     /// The cross-folder changes found by this run's last scan. Finding them again does not require
     /// another full scan.
     pub(super) cross_folder_changes: Mutex<HashSet<CrossFolderChange>>,
-    /// Whether the file system stores names verbatim.
-    stores_names_verbatim: bool,
+    /// The magic number of the file system, or 0 if it is unknown.
+    file_system: u32,
     /// The local aliases, shared with the journal, which persists them.
     pub(super) aliases: Arc<RwLock<LocalAliases>>,
 }
@@ -94,8 +98,7 @@ impl LocalRoot {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let dir = fs::open(path, flags, Mode::empty()).map_err(|e| io_error(io::Error::from(e)))?;
         let stat = EntryStat::read(&dir).map_err(io_error)?;
-        let stores_names_verbatim = fs::fstatfs(&dir)
-            .is_ok_and(|disk| VERBATIM_FILE_SYSTEMS.contains(&(disk.f_type as u32)));
+        let file_system = fs::fstatfs(&dir).map_or(0, |disk| disk.f_type as u32);
 
         Ok(Self {
             path: path.to_owned(),
@@ -107,7 +110,7 @@ impl LocalRoot {
             times_lock: Mutex::default(),
             renamed_ctimes: Mutex::default(),
             cross_folder_changes: Mutex::default(),
-            stores_names_verbatim,
+            file_system,
             aliases,
         })
     }
@@ -139,6 +142,18 @@ impl LocalRoot {
         let has_mount_id = stat.mount_id != 0;
         let is_same_mount = has_mount_id && stat.mount_id == self.stat.mount_id;
         stat.device == self.stat.device || (stat.kind != FileType::Directory && is_same_mount)
+    }
+
+    /// Returns true if two ids are known to belong to different items.
+    pub(super) fn is_other_item(&self, one: ItemId, other: ItemId) -> bool {
+        if !is_known_id(one) || !is_known_id(other) {
+            return false;
+        }
+        if RENUMBERING_FILE_SYSTEMS.contains(&self.file_system) {
+            one.birth_time != other.birth_time
+        } else {
+            one != other
+        }
     }
 
     /// Translates a server path to the on-disk path.
@@ -395,7 +410,7 @@ impl LocalRoot {
             .iter()
             .all(|byte| byte.is_ascii_graphic() || *byte == b' ');
         let has_plain_end = !name.ends_with(b".") && !name.ends_with(b" ");
-        if self.stores_names_verbatim || (is_plain && has_plain_end) {
+        if VERBATIM_FILE_SYSTEMS.contains(&self.file_system) || (is_plain && has_plain_end) {
             return Ok(name.to_vec());
         }
 

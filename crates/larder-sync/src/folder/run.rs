@@ -3,11 +3,12 @@
 
 use super::conflicts::{CONFLICTS_DIR, relocate_git_copies};
 use super::content::{ComparedFile, known_chunks};
-use super::filter::{Filter, sync_ignore_file_first};
+use super::displaced::Displaced;
+use super::filter::{Filter, check_remote_ignore_file};
 use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
 use super::pair::{FolderDeps, FolderSettings};
 use super::remote::{RemoteState, RemoteTree};
-use super::root::LocalRoot;
+use super::root::{LocalRoot, MARKER_FILE};
 use super::round::Round;
 use super::scan::{Scan, Scanner};
 use super::shared_conflicts::update_server_conflicts;
@@ -17,21 +18,25 @@ use super::trash::Trash;
 use super::writer::ServerWriter;
 use crate::parallel::parallel_map;
 use crate::watcher::{ChangedFolders, FolderWatcher};
-use larder_core::{Cursor, Name, Node, Result, Timestamp};
+use larder_core::{Cursor, Error, Name, Node, Result, Timestamp};
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
 use larder_policy::folder_sync::{
-    ItemContent, Options, Row, Rows, SideState, SyncAction, SyncPlan, TreePath, detect_renames,
-    files_to_read, plan,
+    CommonState, ItemContent, ItemId, Options, Row, Rows, SideState, SyncAction, SyncPlan,
+    TreePath, detect_renames, files_to_read, plan,
 };
+use larder_store::log::Disk;
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Maximum number of rounds. Later changes are left to the next run.
-const MAX_ROUNDS: u32 = 20;
+pub(super) const MAX_ROUNDS: u32 = 20;
+/// The file in the pair's data directory with the birth time of the marker file, which changes if
+/// the local folder is replaced by a copy.
+const MARKER_BIRTH_FILE: &str = "marker-birth";
 
 /// Syncs an ordinary local folder with a folder on a server.
 pub struct FolderSync {
@@ -64,8 +69,10 @@ impl FolderSync {
     /// before the first run.
     ///
     /// # Errors
-    /// `Conflict` if another process is syncing the same pair of folders, or any local I/O error.
+    /// `Conflict` if another process is syncing the same pair of folders, `Invalid` for one of
+    /// Larder's own folders, or any local I/O error.
     pub fn open(deps: FolderDeps, settings: FolderSettings) -> Result<Self> {
+        deps.own_files.check_outside(&deps.local)?;
         let journal = Mutex::new(Journal::open(&deps.data_dir)?);
         let start_over = AtomicBool::new(settings.start_over);
         let ids = Mutex::new(0..0);
@@ -139,7 +146,7 @@ impl FolderSync {
             self.deps.check_local(&self.journal.lock(), &root)?;
         }
 
-        let filter = Filter::load(&self.deps, &self.settings)?;
+        let filter = Filter::load(&self.deps, &self.settings, &root)?;
         let create_folder = |parent: &Node, name: &Name| {
             if is_first {
                 self.writer(parent).make_folder(name).map(Some)
@@ -157,11 +164,14 @@ impl FolderSync {
             .pair(&folder, filter.hash, self.settings.with_xattrs);
         let is_new_pair = start_over || self.deps.check_pair(&self.journal.lock(), &root, &pair)?;
         if is_new_pair {
+            check_remote_ignore_file(&self.deps, &folder)?;
             self.deps
                 .initialize(&mut self.journal.lock(), &root, pair)?;
             self.start_over.store(false, Ordering::Relaxed);
             *self.changed.lock() = ChangedFolders::All;
         }
+
+        self.adopt_copy(&root)?;
 
         let tracker = RunTracker::new(report);
         let options = Options {
@@ -198,24 +208,57 @@ impl FolderSync {
         Ok(summary)
     }
 
+    /// If the whole local folder was replaced by a copy, for example on a new disk, returns the
+    /// common state of its subfolders without their ids. They are then matched by path, once.
+    pub(super) fn copied_folders(&self, root: &LocalRoot) -> Vec<(TreePath, CommonState)> {
+        let mut folders = Vec::new();
+        if self
+            .recorded_marker_birth()
+            .is_none_or(|birth| birth == marker_birth(root))
+        {
+            return folders;
+        }
+
+        for (path, base) in self.journal.lock().all() {
+            if base.remote.content.is_folder() {
+                let mut base = base.clone();
+                base.local.id = ItemId::default();
+                folders.push((path.clone(), base));
+            }
+        }
+        folders
+    }
+
+    /// Records the result of [`FolderSync::copied_folders`].
+    fn adopt_copy(&self, root: &LocalRoot) -> Result<()> {
+        let birth = marker_birth(root);
+        if self.recorded_marker_birth().as_ref() == Some(&birth) {
+            return Ok(());
+        }
+
+        let folders = self.copied_folders(root).into_iter();
+        let records = folders.map(|(path, base)| JournalRecord::Synced(path, base));
+        self.journal.lock().commit(records.collect())?;
+        Disk::new(self.deps.data_dir.clone(), None).replace(MARKER_BIRTH_FILE, birth.as_bytes())
+    }
+
+    fn recorded_marker_birth(&self) -> Option<String> {
+        std::fs::read_to_string(self.deps.data_dir.join(MARKER_BIRTH_FILE)).ok()
+    }
+
     /// Repeats rounds until one changes nothing.
     fn run_rounds(&self, round: Round<'_>) -> Result<()> {
         let folder = Some(round.writer.folder);
-        // Whether the previous round only downloaded the ignore file.
-        let mut patterns_received = false;
         for _ in 0..MAX_ROUNDS {
             round.recover_intents()?;
 
-            // Reload, because the previous round may have downloaded new patterns.
-            let filter = &Filter::load(&self.deps, &self.settings)?;
-            let excluded = filter.forget_excluded(&mut self.journal.lock())?;
-            if patterns_received && excluded > 0 {
-                let warning =
-                    format!("new patterns from the server exclude {excluded} items from now on");
-                round
-                    .tracker
-                    .update(|summary| summary.warnings.push(warning));
-            }
+            // Reload, because the user may have added patterns during a long round.
+            let filter = &Filter::load(&self.deps, &self.settings, round.root)?;
+            filter.save_rules(&self.deps)?;
+            round
+                .tracker
+                .update(|summary| summary.warnings.extend(filter.warning()));
+            filter.forget_excluded(&mut self.journal.lock())?;
 
             let mut comparison = self.compare(round.root, filter, folder, round.tracker)?;
             let has_renamed = self.follow_renames(&round, filter, &mut comparison)?;
@@ -227,28 +270,27 @@ impl FolderSync {
 
             let mut plan = plan(&comparison.rows, round.options);
             relocate_git_copies(round.root, &comparison.rows, &mut plan);
-            let mut deletion_warnings = Vec::new();
+            let mut warnings = Vec::new();
             if !comparison.rows.is_empty() {
                 let base_counts = self.journal.lock().counts();
-                deletion_warnings = self.settings.max_delete.hold_back(
+                warnings = self.settings.max_delete.hold_back(
                     &comparison.rows,
                     &mut plan,
                     &base_counts,
                 )?;
             }
-            patterns_received = sync_ignore_file_first(&mut plan, &comparison.rows, round.tracker);
+            warnings.extend(filter.hold_back(round.root, &mut plan));
             let kept = plan.kept_files;
             round.with_rows(&comparison.rows).execute(plan)?;
 
-            let has_changed =
-                patterns_received || self.journal.lock().commit_count() > commits_before;
+            let has_changed = self.journal.lock().commit_count() > commits_before;
             if has_changed {
                 continue;
             }
             if !round.tracker.take_round_request() {
                 round.tracker.update(|summary| {
                     summary.kept = kept;
-                    summary.warnings.extend(deletion_warnings);
+                    summary.warnings.extend(warnings);
                 });
                 round.exchange_conflicts(&self.deps.data_dir)?;
                 let is_watched = self.watcher.get().is_some();
@@ -290,8 +332,13 @@ impl FolderSync {
                 self.save_position(&comparison.remote, filter)?;
             }
 
+            if self.park_displaced(round, &mut comparison.rows)? {
+                return Ok(true);
+            }
+
             let commits_before = self.journal.lock().commit_count();
-            let actions = detect_renames(&comparison.rows);
+            let may_move = |from: &[u8], to: &[u8]| filter.may_move(round.root, from, to);
+            let actions = detect_renames(&comparison.rows, &may_move);
             // The actions may also create folders to move items into. That must wait for the full
             // comparison, because the contents of a folder count as compared once it is created.
             let has_only_renames = actions
@@ -312,13 +359,59 @@ impl FolderSync {
             }
 
             // No rename took care of the moved folders, so compare their contents.
-            let journal = self.journal.lock();
-            self.remote_tree(&journal, filter, round.writer.folder)
-                .list_moved(&mut comparison.remote)?;
-            self.add_remote(&journal, comparison, round.tracker);
-            drop(journal);
-            self.read_files(round.root, &mut comparison.rows, round.tracker)?;
+            self.compare_moved(
+                round.root,
+                filter,
+                round.writer.folder,
+                comparison,
+                round.tracker,
+            )?;
         }
+    }
+
+    /// Parks the nodes of displaced items, and returns true if that changed anything. If the server
+    /// rejects the renames, the items are skipped.
+    fn park_displaced(&self, round: &Round<'_>, rows: &mut Rows) -> Result<bool> {
+        let displaced = Displaced::find(rows, self.journal.lock().common_states(), round.root);
+        let actions = displaced.parking_actions(rows)?;
+        if actions.is_empty() {
+            return Ok(false);
+        }
+
+        let commits_before = self.journal.lock().commit_count();
+        round.with_rows(rows).execute(SyncPlan {
+            actions,
+            ..SyncPlan::default()
+        })?;
+        if self.journal.lock().commit_count() > commits_before {
+            return Ok(true);
+        }
+
+        for path in displaced.postpone(rows) {
+            let error =
+                Error::conflict("the item that had this name is locked or read-only on the server");
+            round.tracker.record_failure(&path, error)?;
+        }
+        Ok(false)
+    }
+
+    /// Adds the contents of the folders that were moved on the server to `comparison`.
+    pub(super) fn compare_moved(
+        &self,
+        root: &LocalRoot,
+        filter: &Filter,
+        folder: &Node,
+        comparison: &mut Comparison,
+        tracker: &RunTracker<'_>,
+    ) -> Result<()> {
+        let journal = self.journal.lock();
+        self.remote_tree(&journal, filter, folder)
+            .list_moved(&mut comparison.remote)?;
+        self.add_remote(&journal, comparison, tracker);
+        drop(journal);
+
+        let rows = &mut comparison.rows;
+        self.read_files(root, files_to_read(rows), rows, tracker)
     }
 
     /// Compares both folders with the common state.
@@ -377,7 +470,8 @@ impl FolderSync {
         }
         self.add_remote(&journal, &mut comparison, tracker);
         drop(journal);
-        self.read_files(root, &mut comparison.rows, tracker)?;
+        let rows = &mut comparison.rows;
+        self.read_files(root, files_to_read(rows), rows, tracker)?;
         Ok(comparison)
     }
 
@@ -455,14 +549,15 @@ impl FolderSync {
         }
     }
 
-    /// Reads the local files whose content is needed for planning.
-    fn read_files(
+    /// Reads the local files at `paths`, whose content is needed for planning.
+    pub(super) fn read_files(
         &self,
         root: &LocalRoot,
+        paths: Vec<TreePath>,
         rows: &mut Rows,
         tracker: &RunTracker<'_>,
     ) -> Result<()> {
-        let results = parallel_map(files_to_read(rows), |path: TreePath| {
+        let results = parallel_map(paths, |path: TreePath| {
             let row = &rows[&path];
             let file = ComparedFile {
                 root,
@@ -557,5 +652,16 @@ impl FolderSync {
 
     fn now(&self) -> Timestamp {
         self.deps.clock.now()
+    }
+}
+
+/// Returns the birth time of the marker file as text, which is empty if the file is missing.
+fn marker_birth(root: &LocalRoot) -> String {
+    match root
+        .entry(MARKER_FILE.as_bytes())
+        .and_then(|entry| entry.stat())
+    {
+        Ok(stat) => stat.change_token.id.birth_time.0.to_string(),
+        Err(_) => String::new(),
     }
 }

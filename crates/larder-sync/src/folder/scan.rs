@@ -4,7 +4,7 @@
 //! therefore read only the reported folders, and the folders that still had differences.
 
 use super::entry::{EntryStat, LocalEntry, is_known_id};
-use super::filter::Filter;
+use super::filter::{Filter, is_internal};
 use super::journal::Journal;
 use super::root::{CrossFolderChange, LocalRoot};
 use crate::parallel::walk_levels;
@@ -92,6 +92,20 @@ impl Scanner<'_> {
     /// found that change.
     pub(super) fn run(&self, changed: &ChangedFolders) -> Result<Scan> {
         let mut scan = self.visit_all(changed)?;
+
+        // The other end of a move may be in a folder that was reported after the run began.
+        if let Some(watcher) = self.watcher
+            && self.may_have_moves(&scan)
+        {
+            let mut reported = watcher.changes().pending();
+            reported.extend(changed.clone());
+            if reported != *changed {
+                let freed = std::mem::take(&mut scan.freed_aliases);
+                scan = self.visit_all(&reported)?;
+                scan.freed_aliases.extend(freed);
+            }
+        }
+
         let mut cross_folder = self.cross_folder_changes(&scan);
         let is_complete = *changed == ChangedFolders::All
             || cross_folder.is_subset(&self.root.cross_folder_changes.lock());
@@ -103,6 +117,16 @@ impl Scanner<'_> {
         }
         *self.root.cross_folder_changes.lock() = cross_folder;
         Ok(scan)
+    }
+
+    /// Returns true if an item was replaced, or a new file may have been renamed.
+    fn may_have_moves(&self, scan: &Scan) -> bool {
+        scan.changes
+            .iter()
+            .any(|(path, _, token)| match self.journal.synced(path) {
+                Some(base) => self.root.is_other_item(base.local.id, token.id),
+                None => token.ctime != token.mtime,
+            })
     }
 
     /// Returns the changes that may also affect folders for which no change was reported.
@@ -339,8 +363,11 @@ impl Scanner<'_> {
         };
 
         let is_folder = stat.kind == FileType::Directory;
-        if base.is_none() && self.filter.excludes(&path(), is_folder) {
-            if !LocalRoot::is_reserved(&entry.name) {
+        let was_folder = base.is_some_and(|base| base.remote.content.is_folder());
+        let is_new = base.is_none_or(|base| base.local.id != stat.change_token.id)
+            || was_folder != is_folder;
+        if is_new && self.filter.excludes_local(&path(), &stat) {
+            if !is_internal(&entry.name) {
                 scan.excluded_count += 1;
             }
             return None;
@@ -349,7 +376,6 @@ impl Scanner<'_> {
         if is_folder {
             self.compare_time(path, base, &stat, scan);
         }
-        let was_folder = base.is_some_and(|base| base.remote.content.is_folder());
         if base.is_some_and(|base| base.local == stat.change_token && was_folder == is_folder) {
             return is_folder.then_some(Subfolder::Unchanged);
         }
@@ -357,6 +383,11 @@ impl Scanner<'_> {
             scan.busy_files.insert(path());
             if is_known_id(stat.change_token.id) {
                 scan.busy_ids.insert(stat.change_token.id);
+            }
+            if is_new {
+                // The file's id may show that another file was displaced.
+                scan.changes
+                    .push((path(), SideState::Unknown, stat.change_token));
             }
             return None;
         }
@@ -474,7 +505,8 @@ mod tests {
         }
         let root = LocalRoot::open(local.path(), String::new(), aliases.clone())
             .expect("the folder opens");
-        let filter = Filter::read(local.path(), "").expect("no patterns");
+        let filter =
+            Filter::read(local.path(), "", &crate::folder::OwnFiles::new([])).expect("no patterns");
         let scanner = Scanner {
             root: &root,
             journal: &journal,

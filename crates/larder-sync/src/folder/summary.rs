@@ -35,8 +35,7 @@ pub struct SyncSummary {
     /// Files left for a later run because they are being modified, are locked, or are hosted on an
     /// offline device. Keyed by path, with the reason.
     pub waiting: BTreeMap<String, String>,
-    /// Issues that need the user's attention: deletions that were held back, and new patterns from
-    /// other clients that exclude previously synced items.
+    /// Issues that need the user's attention: deletions and uploads that were held back.
     pub warnings: Vec<String>,
     /// Local items excluded by patterns. A folder counts as one item.
     pub excluded: u64,

@@ -2,18 +2,20 @@
 //! skipped because they may be Larder's own mounts.
 
 use super::entry::{self, EntryStat, is_known_id};
+use super::own_files::OwnFiles;
 use super::root::LocalRoot;
 use crate::parallel_chunker::KnownChunks;
 use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, Name, Result};
 use larder_policy::folder_sync::path::join;
-use larder_policy::folder_sync::{ChangeToken, ItemContent, ItemId};
+use larder_policy::folder_sync::{ChangeToken, ItemContent, ItemId, TreePath};
+use rustix::fs::{Access, AtFlags};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
-use std::collections::HashSet;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 /// The type of an entry in a published folder.
@@ -41,6 +43,10 @@ pub(crate) struct FolderListing {
     /// The names of entries whose state is unknown, because they are mount points or cannot be
     /// read.
     pub(crate) unknown: Vec<Name>,
+    /// In a shown folder, the entries that the server's user may not read. They count as absent.
+    pub(crate) denied: Vec<Name>,
+    /// The id of the directory itself.
+    pub(crate) id: ItemId,
 }
 
 impl FolderListing {
@@ -73,38 +79,48 @@ pub(crate) struct FolderId {
     device: [u32; 2],
 }
 
-/// Identifies a file or folder under any name, for as long as its disk stays mounted.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Inode {
-    device: [u32; 2],
-    number: u64,
-    /// Tells reused numbers apart, if the file system records birth times.
-    item: ItemId,
+impl FolderId {
+    fn new(stat: &EntryStat) -> Self {
+        let item = stat.change_token.id;
+        let device = if is_known_id(item) {
+            [0; 2]
+        } else {
+            stat.device
+        };
+        Self { item, device }
+    }
+
+    /// Returns true if this folder is at `path`, but this process may not read it.
+    pub(crate) fn is_denied_at(self, path: &Path) -> bool {
+        let Ok(path) = path.canonicalize() else {
+            return false;
+        };
+        let path = path.as_os_str().as_bytes();
+        EntryStat::read_at(rustix::fs::CWD, path).is_ok_and(|stat| Self::new(&stat) == self)
+            && is_denied(rustix::fs::CWD, path, &LocalKind::Folder)
+    }
 }
 
-impl Inode {
-    /// Returns the inode at `path` without following a final symlink, or `None` if it is not
-    /// accessible.
-    pub(crate) fn at(path: &Path) -> Option<Self> {
-        Some(Self::new(
-            &EntryStat::read_at(rustix::fs::CWD, path.as_os_str().as_bytes()).ok()?,
-        ))
-    }
-
-    fn new(stat: &EntryStat) -> Self {
-        Self {
-            device: stat.device,
-            number: stat.inode,
-            item: stat.change_token.id,
-        }
-    }
+fn is_denied(folder: impl rustix::fd::AsFd, name: &[u8], kind: &LocalKind) -> bool {
+    let access = match kind {
+        LocalKind::File => Access::READ_OK,
+        LocalKind::Folder => Access::READ_OK | Access::EXEC_OK,
+        LocalKind::Symlink(_) => return false,
+    };
+    rustix::fs::accessat(folder, name, access, AtFlags::EACCESS) == Err(Errno::ACCESS)
 }
 
 /// A published folder. Paths passed to its methods are relative to its root.
 pub(crate) struct LocalTree {
     root: LocalRoot,
-    excluded: Vec<PathBuf>,
-    excluded_inodes: HashSet<Inode>,
+    /// Whether the server shows the folder in place.
+    is_shown: bool,
+}
+
+/// Larder's own files, located for one scan of a [`LocalTree`].
+pub(crate) struct Exclusions<'a> {
+    own_files: &'a OwnFiles,
+    paths: Vec<TreePath>,
 }
 
 impl LocalTree {
@@ -117,8 +133,7 @@ impl LocalTree {
         let root = LocalRoot::open(path, unused_trash_name, Arc::default())?;
         Ok(Self {
             root,
-            excluded: Vec::new(),
-            excluded_inodes: HashSet::new(),
+            is_shown: false,
         })
     }
 
@@ -155,51 +170,29 @@ impl LocalTree {
                 )));
             }
         }
-        Ok(tree)
+        Ok(Self {
+            is_shown: true,
+            ..tree
+        })
     }
 
-    /// Also excludes the items at `paths`.
-    pub(crate) fn excluding(self, paths: &[PathBuf]) -> Self {
-        Self {
-            excluded: paths.to_vec(),
-            ..self
-        }
+    /// Locates `own_files` for [`LocalTree::entries`].
+    pub(crate) fn exclusions<'a>(&self, own_files: &'a OwnFiles) -> Exclusions<'a> {
+        let paths = own_files.locate_in(&self.root.absolute(b""));
+        Exclusions { own_files, paths }
     }
 
-    /// Also excludes these inodes, wherever they appear.
-    pub(crate) fn excluding_inodes(self, excluded_inodes: HashSet<Inode>) -> Self {
-        Self {
-            excluded_inodes,
-            ..self
-        }
-    }
-
-    /// Returns true if the item `name` at `path` is not published. This includes the trash of a
-    /// synced folder, which holds files that the user deleted.
-    fn is_excluded(&self, name: &[u8], path: &[u8]) -> bool {
-        LocalRoot::is_reserved(name)
-            || self
-                .excluded
-                .iter()
-                .any(|excluded| excluded.as_os_str().as_bytes() == path)
+    /// Returns true if two ids are known to belong to different items.
+    pub(crate) fn is_other_item(&self, one: ItemId, other: ItemId) -> bool {
+        self.root.is_other_item(one, other)
     }
 
     /// Returns the folder's id.
     pub(crate) fn id(&self) -> Result<FolderId> {
         let found = self.root.top_folder().and_then(|top| EntryStat::read(&top));
-        let EntryStat {
-            change_token,
-            device,
-            ..
-        } = found.map_err(|e| LocalRoot::io_error(b".", e))?;
-        Ok(FolderId {
-            item: change_token.id,
-            device: if is_known_id(change_token.id) {
-                [0; 2]
-            } else {
-                device
-            },
-        })
+        Ok(FolderId::new(
+            &found.map_err(|e| LocalRoot::io_error(b".", e))?,
+        ))
     }
 
     /// Lists a folder. Skips devices, FIFOs, sockets, names that are invalid in a drive, the
@@ -207,7 +200,11 @@ impl LocalTree {
     ///
     /// # Errors
     /// `Unsupported` if something is mounted over the folder, or any error from reading it.
-    pub(crate) fn entries(&self, folder: &[u8]) -> Result<FolderListing> {
+    pub(crate) fn entries(
+        &self,
+        folder: &[u8],
+        excluded: &Exclusions<'_>,
+    ) -> Result<FolderListing> {
         let (dir, names) = self
             .root
             .names(folder)
@@ -222,7 +219,7 @@ impl LocalTree {
             )));
         };
         // An excluded folder may have been moved here since the parent was listed.
-        if self.excluded_inodes.contains(&Inode::new(&dir_stat)) {
+        if excluded.own_files.contains_inode(&dir_stat) {
             return Ok(FolderListing::default());
         }
 
@@ -230,10 +227,13 @@ impl LocalTree {
             folder: dir,
             name: Vec::new(),
         };
-        let mut listing = FolderListing::default();
+        let mut listing = FolderListing {
+            id: dir_stat.change_token.id,
+            ..FolderListing::default()
+        };
         for raw_name in names {
             let path = join(folder, &raw_name);
-            if self.is_excluded(&raw_name, &path) {
+            if LocalRoot::is_reserved(&raw_name) || excluded.paths.contains(&path) {
                 continue;
             }
             let Ok(name) = Name::new(&raw_name) else {
@@ -248,7 +248,7 @@ impl LocalTree {
                 .stat()
                 .and_then(|stat| Ok((stat, entry.item(&stat, with_xattrs)?)));
             let (stat, item) = match inspected {
-                Ok((stat, _)) if self.excluded_inodes.contains(&Inode::new(&stat)) => continue,
+                Ok((stat, _)) if excluded.own_files.contains_inode(&stat) => continue,
                 Ok((stat, item)) if self.root.is_same_file_system(&stat) => (stat, item),
                 Err(e) if e.kind() == ErrorKind::NotFound => continue,
                 // Another file system is mounted here.
@@ -270,6 +270,10 @@ impl LocalTree {
                 Some(ItemContent::Symlink(target)) => LocalKind::Symlink(target),
                 Some(ItemContent::File(_) | ItemContent::Unread(_)) => LocalKind::File,
             };
+            if self.is_shown && is_denied(&entry.folder, &entry.name, &kind) {
+                listing.denied.push(name);
+                continue;
+            }
             listing.entries.push(PublishedEntry {
                 name,
                 kind,
@@ -338,6 +342,10 @@ mod tests {
     /// the whole file has been read.
     const VIDEO_BYTES: usize = 32 << 20;
 
+    fn list(tree: &LocalTree, folder: &[u8]) -> Result<FolderListing> {
+        tree.entries(folder, &tree.exclusions(&OwnFiles::new([])))
+    }
+
     #[test]
     fn listing_skips_special_files_and_symlink_targets() {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
@@ -346,7 +354,7 @@ mod tests {
         std::os::unix::fs::symlink("folder", dir.path().join("link")).expect("the link is created");
         let socket = std::os::unix::net::UnixListener::bind(dir.path().join("socket"));
         let tree = LocalTree::open(dir.path()).expect("the folder opens");
-        let mut found = tree.entries(b"").expect("the folder is listed").entries;
+        let mut found = list(&tree, b"").expect("the folder is listed").entries;
         drop(socket);
         found.sort_by(|a, b| a.name.cmp(&b.name));
         let kinds: Vec<LocalKind> = found.iter().map(|entry| entry.kind.clone()).collect();
@@ -359,7 +367,7 @@ mod tests {
             ]
         );
         assert_eq!(found[0].change_token.size_bytes, 3);
-        assert!(tree.entries(b"link").is_err(), "symlinks are not followed");
+        assert!(list(&tree, b"link").is_err(), "symlinks are not followed");
         assert_eq!(
             [&b"link"[..], b"socket", b"gone"].map(|path| tree.exists(path)),
             [true, true, false]
@@ -380,11 +388,12 @@ mod tests {
         for file in ["in/.larder-sync", "in/.film.mkv.larder-part"] {
             std::fs::write(dir.path().join(file), "").expect("the file is written");
         }
-        let tree = LocalTree::open(dir.path())
-            .expect("the folder opens")
-            .excluding(&["in/private".into()]);
+        let tree = LocalTree::open(dir.path()).expect("the folder opens");
+        let own_files = OwnFiles::new([dir.path().join("in/private")]);
         let names = |folder: &[u8]| {
-            let listing = tree.entries(folder).expect("the folder is listed");
+            let listing = tree
+                .entries(folder, &tree.exclusions(&own_files))
+                .expect("the folder is listed");
             let mut names: Vec<String> = listing.names().map(ToString::to_string).collect();
             names.sort();
             names
@@ -396,12 +405,12 @@ mod tests {
     #[test]
     fn mount_points_are_unknown_rather_than_missing() {
         let tree = LocalTree::open(Path::new("/")).expect("the folder opens");
-        let listing = tree.entries(b"").expect("the folder is listed");
+        let listing = list(&tree, b"").expect("the folder is listed");
         let is_proc = |name: &Name| name.as_bytes() == b"proc";
         assert!(listing.unknown.iter().any(is_proc));
         assert!(!listing.entries.iter().any(|entry| is_proc(&entry.name)));
         assert!(
-            tree.entries(b"proc").is_err(),
+            list(&tree, b"proc").is_err(),
             "its entries are on another file system"
         );
     }

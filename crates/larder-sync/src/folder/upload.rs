@@ -10,6 +10,7 @@
 use super::content::{ChunkBatch, ComparedFile, known_chunks, missing};
 use super::entry::{EntryStat, xattrs};
 use super::originals::{self, Original};
+use super::own_files::OwnFiles;
 use super::remote::{list_folder, list_tree, remote_item};
 use super::root::LocalRoot;
 use super::summary::is_server_failure;
@@ -72,6 +73,8 @@ pub struct UploadDeps<'a> {
     pub origin: &'a dyn Origin,
     /// The source of ids for new nodes.
     pub ids: &'a SharedIds,
+    /// The local items that are skipped.
+    pub own_files: &'a OwnFiles,
     /// The source of time.
     pub clock: Clock,
     /// Fills a slice with random bytes.
@@ -169,6 +172,10 @@ impl<'a> Upload<'a> {
         // This is a stack, so the sources are pushed in reverse.
         let mut found = Vec::new();
         for shown in sources.iter().rev() {
+            if let Err(error) = deps.own_files.check_outside(shown) {
+                (deps.on_event)(UploadEvent::Skipped(shown, error));
+                continue;
+            }
             match resolve(shown, to, check) {
                 Ok((path, absolute)) => found.push(Candidate {
                     path,
@@ -203,6 +210,10 @@ impl<'a> Upload<'a> {
                     continue;
                 }
             };
+            if deps.own_files.contains_inode(&stat) {
+                (deps.on_event)(UploadEvent::Skipped(&shown, OwnFiles::error(&shown)));
+                continue;
+            }
             if is_move && parent_mount.is_some_and(|id| id != stat.mount_id) {
                 let error = Error::unsupported("another file system is mounted here");
                 (deps.on_event)(UploadEvent::Skipped(&shown, error));

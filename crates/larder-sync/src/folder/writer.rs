@@ -1,6 +1,7 @@
 //! Modifies the server's folder. Every change has preconditions, so it only replaces the state that
 //! was compared.
 
+use super::displaced::parked_name;
 use super::journal::{FolderTimeRecord, Journal};
 use crate::shared_ids::SharedIds;
 use larder_core::{
@@ -133,10 +134,22 @@ impl<'a> ServerWriter<'a> {
                 ctime: self.now,
             })
         };
+        let mut times: Vec<NodeTimes> = nodes.into_iter().filter_map(times).collect();
+
+        // Report that a parked node lost its name long ago. If the node is deleted next, the server
+        // would otherwise see an editor's save, and pass its links to the new file.
+        for node in steps.iter().filter_map(parked_node) {
+            times.push(NodeTimes {
+                node,
+                base_ctime: None,
+                mtime: None,
+                ctime: Timestamp::default(),
+            });
+        }
         OutboxEntry {
             op_id,
             steps,
-            times: nodes.into_iter().filter_map(times).collect(),
+            times,
         }
     }
 
@@ -376,6 +389,14 @@ pub(super) fn unlink_file_step(at: Location, remote: &Item) -> OutboxStep {
         was,
         what: Removal::File,
     }
+}
+
+/// Returns the node that a step parks, if any.
+pub(super) fn parked_node(step: &OutboxStep) -> Option<NodeId> {
+    let OutboxStep::Rename { node, from, to, .. } = step else {
+        return None;
+    };
+    (parked_name(&from.1, *node).ok()? == to.1).then_some(*node)
 }
 
 /// Returns the nodes that a step changes, except for one that it removes.

@@ -4,9 +4,10 @@
 //! Unlike a device, a server lets its disks sleep, so it scans periodically only where inotify is
 //! not enough.
 
-use super::records::last_folder;
+use super::records::{items, last_folder};
 use super::scan::PublishScan;
 use super::{Publication, PublishDeps, PublishSettings, PublishState};
+use crate::folder::OwnFiles;
 use crate::folder::tree::FolderId;
 use crate::watcher::{ChangedFolders, FolderWatcher};
 use larder_core::{ChunkId, DrivePath, Error, ErrorKind, KeepHosted, NodeId, Result};
@@ -37,9 +38,8 @@ const REMOTE_FILE_SYSTEMS: [u32; 6] = [
 ];
 
 impl Publication {
-    /// Starts showing `dir`, without [`PublishSettings::excluded`], as the whole of a server's
-    /// `drive`. `attach` receives the source from which the drive must fetch its chunks. Does not
-    /// access the folder.
+    /// Starts showing `dir`, without `own_files`, as the whole of a server's `drive`. `attach`
+    /// receives the source from which the drive must fetch its chunks. Does not access the folder.
     ///
     /// # Errors
     /// Errors from spawning a thread.
@@ -47,12 +47,12 @@ impl Publication {
         drive: Arc<Drive>,
         actor: Actor,
         dir: PathBuf,
-        excluded: Vec<PathBuf>,
+        own_files: OwnFiles,
         attach: impl FnOnce(Arc<dyn ChunkSource>),
     ) -> Result<Self> {
         let settings = PublishSettings {
             dir,
-            excluded,
+            own_files,
             folder: DrivePath::default(),
             keep: KeepHosted::Never,
             // Unused, because a server does not log in.
@@ -103,7 +103,7 @@ impl PublishState {
                 changed = ChangedFolders::All;
             }
 
-            let outcome = PublishScan::new(self, &watcher, &changed).and_then(PublishScan::run);
+            let outcome = self.scan_shown(&watcher, &changed);
             let is_missing = outcome
                 .as_ref()
                 .is_err_and(|error| error.kind() == ErrorKind::NotFound);
@@ -124,6 +124,23 @@ impl PublishState {
             }
             changed = self.wait_for_changes(folder_id, next_full_scan);
         }
+    }
+
+    fn scan_shown(&self, watcher: &FolderWatcher, changed: &ChangedFolders) -> Result<()> {
+        let PublishDeps { drive, actor, .. } = &self.deps;
+        if !self.outcome.lock().is_complete {
+            // Version 0.1.0 kept deleted files in the history.
+            drive
+                .history()
+                .purge_deleted_in(actor, &DrivePath::default())?;
+        }
+
+        if last_folder(drive.catalog())?.is_some_and(|id| id.is_denied_at(&self.settings.dir)) {
+            for item in items(drive.catalog(), NodeId::ROOT)?.into_values() {
+                self.withdraw(NodeId::ROOT, &item)?;
+            }
+        }
+        PublishScan::new(self, watcher, changed)?.run()
     }
 
     /// Waits until files change, the folder is no longer `folder_id`, a full scan is due, or

@@ -3,11 +3,11 @@
 //! deleted.
 
 use super::PublishState;
-use super::records::{items, last_folder, set_last_folder};
+use super::records::{all_items, item_by_node, items, last_folder, set_last_folder};
 use crate::folder::tree::LocalTree;
 use larder_core::{Error, NodeId, Result};
 use larder_policy::folder_sync::path::join;
-use larder_policy::folder_sync::{MaxDelete, TreePath};
+use larder_policy::folder_sync::{ItemId, MaxDelete, TreePath};
 use std::collections::HashSet;
 
 impl PublishState {
@@ -23,6 +23,18 @@ impl PublishState {
             return Ok(true);
         }
         self.check_missing(tree, root_node)?;
+
+        // Every subfolder of a copy has a new id, so match the subfolders by path, once.
+        for record in all_items(self.deps.drive.catalog()) {
+            let item = record?;
+            if item.is_folder
+                && let Some((folder, mut item)) =
+                    item_by_node(self.deps.drive.catalog(), item.node)?
+            {
+                item.change_token.id = ItemId::default();
+                self.commit(item.store_ops(folder).into())?;
+            }
+        }
         self.commit(vec![set_last_folder(&folder_id)])?;
         Ok(false)
     }

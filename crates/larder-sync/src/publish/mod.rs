@@ -18,7 +18,8 @@ mod scan;
 mod wanted_item;
 
 use crate::SyncDeps;
-use crate::folder::tree::{Inode, LocalTree};
+use crate::folder::OwnFiles;
+use crate::folder::tree::LocalTree;
 use crate::watcher::{ChangedFolders, FolderChanges, FolderWatcher};
 use content::ChunkFinder;
 use larder_core::name::MAX_PATH_DEPTH;
@@ -50,8 +51,6 @@ const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const UNWATCHED_SCAN_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of cached comparisons with other users' files.
 const MAX_CACHED_DIFFERENCES: usize = 10_000;
-/// Maximum number of excluded inodes. One is added whenever an excluded item is replaced.
-const MAX_EXCLUDED_INODES: usize = 10_000;
 /// A connection that lasts this long counts as a success and resets the backoff.
 const STABLE_CONNECTION: Duration = Duration::from_secs(60);
 
@@ -60,10 +59,8 @@ const STABLE_CONNECTION: Duration = Duration::from_secs(60);
 pub struct PublishSettings {
     /// The local folder, as an absolute path.
     pub dir: PathBuf,
-    /// Paths to exclude, relative to the local folder. Their items stay excluded if they are moved.
-    /// An absolute path excludes an outside item that also appears inside, through a bind mount or
-    /// a hard link.
-    pub excluded: Vec<PathBuf>,
+    /// The local items that are never published.
+    pub own_files: OwnFiles,
     /// The folder in the project. It is created if it does not exist.
     pub folder: DrivePath,
     /// How much of the content the server keeps after others have read it.
@@ -126,7 +123,6 @@ struct PublishState {
     /// The node of the published folder, once it is known.
     root_node: OnceLock<NodeId>,
     changes: Arc<FolderChanges>,
-    excluded_inodes: Mutex<HashSet<Inode>>,
     /// The files that turned out to have changed when others requested them.
     stale_files: Mutex<HashSet<NodeId>>,
     /// Finds the chunks that peers request directly, or that the server reads in place.
@@ -228,7 +224,6 @@ impl PublishState {
             settings,
             root_node: OnceLock::new(),
             changes: Arc::default(),
-            excluded_inodes: Mutex::default(),
             stale_files: Mutex::default(),
             peer_finder: Mutex::default(),
             read_bytes: AtomicU64::new(0),
@@ -250,19 +245,6 @@ impl PublishState {
         } else {
             LocalTree::open(dir)
         }
-    }
-
-    /// Returns the inodes that are at the excluded paths now, or were there during an earlier scan.
-    fn update_excluded_inodes(&self) -> HashSet<Inode> {
-        let mut inodes = self.excluded_inodes.lock();
-        for path in &self.settings.excluded {
-            if inodes.len() < MAX_EXCLUDED_INODES
-                && let Some(inode) = Inode::at(&self.settings.dir.join(path))
-            {
-                inodes.insert(inode);
-            }
-        }
-        inodes.clone()
     }
 
     /// Publishes the folder and then its changes, until stopped.

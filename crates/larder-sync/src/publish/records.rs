@@ -8,6 +8,7 @@
 //! | key in [`RawTable::Published`] | value |
 //! |---|---|
 //! | `i`, folder id (8 bytes), name hash (16 bytes) | [`PublishedItem`] |
+//! | `h`, folder id (8 bytes), name hash (16 bytes) | a local name that the device's rules have hidden |
 //! | `n`, node id (8 bytes) | the folder id and the name hash |
 //! | `r`, node id (8 bytes) | marks a file that still has to be reported |
 //! | `l` | [`PublishSettings::login_hash`](super::PublishSettings::login_hash) when all files were last reported |
@@ -20,7 +21,7 @@ use larder_store::catalog::{PAGE_SIZE, RawRecord, RawTable, paginate, records};
 use larder_store::{Catalog, Op};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 /// Length of a name hash in bytes. Names are hashed because they may be too long for a key.
 const HASH_BYTES: usize = 16;
@@ -96,31 +97,60 @@ pub(super) fn item(
 /// # Errors
 /// Errors from the index; `Corrupt` for a damaged record.
 pub(super) fn items(catalog: &dyn Catalog, folder: NodeId) -> Result<HashMap<Name, PublishedItem>> {
-    let prefix = [b"i", &folder.0.to_be_bytes()[..]].concat();
+    let items: Vec<PublishedItem> = folder_records(catalog, b"i", folder)?;
+    Ok(items
+        .into_iter()
+        .map(|item| (item.name.clone(), item))
+        .collect())
+}
+
+/// Returns the local names in `folder` that the device's rules have kept from being published.
+pub(super) fn hidden_names(catalog: &dyn Catalog, folder: NodeId) -> Result<HashSet<Name>> {
+    Ok(folder_records(catalog, b"h", folder)?.into_iter().collect())
+}
+
+/// Returns the operation that adds a name to [`hidden_names`], or removes it.
+pub(super) fn set_hidden(folder: NodeId, name: &Name, is_hidden: bool) -> Op {
+    let key = [b"h", &item_key(folder, name)[1..]].concat();
+    set(key, is_hidden.then(|| encode(name)))
+}
+
+fn folder_records<T: DeserializeOwned>(
+    catalog: &dyn Catalog,
+    kind: &[u8],
+    folder: NodeId,
+) -> Result<Vec<T>> {
+    let prefix = [kind, &folder.0.to_be_bytes()[..]].concat();
     let records = paginate(|last: Option<&RawRecord>| {
-        let after = last.map_or(&prefix, |(key, _)| key);
-        catalog.records_page(RawTable::Published, Some(after), PAGE_SIZE)
+        match last {
+            Some((key, _)) => catalog.records_page(RawTable::Published, Some(key), PAGE_SIZE),
+            // Most folders have no hidden names, so start with a single record.
+            None => catalog.records_page(RawTable::Published, Some(&prefix), 1),
+        }
     });
-    let mut found = HashMap::new();
+    let mut found = Vec::new();
     for record in records {
         let (key, value) = record?;
         if !key.starts_with(&prefix) {
             break;
         }
-        let item: PublishedItem = decode(&value)?;
-        found.insert(item.name.clone(), item);
+        found.push(decode(&value)?);
     }
     Ok(found)
 }
 
-/// Returns the nonempty published files, in no particular order.
-pub(super) fn files(catalog: &dyn Catalog) -> impl Iterator<Item = Result<PublishedItem>> {
-    let items = records(catalog, RawTable::Published).filter_map(|record| match record {
+/// Returns all published items, in no particular order.
+pub(super) fn all_items(catalog: &dyn Catalog) -> impl Iterator<Item = Result<PublishedItem>> {
+    records(catalog, RawTable::Published).filter_map(|record| match record {
         Ok((key, value)) if key.starts_with(b"i") => Some(decode::<PublishedItem>(&value)),
         Ok(_) => None,
         Err(error) => Some(Err(error)),
-    });
-    items.filter(|item| match item {
+    })
+}
+
+/// Returns the nonempty published files, in no particular order.
+pub(super) fn files(catalog: &dyn Catalog) -> impl Iterator<Item = Result<PublishedItem>> {
+    all_items(catalog).filter(|item| match item {
         Ok(item) => item.manifest_root.size_bytes > 0,
         Err(_) => true,
     })

@@ -3,29 +3,39 @@
 //! New items are held back until all missing items are known, so that renames and moves can be
 //! detected. A moved item keeps its node, and its content is not read again. Files that are really
 //! new are read last, because that may take a long time.
+//!
+//! If a path now belongs to an unrelated item, the old node is parked, as in folder sync. That
+//! leaves a missing item and a new item.
 
 use super::PublishState;
-use super::records::{PublishedItem, item_by_node, items, mark_unreported};
+use super::records::{
+    PublishedItem, hidden_names, item_by_node, items, mark_unreported, set_hidden,
+};
 use super::wanted_item::WantedItem;
-use crate::folder::tree::{ChunkedFile, LocalKind, LocalTree, PublishedEntry};
+use crate::folder::displaced::parked_name;
+use crate::folder::tree::{ChunkedFile, Exclusions, LocalKind, LocalTree, PublishedEntry};
 use crate::parallel_chunker::KnownChunks;
 use crate::watcher::{ChangedFolders, FolderWatcher};
 use larder_core::{
     Attrs, ErrorKind, ManifestRoot, Name, Node, NodeContent, NodeId, Result, existing,
 };
-use larder_policy::folder_sync::path::join;
+use larder_policy::folder_sync::path::{is_below, join};
 use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
 use larder_store::catalog::{Replace, Unlink};
+use larder_store::kv_catalog::documents::is_backup_name;
 use larder_store::{Lease, Op};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 /// Maximum attempts to read a file that keeps changing. Its next change triggers another scan.
 const MAX_READ_ATTEMPTS: u32 = 3;
-/// Maximum number of new items held back, and of missing items remembered, for rename detection.
-const MAX_HELD_BACK: usize = 10_000;
+/// Maximum number of new, of replaced and of missing items that are held back for rename detection.
+const MAX_HELD_BACK: usize = 100_000;
+/// The reason given for skipping an item that was hidden when a scan first found it.
+const HIDDEN: &str =
+    "a rule of this device has excluded it; once no rule does, rename it to publish it";
 /// The reason given for skipping an item when other clients have created or changed something under
 /// its name.
 const OTHER_FILE: &str = "the project has another file there";
@@ -38,12 +48,15 @@ pub(super) struct PublishScan<'a> {
     shared: &'a PublishState,
     watcher: &'a FolderWatcher,
     tree: LocalTree,
+    exclusions: Exclusions<'a>,
     /// The folders to compare, each with its local path, its node, and how far to descend.
     folders: Vec<(TreePath, NodeId, Descend)>,
     /// New folders that are held back.
     new_folders: Vec<FoundItem>,
     /// New files and symlinks that are held back.
     new_files: Vec<FoundItem>,
+    /// Files that have taken the name of a published file, which may turn up elsewhere.
+    replaced_files: Vec<(FoundItem, PublishedItem)>,
     /// Published items that are missing from their local folders, by id.
     missing: HashMap<ItemId, (NodeId, PublishedItem)>,
 }
@@ -76,8 +89,8 @@ impl<'a> PublishScan<'a> {
         changed: &ChangedFolders,
     ) -> Result<Self> {
         let dir = &shared.settings.dir;
-        let tree = shared.open_tree()?.excluding(&shared.settings.excluded);
-        let tree = tree.excluding_inodes(shared.update_excluded_inodes());
+        let tree = shared.open_tree()?;
+        let exclusions = tree.exclusions(&shared.settings.own_files);
         let root_node = shared.root_node()?;
 
         let is_same_folder = shared.is_same_folder(&tree, root_node)?;
@@ -102,11 +115,14 @@ impl<'a> PublishScan<'a> {
             folders,
             new_folders: Vec::new(),
             new_files: Vec::new(),
+            replaced_files: Vec::new(),
+            exclusions,
             missing: HashMap::new(),
         })
     }
 
-    /// Publishes the changes. Items that cannot be read remain as they were published.
+    /// Publishes the changes. Items that cannot be read remain as they were published, except that
+    /// a shown folder withdraws the items that the server has no permission to read.
     ///
     /// # Errors
     /// `Unavailable` if the local folder has become empty, or any error from the server or the
@@ -122,6 +138,7 @@ impl<'a> PublishScan<'a> {
             }
         }
 
+        let saved_files = self.park_displaced_files()?;
         let (maybe_renamed, new_items): (Vec<_>, Vec<_>) = std::mem::take(&mut self.new_files)
             .into_iter()
             .partition(|item| self.missing.contains_key(&item.entry.change_token.id));
@@ -129,7 +146,10 @@ impl<'a> PublishScan<'a> {
             self.publish_new_item(item)?;
         }
         for (folder, item) in std::mem::take(&mut self.missing).into_values() {
-            self.withdraw(folder, &item)?;
+            self.shared.withdraw(folder, &item)?;
+        }
+        for (item, previous) in saved_files {
+            self.publish_item(item, Some(previous), Descend::All)?;
         }
         for item in new_items {
             self.publish_new_item(item)?;
@@ -137,15 +157,94 @@ impl<'a> PublishScan<'a> {
         Ok(())
     }
 
+    /// Parks the replaced files that were renamed. Returns the remaining replacements, which are
+    /// new versions because the old file is gone or has a backup name.
+    fn park_displaced_files(&mut self) -> Result<Vec<(FoundItem, PublishedItem)>> {
+        let replaced = std::mem::take(&mut self.replaced_files);
+        let arrivals = replaced.iter().map(|(item, _)| item).chain(&self.new_files);
+        let new_names: HashMap<ItemId, &Name> = arrivals
+            .map(|item| (item.entry.change_token.id, &item.entry.name))
+            .collect();
+        let mut displaced = HashSet::new();
+        for (_, previous) in &replaced {
+            let id = previous.change_token.id;
+            if new_names
+                .get(&id)
+                .is_some_and(|name| !is_backup_name(name, &previous.name))
+            {
+                displaced.insert(id);
+            }
+        }
+
+        let mut saved_files = Vec::new();
+        for (item, previous) in replaced {
+            if displaced.contains(&previous.change_token.id) {
+                self.park(item.folder, &previous)?;
+            } else if displaced.contains(&item.entry.change_token.id) {
+                // A parked file was renamed over this file, and needs the name.
+                self.shared.withdraw(item.folder, &previous)?;
+            } else {
+                saved_files.push((item, previous));
+                continue;
+            }
+            self.new_files.push(item);
+        }
+        Ok(saved_files)
+    }
+
+    /// Moves the node of `item` to a temporary name, and treats the item as missing.
+    fn park(&mut self, folder: NodeId, item: &PublishedItem) -> Result<()> {
+        if !self.shared.is_unchanged_in_project(folder, item)? {
+            return self.shared.withdraw(folder, item);
+        }
+
+        let parked = PublishedItem {
+            name: parked_name(&item.name, item.node)?,
+            ..item.clone()
+        };
+        match self.rename((folder, item), (folder, &parked)) {
+            // A rule on this device hides the temporary name, or the name is taken.
+            Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Exists) => {
+                return self.shared.withdraw(folder, item);
+            }
+            renamed => renamed?,
+        }
+        match self.missing.insert(item.change_token.id, (folder, parked)) {
+            Some((folder, hard_link)) => self.shared.withdraw(folder, &hard_link),
+            None => Ok(()),
+        }
+    }
+
+    /// Renames a node and its record in one commit, so that an interruption leaves either the old
+    /// name or the new one. Each item comes with its folder.
+    fn rename(
+        &self,
+        (from, old): (NodeId, &PublishedItem),
+        (to, new): (NodeId, &PublishedItem),
+    ) -> Result<()> {
+        let mut ops = vec![Op::Rename {
+            from: (from, old.name.clone()),
+            to: (to, new.name.clone()),
+            replace: Replace::Nothing,
+        }];
+        ops.extend(old.delete_ops(from));
+        ops.extend(new.store_ops(to));
+        self.shared.commit(ops)
+    }
+
     /// Compares the folder at `path` with its published items.
     fn compare(&mut self, path: &[u8], folder: NodeId, descend: Descend) -> Result<()> {
         self.shared.check_stopped()?;
+        // The comparison of a parent may have parked a folder that the watcher reported.
+        if descend == Descend::AsNeeded && self.shared.node_at(path) != Some(folder) {
+            return Ok(());
+        }
 
         // Watch before reading, so that no change is missed.
         self.watcher.watch(&self.shared.local_path(path));
         let mut published = items(self.shared.deps.drive.catalog(), folder)?;
         let is_root = path.is_empty();
-        let listing = match self.tree.entries(path) {
+        let listing = match self.tree.entries(path, &self.exclusions) {
             // The folder is gone. The comparison of its parent will withdraw it.
             Err(error) if error.kind() == ErrorKind::NotFound && !is_root => return Ok(()),
             Err(error) if !is_root => {
@@ -157,13 +256,21 @@ impl<'a> PublishScan<'a> {
         };
         if is_root {
             // An empty root may be the mount point of a disk that is not mounted.
-            if listing.names().next().is_none() {
+            if listing.names().next().is_none() && listing.denied.is_empty() {
                 self.shared.check_missing(&self.tree, folder)?;
             }
             self.shared.record_found();
+        } else if let Some((_, item)) = item_by_node(self.shared.deps.drive.catalog(), folder)?
+            && self.tree.is_other_item(item.change_token.id, listing.id)
+        {
+            // Another folder has taken the path, which the comparison of the parent will handle.
+            return Ok(());
         }
 
         self.shared.skipped.lock().remove(&folder);
+        for name in &listing.denied {
+            self.skip(folder, &join(path, name.as_bytes()), "it cannot be read");
+        }
         // Each listed name is taken out of `published`, which leaves the items that are missing.
         for name in &listing.unknown {
             published.remove(name);
@@ -176,6 +283,7 @@ impl<'a> PublishScan<'a> {
             }
         }
 
+        let mut hidden = hidden_names(self.shared.deps.drive.catalog(), folder)?;
         for entry in listing.entries {
             let previous = published.remove(&entry.name);
             let item = FoundItem {
@@ -183,13 +291,15 @@ impl<'a> PublishScan<'a> {
                 folder,
                 entry,
             };
-            let held_back = self.new_folders.len() + self.new_files.len();
-            if previous.is_some() || held_back >= MAX_HELD_BACK {
-                self.publish_item(item, previous, descend)?;
-            } else if item.entry.kind == LocalKind::Folder {
-                self.new_folders.push(item);
+            if hidden.remove(&item.entry.name) {
+                self.skip(folder, &item.path, HIDDEN);
             } else {
-                self.new_files.push(item);
+                self.publish_or_hold_back(item, previous, descend)?;
+            }
+        }
+        for name in hidden {
+            if !self.tree.exists(&join(path, name.as_bytes())) {
+                self.shared.commit(vec![set_hidden(folder, &name, false)])?;
             }
         }
 
@@ -200,7 +310,7 @@ impl<'a> PublishScan<'a> {
             .keys()
             .any(|name| self.tree.exists(&join(path, name.as_bytes())));
         if has_reappeared {
-            let Ok(fresh_listing) = self.tree.entries(path) else {
+            let Ok(fresh_listing) = self.tree.entries(path, &self.exclusions) else {
                 return Ok(());
             };
             for name in fresh_listing.names() {
@@ -213,10 +323,43 @@ impl<'a> PublishScan<'a> {
             // A rename can be detected only by a unique id, and hard links to a file share theirs.
             let has_id = id.number != 0;
             if !has_id || self.missing.len() >= MAX_HELD_BACK || self.missing.contains_key(&id) {
-                self.withdraw(folder, &item)?;
+                self.shared.withdraw(folder, &item)?;
             } else {
                 self.missing.insert(id, (folder, item));
             }
+        }
+        Ok(())
+    }
+
+    /// Publishes a listed item, unless it may be part of a rename.
+    fn publish_or_hold_back(
+        &mut self,
+        item: FoundItem,
+        previous: Option<PublishedItem>,
+        descend: Descend,
+    ) -> Result<()> {
+        let is_folder = item.entry.kind == LocalKind::Folder;
+        if let Some(previous) = previous {
+            let is_replaced = self
+                .tree
+                .is_other_item(previous.change_token.id, item.entry.change_token.id);
+            let are_files = !is_folder && !previous.is_folder;
+            if !is_replaced || (are_files && self.replaced_files.len() >= MAX_HELD_BACK) {
+                return self.publish_item(item, Some(previous), descend);
+            }
+            if are_files {
+                self.replaced_files.push((item, previous));
+                return Ok(());
+            }
+            self.park(item.folder, &previous)?;
+        }
+
+        if self.new_folders.len() + self.new_files.len() >= MAX_HELD_BACK {
+            self.publish_new_item(item)?;
+        } else if is_folder {
+            self.new_folders.push(item);
+        } else {
+            self.new_files.push(item);
         }
         Ok(())
     }
@@ -258,6 +401,11 @@ impl<'a> PublishScan<'a> {
             // The item is nested too deeply, or a rule on this device hides its name. Retrying
             // would not help.
             Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Denied) => {
+                if error.kind() == ErrorKind::Denied && !self.shared.is_in_place() {
+                    // Rules can be changed on the server, which must not publish the item.
+                    self.shared
+                        .commit(vec![set_hidden(folder, &entry.name, true)])?;
+                }
                 self.skip(folder, &path, error.message());
                 return Ok(());
             }
@@ -270,6 +418,11 @@ impl<'a> PublishScan<'a> {
             if !is_newly_watched {
                 return Ok(());
             }
+        }
+        if descend == Descend::AsNeeded {
+            // Comparing a reported folder twice would hold its items back twice.
+            self.folders
+                .retain(|(queued, ..)| *queued != path && !is_below(queued, &path));
         }
         self.folders.push((path, subfolder, Descend::All));
         Ok(())
@@ -286,58 +439,27 @@ impl<'a> PublishScan<'a> {
         let Some((from, item)) = self.missing.get(&entry.change_token.id) else {
             return Ok(None);
         };
-        // A file counts as renamed only if nothing but its ctime has changed. A folder need not
-        // match, because its mode and contents are compared afterward.
-        let expected = ChangeToken {
-            ctime: entry.change_token.ctime,
-            ..item.change_token
-        };
-        let is_same = item.is_folder || entry.change_token == expected;
-        if !is_same
-            || !self.is_unchanged_in_project(*from, item)?
-            || self.lookup_remote(folder, &entry.name)?.is_some()
+        if !self.shared.is_unchanged_in_project(*from, item)?
+            || self.shared.lookup_remote(folder, &entry.name)?.is_some()
         {
             return Ok(None);
         }
 
-        let to = (folder, entry.name.clone());
-        let rename = Op::Rename {
-            from: (*from, item.name.clone()),
-            to,
-            replace: Replace::Nothing,
-        };
-        // Record the old mode, so that `update_folder` still notices if the mode has changed.
-        let change_token = ChangeToken {
-            mode: item.change_token.mode,
-            ..entry.change_token
-        };
+        // A rename changes only the ctime. Any other difference is published afterward.
         let renamed = PublishedItem {
             name: entry.name.clone(),
-            change_token,
+            change_token: ChangeToken {
+                ctime: entry.change_token.ctime,
+                ..item.change_token
+            },
             ..item.clone()
         };
-
-        // This is one commit, so that an interruption leaves either the old name or the new one.
-        let mut ops = vec![rename];
-        ops.extend(item.delete_ops(*from));
-        ops.extend(renamed.store_ops(folder));
-        if self.shared.commit(ops).is_err() {
+        if self.rename((*from, item), (folder, &renamed)).is_err() {
             // Fall back to publishing the entry as new, which will report the error if it persists.
             return Ok(None);
         }
         self.missing.remove(&entry.change_token.id);
         Ok(Some(renamed))
-    }
-
-    /// Returns true if the project still has `item` in `folder`, as it was published.
-    fn is_unchanged_in_project(&self, folder: NodeId, item: &PublishedItem) -> Result<bool> {
-        let remote = self.lookup_remote(folder, &item.name)?;
-        Ok(remote.is_some_and(|remote| item.matches(&remote)))
-    }
-
-    /// Returns the project's node called `name` in `folder`.
-    fn lookup_remote(&self, folder: NodeId, name: &Name) -> Result<Option<Node>> {
-        existing(self.shared.deps.drive.catalog().lookup(folder, name))
     }
 
     /// Returns true if a project folder is already published from a local folder other than `path`.
@@ -368,7 +490,7 @@ impl<'a> PublishScan<'a> {
     ) -> Result<Option<NodeId>> {
         let is_folder = entry.kind == LocalKind::Folder;
         if let Some(item) = previous.take_if(|item| item.is_folder != is_folder) {
-            self.withdraw(folder, &item)?;
+            self.shared.withdraw(folder, &item)?;
         }
         if let Some(item) = previous.as_ref().filter(|item| item.is_folder) {
             self.update_folder(folder, item, entry.change_token)?;
@@ -391,7 +513,7 @@ impl<'a> PublishScan<'a> {
 
         // Do not read a file whose name is known to be taken by a different file in the project.
         if entry.kind == LocalKind::File
-            && let Some(remote) = self.lookup_remote(folder, &entry.name)?
+            && let Some(remote) = self.shared.lookup_remote(folder, &entry.name)?
             && !previous.as_ref().is_some_and(|item| item.matches(&remote))
             && self.shared.differs(entry.change_token, &remote)
         {
@@ -429,6 +551,14 @@ impl<'a> PublishScan<'a> {
             },
         };
 
+        // Another file has taken the name since the listing, which the watcher will report.
+        if self
+            .tree
+            .is_other_item(entry.change_token.id, change_token.id)
+        {
+            return Ok(None);
+        }
+
         let wanted = WantedItem {
             folder,
             entry,
@@ -460,7 +590,7 @@ impl<'a> PublishScan<'a> {
         let [record, _] = updated.store_ops(folder);
         let mut ops = vec![record];
         if item.change_token.mode != change_token.mode
-            && self.is_unchanged_in_project(folder, item)?
+            && self.shared.is_unchanged_in_project(folder, item)?
         {
             let attrs = Attrs {
                 mode: Some(change_token.mode),
@@ -516,7 +646,7 @@ impl<'a> PublishScan<'a> {
         } = *wanted;
         let drive = &self.shared.deps.drive;
         let is_folder = *content == NodeContent::None;
-        let remote = self.lookup_remote(folder, &entry.name)?;
+        let remote = self.shared.lookup_remote(folder, &entry.name)?;
         let is_own = |node: &Node| previous.is_some_and(|previous| previous.matches(node));
 
         let mut ops = Vec::new();
@@ -582,6 +712,9 @@ impl<'a> PublishScan<'a> {
                         name: entry.name.clone(),
                         mode: Unlink::File,
                     });
+                    if self.shared.is_in_place() {
+                        ops.push(Op::Expire { node: node.id });
+                    }
                     let id = drive.catalog().new_id()?;
                     ops.push(wanted.create_op(&self.shared.deps.actor, id));
                     id
@@ -619,15 +752,34 @@ impl<'a> PublishScan<'a> {
 
         if self.shared.is_in_place() {
             // Extract a photo's capture date while the file is still in the page cache.
-            drive.media().read_missing([&drive.catalog().node(node)?])?;
+            let node = drive.catalog().node(node)?;
+            drive.media().read_missing([&node])?;
+            if previous.is_some() && node.is_file() {
+                drive
+                    .history()
+                    .purge_versions(&self.shared.deps.actor, &node)?;
+            }
         }
         Ok(is_folder.then_some(node))
+    }
+}
+
+impl PublishState {
+    /// Returns true if the project still has `item` in `folder`, as it was published.
+    fn is_unchanged_in_project(&self, folder: NodeId, item: &PublishedItem) -> Result<bool> {
+        let remote = self.lookup_remote(folder, &item.name)?;
+        Ok(remote.is_some_and(|remote| item.matches(&remote)))
+    }
+
+    /// Returns the project's node called `name` in `folder`.
+    fn lookup_remote(&self, folder: NodeId, name: &Name) -> Result<Option<Node>> {
+        existing(self.deps.drive.catalog().lookup(folder, name))
     }
 
     /// Removes a locally deleted item from the project, leaving anything that others have put
     /// there.
-    fn withdraw(&self, folder: NodeId, item: &PublishedItem) -> Result<()> {
-        let drive = &self.shared.deps.drive;
+    pub(super) fn withdraw(&self, folder: NodeId, item: &PublishedItem) -> Result<()> {
+        let drive = &self.deps.drive;
         // Another client may have renamed the node, and a scan may since have published it under
         // that new name.
         let current = item_by_node(drive.catalog(), item.node)?;
@@ -637,7 +789,10 @@ impl<'a> PublishScan<'a> {
             for child in items(drive.catalog(), item.node)?.into_values() {
                 self.withdraw(item.node, &child)?;
             }
-            self.shared.skipped.lock().remove(&item.node);
+            for name in hidden_names(drive.catalog(), item.node)? {
+                self.commit(vec![set_hidden(item.node, &name, false)])?;
+            }
+            self.skipped.lock().remove(&item.node);
         }
 
         let mut ops = Vec::new();
@@ -652,6 +807,10 @@ impl<'a> PublishScan<'a> {
                 name: item.name.clone(),
                 mode,
             });
+            // A shown folder has no history, which would keep serving thumbnails and cached chunks.
+            if self.is_in_place() {
+                ops.push(Op::Expire { node: item.node });
+            }
         }
         let [delete_by_name, delete_by_node] = item.delete_ops(folder);
         let mut delete_records = vec![delete_by_name];
@@ -661,9 +820,9 @@ impl<'a> PublishScan<'a> {
         }
         ops.extend_from_slice(&delete_records);
 
-        match self.shared.commit(ops) {
+        match self.commit(ops) {
             // Others have put something into the folder.
-            Err(error) if error.kind() == ErrorKind::NotEmpty => self.shared.commit(delete_records),
+            Err(error) if error.kind() == ErrorKind::NotEmpty => self.commit(delete_records),
             outcome => outcome,
         }
     }

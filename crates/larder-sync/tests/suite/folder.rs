@@ -4,6 +4,7 @@ mod applications;
 mod changes;
 mod conflicts;
 mod deletions;
+mod displaced;
 mod faults;
 mod histories;
 mod interrupted;
@@ -18,7 +19,9 @@ mod watched;
 
 use larder_core::{DrivePath, Name, Node, NodeId, Result};
 use larder_drive::Clock;
-use larder_sync::folder::{FolderDeps, FolderSettings, FolderSync, SyncSummary};
+use larder_policy::conflict::Side;
+use larder_policy::folder_sync::SyncAction;
+use larder_sync::folder::{FolderDeps, FolderSettings, FolderSync, OwnFiles, Preview, SyncSummary};
 use larder_sync::{ChangedFolders, SharedIds};
 use larder_testkit::Server;
 use std::collections::BTreeMap;
@@ -112,6 +115,7 @@ impl Device {
             clock: self.clock.clone(),
             trash_folder_name: |_| "today".to_owned(),
             random: counter,
+            own_files: OwnFiles::new([self.path("config/larder")]),
         };
         FolderSync::open(deps, self.settings.clone()).expect("the state of the folder opens")
     }
@@ -127,6 +131,38 @@ impl Device {
             summary.failed.is_empty() && summary.waiting.is_empty(),
             "{summary:?}"
         );
+        summary
+    }
+
+    /// Like [`Device::sync`], and asserts that a dry run has predicted the steps.
+    #[track_caller]
+    fn sync_as_previewed(&self) -> SyncSummary {
+        let Preview { plan, warnings } = self.open().preview().expect("the folders are compared");
+        let [mut sent, mut received, mut renamed, mut deleted] = [0; 4];
+        for action in &plan.actions {
+            match action {
+                SyncAction::Copy(Side::Remote, _) | SyncAction::MakeFolder(Side::Remote, _) => {
+                    sent += 1
+                }
+                SyncAction::Copy(..) | SyncAction::MakeFolder(..) => received += 1,
+                SyncAction::Rename { .. } => renamed += 1,
+                SyncAction::Delete(..) => deleted += 1,
+                _ => {}
+            }
+        }
+
+        let summary = self.sync();
+        assert_eq!(
+            [sent, received, renamed, deleted],
+            [
+                summary.sent,
+                summary.received,
+                summary.renamed,
+                summary.deleted
+            ],
+            "{plan:?}"
+        );
+        assert_eq!(warnings, summary.warnings);
         summary
     }
 

@@ -44,7 +44,7 @@ fn publish_status(device: &Device, dir: &Path, percent: Option<u8>) -> PublishSt
 fn start(device: &Device, dir: &Path, percent: Option<u8>) -> Publication {
     let settings = PublishSettings {
         dir: dir.to_owned(),
-        excluded: Vec::new(),
+        own_files: larder_sync::folder::OwnFiles::new([]),
         folder: DrivePath::parse("").expect("the path is valid"),
         keep: KeepHosted::Never,
         login_hash: ChunkId([1; 32]),

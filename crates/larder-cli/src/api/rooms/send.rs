@@ -5,6 +5,7 @@ use super::link::{RoomAddress, RoomServer};
 use super::{RoomOptions, RoomSession};
 use crate::context::CliContext;
 use crate::escape;
+use crate::sync_state::own_files;
 use clap::Args;
 use larder_client::room::{OutgoingFiles, RoomEvent, SendOptions, send};
 use larder_core::{ErrorCode, Result};
@@ -49,7 +50,7 @@ impl SendArgs {
             Some(RoomAddress { code, server }) => (Some(code), server),
             None => (None, None),
         };
-        let files = self.list_files()?;
+        let files = self.list_files(context)?;
         let is_complete = files.skipped.is_empty();
 
         // Declared here because `access` borrows it.
@@ -117,10 +118,9 @@ impl SendArgs {
     }
 
     /// Lists the files to send, and warns about each one that is left out.
-    fn list_files(&self) -> Result<OutgoingFiles> {
-        let files = OutgoingFiles::list(&self.paths)?;
-        for path in &files.skipped {
-            let reason = "not a regular file or folder, or its name is not UTF-8";
+    fn list_files(&self, context: &CliContext) -> Result<OutgoingFiles> {
+        let files = OutgoingFiles::list(&self.paths, &own_files(context))?;
+        for (path, reason) in &files.skipped {
             eprintln!(
                 "larder: skipped {}: {reason}",
                 escape::line(&path.to_string_lossy())

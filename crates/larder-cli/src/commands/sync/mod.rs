@@ -13,14 +13,13 @@ use crate::failure::exit_code;
 use crate::interruption;
 use crate::output::{Table, count, size};
 use crate::progress;
-use crate::sync_state::shared_ids;
+use crate::sync_state::{own_files, shared_ids};
 use crate::target;
 use clap::Args;
 use larder_client::PeerSocket;
 use larder_client::{RateLimiter, Unlimited};
 use larder_core::{DrivePath, Error, ErrorKind, Result};
 use larder_daemon::config::options::ConflictMode;
-use larder_daemon::config::paths;
 use larder_daemon::random;
 use larder_daemon::remote::meter::BandwidthMeter;
 use larder_device_proto::Origin;
@@ -31,10 +30,9 @@ use larder_server::bandwidth::limit_table::{LimitTable, LimitTexts, RateLimits};
 use larder_server::bandwidth::limiter::{Limiter, LimiterStop};
 use larder_services::HOME;
 use larder_sync::ChangedFolders;
-use larder_sync::folder::{FolderDeps, FolderSettings, FolderSync, SyncSummary};
+use larder_sync::folder::{FolderDeps, FolderSettings, FolderSync, Preview, SyncSummary};
 use pairs::{SyncPair, trash_folder_name};
 use serde_json::{Value, json};
-use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -157,21 +155,21 @@ impl SyncArgs {
             project: id,
             remote: folder,
             local,
+            // If the exclude list were synced, other members could edit it.
+            own_files: own_files(context).with(self.exclude_from.clone()),
             data_dir: pair.data.clone(),
             clock: Clock::system(),
             trash_folder_name,
             random: random::fill,
         };
 
-        let mut settings = self.settings(server.device)?;
-        // Append the patterns for private folders last, so that the user's patterns cannot override
-        // them: the last matching pattern wins.
-        let private_folders = paths::private_folders(&pair.local, None);
-        settings.excluded += &exclude_patterns(&private_folders);
-        let sync = FolderSync::open(deps, settings)?;
+        let sync = FolderSync::open(deps, self.settings(server.device)?)?;
 
         if self.dry_run {
-            let plan = sync.preview()?;
+            let Preview { plan, warnings } = sync.preview()?;
+            for warning in warnings {
+                eprintln!("Warning: {}", escape::line(&warning));
+            }
             context.show(&steps(&plan), |_: Value| format_plan(&plan))?;
             return Ok(ExitCode::SUCCESS);
         }
@@ -180,7 +178,7 @@ impl SyncArgs {
                 // Such a run has no preview, and uploads every file that differs.
                 return Err(held_error("local changes"));
             }
-            check_nothing_to_send(&sync.preview()?)?;
+            check_nothing_to_send(&sync.preview()?.plan)?;
         }
         pair.save(&server.device_id)?;
         if self.watch {
@@ -280,28 +278,6 @@ impl SyncArgs {
         let worker = limiter.spawn()?;
         Ok((Arc::new(BandwidthMeter(limiter)), Some(worker)))
     }
-}
-
-/// Returns exclude patterns for `folders`, which are relative to the synced folder.
-fn exclude_patterns(folders: &[PathBuf]) -> String {
-    // Replace every byte that might be special in a pattern with the wildcard `?`.
-    let mask_special = |byte: &u8| {
-        if byte.is_ascii_alphanumeric() || b"/.-_".contains(byte) {
-            *byte
-        } else {
-            b'?'
-        }
-    };
-    let pattern = |folder: &PathBuf| {
-        let path: Vec<u8> = folder
-            .as_os_str()
-            .as_bytes()
-            .iter()
-            .map(mask_special)
-            .collect();
-        format!("\n/{}", String::from_utf8_lossy(&path))
-    };
-    folders.iter().map(pattern).collect()
 }
 
 /// Fails if `plan` changes anything on the server. The previous device may have been revoked
@@ -486,20 +462,6 @@ mod tests {
                 .rate_limiter();
             assert_eq!(result.is_err(), is_rejected, "{limit}");
         }
-    }
-
-    #[test]
-    fn folders_become_anchored_patterns() {
-        let folders = [".config/larder/servers", "J\u{f6}rg [old]/data"].map(PathBuf::from);
-        assert_eq!(
-            exclude_patterns(&folders),
-            "\n/.config/larder/servers\n/J??rg??old?/data"
-        );
-        assert_eq!(
-            exclude_patterns(&[]),
-            "",
-            "the patterns of other folders stay as they are"
-        );
     }
 
     #[test]

@@ -279,7 +279,7 @@ impl World {
             self.record_times();
             self.compared = [self.local(), self.trees[1].clone()];
             self.rows.clone_from(&rows);
-            for action in detect_renames(&rows) {
+            for action in detect_renames(&rows, &|_, _| true) {
                 self.execute(action)?;
             }
             if self.steps_done > before {

@@ -338,15 +338,12 @@ impl Journal {
 
     /// Returns the number of items and of files with a common state.
     pub(super) fn counts(&self) -> ItemCounts {
-        let files = self
-            .synced
-            .values()
-            .filter(|synced| !synced.remote.content.is_folder())
-            .count();
-        ItemCounts {
-            items: self.synced.len() as u64,
-            files: files as u64,
-        }
+        ItemCounts::of(&self.synced)
+    }
+
+    /// Returns the common state of all paths.
+    pub(super) fn common_states(&self) -> &BTreeMap<TreePath, CommonState> {
+        &self.synced
     }
 
     /// Returns the entries of `folder` that have a common state, in the order of their names.

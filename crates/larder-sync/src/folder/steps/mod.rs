@@ -8,13 +8,12 @@ mod intents;
 
 pub(super) use intents::ServerChange;
 
-use super::entry::LocalEntry;
-use super::filter::is_ignore_file;
+use super::entry::{LocalEntry, is_known_id};
 use super::journal::{JournalRecord, PendingStep, StepKind};
 use super::root::LocalRoot;
 use super::round::Round;
 use super::summary::is_server_failure;
-use super::writer::node_name;
+use super::writer::{node_name, parked_node};
 use larder_core::{Error, ErrorKind, Location, NodeId, OutboxStep, Removal, Result, Timestamp};
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
@@ -390,6 +389,12 @@ impl Round<'_> {
 
         for (change, outcome) in changes.iter().zip(outcomes) {
             match outcome {
+                Ok(())
+                    if change
+                        .entry
+                        .steps
+                        .iter()
+                        .any(|step| parked_node(step).is_some()) => {}
                 // The first record shows what kind of change this was.
                 Ok(()) => self.tracker.update(|summary| match change.on_success[0] {
                     JournalRecord::Moved { .. } => summary.renamed += 1,
@@ -421,6 +426,15 @@ impl Round<'_> {
             .remote_item()
             .ok_or_else(|| Error::conflict("it changed during the sync"))?;
         let wanted = row.wanted_attributes(Side::Local);
+
+        // If the run stops here, the new folder must not look like the user's replacement.
+        let base = self.journal.lock().synced(path).cloned();
+        if let Some(mut base) = base
+            && is_known_id(base.local.id)
+        {
+            base.local.id = ItemId::default();
+            self.record(vec![JournalRecord::Synced(path.clone(), base)])?;
+        }
 
         // Create the folder with its final permissions, so that it is never too permissive, even if
         // the run stops here.
@@ -458,11 +472,6 @@ impl Round<'_> {
         let Some(base) = &self.rows[base_path].base else {
             return Ok(records);
         };
-        if is_ignore_file(to) {
-            return Err(Error::conflict(
-                "its patterns are checked when it is copied",
-            ));
-        }
 
         let io_error = |e| LocalRoot::io_error(to, e);
         let entry = self.root.entry(from).map_err(io_error)?;

@@ -1,142 +1,92 @@
-//! Tests ignore patterns on the server that devices cannot use. Clients other than `larder sync`
-//! can write such patterns.
+//! Tests ignore patterns, and that no change on the server exposes an excluded file.
 
-use super::{Device, devices, name, node, remote_root, server};
-use larder_core::{Attrs, ErrorKind, NodeContent, NodeKind, Timestamp};
-use larder_store::catalog::{NewNode, Replace};
-use larder_store::{Catalog, Op};
-use larder_testkit::Server;
-use std::os::unix::fs::PermissionsExt;
+use super::{devices, name, node, remote_root};
+use larder_core::{ErrorKind, NodeKind};
+use larder_store::Catalog;
 
 const IGNORE_FILE: &str = ".larderignore";
-/// One file with valid patterns and one with invalid patterns.
-const FILES: [(&str, &[u8]); 2] = [("right", b"*.log\n"), ("wrong", b"*.log\n*.{tmp\n")];
-
-/// Overwrites the server's ignore file with the content of the server's file `from`.
-fn put_patterns(server: &Server, from: &str) {
-    copy_content(server, from, IGNORE_FILE);
-}
-
-/// Overwrites the server's file `to` with the content of `from`.
-fn copy_content(server: &Server, from: &str, to: &str) {
-    let root = node(server, from)
-        .manifest_root()
-        .expect("it is a file")
-        .clone();
-    let node = node(server, to).id;
-    let write = Op::SetContent {
-        node,
-        root,
-        mtime: Timestamp(1),
-        interim: None,
-        base: None,
-    };
-    server.run(write).expect("the change is committed");
-}
-
-/// Syncs a device and asserts that only the ignore file fails.
-fn sync_all_but_ignore_file(device: &Device) {
-    let summary = device.try_sync().expect("the folder syncs");
-    assert_eq!(summary.failed.keys().collect::<Vec<_>>(), [IGNORE_FILE]);
-}
 
 #[test]
-fn invalid_server_patterns_block_nothing_else() {
+fn ignore_file_on_the_server_has_no_effect() {
     let (server, [one, _]) = devices(["a"]);
-    one.write(IGNORE_FILE, "*.tmp\n");
-    FILES.iter().for_each(|(path, text)| one.write(path, text));
-    // UTF-16, as written on Windows.
-    one.write("binary", b"\xff\xfe*\0");
-    one.sync();
-    for wrong in ["wrong", "binary"] {
-        put_patterns(&server, wrong);
-        one.write("a", wrong);
-        sync_all_but_ignore_file(&one);
-        assert_eq!(node(&server, "a").size_bytes(), wrong.len() as u64);
-        assert_eq!(one.read(IGNORE_FILE), "*.tmp\n");
-    }
-    put_patterns(&server, "right");
-    one.sync();
-    assert_eq!(one.read(IGNORE_FILE), "*.log\n");
+    one.write(IGNORE_FILE, ".env\n");
+    one.write(".env", "secret");
+    server.create(remote_root(&server), IGNORE_FILE, NodeKind::File);
+    assert!(one.sync_as_previewed().is_empty());
+    assert_eq!(one.read(IGNORE_FILE), ".env\n");
 
-    // The ignore file always stays readable on a device.
-    let attrs = Attrs {
-        mode: Some(0),
-        ..Attrs::default()
-    };
-    let make_unreadable = Op::SetAttrs {
-        node: node(&server, IGNORE_FILE).id,
-        attrs,
-    };
-    server
-        .run(make_unreadable)
-        .expect("the change is committed");
-    one.sync();
-    let metadata = std::fs::metadata(one.path(IGNORE_FILE)).expect("the file exists");
-    assert_eq!(metadata.permissions().mode() & 0o777, 0o400);
+    let error = super::Device::new(&server)
+        .try_sync()
+        .expect_err("its user may rely on the server's patterns");
+    assert_eq!(error.kind(), ErrorKind::Invalid);
 }
 
 #[test]
-fn nothing_is_uploaded_until_server_patterns_arrive() {
-    let server = server();
-    let [one, new_device] = [Device::new(&server), Device::new(&server)];
-    FILES.iter().for_each(|(path, text)| one.write(path, text));
-    one.sync();
-    let parent = remote_root(&server);
-    let [from, to] = ["wrong", IGNORE_FILE].map(|path| (parent, name(path)));
-    server
-        .run(Op::Rename {
-            from,
-            to,
-            replace: Replace::Nothing,
-        })
-        .expect("the change is committed");
-    new_device.write("b.log", "private");
-    for device in [&one, &new_device] {
-        sync_all_but_ignore_file(device);
-        assert!(!device.path(IGNORE_FILE).exists());
+fn remote_file_at_an_excluded_path_leaves_the_local_file_alone() {
+    let (_, [one, other]) = devices(["a", "b"]);
+    one.write(IGNORE_FILE, ".env\n");
+    one.write(".env", "secret");
+    for (from, to) in [("a", ".env"), (".env", "public")] {
+        other.rename(from, to);
+        other.sync();
+        assert_eq!(one.sync_as_previewed().sent, 0);
     }
-    put_patterns(&server, "right");
-    for device in [&one, &new_device] {
-        device.sync();
+    assert_eq!([one.read(".env"), one.read("public")], ["secret", "a"]);
+}
+
+#[test]
+fn remote_rename_leaves_excluded_files_behind() {
+    let (_, [one, other]) = devices(["site/in/a", "config/a", "logs/a"]);
+    one.write(IGNORE_FILE, "site/in/secret\n*.log\n");
+    for path in ["site/in/secret", "config/larder/token", "logs/a.log"] {
+        one.write(path, "secret");
     }
-    assert_eq!(new_device.read(IGNORE_FILE), "*.log\n");
-    assert!(
-        server
-            .lookup(parent, &name("b.log"))
-            .expect("the catalog is readable")
-            .is_none()
-    );
+    for folder in ["site", "config", "logs"] {
+        other.rename(folder, &format!("new {folder}"));
+    }
+    other.sync();
+
+    assert_eq!(one.sync_as_previewed().sent, 0);
+    assert!(one.sync_as_previewed().is_empty());
+    assert_eq!(one.read("new site/in/a"), "site/in/a");
+    // A file moves with its folder if it is excluded there too.
+    for path in ["site/in/secret", "config/larder/token", "new logs/a.log"] {
+        assert_eq!(one.read(path), "secret");
+    }
+}
+
+#[test]
+fn conflict_copy_of_a_folder_exposes_nothing() {
+    let (_, [one, other]) = devices(["a"]);
+    one.write(IGNORE_FILE, "site/secret\n");
+    one.write("site/secret", "secret");
+    other.write("site", "a file");
+    other.sync();
+    let summary = one.sync_as_previewed();
+    assert_eq!((summary.sent, summary.warnings.len()), (0, 1));
+}
+
+#[test]
+fn dry_run_lists_the_steps_of_all_rounds() {
+    let (_, [one, other]) = devices(["both", "in/edited", "in/deleted", "kind"]);
+    other.rename("in", "out");
+    other.write("both", "there");
+    other.write("out/theirs", "new");
+    other.sync_as_previewed();
+    one.remove("in/deleted");
+    one.remove("kind");
+    for path in ["both", "in/edited", "in/new", "kind/new"] {
+        one.write(path, "here");
+    }
+    assert_eq!(one.sync_as_previewed().sent, 5);
+    other.sync_as_previewed();
 }
 
 #[test]
 fn symlinked_ignore_file_is_not_followed() {
-    let (server, [one, _]) = devices(["a"]);
+    let (_, [one, _]) = devices(["a"]);
     let secret = one.data_dir.path().join("netrc");
     std::fs::write(&secret, "password ab{cd-hunter2\n").expect("the file is written");
-    let id = server.catalog.new_id().expect("an id is reserved");
-    let content = NodeContent::Target(secret.as_os_str().as_encoded_bytes().to_vec());
-    let kind = NodeKind::Symlink;
-    let node = NewNode {
-        id,
-        kind,
-        mode: 0o777,
-        uid: 1,
-        gid: 2,
-        content,
-        mtime: None,
-        draft: false,
-    };
-    let node = Box::new(node);
-    server
-        .run(Op::Create {
-            parent: remote_root(&server),
-            name: name(IGNORE_FILE),
-            node,
-        })
-        .expect("the name is free");
-    sync_all_but_ignore_file(&one);
-    assert!(one.path(IGNORE_FILE).symlink_metadata().is_err());
 
     std::os::unix::fs::symlink(&secret, one.path(IGNORE_FILE)).expect("the symlink is made");
     let error = one.try_sync().expect_err("it is not a file");
@@ -153,21 +103,6 @@ fn pattern_error_gives_the_line_number_but_not_the_text() {
         ".larderignore has an invalid pattern in line 2"
     );
     assert!(!format!("{error:?}").contains("hunter2"));
-}
-
-#[test]
-fn new_remote_patterns_warn_about_excluded_items() {
-    let (_, [one, other]) = devices(["a.txt", "b.txt"]);
-    one.write(IGNORE_FILE, "*.txt\n");
-    assert!(!one.sync().needs_user(), "its user has written them");
-    let summary = other.try_sync().expect("the folder syncs");
-    assert!(
-        matches!(&summary.warnings[..], [warning] if warning.contains("2 items")),
-        "{summary:?}"
-    );
-    other.write("c.txt", "new");
-    let summary = other.sync();
-    assert_eq!((summary.excluded, summary.sent), (3, 0));
 }
 
 #[test]

@@ -113,24 +113,6 @@ fn changing_ignore_patterns_deletes_nothing() {
 }
 
 #[test]
-fn remote_ignore_patterns_apply_immediately() {
-    let (server, [one, other]) = devices(["a.txt"]);
-    one.write(".larderignore", "*.log\n");
-    one.sync();
-    // On its first run, this device does not have the patterns yet.
-    let new_device = Device::new(&server);
-    new_device.write("b.log", "private");
-    new_device.sync();
-    new_device.remove(".larderignore");
-    other.sync();
-    assert!(other.path(".larderignore").exists() && !other.path("b.log").exists());
-    // The run that syncs the deletion of the ignore file also syncs the files that it had excluded.
-    new_device.sync();
-    other.sync();
-    assert_eq!(other.read("b.log"), "private");
-}
-
-#[test]
 fn changing_ignore_patterns_preserves_renames() {
     let (_, [one, other]) = devices(["a", "in/b", "in/deleted"]);
     other.rename("a", "c");
@@ -141,6 +123,7 @@ fn changing_ignore_patterns_preserves_renames() {
     one.sync();
     other.sync();
     assert_eq!([one.read("c"), one.read("out/b")], ["a", "in/b"]);
+    one.remove(".larderignore");
     assert_eq!(one.snapshot(), other.snapshot());
 }
 

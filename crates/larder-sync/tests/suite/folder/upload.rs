@@ -49,6 +49,7 @@ fn transfer(device: &Device, sources: &[&str], is_move: bool) -> Outcome {
         ids,
         clock: device.clock.clone(),
         random: counter,
+        own_files: &larder_sync::folder::OwnFiles::new([]),
         on_event,
     };
     let sources: Vec<_> = sources.iter().map(|source| device.path(source)).collect();

@@ -1,0 +1,126 @@
+//! Tests that a node on the server stays with its item when another item takes the local path.
+
+use super::{devices, node};
+use std::fs;
+use std::sync::atomic::Ordering;
+
+#[test]
+fn long_chain_of_renames_keeps_every_node() {
+    let (server, [one, other]) = devices([]);
+    for number in 1..50 {
+        one.write(&number.to_string(), number.to_string());
+    }
+    one.sync();
+    other.sync();
+    let id = node(&server, "25").id;
+
+    for number in 1..50 {
+        one.rename(&number.to_string(), &(number - 1).to_string());
+    }
+    let summary = one.sync_as_previewed();
+    assert_eq!((summary.renamed, summary.sent), (49, 0));
+    assert_eq!(node(&server, "24").id, id);
+    other.sync_as_previewed();
+    assert_eq!(one.snapshot(), other.snapshot());
+}
+
+#[test]
+fn rename_is_detected_while_the_new_file_is_being_written() {
+    let (server, [one, _]) = devices(["scan"]);
+    let id = node(&server, "scan").id;
+    one.rename("scan", "contract");
+    let _writer = fs::File::create(one.path("scan")).expect("the file is created");
+    one.try_sync().expect("the folder syncs");
+    assert_eq!(node(&server, "contract").id, id);
+}
+
+#[test]
+fn rejected_rename_waits_for_a_later_run() {
+    let (server, [one, _]) = devices(["out/a"]);
+    let id = node(&server, "out").id;
+    one.rename("out", "sent");
+    one.write("out/b", "private");
+    server.locked.lock().push(id);
+    let summary = one.try_sync().expect("the folder syncs");
+    assert_eq!((summary.sent, summary.waiting.len()), (0, 1));
+
+    server.locked.lock().clear();
+    one.sync_as_previewed();
+    assert_eq!(node(&server, "sent").id, id);
+}
+
+#[test]
+fn recreated_folder_keeps_its_files_and_the_work_of_others() {
+    let (server, [mut one, other]) = devices([]);
+    one.settings.max_delete.percent = None;
+    let build = || {
+        for number in 0..50 {
+            one.write(&format!("build/{number}"), "same");
+        }
+    };
+    build();
+    one.sync();
+    other.sync();
+    other.write("build/theirs", "new");
+    other.sync();
+    let old = node(&server, "build").id;
+
+    fs::remove_dir_all(one.path("build")).expect("the folder is removed");
+    build();
+    let summary = one.sync_as_previewed();
+    assert_eq!(
+        (summary.renamed, summary.deleted, summary.sent_bytes),
+        (50, 0, 0)
+    );
+    assert!(!summary.needs_user());
+    assert_ne!(node(&server, "build").id, old);
+    assert_eq!(
+        one.read(&format!("build (replaced {:x})/theirs", old.0)),
+        "new"
+    );
+}
+
+#[test]
+fn next_run_finishes_an_interrupted_swap() {
+    for is_locked in [false, true] {
+        let (server, [one, _]) = devices(["a", "b"]);
+        let ids = ["a", "b"].map(|name| node(&server, name).id);
+        for (from, to) in [("a", "t"), ("b", "a"), ("t", "b")] {
+            one.rename(from, to);
+        }
+
+        if is_locked {
+            server.locked.lock().push(ids[1]);
+        } else {
+            server.loses_response.store(true, Ordering::Relaxed);
+        }
+        assert_eq!(one.try_sync().is_ok(), is_locked);
+        server.locked.lock().clear();
+        one.sync();
+        assert_eq!(["b", "a"].map(|name| node(&server, name).id), ids);
+    }
+}
+
+#[test]
+fn saving_one_hard_link_is_not_a_rename() {
+    let (_, [one, _]) = devices(["a"]);
+    fs::hard_link(one.path("a"), one.path("snapshot")).expect("the link is created");
+    one.sync();
+    one.write("new", "saved");
+    one.rename("new", "a");
+    let summary = one.sync();
+    assert_eq!((summary.renamed, summary.deleted), (0, 0));
+}
+
+#[test]
+fn copy_of_the_whole_folder_keeps_its_nodes() {
+    let (server, [mut one, _]) = devices(["out/a"]);
+    let id = node(&server, "out").id;
+    let marker = one.read(".larder-sync");
+    let new_disk = tempfile::tempdir().expect("the temporary folder is created");
+    let _old_disk = std::mem::replace(&mut one.local, new_disk);
+    one.write("out/a", "out/a");
+    one.write(".larder-sync", marker);
+    one.sync_as_previewed();
+    assert_eq!(node(&server, "out").id, id);
+}
