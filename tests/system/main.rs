@@ -44,6 +44,7 @@ mod people {
     mod invites;
     mod openid;
     mod owner;
+    mod reused_names;
     mod revoked;
     mod roles;
     mod saving;

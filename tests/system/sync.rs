@@ -10,6 +10,7 @@ mod fat_names;
 mod kills;
 mod names;
 mod overlay;
+mod private;
 mod times;
 mod tree;
 mod unison;

@@ -548,3 +548,61 @@ fn removing_the_setting_hides_the_project_until_it_is_set_again() {
     assert_eq!(visit(&server).body, b"to do");
     assert_eq!(state(&env)["read_bytes"], 0);
 }
+
+#[test]
+fn deleted_and_unreadable_items_are_withdrawn_with_their_past() {
+    // Root may read anything. Capabilities belong to a thread and to the processes that it starts.
+    let test = std::thread::spawn(|| {
+        // `CAP_DAC_OVERRIDE` and `CAP_DAC_READ_SEARCH`.
+        for capability in [1_u64, 2] {
+            // SAFETY: the call takes only integers.
+            unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability) };
+        }
+        check_withdrawal();
+    });
+    test.join().expect("the test passes");
+}
+
+fn check_withdrawal() {
+    let env = with_folder();
+    let names = ["deleted.gif", "hidden.gif", "private/a.gif", "edited.gif"];
+    for name in names {
+        write(&env, name, super::thumbnails::GIF);
+    }
+    let server = start_and_scan(&env);
+    let now = process::ok("date", &["-u", "+%FT%T.%NZ"], TIMEOUT_S).stdout;
+    let past = format!("photos@{}", now.trim());
+    let serves = |project: &str, name: &str| {
+        let url = format!("/dav/{project}/{name}");
+        status(&server, "GET", &format!("{url}?thumb=256")) == 200
+            || get(&server, &url) == super::thumbnails::GIF
+    };
+    let set_mode = |name: &str, mode| {
+        fs::set_permissions(
+            env.path("photos").join(name),
+            fs::Permissions::from_mode(mode),
+        )
+        .expect("the mode is set");
+    };
+    for name in names {
+        assert!(serves("photos", name) && serves(&past, name), "{name}");
+    }
+
+    fs::remove_file(env.path("photos/deleted.gif")).expect("the file is removed");
+    set_mode("hidden.gif", 0);
+    set_mode("private", 0);
+    write(&env, "edited.gif", b"redacted");
+    for name in names {
+        assert!(
+            eventually(|| !serves("photos", name) && !serves(&past, name)),
+            "{name}"
+        );
+    }
+
+    set_mode("private", 0o755);
+    assert!(eventually(|| serves("photos", "private/a.gif")));
+    set_mode("", 0);
+    assert!(eventually(|| status(&server, "HEAD", NOTES) == 404));
+    set_mode("", 0o755);
+    assert!(eventually(|| get(&server, NOTES) == b"to do"));
+}

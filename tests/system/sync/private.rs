@@ -1,0 +1,104 @@
+//! Tests that Larder's own files and excluded files stay on their machine.
+
+use super::{DAV, Device, TIMEOUT_SECS};
+use crate::support::disk::text;
+use crate::support::eventually;
+use crate::support::server::{Server, TestEnv};
+use crate::support::world::publish;
+use serde_json::json;
+use std::fs;
+
+fn exists(server: &Server, path: &str) -> bool {
+    let response = server
+        .client()
+        .send("PROPFIND", path, &[("Depth", "0")], b"");
+    response.expect("the server responds").status == 207
+}
+
+#[test]
+fn no_command_sends_larders_own_files() {
+    let [env, device] = [TestEnv::new(), TestEnv::new()];
+    let server = env.start();
+    let home = device.path("home");
+    let device = device.with_config(&format!(
+        "data = '~/drive'\nbackup-key = {}",
+        json!(home.join("key"))
+    ));
+    device.log_in(server.address());
+    fs::create_dir(home.join("drive")).expect("the folder is created");
+    for name in ["drive/index", "key", "letter"] {
+        fs::write(home.join(name), name).expect("the file is written");
+    }
+    fs::hard_link(home.join("key"), home.join("link")).expect("the link is created");
+
+    let url = format!("http://{}", server.address());
+    let run =
+        |arguments: &[&str]| device.run(&[arguments, &["--server", &url]].concat(), TIMEOUT_SECS);
+    run(&["sync", text(&home), "home/synced"]).ok();
+    for arguments in [
+        &["copy", text(&home), "home/copied"][..],
+        &["copy", text(&home.join("drive/index")), "home"],
+        &["sync", text(&home.join("drive")), "home/drive"],
+        &["publish", text(&home.join("drive")), "home/drive"],
+        &["send", text(&home.join(".config"))],
+    ] {
+        let output = run(arguments);
+        let is_refused = ["used by Larder itself", "nothing to send"]
+            .iter()
+            .any(|reason| output.stderr.contains(reason));
+        assert!(output.code() != 0 && is_refused, "{output}");
+    }
+    let _publisher = publish(&device, &home);
+
+    for folder in ["synced", "copied/home", "shared"] {
+        let has = |name| exists(&server, &format!("/dav/home/{folder}/{name}"));
+        assert!(eventually(|| has("letter")));
+        for name in ["drive", "key", "link", ".config/larder"] {
+            assert!(!has(name), "{folder}/{name}");
+        }
+    }
+}
+
+#[test]
+fn removing_a_device_rule_uploads_nothing() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let published = device.env.path("published");
+    fs::create_dir(&published).expect("the folder is created");
+    let _publisher = publish(&device.env, &published);
+    let publish_file = |name: &str| {
+        fs::write(published.join(name), name).expect("the file is written");
+        assert!(eventually(|| exists(
+            &server,
+            &format!("/dav/home/shared/{name}")
+        )));
+    };
+
+    device
+        .env
+        .run(&["rules", "add", "exclude", "*.key"], TIMEOUT_SECS)
+        .ok();
+    device.sync(&["--selective"]);
+    device.write("a.key", "secret");
+    fs::create_dir(published.join("a.key")).expect("the folder is created");
+    // A scan publishes new files after new folders.
+    publish_file("before");
+
+    device.env.run(&["rules", "remove", "1"], TIMEOUT_SECS).ok();
+    publish_file("after");
+    assert!(!exists(&server, "/dav/home/shared/a.key"));
+    assert_eq!(device.sync(&["--selective", "--dry-run"]), json!([]));
+    let output = device.run(&["--selective"]);
+    assert!(
+        output.code() == 1 && output.stdout.contains(".larderignore"),
+        "{output}"
+    );
+    device.sync(&["--selective"]);
+    assert!(!exists(&server, &format!("{DAV}/a.key")));
+
+    device.write(".larderignore", "");
+    assert_eq!(device.sync(&["--selective"])["sent"], 1);
+    fs::rename(published.join("a.key"), published.join("b.key")).expect("the folder is renamed");
+    assert!(eventually(|| exists(&server, "/dav/home/shared/b.key")));
+}
