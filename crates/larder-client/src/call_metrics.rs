@@ -8,7 +8,7 @@ use larder_core::{
 };
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome,
-    RemoteProject, RulesRecord, SendingPause, TreePage, WaitOutcome, WantedSlices,
+    RemoteProject, RulesRecord, SendingPause, SplitProject, TreePage, WaitOutcome, WantedSlices,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -107,6 +107,10 @@ impl Origin for CountedOrigin {
 
     fn tree(&self, folders: &[NodeId]) -> Result<TreePage> {
         self.count(Call::Entries, |origin| origin.tree(folders))
+    }
+
+    fn split_project(&self, node: NodeId) -> Result<Option<SplitProject>> {
+        self.count(Call::Lookup, |origin| origin.split_project(node))
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

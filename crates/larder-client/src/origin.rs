@@ -14,10 +14,10 @@ use larder_core::{
 };
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome,
-    RemoteChange, RemoteProject, RulesRecord, SendingPause, TreePage, WaitOutcome, WantedSlices,
-    WireChange, WireChanges, WireEntry, WireLocation, WireLock, WireLockedFiles, WirePage,
-    WireProject, WireResolvedPath, WireRulesUpdate, WireSpace, WireTreePage, WireTreeRequest,
-    encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number,
+    RemoteChange, RemoteProject, RulesRecord, SendingPause, SplitProject, TreePage, WaitOutcome,
+    WantedSlices, WireChange, WireChanges, WireEntry, WireLocation, WireLock, WireLockedFiles,
+    WirePage, WireProject, WireResolvedPath, WireRulesUpdate, WireSpace, WireSplit, WireTreePage,
+    WireTreeRequest, encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number,
 };
 use larder_drive::Clock;
 use larder_policy::NetworkMode;
@@ -332,6 +332,11 @@ impl Origin for HttpOrigin {
             ));
         }
         Ok(tree)
+    }
+
+    fn split_project(&self, node: NodeId) -> Result<Option<SplitProject>> {
+        let split: WireSplit = self.get_with_deadline(&format!("/nodes/{node}/split"))?;
+        Ok(split.project)
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

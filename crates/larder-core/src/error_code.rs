@@ -78,6 +78,8 @@ error_codes! {
     PasswordLength = "password-length",
         "A new password must be between `min` and `max` bytes long.";
     NameTaken = "name-taken", "Another project is already called `name`.";
+    MovedToProject = "moved-to-project",
+        "The folder has become a project. `name`, if present, is the new address: PROJECT/PATH.";
     RoleRequired = "role-required", "The caller's role in the project does not allow this.";
     UserNotFound = "user-not-found", "No user has this name.";
     AlreadyMember = "already-member", "The user is already a member of the project.";

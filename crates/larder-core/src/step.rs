@@ -96,6 +96,13 @@ pub enum OutboxStep {
         /// The name to restore it under.
         to: Location,
     },
+    /// Restores a folder if it is deleted, but leaves its contents deleted.
+    UndeleteEmpty {
+        /// The folder.
+        node: NodeId,
+        /// The name to restore it under.
+        to: Location,
+    },
 }
 
 /// The nodes that [`OutboxStep::Unlink`] may remove.
@@ -128,7 +135,8 @@ impl OutboxStep {
             | OutboxStep::Xattr { node, .. } => (vec![], vec![*node]),
             OutboxStep::Link { node, at }
             | OutboxStep::Unlink { at, node, .. }
-            | OutboxStep::Undelete { node, to: at } => (vec![at], vec![*node]),
+            | OutboxStep::Undelete { node, to: at }
+            | OutboxStep::UndeleteEmpty { node, to: at } => (vec![at], vec![*node]),
             OutboxStep::Rename {
                 node,
                 from,
@@ -199,7 +207,8 @@ impl OutboxStep {
             OutboxStep::Create { at, .. }
             | OutboxStep::Link { at, .. }
             | OutboxStep::Unlink { at, .. }
-            | OutboxStep::Undelete { to: at, .. } => vec![at],
+            | OutboxStep::Undelete { to: at, .. }
+            | OutboxStep::UndeleteEmpty { to: at, .. } => vec![at],
             OutboxStep::Rename { from, to, .. } => vec![from, to],
             OutboxStep::Exchange { a, b } => vec![&mut a.0, &mut b.0],
         }

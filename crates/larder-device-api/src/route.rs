@@ -36,6 +36,7 @@ pub(crate) enum Route {
     Entries(NodeId),
     Tree,
     Lookup(NodeId),
+    Split(NodeId),
     Chunks(NodeId),
     Chunk(NodeId, ChunkId),
     FileChunks,
@@ -99,6 +100,7 @@ impl Route {
             ["nodes", id] => Route::Node(parse_node_id(id)?),
             ["nodes", id, "entries"] => Route::Entries(parse_node_id(id)?),
             ["nodes", id, "lookup"] => Route::Lookup(parse_node_id(id)?),
+            ["nodes", id, "split"] => Route::Split(parse_node_id(id)?),
             ["nodes", id, "chunks"] => Route::Chunks(parse_node_id(id)?),
             ["nodes", id, "chunks", hash] => {
                 Route::Chunk(parse_node_id(id)?, parse_chunk_id(hash)?)
@@ -174,6 +176,7 @@ impl Route {
             | Route::Node(_)
             | Route::Entries(_)
             | Route::Lookup(_)
+            | Route::Split(_)
             | Route::Chunk(..)
             | Route::Changes => "GET, HEAD",
         };

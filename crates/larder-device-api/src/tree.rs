@@ -6,11 +6,13 @@ use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, Query, response};
 use larder_core::{Error, ErrorKind, Name, NodeId, Result, stop};
 use larder_device_proto::{
-    MAX_TREE_FOLDERS, WireEntry, WirePage, WireProject, WireResolvedPath, WireTreeFolder,
-    WireTreePage, WireTreeRequest, escape_bytes, parse_number,
+    MAX_TREE_FOLDERS, SplitProject, WireEntry, WirePage, WireProject, WireResolvedPath, WireSplit,
+    WireTreeFolder, WireTreePage, WireTreeRequest, escape_bytes, parse_number,
 };
 use larder_drive::Drive;
+use larder_services::Caller;
 use larder_store::DirEntry;
+use larder_store::catalog::splits;
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
@@ -60,6 +62,31 @@ pub(crate) async fn node(service: Arc<Service>, id: NodeId) -> Result<Response<B
         .call(move || describe(&drive, &readable_node(&drive, id)?))
         .await?;
     Ok(response::json(StatusCode::OK, &node))
+}
+
+/// Returns the project that a node has moved to.
+pub(crate) async fn split(
+    service: Arc<Service>,
+    caller: Caller,
+    id: NodeId,
+) -> Result<Response<Body>, Failure> {
+    let shared = service.clone();
+    let find = move || -> Result<Option<SplitProject>> {
+        let Some(number) = splits::project_of(shared.drive.catalog(), id)? else {
+            return Ok(None);
+        };
+        let name = shared
+            .api
+            .services()
+            .access()
+            .visible_name(&caller, number)?;
+        Ok(Some(match name {
+            Some(name) => SplitProject::Named(name.to_string()),
+            None => SplitProject::Hidden,
+        }))
+    };
+    let project = service.queue.call(find).await?;
+    Ok(response::json(StatusCode::OK, &WireSplit { project }))
 }
 
 /// Returns a page of a folder's entries.

@@ -65,12 +65,12 @@ pub use locks::{
 pub use messages::{
     WireChange, WireChanges, WireIdRange, WireNotification, WirePage, WireProblem, WireProject,
     WirePushRequest, WirePushResponse, WireRejection, WireResolvedPath, WireRulesUpdate, WireSpace,
-    WireTreeFolder, WireTreePage, WireTreeRequest,
+    WireSplit, WireTreeFolder, WireTreePage, WireTreeRequest,
 };
 pub use node::{WireEntry, WireManifestRoot, WireNode};
 pub use origin::{
     ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, PushRejection, QuotaSpace,
-    RemoteChange, RemoteProject, TreePage, WaitOutcome,
+    RemoteChange, RemoteProject, SplitProject, TreePage, WaitOutcome,
 };
 pub use peers::{
     MAX_PEER_LIST_BYTES, MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement,

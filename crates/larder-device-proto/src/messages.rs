@@ -2,7 +2,7 @@
 //! examples. New fields must be optional, to stay compatible with other releases.
 
 use crate::text::parse_number;
-use crate::{QuotaSpace, WireEntry, WireLock, WireNode, WireOutboxEntry};
+use crate::{QuotaSpace, SplitProject, WireEntry, WireLock, WireNode, WireOutboxEntry};
 use larder_core::Result;
 use serde::{Deserialize, Serialize};
 
@@ -167,6 +167,13 @@ pub struct WirePushResponse {
     /// the server process, so that a device can detect a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
+}
+
+/// The result of [`Origin::split_project`](crate::Origin::split_project).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WireSplit {
+    /// The project that the node has moved to.
+    pub project: Option<SplitProject>,
 }
 
 /// The reason an entry was rejected.

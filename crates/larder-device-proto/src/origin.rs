@@ -9,11 +9,22 @@ use larder_core::{
     ChunkId, Cursor, DrivePath, Error, KeepHosted, Location, Name, NodeId, NodeWithXattrs,
     OutboxEntry, Result,
 };
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// A callback that receives the index and data of each requested chunk. The data is `None` if the
 /// source does not have the chunk.
 pub type ChunkCallback<'a> = &'a mut dyn FnMut(usize, Option<Bytes>) -> Result<()>;
+
+/// The project that a folder has become.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SplitProject {
+    /// The project that has this name for the user.
+    Named(String),
+    /// A project that the user cannot see.
+    Hidden,
+}
 
 /// A project as the server describes it.
 #[derive(Clone, Debug)]
@@ -153,6 +164,12 @@ pub trait Origin: Send + Sync {
     /// # Errors
     /// `NotFound` or `NotADirectory` if `folder` is missing or is not a folder.
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>>;
+
+    /// If `node` left the tree because it or a folder above it became a project, returns that
+    /// project.
+    fn split_project(&self, _node: NodeId) -> Result<Option<SplitProject>> {
+        Ok(None)
+    }
 
     /// Fetches chunks of the file `file` in a single request.
     ///

@@ -96,6 +96,8 @@ pub enum WireStep {
     Undelete {
         node: String,
         to: WireLocation,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        empty: bool,
     },
 }
 
@@ -228,10 +230,13 @@ impl WireStep {
                 a: WireLocation::with_node(at_a, *node_a),
                 b: WireLocation::with_node(at_b, *node_b),
             },
-            OutboxStep::Undelete { node, to } => WireStep::Undelete {
-                node: node.to_string(),
-                to: WireLocation::new(to),
-            },
+            OutboxStep::Undelete { node, to } | OutboxStep::UndeleteEmpty { node, to } => {
+                WireStep::Undelete {
+                    node: node.to_string(),
+                    to: WireLocation::new(to),
+                    empty: matches!(step, OutboxStep::UndeleteEmpty { .. }),
+                }
+            }
         }
     }
 
@@ -327,10 +332,15 @@ impl WireStep {
                 a: (a.decode()?, a.node()?),
                 b: (b.decode()?, b.node()?),
             },
-            WireStep::Undelete { node, to } => OutboxStep::Undelete {
-                node: parse_node_id(node)?,
-                to: to.decode()?,
-            },
+            WireStep::Undelete { node, to, empty } => {
+                let node = parse_node_id(node)?;
+                let to = to.decode()?;
+                if *empty {
+                    OutboxStep::UndeleteEmpty { node, to }
+                } else {
+                    OutboxStep::Undelete { node, to }
+                }
+            }
         })
     }
 }

@@ -2,6 +2,7 @@
 //! change, and that both results were kept.
 
 use larder_core::{Error, Location, NodeId, Result, Timestamp};
+use larder_device_proto::SplitProject;
 use larder_store::Op;
 use larder_store::catalog::RawTable;
 use serde::{Deserialize, Serialize};
@@ -104,6 +105,12 @@ pub enum ConflictKind {
         /// The previous path of the node.
         old_path: String,
     },
+    /// The node was kept although one side deleted it, because the other side changed or moved the
+    /// node or something in it.
+    Deleted {
+        /// The project that the node had moved to, if a split deleted it.
+        project: Option<SplitProject>,
+    },
 }
 
 /// The stored form of a [`Conflict`]. `old` is set only for a recovered node.
@@ -115,21 +122,25 @@ struct ConflictRecord {
     at: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     old: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    deleted: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    project: Option<SplitProject>,
 }
 
 impl Conflict {
-    /// Returns the server's side of the conflict, which is the root folder for a recovered node.
+    /// Returns the server's side of the conflict, or the root folder if there is no such node.
     pub fn theirs(&self) -> NodeId {
         match self.kind {
             ConflictKind::BothKept { theirs, .. } => theirs,
-            ConflictKind::Recovered { .. } => NodeId::ROOT,
+            ConflictKind::Recovered { .. } | ConflictKind::Deleted { .. } => NodeId::ROOT,
         }
     }
 
     /// Returns the previous path of a recovered node.
     pub fn old_path(&self) -> Option<&str> {
         match &self.kind {
-            ConflictKind::BothKept { .. } => None,
+            ConflictKind::BothKept { .. } | ConflictKind::Deleted { .. } => None,
             ConflictKind::Recovered { old_path } => Some(old_path),
         }
     }
@@ -143,6 +154,9 @@ impl Conflict {
             .map_err(|e| Error::corrupt("invalid conflict record").with_source(e))?;
         let kind = match record.old {
             Some(old_path) => ConflictKind::Recovered { old_path },
+            None if record.deleted => ConflictKind::Deleted {
+                project: record.project,
+            },
             None => ConflictKind::BothKept {
                 theirs: record.theirs,
                 subject: record.over,
@@ -159,6 +173,11 @@ impl Conflict {
         let (over, old) = match &self.kind {
             ConflictKind::BothKept { subject, .. } => (*subject, None),
             ConflictKind::Recovered { old_path } => (ConflictSubject::Name, Some(old_path.clone())),
+            ConflictKind::Deleted { .. } => (ConflictSubject::Name, None),
+        };
+        let (deleted, project) = match &self.kind {
+            ConflictKind::Deleted { project } => (true, project.clone()),
+            _ => (false, None),
         };
         let record = ConflictRecord {
             theirs: self.theirs(),
@@ -166,6 +185,8 @@ impl Conflict {
             over,
             at: self.at,
             old,
+            deleted,
+            project,
         };
         serde_json::to_vec(&record).expect("plain values always serialize")
     }

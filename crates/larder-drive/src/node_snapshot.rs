@@ -30,6 +30,11 @@ impl<'a> NodeSnapshot<'a> {
         })
     }
 
+    /// Returns the node's original location.
+    pub fn location(&self) -> &Location {
+        &self.location
+    }
+
     /// Returns true if the node is still at its original location.
     pub fn still_exists(&self) -> bool {
         self.drive
@@ -70,7 +75,7 @@ impl<'a> NodeSnapshot<'a> {
         let commits = self
             .drive
             .commits()
-            .if_unchanged(id, self.change_tokens.clone());
+            .if_unchanged(vec![id], self.change_tokens.clone());
         commits
             .commit(actor, expect, ops, Durability::Power)
             .map(drop)
@@ -127,7 +132,7 @@ mod tests {
         };
         let commits = drive
             .commits()
-            .if_unchanged(top.id, before.change_tokens.clone());
+            .if_unchanged(vec![top.id], before.change_tokens.clone());
         let late = commits
             .commit(&actor, Vec::new(), vec![unlink], Durability::Power)
             .map(drop);

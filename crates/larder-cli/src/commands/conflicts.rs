@@ -15,6 +15,7 @@ use larder_daemon::control::conflicts::ConflictResponse;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::remote::project_url::ProjectUrl;
 use larder_daemon::time::to_local;
+use larder_device_proto::SplitProject;
 use larder_sync::conflict::Keep;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -177,6 +178,16 @@ fn format_conflicts(conflicts: &[ConflictResponse]) -> String {
     let mut table = Table::new(["Found", "Conflict", "File", "Copy"]);
     for conflict in conflicts {
         let [path, copy] = full_paths(conflict);
+        let copy = match &conflict.project {
+            Some(SplitProject::Hidden) => {
+                "moved to another project, which lacks this change".to_owned()
+            }
+            Some(SplitProject::Named(name)) => {
+                format!("moved to the project {name}, which lacks this change")
+            }
+            None if conflict.over == "deleted" => "none; kept because of a later change".to_owned(),
+            None => copy,
+        };
         table.add([to_local(&conflict.at), conflict.over.clone(), path, copy]);
     }
     table.to_string()
@@ -185,6 +196,7 @@ fn format_conflicts(conflicts: &[ConflictResponse]) -> String {
 fn format_resolved(keep: Keep, response: &ConflictResponse) -> String {
     let [path, copy] = full_paths(response).map(|path| escape::line(&path).into_owned());
     match keep {
+        _ if response.over == "deleted" => format!("Kept {path}\n"),
         Keep::Server => format!("Kept the server's version of {path}\n"),
         Keep::Local => format!("Kept the conflict copy as {path}\n"),
         Keep::Both => format!("Kept both files: {path} and {copy}\n"),

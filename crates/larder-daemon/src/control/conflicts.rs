@@ -5,6 +5,7 @@ use crate::drive::open_drive::OpenDrive;
 use crate::remote::session::RemoteSession;
 use crate::{actor, time};
 use larder_core::{DrivePath, Error, Result};
+use larder_device_proto::SplitProject;
 use larder_drive::conflict::{ConflictKind, ConflictSubject};
 use larder_sync::conflict::{ConflictPaths, Keep};
 use serde::{Deserialize, Serialize};
@@ -20,11 +21,14 @@ pub struct ConflictResponse {
     /// Path of the file with the server's content. For a file in the recovery folder, this is its
     /// original path.
     pub path: String,
-    /// Path of the conflict copy.
+    /// Path of the conflict copy. Empty for a conflict with a deletion.
     pub copy: String,
-    /// What the conflict is about: `content` or `name`, or `recovered` for an item in the recovery
-    /// folder.
+    /// What the conflict is about: `content` or `name`, `recovered` for an item in the recovery
+    /// folder, or `deleted` for an item that was kept although one side deleted it.
     pub over: String,
+    /// The project that a `deleted` item had moved to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub project: Option<SplitProject>,
     /// When the conflict was detected.
     pub at: String,
     /// Which files were kept, if the conflict has been resolved.
@@ -34,7 +38,12 @@ pub struct ConflictResponse {
 
 impl ConflictResponse {
     fn from_paths(paths: &ConflictPaths, kept: Option<Keep>) -> Self {
+        let (copy, project) = match &paths.conflict.kind {
+            ConflictKind::Deleted { project } => (String::new(), project.clone()),
+            _ => (paths.ours.to_string(), None),
+        };
         let (path, subject) = match &paths.conflict.kind {
+            ConflictKind::Deleted { .. } => (paths.ours.to_string(), "deleted"),
             ConflictKind::Recovered { old_path } => (old_path.clone(), "recovered"),
             ConflictKind::BothKept { subject, .. } => match subject {
                 ConflictSubject::Content => (paths.theirs.to_string(), "content"),
@@ -44,7 +53,8 @@ impl ConflictResponse {
         Self {
             mount: None,
             path,
-            copy: paths.ours.to_string(),
+            copy,
+            project,
             over: subject.to_owned(),
             at: time::rfc3339(paths.conflict.at),
             kept,

@@ -9,7 +9,7 @@ use crate::horizon::Horizon;
 use crate::privileges::{Privileges, RestoredPrivileges};
 use crate::{
     Actor, Clock, CommitEvent, DriveDeps, Frontend, HostedContents, KeyedLock, KeyedLocks, Locks,
-    Quota, SnapshotPin, Subscribers,
+    Quota, SnapshotPin, Subscribers, is_in_tree,
 };
 use larder_core::{Error, ErrorKind, Node, NodeId, OpId, Result, Timestamp};
 use larder_store::{Catalog, CatalogChange, ChunkStore, Commit, Committed, Durability, Expect, Op};
@@ -35,8 +35,8 @@ pub struct Commits {
     horizon: Horizon,
     /// Hidden folders left behind by failed copies and restores whose rollback also failed.
     pending_rollbacks: Arc<Mutex<Vec<NodeId>>>,
-    /// A folder and the change token that it must still have. See [`Commits::if_unchanged`].
-    expected_token: Option<(NodeId, Vec<u64>)>,
+    /// Folders and the change tokens that they must still have. See [`Commits::if_unchanged`].
+    expected_tokens: Option<(Vec<NodeId>, Vec<u64>)>,
 }
 
 /// The components that take part in every commit.
@@ -66,7 +66,7 @@ impl Commits {
             loss_observer: Arc::default(),
             horizon: Horizon::default(),
             pending_rollbacks: Arc::default(),
-            expected_token: None,
+            expected_tokens: None,
         }
     }
 
@@ -92,12 +92,12 @@ impl Commits {
         }
     }
 
-    /// Returns a clone whose commits fail with `Conflict` unless `folder` still has this change
-    /// token. The check is atomic only for a commit that removes a folder recursively, because such
-    /// a commit runs exclusively.
-    pub(crate) fn if_unchanged(&self, folder: NodeId, token: Vec<u64>) -> Self {
+    /// Returns a clone whose commits fail with `Conflict` unless `folders` still have these change
+    /// tokens. The check is atomic only for a commit that removes a folder recursively, because
+    /// such a commit runs exclusively.
+    pub fn if_unchanged(&self, folders: Vec<NodeId>, tokens: Vec<u64>) -> Self {
         Self {
-            expected_token: Some((folder, token)),
+            expected_tokens: (!folders.is_empty()).then_some((folders, tokens)),
             ..self.clone()
         }
     }
@@ -236,11 +236,11 @@ impl Commits {
         // The permit blocks lock requests until the commit is applied. It is released before the
         // commit becomes durable.
         let permit = self.locks.permit(actor, &ops)?;
-        if let Some((folder, token)) = &self.expected_token
-            && self.catalog.change_tokens(&[*folder], self.now())? != *token
+        if let Some((folders, tokens)) = &self.expected_tokens
+            && self.catalog.change_tokens(folders, self.now())? != *tokens
         {
             return Err(Error::conflict(
-                "the folder changed while it was being copied",
+                "something in the folder has changed since it was read",
             ));
         }
         expect.extend(permit.precondition(actor));
@@ -321,6 +321,15 @@ impl Commits {
         if self.loss_observer.get().is_none() || actor.suppresses_loss_alerts {
             return None;
         }
+        // Reviving an empty folder removes names, but those files were lost earlier.
+        for op in ops {
+            if let Op::ReviveEmpty { node, .. } = op
+                && !is_in_tree(&*self.catalog, *node).unwrap_or(true)
+            {
+                return None;
+            }
+        }
+
         let author = self.authors.get(actor);
         let losses = Losses::before_commit(&*self.catalog, author, self.now(), ops);
         Some(losses)

@@ -10,7 +10,9 @@ use super::data::{Base, is_unreadable_content, walk};
 use super::separate_file::{MAX_NUMBERED_NAMES, ReplacedEdit, numbered_name};
 use super::staging::StagingSnapshot;
 use super::working_file::WorkingFile;
+use crate::conflict::{Conflict, ConflictKind};
 use crate::rechunk::{ChunkIo, Rechunker};
+use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
     ChunkId, Error, ErrorKind, Manifest, ManifestRoot, NodeId, Result, Timestamp, existing,
 };
@@ -227,24 +229,58 @@ impl WorkingFile {
         Ok(node.nlink == 0 && !self.shared.drive.is_removed_on_server(id)?)
     }
 
-    /// Returns the operation that revives a file that the server removed, under its old name or a
-    /// free numbered name. Returns `None` if the server did not remove it. `name_conflicts` counts
+    /// Returns the operations that revive `folder` and its deleted ancestors, topmost first.
+    /// Returns `None` if one of them has left the history, or its name is taken.
+    fn revive_path_ops(&self, folder: NodeId) -> Result<Option<Vec<Op>>> {
+        let catalog = self.shared.drive.catalog();
+        let mut ops = Vec::new();
+        let mut current = folder;
+        while ops.len() < MAX_PATH_DEPTH
+            && let Some(folder) = existing(catalog.node(current))?
+        {
+            if folder.nlink > 0 {
+                ops.reverse();
+                return Ok(Some(ops));
+            }
+            let Some(name) = folder.name else { break };
+            if catalog.lookup(folder.parent, &name).is_ok() {
+                break;
+            }
+            ops.push(Op::ReviveEmpty {
+                node: current,
+                to: (folder.parent, name),
+            });
+            current = folder.parent;
+        }
+        Ok(None)
+    }
+
+    /// Returns the operations that revive a file that the server removed, under its old name or a
+    /// free numbered name. Returns none if the server did not remove it. `name_conflicts` counts
     /// the previous attempts that found the name taken.
-    fn revive_op(&self, name_conflicts: u32) -> Result<Option<Op>> {
+    fn revive_ops(&self, name_conflicts: u32) -> Result<Vec<Op>> {
         let catalog = self.shared.drive.catalog();
         if !self.shared.drive.is_removed_on_server(self.id)? {
-            return Ok(None);
+            return Ok(Vec::new());
         }
         let mut node = catalog.node(self.id)?;
         let Some(name) = node.name.clone() else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
 
+        let conflict = Conflict {
+            ours: self.id,
+            kind: ConflictKind::Deleted { project: None },
+            at: self.shared.drive.now(),
+        };
+        let mut ops = Vec::new();
         let mut first_number = name_conflicts;
-        let parent_exists = catalog
-            .node(node.parent)
-            .is_ok_and(|folder| folder.nlink > 0);
-        if !parent_exists {
+        // After a failed attempt, the name of a folder may be the one that is taken.
+        if let Some(path_ops) = self.revive_path_ops(node.parent)?
+            && (path_ops.is_empty() || name_conflicts == 0)
+        {
+            ops.extend(path_ops);
+        } else {
             node.parent = NodeId::ROOT;
             // The file is revived in the root, where this device's rules may hide its old name. In
             // that case, start with a numbered name.
@@ -260,10 +296,12 @@ impl WorkingFile {
                 numbered_name(&name, number)?
             };
             if existing(catalog.lookup(node.parent, &candidate))?.is_none() {
-                return Ok(Some(Op::Revive {
+                ops.push(Op::Revive {
                     node: self.id,
                     to: (node.parent, candidate),
-                }));
+                });
+                ops.push(conflict.record_op());
+                return Ok(ops);
             }
         }
         Err(Error::exists(format!(
@@ -373,8 +411,8 @@ impl WorkingFile {
                 return Ok(true);
             }
 
-            let revival = self.revive_op(name_conflicts)?;
-            let is_revived = revival.is_some();
+            let revival = self.revive_ops(name_conflicts)?;
+            let is_revived = !revival.is_empty();
             let _publishing = self.publish_lock.lock();
             let deferred = self.live.lock().deferred().map(|attrs| Op::SetAttrs {
                 node: self.id,
@@ -387,8 +425,10 @@ impl WorkingFile {
                 interim: self.data.lock().interim(self.shared.drive.now()),
                 base: Some(snapshot.root.clone()),
             };
-            let ops = [self.preserve_ctime_op()?, revival, deferred, Some(content)];
-            let ops = ops.into_iter().flatten().collect();
+            let mut ops = Vec::from_iter(self.preserve_ctime_op()?);
+            ops.extend(revival);
+            ops.extend(deferred);
+            ops.push(content);
 
             // Locks were checked when the file was opened for writing, and no lock can have been
             // acquired since then.

@@ -43,7 +43,7 @@ enum RequestBody {
 }
 
 /// The endpoints, spelled as in `PROTOCOL.md`. The last one changes the owner's password.
-const EXPECTED: [(&str, RequestBody, Row); 24] = [
+const EXPECTED: [(&str, RequestBody, Row); 26] = [
     ("GET /projects/PROJECT", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", RequestBody::Nothing, READ),
     (
@@ -53,6 +53,11 @@ const EXPECTED: [(&str, RequestBody, Row); 24] = [
     ),
     (
         "GET /projects/PROJECT/nodes/ID/lookup?path=letter",
+        RequestBody::Nothing,
+        READ,
+    ),
+    (
+        "GET /projects/PROJECT/nodes/ID/split",
         RequestBody::Nothing,
         READ,
     ),

@@ -82,6 +82,13 @@ impl Access {
         })
     }
 
+    /// Returns the caller's name for a project, or `None` if the caller cannot see the project.
+    pub fn visible_name(&self, caller: &Caller, number: ProjectNumber) -> Result<Option<Name>> {
+        let projects = self.visible_projects(caller)?;
+        let project = projects.iter().find(|project| project.number == number);
+        Ok(project.map(|project| project.name.clone()))
+    }
+
     /// Returns a page of a listing that goes through all of the caller's projects, one after
     /// another. `read` returns one [`RecordPage`] from a single project.
     ///

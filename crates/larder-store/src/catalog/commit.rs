@@ -304,9 +304,18 @@ pub enum Op {
         to: Location,
     },
     /// Links a node under this name if the node or an ancestor was deleted. Does nothing if the
-    /// node is in the tree. Errors: `Unavailable` as for [`Expect::Alive`].
+    /// node is in the tree. Errors: `Unavailable` as for [`Expect::Alive`]; `Conflict` for a
+    /// folder that has [moved to another project](super::splits).
     Revive {
         /// The node.
+        node: NodeId,
+        /// The folder and name to restore to.
+        to: Location,
+    },
+    /// Like [`Op::Revive`], but the folder's entries stay in the history, as if the original
+    /// deletion had removed each of them. Errors: `TooLarge` for more than 100,000 entries.
+    ReviveEmpty {
+        /// The folder.
         node: NodeId,
         /// The folder and name to restore to.
         to: Location,

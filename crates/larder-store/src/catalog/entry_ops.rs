@@ -36,7 +36,9 @@ pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
         for step in &entry.steps {
             if let OutboxStep::Create { node: created, .. } = step {
                 known_alive.insert(created.node.id);
-            } else if let OutboxStep::Undelete { node, .. } = step {
+            } else if let OutboxStep::Undelete { node, .. }
+            | OutboxStep::UndeleteEmpty { node, .. } = step
+            {
                 known_alive.insert(*node);
             }
 
@@ -131,6 +133,7 @@ pub fn step_to_ops(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
             over,
         } => {
             let mut expect = vec![
+                expect_parent_alive(&from),
                 expect_name(&from, Some(node)),
                 expect_parent_alive(&to),
                 expect_name(&to, over.as_ref().map(|(id, _)| *id)),
@@ -151,6 +154,10 @@ pub fn step_to_ops(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
         OutboxStep::Undelete { node, to } => (
             vec![expect_parent_alive(&to)],
             vec![Op::Revive { node, to }],
+        ),
+        OutboxStep::UndeleteEmpty { node, to } => (
+            vec![expect_parent_alive(&to)],
+            vec![Op::ReviveEmpty { node, to }],
         ),
     }
 }

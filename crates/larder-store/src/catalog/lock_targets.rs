@@ -52,7 +52,9 @@ pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
             }]
         }
         Op::SetAttrs { node, .. } | Op::SetXattr { node, .. } => vec![shallow(*node)],
-        Op::Undelete { to, .. } | Op::Revive { to, .. } => vec![shallow(to.0)],
+        Op::Undelete { to, .. } | Op::Revive { to, .. } | Op::ReviveEmpty { to, .. } => {
+            vec![shallow(to.0)]
+        }
         Op::SetTimes(_)
         | Op::Expect(_)
         | Op::SetAuthor(_)

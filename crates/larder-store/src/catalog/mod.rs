@@ -17,6 +17,7 @@ mod outbox;
 mod pages;
 pub mod record_keys;
 mod size;
+pub mod splits;
 mod table;
 mod versioned_records;
 

@@ -14,6 +14,8 @@ pub mod settings {
     pub const KNOWN_UPTIME: &[u8] = b"known-uptime";
     /// The latest cutoff of a purge that removed history, in nanoseconds, as 8 big-endian bytes.
     pub const PURGED_BEFORE: &[u8] = b"purged-before";
+    /// When a split finished filling this project, in nanoseconds, as 8 big-endian bytes.
+    pub const FILLED_AT: &[u8] = b"filled-at";
     /// The epochs of the change feed, in JSON.
     pub const EPOCHS: &[u8] = b"epochs";
     /// The number of the last node id range that was granted to a device in ascending order, in
@@ -46,6 +48,12 @@ pub mod settings {
     /// revert it.
     pub fn last_undo(user: &str) -> Vec<u8> {
         format!("last-undo-{user}").into_bytes()
+    }
+
+    /// Returns the key for the time at which a deleted folder last came back without its contents.
+    /// The value is in nanoseconds, as 8 big-endian bytes.
+    pub fn revived_at(folder: larder_core::NodeId) -> Vec<u8> {
+        format!("revived-at-{folder}").into_bytes()
     }
 
     /// The download rate limit of the server or mount, as entered by the user.

@@ -55,6 +55,9 @@ pub enum RawTable {
     /// Cached metadata of photos and videos, keyed by the digest of the manifest root. It can be
     /// extracted from the files again.
     Media = 17,
+    /// The projects that deleted nodes have moved to, keyed by node id and by former location. The
+    /// records outlive the history. See [`splits`](super::splits).
+    Splits = 18,
 }
 
 /// The records of a [`Catalog`](super::Catalog): raw ones, and versioned ones.

@@ -169,7 +169,7 @@ impl Txn<'_> {
 
     /// Returns true if a folder or one of its ancestors was permanently deleted, which sets the
     /// parent to `NOWHERE`.
-    fn is_expired(&self, folder: NodeId) -> Result<bool> {
+    pub(super) fn is_expired(&self, folder: NodeId) -> Result<bool> {
         let mut current = folder;
         for _ in 0..name::MAX_PATH_DEPTH {
             match self.find_node(current)? {

@@ -65,6 +65,7 @@ impl Txn<'_> {
             Op::Remove { table, key } => versioned_records::remove_record(self, table, key),
             Op::Undelete { node, to } => self.restore(node, to),
             Op::Revive { node, to } => self.revive(node, to),
+            Op::ReviveEmpty { node, to } => self.revive_empty(node, to),
             Op::SetTimes(times) => times::accept(self, times),
             Op::SetAuthor(author) => {
                 self.author = Some(*author);

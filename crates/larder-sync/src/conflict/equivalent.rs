@@ -48,7 +48,9 @@ pub(super) fn mergeable_folder(
             a: (_, a),
             b: (_, b),
         } => *a == id || *b == id,
-        OutboxStep::Unlink { node, .. } | OutboxStep::Undelete { node, .. } => *node == id,
+        OutboxStep::Unlink { node, .. }
+        | OutboxStep::Undelete { node, .. }
+        | OutboxStep::UndeleteEmpty { node, .. } => *node == id,
         _ => false,
     };
     // If the server's folder is known locally, it was moved or deleted here, and the name now
@@ -145,6 +147,18 @@ pub(super) fn is_created_later(store: &MirrorStore, id: NodeId, rejected: u64) -
     is_any_queued(store, TouchedItem::Node(id), Some(rejected), creates)
 }
 
+/// Returns true if an unsent move has given `folder` its local name `at`.
+pub(super) fn is_move_queued(store: &MirrorStore, folder: NodeId, at: &Location) -> Result<bool> {
+    if store.pending_name_step_count(at.0, &at.1)? == 0 {
+        return Ok(false);
+    }
+    has_step(store, None, |step| match step {
+        OutboxStep::Rename { node, .. } => *node == folder,
+        OutboxStep::Exchange { a, b } => a.1 == folder || b.1 == folder,
+        _ => false,
+    })
+}
+
 /// Returns true if an outbox entry other than `except` has a step that satisfies `matches_step`.
 /// The predicate must only accept steps that touch the item `touching`.
 fn is_any_queued(
@@ -162,7 +176,15 @@ fn is_any_queued(
     if step_count <= 1 {
         return Ok(false);
     }
+    has_step(store, except, matches_step)
+}
 
+/// Like `is_any_queued`, but always scans the outbox.
+fn has_step(
+    store: &MirrorStore,
+    except: Option<u64>,
+    matches_step: impl Fn(&OutboxStep) -> bool,
+) -> Result<bool> {
     let next_number = |last: Option<&QueuedEntry>| last.map_or(0, |last| last.number + 1);
     for entry in paginate(|last| store.queued(next_number(last), PAGE_SIZE)) {
         let entry = entry?;

@@ -32,7 +32,12 @@ impl Mirror {
     pub(super) fn record_conflict_ops(&self, conflict: &Conflict) -> Result<Vec<Op>> {
         // A conflict copy that gets yet another name keeps its record.
         let key = conflict.ours.0.to_be_bytes();
-        if self.local().record(RawTable::Conflicts, &key)?.is_some() {
+        if let Some(record) = self.local().record(RawTable::Conflicts, &key)? {
+            // A record that only reports a deletion gives way to one that says more.
+            let old = Conflict::decode(&record)?.kind;
+            if old == (ConflictKind::Deleted { project: None }) && old != conflict.kind {
+                return Ok(vec![conflict.record_op()]);
+            }
             return Ok(Vec::new());
         }
 

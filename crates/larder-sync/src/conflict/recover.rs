@@ -125,12 +125,18 @@ impl Mirror {
                     original.node.mtime = *mtime;
                     self.recover_file(original, &at, options, &mut recovery)?;
                 }
-                OutboxStep::Undelete { node, to } if !remote.exists(*node) => {
-                    if let Some(folder) =
-                        local::local_node(self.local(), *node)?.filter(Node::is_folder)
-                    {
-                        let folder = local::with_xattrs(self.local(), folder)?;
-                        self.recover_folder(folder, to, remote, &mut recovery)?;
+                OutboxStep::Undelete { node, to } | OutboxStep::UndeleteEmpty { node, to }
+                    if !remote.exists(*node) =>
+                {
+                    let Some(original) = local::local_node(self.local(), *node)? else {
+                        continue;
+                    };
+                    let original = local::with_xattrs(self.local(), original)?;
+                    if original.node.is_folder() {
+                        self.recover_folder(original, to, remote, &mut recovery)?;
+                    } else if !entry.has_content() {
+                        // The file was only moved or linked, so no other step recovers it.
+                        self.recover_file(original, to, options, &mut recovery)?;
                     }
                 }
                 // The content was recovered with an earlier step for the same file.
@@ -159,6 +165,7 @@ impl Mirror {
             moved: None,
             redirected,
             merged,
+            appended: Vec::new(),
             records,
         }))
     }

@@ -1,10 +1,10 @@
 //! Finds a location on the server for a node whose own location is unavailable. If its parent
-//! folders were deleted, they are restored. If another node took its name, it gets a new name in
-//! the same folder.
+//! folders were deleted, they are restored without their other contents. If another node took its
+//! name, it gets a new name in the same folder.
 
-use super::local;
 use super::resolve::Replacement;
 use super::server_state::ServerState;
+use super::{equivalent, local};
 use larder_core::{Node, NodeId, Result};
 use larder_drive::conflict::ConflictSubject;
 use larder_store::catalog::{Location, OutboxStep};
@@ -57,12 +57,24 @@ impl Replacement<'_> {
                 return Ok(false);
             };
             let location = (node.parent, name);
+            let is_moved = equivalent::is_move_queued(self.store, current, &location)?;
+            if is_moved && !remote.nodes.contains_key(&current) {
+                // If this folder was deleted too, the next rejection says so.
+                break;
+            }
             current = node.parent;
-            chain.push((node, location));
+            chain.push((node, location, is_moved));
         }
 
-        for (node, to) in chain.into_iter().rev() {
-            self.steps.push(OutboxStep::Undelete { node: node.id, to });
+        self.kept.push(folder);
+        for (node, to, is_moved) in chain.into_iter().rev() {
+            // A folder that this device has moved keeps its contents.
+            let step = if is_moved {
+                self.keep_moved(&node, to)?
+            } else {
+                OutboxStep::UndeleteEmpty { node: node.id, to }
+            };
+            self.steps.push(step);
             remote.nodes.insert(node.id, Some(node));
         }
         Ok(true)

@@ -1,19 +1,73 @@
-//! Resolves a rename that was rejected because another client took the new name or changed the file
-//! being replaced.
+//! Resolves a rename that was rejected because another client took the new name, changed the file
+//! being replaced, or deleted the node. A move wins over a deletion.
 //!
 //! Many applications create a file under a temporary name and then rename it. The outbox normally
 //! collapses this into a single create, but not if the server may already have the temporary name,
 //! or if the file replaces another file. Identical files therefore have to be detected here too.
 
-use super::equivalent;
 use super::resolve::Replacement;
 use super::server_state::ServerState;
+use super::{equivalent, local, moved_folder};
 use larder_core::{ManifestRoot, Node, NodeId, Result};
-use larder_store::catalog::{OutboxStep, Removal};
+use larder_policy::conflict::Side;
+use larder_store::catalog::{Location, OutboxStep, Removal};
 
 impl Replacement<'_> {
-    /// Resolves an [`OutboxStep::Rename`]. Drops it if the server no longer has the node under its
-    /// old name.
+    /// Returns the step that restores a node that this device moved to `to` and the server deleted.
+    /// A folder gets its contents back too, unless they live on in another project.
+    pub(super) fn keep_moved(&mut self, moved: &Node, to: Location) -> Result<OutboxStep> {
+        let node = moved.id;
+        self.kept.push(node);
+        if moved.is_folder() {
+            if self.origin.split_project(node)?.is_some() {
+                return Ok(OutboxStep::UndeleteEmpty { node, to });
+            }
+            self.appended
+                .extend(moved_folder::restore_steps(self.store, node, Side::Remote)?);
+        }
+        Ok(OutboxStep::Undelete { node, to })
+    }
+
+    /// Restores a node that this device moved to `to`, unless this device has deleted it too. If
+    /// the location is unavailable, the server rejects the entry again.
+    fn restore_at(&mut self, node: NodeId, to: &Location) -> Result<()> {
+        if let Some(moved) = local::local_node(self.store.catalog(), node)?
+            && moved.nlink > 0
+        {
+            let step = self.keep_moved(&moved, to.clone())?;
+            self.steps.push(step);
+        }
+        Ok(())
+    }
+
+    /// Resolves an [`OutboxStep::Exchange`]. Drops it unless the server has deleted a side.
+    pub(super) fn resolve_exchange(
+        &mut self,
+        a: &(Location, NodeId),
+        b: &(Location, NodeId),
+        remote: &mut ServerState,
+    ) -> Result<()> {
+        // A surviving node goes first, because that frees its name.
+        let (first, second) = if remote.exists(a.1) { (a, b) } else { (b, a) };
+        if remote.exists(second.1) {
+            return Ok(());
+        }
+
+        let (from, node) = first.clone();
+        if !remote.exists(node) {
+            self.restore_at(node, &second.0)?;
+        } else if let Some(to) = self.find_location(node, second.0.clone(), remote)? {
+            self.steps.push(OutboxStep::Rename {
+                node,
+                from,
+                to,
+                over: None,
+            });
+        }
+        self.restore_at(second.1, &first.0)
+    }
+
+    /// Resolves an [`OutboxStep::Rename`]. Drops it if the server has moved the node elsewhere.
     pub(super) fn resolve_rename(
         &mut self,
         step: &OutboxStep,
@@ -30,12 +84,6 @@ impl Replacement<'_> {
         };
         let node = *node;
         let occupant = remote.lookup(to);
-        let has_old_name = remote.lookup(from) == Some(node) && remote.exists(node);
-        let has_new_name = occupant == Some(node);
-        if !has_old_name || has_new_name {
-            return Ok(());
-        }
-
         let rename_to = |to| OutboxStep::Rename {
             node,
             from: from.clone(),
@@ -50,8 +98,38 @@ impl Replacement<'_> {
                     .is_none_or(|expected_content| remote.has_content(*id, expected_content))
         };
 
+        if !remote.exists(node) {
+            if let Some(over) = over
+                && is_expected_file(over)
+            {
+                let (node, was) = over.clone();
+                self.steps.push(OutboxStep::Unlink {
+                    at: to.clone(),
+                    node,
+                    was,
+                    what: Removal::File,
+                });
+            }
+            return self.restore_at(node, to);
+        }
+        if remote.lookup(from) != Some(node) || occupant == Some(node) {
+            return Ok(());
+        }
+        if !remote.exists(from.0) {
+            // The old name is in a deleted folder, but the file has another hard link.
+            self.steps.push(OutboxStep::Link {
+                node,
+                at: to.clone(),
+            });
+            return Ok(());
+        }
+
         let parent_exists = remote.exists(to.0);
         match over {
+            // The cause of the rejection was an earlier step, which restores the new folder.
+            None if occupant.is_none() && parent_exists && !self.steps.is_empty() => {
+                self.steps.push(step.clone())
+            }
             None if occupant.is_none() && parent_exists => {
                 // The server rejected the rename although the name is free. The move must be
                 // impossible, such as moving a folder into itself, so drop the step.

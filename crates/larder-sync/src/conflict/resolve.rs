@@ -5,26 +5,26 @@
 //! - If both sides changed a file, the losing content is kept as a conflict copy or in the history,
 //!   depending on the [`ConflictPolicy`].
 //! - If both sides used the same name, the local node is renamed.
-//! - A node deleted on the server is restored, along with its folders, if it got new content or
-//!   another hard link locally.
-//! - If the local change was only a deletion, a move or an attribute change, the server's state
-//!   wins.
+//! - A node deleted on the server is restored, along with the path to it, if it got new content or
+//!   a new name locally. A folder that one side moved and the other deleted keeps its contents.
+//! - Otherwise, if the local change was only a deletion, a move or an attribute change, the
+//!   server's state wins.
 //! - Everything else goes to a top-level recovery folder ([`Mirror::recover`]), so that no entry is
 //!   rejected forever.
 
 use super::server_state::ServerState;
-use super::{equivalent, local};
+use super::{equivalent, local, moved_folder};
 use crate::mirror::Mirror;
 use crate::outbox::{MirrorStore, Redirect, Rewrite};
 use larder_core::{
     Error, ErrorKind, ManifestRoot, Node, NodeContent, NodeId, NodeWithXattrs, QueuedEntry, Result,
     Timestamp,
 };
-use larder_device_proto::{MAX_PUSH_ENTRIES, RemoteChange};
+use larder_device_proto::{MAX_PUSH_ENTRIES, Origin, RemoteChange};
 use larder_drive::conflict::{Conflict, ConflictKind, ConflictSubject};
 use larder_policy::conflict::{ConflictPolicy, Side};
 use larder_policy::push::DeferredEntries;
-use larder_store::catalog::{Location, OutboxStep};
+use larder_store::catalog::{Location, OutboxStep, Removal};
 use std::collections::HashSet;
 
 /// Options for resolving a rejected entry.
@@ -58,6 +58,7 @@ pub enum RetryStage {
 /// The rewrite being built for a rejected entry.
 pub(super) struct Replacement<'a> {
     pub(super) store: &'a MirrorStore,
+    pub(super) origin: &'a dyn Origin,
     /// The number of the entry.
     entry_number: u64,
     pub(super) options: &'a ResolveOptions<'a>,
@@ -69,6 +70,10 @@ pub(super) struct Replacement<'a> {
     merged: Option<(NodeId, Box<NodeWithXattrs>)>,
     /// The server's node, the local one, and the subject of the conflict.
     pub(super) conflict: Option<(NodeId, NodeId, ConflictSubject)>,
+    /// The nodes that are kept although one side has deleted them.
+    pub(super) kept: Vec<NodeId>,
+    /// The steps that restore the contents of moved folders.
+    pub(super) appended: Vec<OutboxStep>,
     /// Set if no valid location was found on the server.
     needs_recovery: bool,
 }
@@ -130,6 +135,8 @@ impl Mirror {
             redirected,
             merged,
             conflict,
+            mut kept,
+            appended,
             needs_recovery,
             ..
         } = replacement;
@@ -146,6 +153,7 @@ impl Mirror {
                     OutboxStep::Create { .. }
                         | OutboxStep::Content { .. }
                         | OutboxStep::Undelete { .. }
+                        | OutboxStep::UndeleteEmpty { .. }
                 )
             });
         }
@@ -158,20 +166,31 @@ impl Mirror {
 
         let redirected = redirected.into_iter().collect();
         let merged = merged.into_iter().collect();
-        let records = match conflict {
-            Some((theirs, ours, subject)) => self.record_conflict_ops(&Conflict {
+        let mut records = Vec::new();
+        kept.sort_unstable();
+        kept.dedup();
+        for ours in kept {
+            let project = self.origin.split_project(ours)?;
+            records.extend(self.record_conflict_ops(&Conflict {
+                ours,
+                kind: ConflictKind::Deleted { project },
+                at: options.at,
+            })?);
+        }
+        if let Some((theirs, ours, subject)) = conflict {
+            records.extend(self.record_conflict_ops(&Conflict {
                 ours,
                 kind: ConflictKind::BothKept { theirs, subject },
                 at: options.at,
-            })?,
-            None => Vec::new(),
-        };
+            })?);
+        }
         Ok(Some(Rewrite {
             number: entry.number,
             steps,
             moved,
             redirected,
             merged,
+            appended,
             records,
         }))
     }
@@ -247,7 +266,7 @@ impl Mirror {
         remote: &ServerState,
     ) -> Result<()> {
         let needs_conversion = |step: &OutboxStep| match step {
-            OutboxStep::Undelete { node, .. } => {
+            OutboxStep::Undelete { node, .. } | OutboxStep::UndeleteEmpty { node, .. } => {
                 error == ErrorKind::NotFound && !remote.exists(*node)
             }
             OutboxStep::Create { node, .. } => {
@@ -267,16 +286,24 @@ impl Mirror {
         };
 
         match steps[index].clone() {
-            OutboxStep::Undelete { node, to } => match local::local_node(self.local(), node)? {
-                Some(node) => {
-                    let node =
-                        Box::new(local::with_xattrs(self.local(), node.with_purge_marker())?);
-                    steps[index] = OutboxStep::Create { at: to, node };
+            OutboxStep::Undelete { node, to } | OutboxStep::UndeleteEmpty { node, to } => {
+                match local::local_node(self.local(), node)? {
+                    Some(node) => {
+                        let node =
+                            Box::new(local::with_xattrs(self.local(), node.with_purge_marker())?);
+                        steps[index] = OutboxStep::Create { at: to, node };
+                    }
+                    None => {
+                        steps.remove(index);
+                    }
                 }
-                None => {
-                    steps.remove(index);
+            }
+            OutboxStep::Create { at, node } if node.node.is_folder() => {
+                steps[index] = OutboxStep::UndeleteEmpty {
+                    node: node.node.id,
+                    to: at,
                 }
-            },
+            }
             OutboxStep::Create { at, node } => {
                 steps[index] = OutboxStep::Undelete {
                     node: node.node.id,
@@ -297,6 +324,7 @@ impl Mirror {
     ) -> Result<Replacement<'a>> {
         let mut replacement = Replacement {
             store: &self.store,
+            origin: &*self.origin,
             entry_number,
             options,
             steps: Vec::new(),
@@ -304,6 +332,8 @@ impl Mirror {
             redirected: None,
             merged: None,
             conflict: None,
+            kept: Vec::new(),
+            appended: Vec::new(),
             needs_recovery: false,
         };
 
@@ -339,7 +369,9 @@ impl Mirror {
                     remote.names.insert(at.clone(), Some(node.node.id));
                     remote.nodes.insert(node.node.id, Some(node.node.clone()));
                 }
-                Some(OutboxStep::Undelete { node, to }) => {
+                Some(
+                    OutboxStep::Undelete { node, to } | OutboxStep::UndeleteEmpty { node, to },
+                ) => {
                     remote.names.insert(to.clone(), Some(*node));
                     if let Some(local_node) = local::local_node(self.local(), *node)? {
                         remote.nodes.insert(*node, Some(local_node));
@@ -405,24 +437,67 @@ impl Mirror {
             // Another client deleted the file without knowing about this link, so restore the file
             // under this name.
             OutboxStep::Link { node, at } if !remote.exists(node) => {
+                replacement.kept.push(node);
                 self.resolve_step(OutboxStep::Undelete { node, to: at }, remote, replacement)?;
             }
             OutboxStep::Rename { .. } => replacement.resolve_rename(&step, remote)?,
+            OutboxStep::Exchange { a, b } => replacement.resolve_exchange(&a, &b, remote)?,
+            // Another client moved the folder away before this device emptied it.
+            OutboxStep::Unlink {
+                at,
+                node,
+                what: Removal::Folder,
+                ..
+            } if remote.exists(node) && remote.lookup(&at) != Some(node) => {
+                let steps = moved_folder::restore_steps(&self.store, node, Side::Local)?;
+                replacement.appended.extend(steps);
+                replacement.kept.push(node);
+            }
             OutboxStep::Undelete { node, to } if !remote.exists(node) => {
-                let Some(to) = replacement.find_location(node, to, remote)? else {
-                    replacement.needs_recovery = true;
-                    return Ok(());
-                };
-                if !equivalent::is_created_later(&self.store, node, replacement.entry_number)? {
-                    replacement.steps.push(OutboxStep::Undelete { node, to });
-                } else if let Some(local_node) = local::local_node(self.local(), node)? {
-                    // The node's creation is still queued, so the server has nothing to undelete.
-                    let node = Box::new(local::with_xattrs(self.local(), local_node)?);
-                    replacement.steps.push(OutboxStep::Create { at: to, node });
+                let is_folder =
+                    local::local_node(self.local(), node)?.is_some_and(|node| node.is_folder());
+                let is_split = is_folder && self.origin.split_project(node)?.is_some();
+                if is_split {
+                    replacement.kept.push(node);
                 }
+                self.resolve_undelete(node, to, is_split, remote, replacement)?;
+            }
+            OutboxStep::UndeleteEmpty { node, to } if !remote.exists(node) => {
+                let is_empty = true;
+                self.resolve_undelete(node, to, is_empty, remote, replacement)?;
             }
             // The step is already applied, or the server has since changed and its state wins.
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Restores a deleted node. If `is_empty` is true, the contents of the folder stay deleted.
+    fn resolve_undelete(
+        &self,
+        node: NodeId,
+        to: Location,
+        is_empty: bool,
+        remote: &mut ServerState,
+        replacement: &mut Replacement<'_>,
+    ) -> Result<()> {
+        let Some(to) = replacement.find_location(node, to, remote)? else {
+            replacement.needs_recovery = true;
+            return Ok(());
+        };
+
+        if equivalent::is_created_later(&self.store, node, replacement.entry_number)? {
+            // The node's creation is still queued, so the server has nothing to undelete.
+            if let Some(local_node) = local::local_node(self.local(), node)? {
+                let node = Box::new(local::with_xattrs(self.local(), local_node)?);
+                replacement.steps.push(OutboxStep::Create { at: to, node });
+            }
+        } else if is_empty {
+            replacement
+                .steps
+                .push(OutboxStep::UndeleteEmpty { node, to });
+        } else {
+            replacement.steps.push(OutboxStep::Undelete { node, to });
         }
         Ok(())
     }
@@ -448,6 +523,7 @@ impl Mirror {
             if !replacement.steps.contains(&undelete) {
                 replacement.steps.push(undelete);
             }
+            replacement.kept.push(node);
             let unconditional = LocalContent {
                 expected_content: None,
                 ..written

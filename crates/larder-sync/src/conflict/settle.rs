@@ -3,7 +3,7 @@
 
 use super::records::recorded_conflicts;
 use larder_core::{DrivePath, Error, ErrorKind, NodeContent, NodeId, Result};
-use larder_drive::conflict::Conflict;
+use larder_drive::conflict::{Conflict, ConflictKind};
 use larder_drive::{Actor, Drive};
 use larder_store::catalog::{Expect, Unlink};
 use larder_store::{Durability, Op};
@@ -107,7 +107,14 @@ fn resolution_commit(
 ) -> Result<(Vec<Expect>, Vec<Op>)> {
     let conflict = &paths.conflict;
     let delete_record = conflict.delete_op();
-    if keep == Keep::Both {
+    let is_deletion = matches!(conflict.kind, ConflictKind::Deleted { .. });
+    if is_deletion && keep == Keep::Server {
+        return Err(
+            Error::unsupported(format!("{} has only one version", paths.ours))
+                .with_hint("delete it, or keep it with --keep local"),
+        );
+    }
+    if is_deletion || keep == Keep::Both {
         return Ok((Vec::new(), vec![delete_record]));
     }
 

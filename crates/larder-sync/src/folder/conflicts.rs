@@ -9,7 +9,7 @@ use super::root::{LocalRoot, MARKER_FILE, TRASH};
 use super::round::Round;
 use larder_core::name::MAX_NAME_BYTES;
 use larder_core::{ChunkId, DAY_NS, Error, ErrorKind, NodeId, Result, Timestamp};
-use larder_device_proto::{escape_bytes, unescape_bytes};
+use larder_device_proto::{SplitProject, escape_bytes, unescape_bytes};
 use larder_drive::git;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{below, is_below, join, name, parent};
@@ -34,7 +34,7 @@ const SUFFIX: &str = ".json";
 /// How long a conflict stays listed if the losing content is in the server's history.
 const LISTING_TTL_NS: i64 = 30 * DAY_NS;
 
-/// A file that was changed on both sides. Both contents were kept.
+/// An item that was changed on both sides. No content was lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FolderConflict {
     /// The path of the file, with `%` and any byte that is not valid UTF-8 escaped as `%XX`.
@@ -45,6 +45,12 @@ pub struct FolderConflict {
     /// When the conflict was found.
     #[serde(rename = "at")]
     pub found_at: Timestamp,
+    /// True if the server had deleted the item, and a local change brought it back.
+    #[serde(default)]
+    pub was_deleted: bool,
+    /// The project that the deleted item had moved to.
+    #[serde(default)]
+    pub project: Option<SplitProject>,
     #[serde(default)]
     pub(super) sharing: Sharing,
 }
@@ -68,6 +74,8 @@ impl FolderConflict {
             copy: escape_bytes(copy),
             found_at,
             sharing: Sharing::Local,
+            was_deleted: false,
+            project: None,
         }
     }
 
@@ -280,6 +288,35 @@ impl Round<'_> {
             self.record_conflict(path, &copy)?;
         }
         Ok(())
+    }
+
+    /// Records a conflict if sending `path` brings back an item that the server has deleted. The
+    /// record of a folder also covers its contents.
+    pub(super) fn record_if_deleted(&self, path: &[u8]) -> Result<()> {
+        let deleted_node = |path: &[u8]| match self.rows.get(path)? {
+            Row {
+                base: Some(base),
+                remote: SideState::Gone,
+                ..
+            } => Some(NodeId(base.remote.id.number)),
+            _ => None,
+        };
+        let (Some(node), None) = (deleted_node(path), deleted_node(parent(path))) else {
+            return Ok(());
+        };
+
+        let disk_path = self.root.disk_path(path);
+        let conflict = FolderConflict {
+            was_deleted: true,
+            project: self.origin.split_project(node)?,
+            ..FolderConflict::new(&disk_path, &disk_path, (self.now)())
+        };
+        self.tracker.update(|summary| {
+            summary
+                .revived
+                .insert(String::from_utf8_lossy(path).into_owned());
+        });
+        conflict.save(self.conflicts_dir)
     }
 
     fn record_conflict(&self, path: &[u8], copy: &[u8]) -> Result<()> {

@@ -5,8 +5,8 @@ use super::journal::{Journal, Pair};
 use super::own_files::OwnFiles;
 use super::root::{LocalRoot, MARKER_FILE};
 use crate::shared_ids::SharedIds;
-use larder_core::{DrivePath, Error, ErrorKind, Name, Node, Result, Timestamp};
-use larder_device_proto::Origin;
+use larder_core::{DrivePath, Error, ErrorCode, ErrorKind, Name, Node, NodeId, Result, Timestamp};
+use larder_device_proto::{Origin, SplitProject};
 use larder_drive::Clock;
 use larder_policy::folder_sync::{ItemId, MaxDelete, Options};
 use std::path::PathBuf;
@@ -89,7 +89,15 @@ impl FolderDeps {
     }
 
     /// Returns the error for a server folder that has disappeared since the last run.
-    pub(super) fn remote_missing_error(&self) -> Error {
+    pub(super) fn remote_missing_error(&self, journal: &Journal) -> Error {
+        let folder = NodeId(journal.pair().folder.number);
+        if let Ok(Some(SplitProject::Named(project))) = self.origin.split_project(folder) {
+            let message = format!("{} has moved to the project {project}", self.remote);
+            return Error::not_found(message)
+                .with_code(ErrorCode::MovedToProject)
+                .with_hint("sync with that project instead, and add --start-over the first time");
+        }
+
         Error::not_found(format!(
             "the server no longer has the folder {}",
             self.remote

@@ -48,7 +48,7 @@ impl FolderSync {
                 self.deps.check_pair(&self.journal.lock(), &root, &pair)?
             }
             None if is_first_run => self.deps.check_local(&self.journal.lock(), &root)?,
-            None => return Err(self.deps.remote_missing_error()),
+            None => return Err(self.deps.remote_missing_error(&self.journal.lock())),
         };
 
         let mut comparison = self.compare(&root, &filter, folder.as_ref(), &tracker)?;

@@ -157,7 +157,7 @@ impl FolderSync {
         let folder = self
             .deps
             .remote_folder(create_folder)?
-            .ok_or_else(|| self.deps.remote_missing_error())?;
+            .ok_or_else(|| self.deps.remote_missing_error(&self.journal.lock()))?;
 
         let pair = self
             .deps

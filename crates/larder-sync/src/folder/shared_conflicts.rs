@@ -126,13 +126,20 @@ impl Round<'_> {
             |path: &[u8]| Some(NodeId(self.journal.lock().synced(path)?.remote.id.number));
         let folder = self.remote_folder(parent(&path), &HashMap::new())?;
 
+        let kind = if record.was_deleted {
+            ConflictKind::Deleted {
+                project: record.project.clone(),
+            }
+        } else {
+            ConflictKind::BothKept {
+                theirs: node_at(&path)?,
+                subject: ConflictSubject::Content,
+            }
+        };
         let shared = SharedConflict {
             conflict: Conflict {
                 ours: node_at(&copy)?,
-                kind: ConflictKind::BothKept {
-                    theirs: node_at(&path)?,
-                    subject: ConflictSubject::Content,
-                },
+                kind,
                 at: record.found_at,
             },
             original: Some((folder, node_name(&path).ok()?)),
@@ -189,6 +196,10 @@ impl Round<'_> {
             let [path, copy] = [&path[..], copy].map(|path| self.root.disk_path(path));
             let mut record = FolderConflict::new(&path, &copy, conflict.at);
             record.sharing = Sharing::Shared(node);
+            if let ConflictKind::Deleted { project } = conflict.kind {
+                record.was_deleted = true;
+                record.project = project;
+            }
             records.insert(node, record);
         }
 

@@ -51,7 +51,7 @@ pub struct Mirror {
     pub store: MirrorStore,
     /// The drive that uses this catalog. Set when [`crate::SyncDeps`] connects the two.
     pub(crate) drive: OnceLock<Weak<Drive>>,
-    pub(super) origin: Arc<dyn Origin>,
+    pub(crate) origin: Arc<dyn Origin>,
     pub(super) now: fn() -> Timestamp,
     pub(super) single_flight: SingleFlight,
     /// Serializes pushing changes and reading the feed.

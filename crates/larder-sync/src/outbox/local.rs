@@ -63,7 +63,9 @@ pub(crate) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
     for step in &steps {
         if let Some(id) = step.removed_file() {
             file_removal::forget_removal(txn, id)?;
-        } else if let OutboxStep::Undelete { node, .. } = step {
+        } else if let OutboxStep::Undelete { node, .. } | OutboxStep::UndeleteEmpty { node, .. } =
+            step
+        {
             file_removal::forget_removal(txn, *node)?;
         }
     }
@@ -211,6 +213,10 @@ fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
                 b: (b.clone(), node_b),
             }
         }
+        Op::ReviveEmpty { node, to } => OutboxStep::UndeleteEmpty {
+            node: *node,
+            to: to.clone(),
+        },
         Op::Revive { node, .. } if txn.node(*node)?.draft || txn.is_visible(*node)? => {
             return Ok(None);
         }

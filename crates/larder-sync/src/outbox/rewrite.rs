@@ -31,6 +31,8 @@ pub struct Rewrite {
     /// Folders whose contents move to another folder, which either exists on the server or is
     /// created by this entry.
     pub merged: Vec<(NodeId, Box<NodeWithXattrs>)>,
+    /// Steps to add to the end of the outbox, each as an entry of its own.
+    pub appended: Vec<OutboxStep>,
     /// The operations that record the conflicts.
     pub records: Vec<Op>,
 }
@@ -66,10 +68,16 @@ impl Rewrite {
             moved,
             redirected,
             merged,
+            appended,
             records,
         } = self;
 
-        // Rewrite the steps first, because folders may be merged into a folder that those steps
+        // Append first, so that the reconciliation after this rewrite waits for the new entries.
+        for step in appended {
+            queue::append(txn, vec![step])?;
+        }
+
+        // Rewrite the steps next, because folders may be merged into a folder that those steps
         // create.
         rewrite(txn, number, steps)?;
         for (from, to) in merged {

@@ -66,7 +66,8 @@ impl Mirror {
                     OutboxStep::Rename { .. } | OutboxStep::Exchange { .. } => held.moved += 1,
                     OutboxStep::Create { .. }
                     | OutboxStep::Link { .. }
-                    | OutboxStep::Undelete { .. } => held.created += 1,
+                    | OutboxStep::Undelete { .. }
+                    | OutboxStep::UndeleteEmpty { .. } => held.created += 1,
                     OutboxStep::Attrs { .. } | OutboxStep::Xattr { .. } => {}
                 }
             }

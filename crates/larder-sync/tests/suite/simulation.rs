@@ -7,13 +7,15 @@
 //! - Every outbox is empty, and all trees are identical.
 //! - Every accepted content still exists somewhere, unless it was deleted or replaced on the server
 //!   and purged from its history, or existed only on a device that was then restored.
-//! - A device that works alone never has a conflict.
+//! - A device that works alone never has a conflict, unless it writes into a deleted folder.
+//! - A deletion removes only what the deleter could see, and a late change brings back no more.
 //! - Two devices that save the same file with the same content have no conflict over it.
 //!
 //! The simulation is deterministic, so each seed produces exactly one trace. `LARDER_TEST_SEED`
 //! sets the first seed.
 
 mod content;
+mod deletion_race;
 mod device;
 mod disk;
 mod link;
@@ -24,6 +26,7 @@ mod user;
 use device::Device;
 use disk::Disk;
 use larder_core::{Name, NodeId, Timestamp};
+use larder_drive::conflict::ConflictKind;
 use larder_store::Catalog;
 use larder_store::catalog::CatalogFeed;
 use larder_sync::ConflictPolicy;
@@ -429,10 +432,17 @@ impl History {
             self.trace
         );
         if self.scenario == Scenario::SingleDevice {
-            let conflicts = self.devices[0]
+            let mut conflicts = self.devices[0]
                 .mirror
                 .conflicts()
                 .expect("conflicts are readable");
+            if self.devices[0]
+                .link
+                .has_deleted_tree
+                .load(Ordering::Relaxed)
+            {
+                conflicts.retain(|conflict| !matches!(conflict.kind, ConflictKind::Deleted { .. }));
+            }
             assert!(
                 conflicts.is_empty() && copies.is_empty(),
                 "{conflicts:?} {copies:?}: {:#?}",
@@ -457,8 +467,9 @@ fn all_trees_converge_and_no_accepted_content_is_lost() {
     let mut accepted = 0;
     for seed in first..first + histories {
         let outcome = std::panic::catch_unwind(|| {
-            let history = History::run(seed);
+            let mut history = History::run(seed);
             history.check();
+            history.check_deletion_race();
             history.accepted.len()
         });
         match outcome {

@@ -5,13 +5,15 @@ mod entries;
 use crate::ServedChunks;
 use larder_core::{
     ChunkId, Error, ErrorCode, ErrorKind, Location, Name, NodeContent, NodeId, NodeKind,
-    NodeWithXattrs, Result, Timestamp,
+    NodeWithXattrs, ProjectNumber, Result, Timestamp,
 };
 use larder_device_proto::{
     FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, Origin, PushOutcome,
-    PushRejection, RemoteChange, RemoteProject, RulesRecord, TreePage, WaitOutcome,
+    PushRejection, RemoteChange, RemoteProject, RulesRecord, SplitProject, TreePage, WaitOutcome,
 };
-use larder_store::catalog::{CatalogFeed, Cursor, NewNode, OutboxEntry, OutboxStep, Unlink};
+use larder_store::catalog::{
+    CatalogFeed, Cursor, NewNode, OutboxEntry, OutboxStep, Unlink, splits,
+};
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, CatalogChange, Commit, Durability, KvCatalog, Op};
 use parking_lot::Mutex;
@@ -181,6 +183,19 @@ impl Server {
         .expect("the change is committed");
     }
 
+    /// Removes a folder as if it had become the project called `project 7`.
+    pub fn split(&self, parent: NodeId, text: &str) {
+        let name = Name::new(text).expect("the name is valid");
+        let folder = self
+            .catalog
+            .lookup(parent, &name)
+            .expect("the folder exists");
+        self.remove(parent, text);
+        for op in splits::record_ops(folder.id, &(parent, name), ProjectNumber(7)) {
+            self.run(op).expect("the change is committed");
+        }
+    }
+
     /// Purges up to `limit` old versions and deleted nodes: the versions first, then the deepest
     /// nodes.
     pub fn purge(&self, limit: usize) {
@@ -305,6 +320,11 @@ impl Origin for Server {
         let hook = self.after_listing.lock().take();
         hook.into_iter().for_each(|change| change(self));
         Ok(page)
+    }
+
+    fn split_project(&self, node: NodeId) -> Result<Option<SplitProject>> {
+        let project = splits::project_of(&self.catalog, node)?;
+        Ok(project.map(|number| SplitProject::Named(format!("project {}", number.0))))
     }
 
     fn tree(&self, folders: &[NodeId]) -> Result<TreePage> {

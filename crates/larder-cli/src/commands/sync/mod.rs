@@ -343,6 +343,11 @@ fn format_summary(summary: &SyncSummary) -> String {
     for path in &summary.conflicts {
         lines.push(format!("Conflict, kept both versions: {path}"));
     }
+    for path in &summary.revived {
+        lines.push(format!(
+            "Conflict, changed here but gone from the server (see `larder conflicts`): {path}"
+        ));
+    }
     for (path, name) in &summary.aliases {
         lines.push(format!(
             "Renamed locally, because this file system cannot tell the names apart: \

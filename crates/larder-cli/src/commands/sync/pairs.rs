@@ -147,6 +147,7 @@ impl SyncPair {
         let is_only_in_history = conflict.copy.is_empty();
         let trash_folder = trash_folder_name(Clock::system().now());
         match keep {
+            Keep::Local if conflict.was_deleted => {}
             Keep::Server | Keep::Local if conflict.path == conflict.copy => {
                 let message = format!("{} has no other version to choose", path.display());
                 return Err(
@@ -181,18 +182,22 @@ impl SyncPair {
         let [file, copy] = conflict
             .local_paths(&self.local)
             .map(|path| path.display().to_string());
-        let copy = if conflict.copy.is_empty() {
-            "a version on the server".to_owned()
+        let (over, copy) = if conflict.was_deleted {
+            ("deleted", String::new())
+        } else if conflict.copy.is_empty() {
+            ("content", "a version on the server".to_owned())
+        } else if file == copy {
+            ("recovered", copy)
         } else {
-            copy
+            ("content", copy)
         };
-        let over = if file == copy { "recovered" } else { "content" };
         let at = time::rfc3339(conflict.found_at);
         ConflictResponse {
             mount: None,
             path: file,
             copy,
             over: over.to_owned(),
+            project: conflict.project.clone(),
             at,
             kept,
         }

@@ -254,6 +254,12 @@ impl Device {
     /// them.
     #[track_caller]
     pub fn names(&self) -> Vec<String> {
+        self.names_with_conflicts(0)
+    }
+
+    /// Like `names`, but expects `count` conflicts.
+    #[track_caller]
+    pub fn names_with_conflicts(&self, count: usize) -> Vec<String> {
         let list_names = |catalog: &dyn Catalog| -> Vec<String> {
             let listed = catalog.list(ROOT, None, 100).expect("the folder is listed");
             listed
@@ -267,11 +273,8 @@ impl Device {
             list_names(&self.server.catalog),
             "on the device and on the server"
         );
-        assert_eq!(
-            self.mirror.conflicts().expect("conflicts are readable"),
-            [],
-            "no other device wrote"
-        );
+        let conflicts = self.mirror.conflicts().expect("conflicts are readable");
+        assert_eq!(conflicts.len(), count, "{conflicts:?}");
         local
     }
 

@@ -204,9 +204,36 @@ fn saving_a_file_removed_by_the_server_restores_it() {
     assert!(is_missing(&device.mount.lookup(ROOT, &name("x"))));
     device.settle(&[handle]);
     assert_eq!(
-        (device.names(), device.uploaded("x")),
+        (device.names_with_conflicts(1), device.uploaded("x")),
         (vec!["x".to_owned()], b"minere".to_vec())
     );
+}
+
+#[test]
+fn saving_a_file_after_rm_r_on_the_server_restores_its_path() {
+    let device = Device::new();
+    let folder = device.server.create(ROOT, "folder", NodeKind::Folder);
+    device.pull();
+    device
+        .mount
+        .lookup(ROOT, &name("folder"))
+        .expect("the folder exists");
+    let created = device
+        .mount
+        .create(&device.actor, (folder, name("x")), 0o644, RDWR);
+    let (_, handle) = created.expect("the file is created");
+    device.mount.fsync(handle).expect("the file is published");
+    device.settle(&[]);
+
+    device.server.remove(folder, "x");
+    device.server.remove(ROOT, "folder");
+    device.pull();
+    device.write(handle, b"mine");
+    device.settle(&[handle]);
+
+    assert_eq!(device.names_with_conflicts(1), ["folder"]);
+    let saved = device.server.catalog.lookup(folder, &name("x"));
+    assert_eq!(saved.expect("the file is back").size_bytes(), 4);
 }
 
 #[test]
@@ -244,10 +271,15 @@ fn revived_file_gets_a_name_that_the_rules_do_not_hide() {
             })
             .expect("removed on the server");
     }
+    // The folder cannot come back, so the file is revived in the root.
+    device.server.create(ROOT, "folder", NodeKind::File);
     device.pull();
     mount.release(handle).expect("the file is published");
     device.settle(&[]);
-    assert_eq!(device.names(), ["x", "x (kept 1)"]);
+    assert_eq!(
+        device.names_with_conflicts(1),
+        ["folder", "x", "x (kept 1)"]
+    );
     assert_eq!(
         (device.uploaded("x"), device.uploaded("x (kept 1)")),
         (b"hidden".to_vec(), b"mine".to_vec())
@@ -275,7 +307,7 @@ fn a_file_removed_by_the_server_during_a_commit_is_restored() {
     }));
     device.settle(&[handle]);
     assert_eq!(
-        (device.names(), device.uploaded("x")),
+        (device.names_with_conflicts(1), device.uploaded("x")),
         (vec!["x".to_owned()], b"minere".to_vec())
     );
 }
@@ -299,7 +331,7 @@ fn revived_file_removed_locally_stays_removed() {
         device.write(handle, text_to_write.as_bytes());
         device.mount.fsync(handle).expect("file is restored");
         device.settle(&[]);
-        assert_eq!(device.names(), ["x"]);
+        assert_eq!(device.names_with_conflicts(1), ["x"]);
     }
     device.unlink("x").expect("the name is removed");
     device.write(handle, b"late");

@@ -3,6 +3,7 @@
 
 mod names;
 pub(super) mod queries;
+mod revive_empty;
 
 pub(super) use names::RetireAs;
 
@@ -10,6 +11,7 @@ use super::txn::Txn;
 use super::{documents, keys};
 use crate::catalog::{Deleted, RawTable};
 use larder_core::{Error, Location, Node, NodeId, Result, Timestamp};
+use revive_empty::split_key;
 use std::collections::HashSet;
 
 /// Returns true if a file has exactly one name and that name is recorded in its node.
@@ -18,8 +20,19 @@ pub(super) fn has_one_name(file: &Node) -> bool {
 }
 
 impl Txn<'_> {
+    /// Implements [`Op::Revive`](crate::Op::Revive).
+    pub(super) fn revive(&mut self, id: NodeId, to: Location) -> Result<()> {
+        if self.node(id)?.is_folder()
+            && let Some(deleted) = self.nearest_deleted(id)?
+            && self.read(&split_key(deleted.id))?.is_some()
+        {
+            return Err(Error::conflict("the folder has moved to another project"));
+        }
+        self.relink(id, to)
+    }
+
     /// Links a node under this name if it is not in the tree.
-    pub(super) fn revive(&mut self, id: NodeId, (parent, name): Location) -> Result<()> {
+    fn relink(&mut self, id: NodeId, (parent, name): Location) -> Result<()> {
         let node = self.node(id)?;
         if node.nlink == 0 {
             return self.undelete(id, (parent, name));
@@ -87,6 +100,10 @@ impl Txn<'_> {
         if node.is_folder() && self.read(&restore_key)?.is_some() {
             // The record of an unfinished restore applies only while the folder is deleted.
             self.write(restore_key, None);
+        }
+        if self.read(&split_key(id))?.is_some() {
+            // From now on the node is a separate copy, and its next deletion is an ordinary one.
+            self.write(split_key(id), None);
         }
 
         node.nlink = if node.is_folder() {

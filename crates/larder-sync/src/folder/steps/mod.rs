@@ -35,6 +35,11 @@ impl Round<'_> {
         let mut copies = [Vec::new(), Vec::new()];
         let mut deletions = [Vec::new(), Vec::new()];
         for action in plan.actions {
+            if let SyncAction::MakeFolder(Side::Remote, path)
+            | SyncAction::Copy(Side::Remote, path) = &action
+            {
+                self.record_if_deleted(path)?;
+            }
             match action {
                 SyncAction::Adopt(path) => {
                     if let Some(record) = self.adoption_record(path) {

@@ -1,9 +1,10 @@
 //! Tests that apparent deletions are not propagated, because a disk may be unmounted or the server
 //! may be a different one.
 
-use super::{Device, REMOTE, devices, name, server};
-use larder_core::{ErrorKind, NodeId, Result};
-use larder_sync::folder::SyncSummary;
+use super::{Device, REMOTE, devices, name, remote_root, server};
+use larder_core::{ErrorCode, ErrorKind, NodeId, Result, Timestamp};
+use larder_device_proto::SplitProject;
+use larder_sync::folder::{SyncSummary, folder_conflicts};
 
 /// Syncs a device that is expected to hold back deletions, and returns the warnings that explain
 /// why.
@@ -134,4 +135,33 @@ fn a_restored_server_deletes_nothing() {
     other.sync();
     assert_eq!(one.snapshot(), other.snapshot());
     assert_eq!(one.snapshot().len(), 2);
+}
+
+#[test]
+fn late_edit_in_a_split_folder_is_a_conflict_that_names_the_project() {
+    let (server, [one, other]) = devices(["trip/plan", "trip/photo", "other"]);
+    one.write("trip/plan", "south");
+    server.split(remote_root(&server), "trip");
+    assert_eq!(Vec::from_iter(one.sync().revived), ["trip"]);
+    other.sync();
+    assert_eq!(other.read("trip/plan"), "south");
+    assert!(!other.path("trip/photo").exists());
+
+    let conflicts = folder_conflicts(one.data_dir.path(), one.local.path(), Timestamp(0));
+    let listed = conflicts
+        .iter()
+        .map(|conflict| (&*conflict.path, conflict.project.clone()));
+    assert_eq!(
+        Vec::from_iter(listed),
+        [("trip", Some(SplitProject::Named("project 7".to_owned())))]
+    );
+}
+
+#[test]
+fn synced_folder_that_became_a_project_says_so() {
+    let (server, [one, _]) = devices(["a"]);
+    server.split(NodeId::ROOT, REMOTE);
+    let error = one.try_sync().expect_err("the folder is gone");
+    assert_eq!(error.code(), ErrorCode::MovedToProject);
+    assert_eq!(one.read("a"), "a");
 }

@@ -4,6 +4,7 @@
 use super::device::{Device, manifest_root};
 use super::{ROOT, commit, follow, name, tree};
 use larder_core::{Node, NodeContent, NodeId, NodeKind, NodeWithXattrs};
+use larder_drive::conflict::ConflictKind;
 use larder_store::catalog::{Attrs, NewNode, Replace, Unlink};
 use larder_store::{Catalog, Op};
 use larder_testkit::Server;
@@ -14,6 +15,15 @@ const MAX_REQUESTS: usize = 40;
 
 fn paths(catalog: &dyn Catalog) -> Vec<String> {
     tree(catalog).into_keys().collect()
+}
+
+/// Checks that there are conflicts, and that all of them are with a deletion.
+#[track_caller]
+fn assert_conflicts_with_deletion(device: &Device) {
+    let conflicts = device.mirror.conflicts().expect("records are readable");
+    let mut kinds = Vec::from_iter(conflicts.into_iter().map(|conflict| conflict.kind));
+    kinds.dedup();
+    assert_eq!(kinds, [ConflictKind::Deleted { project: None }]);
 }
 
 /// Creates nested folders on the server and looks them up on the device. Returns their ids,
@@ -58,7 +68,7 @@ fn files_below_purged_folders_keep_their_path() {
                 tree(&server.catalog),
                 "{levels} {purged}"
             );
-            assert_eq!(device.mirror.conflicts().expect("records are readable"), []);
+            assert_conflicts_with_deletion(&device);
         }
     }
 }
@@ -85,7 +95,7 @@ fn folders_are_restored_even_if_some_were_purged() {
         ["/D", "/D/s", "/D/s/f0", "/D/s/f1", "/D/s/f2"]
     );
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
-    assert_eq!(device.mirror.conflicts().expect("records are readable"), []);
+    assert_conflicts_with_deletion(&device);
 }
 
 #[test]
@@ -120,11 +130,11 @@ fn many_changes_below_a_deleted_folder_restore_it_once() {
         Some(&manifest_root(1))
     );
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
-    assert_eq!(device.mirror.conflicts().expect("records are readable"), []);
+    assert_conflicts_with_deletion(&device);
 }
 
 #[test]
-fn changes_without_content_below_a_purged_folder_are_dropped() {
+fn below_a_purged_folder_moves_are_kept_and_attributes_are_dropped() {
     let server = Server::new();
     let device = Device::new(&server);
     let folders = folders(&server, &device, &["D", "s"]);
@@ -152,9 +162,9 @@ fn changes_without_content_below_a_purged_folder_are_dropped() {
     server.remove(ROOT, "D");
     server.purge(100);
     device.settle();
-    assert_eq!(paths(&server.catalog), Vec::<String>::new());
+    assert_eq!(paths(&server.catalog), ["/D", "/D/moved"]);
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
-    assert_eq!(device.mirror.conflicts().expect("records are readable"), []);
+    assert_conflicts_with_deletion(&device);
 }
 
 /// Returns a device and one of its folders, which the server has moved into a folder that the

@@ -46,7 +46,7 @@ fn folders_reappear_without_their_purged_entries() {
         let server_tree = tree(&server.catalog);
         assert_eq!(
             server_tree.len(),
-            2 + created + 2_usize.saturating_sub(purged),
+            2 + created + if moved { 2 } else { 0 },
             "{:?}",
             server_tree.keys()
         );

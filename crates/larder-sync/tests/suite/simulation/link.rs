@@ -75,6 +75,8 @@ pub struct Link {
     pub is_reliable: AtomicBool,
     /// True if the device is offline.
     pub is_offline: AtomicBool,
+    /// True once the device's user has deleted a folder in one step, with any files open in it.
+    pub has_deleted_tree: AtomicBool,
     hook: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
@@ -90,6 +92,7 @@ impl Link {
             rng: Mutex::new(Random::new(seed)),
             is_reliable,
             is_offline,
+            has_deleted_tree: AtomicBool::new(false),
             hook,
         })
     }

@@ -422,7 +422,7 @@ impl User {
     }
 
     /// Commits a change directly to the mirror, bypassing the drive. Returns false on failure.
-    fn commit_to_mirror(&self, op: Op) -> bool {
+    pub fn commit_to_mirror(&self, op: Op) -> bool {
         let durability = Durability::Process;
         let commit = Commit {
             at: time(),
@@ -465,6 +465,9 @@ impl User {
                 self.drive.remove(&self.actor, parent, &name, what)?;
             }
             (7, Some((parent, name)), _) => {
+                self.link
+                    .has_deleted_tree
+                    .fetch_or(a.0.is_folder(), Ordering::Relaxed);
                 self.drive
                     .remove(&self.actor, parent, &name, Unlink::Tree)?;
             }

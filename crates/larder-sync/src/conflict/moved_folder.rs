@@ -1,0 +1,113 @@
+//! Keeps the contents of a folder that one client moved while another client deleted it.
+//!
+//! `rm -r` deletes a folder's contents one by one. Those steps identify folders by id, so they
+//! succeed wherever the folder is, and only the step for the folder itself conflicts with the move.
+//! The device whose step is rejected therefore restores the contents.
+
+use super::local;
+use crate::outbox::MirrorStore;
+use larder_core::{MINUTE_NS, NodeId, Result, Timestamp};
+use larder_policy::conflict::Side;
+use larder_store::catalog::{Location, OutboxStep, PAGE_SIZE, entries, paginate};
+use std::collections::{BTreeMap, HashSet, VecDeque};
+
+/// Maximum number of descendants to restore one by one. Any others stay in the server's history.
+const MAX_DESCENDANTS: usize = 100_000;
+/// Deletions at most this many nanoseconds apart count as one operation.
+const SAME_DELETION_NS: i64 = MINUTE_NS;
+
+/// A present or former descendant of a folder.
+struct Descendant {
+    node: NodeId,
+    at: Location,
+    deleted_at: Option<Timestamp>,
+}
+
+/// Returns the steps that restore the descendants that `folder` had when this device moved or
+/// deleted it, parents first. A step has no effect if the server still has its node in the tree.
+pub(super) fn restore_steps(
+    store: &MirrorStore,
+    folder: NodeId,
+    deleter: Side,
+) -> Result<Vec<OutboxStep>> {
+    let Some(top) = local::local_node(store.catalog(), folder)? else {
+        return Ok(Vec::new());
+    };
+    let descendants = descendants(store, folder, deleter)?;
+
+    // Go back from the folder's last local change to the start of the run of deletions.
+    let mut times: Vec<_> = descendants
+        .iter()
+        .filter_map(|found| found.deleted_at)
+        .collect();
+    times.sort_unstable();
+    let mut start = top.ctime;
+    for at in times.into_iter().rev() {
+        if start.0.saturating_sub(at.0) > SAME_DELETION_NS {
+            break;
+        }
+        start = start.min(at);
+    }
+
+    let mut restored = HashSet::from([folder]);
+    let mut steps = Vec::new();
+    for Descendant {
+        node,
+        at,
+        deleted_at,
+    } in descendants
+    {
+        if restored.contains(&at.0) && deleted_at.is_none_or(|time| time >= start) {
+            restored.insert(node);
+            steps.push(OutboxStep::Undelete { node, to: at });
+        }
+    }
+    Ok(steps)
+}
+
+/// Returns the last node of each name below `top`, if it is present or `deleter` has deleted it.
+fn descendants(store: &MirrorStore, top: NodeId, deleter: Side) -> Result<Vec<Descendant>> {
+    let catalog = store.catalog();
+    let mut found = Vec::new();
+    // While a mirror receives changes one by one, folders may form a cycle.
+    let mut seen = HashSet::from([top]);
+    let mut folders = VecDeque::from([top]);
+
+    while let Some(folder) = folders.pop_front() {
+        let limit = MAX_DESCENDANTS.saturating_sub(found.len());
+        let mut children = BTreeMap::new();
+        for deletion in paginate(|last| catalog.deleted_page(folder, last, PAGE_SIZE)).take(limit) {
+            let deletion = deletion?;
+            children.insert(deletion.name, (deletion.node, Some(deletion.at)));
+        }
+        for entry in entries(catalog, folder).take(limit) {
+            let entry = entry?;
+            children.insert(entry.name, (entry.node.id, None));
+        }
+
+        for (name, (id, deleted_at)) in children {
+            let Some(node) = local::local_node(catalog, id)? else {
+                continue;
+            };
+            let is_wanted = match (deleted_at, deleter) {
+                (None, _) => !node.draft,
+                (Some(_), Side::Remote) => store.is_removed_on_server(id)?,
+                (Some(_), Side::Local) => node.nlink == 0 && !store.is_removed_on_server(id)?,
+            };
+            if !is_wanted || seen.contains(&id) {
+                continue;
+            }
+
+            seen.insert(id);
+            if node.is_folder() {
+                folders.push_back(id);
+            }
+            found.push(Descendant {
+                node: id,
+                at: (folder, name),
+                deleted_at,
+            });
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,264 @@
+//! Tests that a deletion removes only what the deleter could see, and that a late change brings
+//! back only the changed files and the path to them.
+
+use super::device::Device;
+use super::{ROOT, follow, name, tree};
+use larder_core::{NodeId, NodeKind};
+use larder_device_proto::SplitProject;
+use larder_drive::conflict::ConflictKind;
+use larder_store::catalog::{Replace, Unlink, splits};
+use larder_store::{Catalog, Op};
+use larder_testkit::Server;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// A server and a device that both have `Old/junk`, `Old/photo`, `Old/Taxes/1` and `Old/Taxes/2`.
+struct World {
+    server: Arc<Server>,
+    device: Device,
+    old: NodeId,
+    taxes: NodeId,
+}
+
+/// The ways in which the server can lose `Old`.
+const DELETIONS: [fn(&World); 3] = [
+    |world| world.server.remove(ROOT, "Old"),
+    |world| {
+        for op in world.rm_r() {
+            world.server.run(op).expect("the name is removed");
+        }
+    },
+    |world| {
+        world.server.remove(ROOT, "Old");
+        world.server.purge(100);
+    },
+];
+
+impl World {
+    fn new() -> Self {
+        let server = Server::new();
+        let old = server.create(ROOT, "Old", NodeKind::Folder);
+        let taxes = server.create(old, "Taxes", NodeKind::Folder);
+        for (folder, text) in [(old, "junk"), (old, "photo"), (taxes, "1"), (taxes, "2")] {
+            server.create(folder, text, NodeKind::File);
+        }
+        let device = Device::new(&server);
+        assert_eq!(tree(&device.mirror).len(), 6);
+        Self {
+            server,
+            device,
+            old,
+            taxes,
+        }
+    }
+
+    /// Returns the operations of `rm -r Old`.
+    fn rm_r(&self) -> [Op; 6] {
+        [
+            (self.taxes, "1", Unlink::File),
+            (self.taxes, "2", Unlink::File),
+            (self.old, "Taxes", Unlink::EmptyFolder),
+            (self.old, "junk", Unlink::File),
+            (self.old, "photo", Unlink::File),
+            (ROOT, "Old", Unlink::EmptyFolder),
+        ]
+        .map(|(parent, text, mode)| Op::Unlink {
+            parent,
+            name: name(text),
+            mode,
+        })
+    }
+
+    fn edit(&self, folder: NodeId, text: &str) {
+        let file = self.device.lookup(folder, text);
+        self.device.write(file, 1).expect("the file is written");
+    }
+
+    fn move_out(&self, folder: NodeId, text: &str) {
+        self.device
+            .rename((folder, text), (ROOT, text))
+            .expect("the node is moved");
+    }
+
+    /// Sends all changes, and checks the resulting paths and the project that the conflicts name.
+    #[track_caller]
+    fn expect(&self, paths: &[&str], project: Option<&str>) {
+        self.device.settle();
+        let on_server = tree(&self.server.catalog);
+        assert_eq!(Vec::from_iter(on_server.keys().map(String::as_str)), paths);
+        assert_eq!(tree(&self.device.mirror), on_server);
+
+        let conflicts = self
+            .device
+            .mirror
+            .conflicts()
+            .expect("records are readable");
+        assert!(!conflicts.is_empty());
+        for conflict in conflicts {
+            let project = project.map(|name| SplitProject::Named(name.to_owned()));
+            assert_eq!(conflict.kind, ConflictKind::Deleted { project });
+        }
+    }
+}
+
+/// Runs `change` on the device against each kind of deletion, whether or not the device hears of
+/// the deletion before it sends the change.
+#[track_caller]
+fn check(change: impl Fn(&World), paths: &[&str]) {
+    for delete in DELETIONS {
+        for follows in [false, true] {
+            let world = World::new();
+            change(&world);
+            delete(&world);
+            if follows {
+                follow(&world.device.mirror);
+            }
+            world.expect(paths, None);
+        }
+    }
+}
+
+#[test]
+fn moved_out_files_and_folders_survive() {
+    check(|world| world.move_out(world.old, "photo"), &["/photo"]);
+    check(|world| world.move_out(world.taxes, "1"), &["/1"]);
+    check(
+        |world| world.move_out(world.old, "Taxes"),
+        &["/Taxes", "/Taxes/1", "/Taxes/2"],
+    );
+}
+
+#[test]
+fn folder_that_is_edited_and_then_moved_out_stays_complete() {
+    let change = |world: &World| {
+        world.edit(world.taxes, "1");
+        world.move_out(world.old, "Taxes");
+    };
+    check(change, &["/Taxes", "/Taxes/1", "/Taxes/2"]);
+}
+
+#[test]
+fn late_edit_brings_back_only_its_file() {
+    check(
+        |world| world.edit(world.taxes, "1"),
+        &["/Old", "/Old/Taxes", "/Old/Taxes/1"],
+    );
+}
+
+#[test]
+fn late_save_under_a_temporary_name_brings_back_only_its_file() {
+    for exchanges in [false, true] {
+        let save = |World { device, old, .. }: &World| {
+            device
+                .create_node(*old, "tmp", Some(1))
+                .expect("the file is created");
+            if exchanges {
+                let (a, b) = ((*old, name("tmp")), (*old, name("photo")));
+                device
+                    .run(Op::Exchange { a, b })
+                    .expect("the names are swapped");
+                device.remove(*old, "tmp").expect("the name is removed");
+            } else {
+                device
+                    .rename((*old, "tmp"), (*old, "photo"))
+                    .expect("the file is renamed");
+            }
+        };
+        check(save, &["/Old", "/Old/photo"]);
+    }
+}
+
+#[test]
+fn move_into_a_deleted_folder_brings_back_only_the_path() {
+    let change = |World {
+                      server,
+                      device,
+                      taxes,
+                      ..
+                  }: &World| {
+        server.create(ROOT, "3", NodeKind::File);
+        follow(&device.mirror);
+        device
+            .rename((ROOT, "3"), (*taxes, "3"))
+            .expect("the file is moved");
+    };
+    check(change, &["/Old", "/Old/Taxes", "/Old/Taxes/3"]);
+}
+
+#[test]
+fn late_rm_r_spares_a_folder_that_was_moved_out() {
+    let world = World::new();
+    world
+        .device
+        .create_node(world.taxes, "deleted earlier", Some(1))
+        .expect("the file is created");
+    world.device.settle();
+    world
+        .device
+        .remove(world.taxes, "deleted earlier")
+        .expect("the name is removed");
+    world
+        .device
+        .clock
+        .fetch_add(larder_core::DAY_NS / 2, Ordering::Relaxed);
+    for op in world.rm_r() {
+        world.device.run(op).expect("the name is removed");
+    }
+
+    let moved = Op::Rename {
+        from: (world.old, name("Taxes")),
+        to: (ROOT, name("Taxes")),
+        replace: Replace::Nothing,
+    };
+    world.server.run(moved).expect("the folder is moved");
+    world.expect(&["/Taxes", "/Taxes/1", "/Taxes/2"], None);
+}
+
+#[test]
+fn other_files_keep_the_time_of_their_deletion() {
+    let world = World::new();
+    world.edit(world.old, "photo");
+    world.server.remove(ROOT, "Old");
+    let catalog: &dyn Catalog = &world.server.catalog;
+    let times = |folder| -> Vec<_> {
+        let deletions = catalog
+            .deleted(folder, None)
+            .expect("the history is readable");
+        deletions.iter().map(|deletion| deletion.at).collect()
+    };
+    let deleted_at = times(ROOT)[0];
+
+    world.expect(&["/Old", "/Old/photo"], None);
+    assert_eq!(times(world.old), [deleted_at; 2]);
+}
+
+#[test]
+fn late_changes_after_a_split_name_the_project_and_copy_nothing_else() {
+    let world = World::new();
+    let [photo, junk] = ["photo", "junk"].map(|text| world.device.lookup(world.old, text));
+    world.edit(world.old, "photo");
+    world.move_out(world.old, "Taxes");
+    world.server.split(ROOT, "Old");
+    world.expect(&["/Old", "/Old/photo", "/Taxes"], Some("project 7"));
+
+    world.server.remove(world.old, "photo");
+    let is_split = |node| {
+        splits::project_of(&world.server.catalog, node)
+            .expect("records are readable")
+            .is_some()
+    };
+    assert_eq!([photo, junk].map(is_split), [false, true]);
+}
+
+#[test]
+fn restore_on_a_device_does_not_fork_a_split_folder() {
+    let world = World::new();
+    world.server.split(ROOT, "Old");
+    follow(&world.device.mirror);
+    let restore = Op::Undelete {
+        node: world.old,
+        to: (ROOT, name("Old")),
+    };
+    world.device.run(restore).expect("the folder is restored");
+    world.expect(&["/Old"], Some("project 7"));
+}
