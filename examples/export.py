@@ -297,6 +297,7 @@ def record_json(value):
 def export(log, target):
     projects = defaultdict(lambda: Project(log))
     records = {0: {"name": "home"}}
+    guards = set()
     for key, value in log.catalog.items():
         kind, number, rest = chr(key[0] & 127), 0, key[1:]
         if key[0] >= 128:
@@ -307,9 +308,13 @@ def export(log, target):
             projects[number].entries[int.from_bytes(rest[:8], "big")][rest[8:]] = int.from_bytes(value, "big")
         elif key.startswith(b"g\5"):
             records[int.from_bytes(key[2:], "big")] = record_json(value)
+        elif kind == "g" and rest[0] == 11:
+            guards.add(rest[1:])
     for number in sorted({*records, *projects}):
         record = records.get(number, {"name": f"project ({number})"})
-        if record.keys() & {"purge_at", "is_purged", "split_from"}:
+        if record.keys() & {"purge_at", "is_purged"}:
+            continue
+        if "split_from" in record and b"split/%d" % number not in guards:
             continue
         if "shown_folder" in record:
             problems.append(f"{record['name']}: the files are in {record['shown_folder']}")

@@ -12,7 +12,7 @@ use larder_core::{
     ProjectNumber, Result, SECOND_NS, Timestamp, existing,
 };
 use larder_drive::maintenance::TaskProgress;
-use larder_services::{HOME, ProjectRecord};
+use larder_services::{HOME, ProjectRecord, is_split_committed};
 use larder_store::catalog::{
     CatalogOverview, CatalogRecords, PAGE_SIZE, RawTable, RecordCursor, RecordRange, RecordScan,
     RecordTable, VersionedRecord, paginate,
@@ -132,7 +132,7 @@ fn export_projects(
     let home = Arc::new(KvCatalog::open_for_salvage(store.kv()));
     let projects = Projects::open(home.clone(), store.clone(), store.leases().clone())?;
 
-    for (number, name) in project_names(&home, &mut report)? {
+    for (number, name) in project_names(store, &home, &mut report)? {
         let mut project = ProjectExport {
             catalog: &KvCatalog::open_for_salvage(ProjectKv::new(store.kv(), number)),
             store,
@@ -152,6 +152,7 @@ fn export_projects(
 
 /// Returns the projects to export, including those that have lost their record.
 fn project_names(
+    store: &Arc<LogStore>,
     home: &KvCatalog,
     report: &mut ExportReport,
 ) -> Result<BTreeMap<ProjectNumber, String>> {
@@ -177,8 +178,15 @@ fn project_names(
         };
         // The project has a record after all, so drop its placeholder name.
         names.remove(&project.number);
-        if project.purge_at.is_some() || project.is_hidden() {
+        if project.purge_at.is_some() || project.is_purged {
             continue;
+        }
+        // If damage hides the outcome of an interrupted split, a duplicate is better than a gap.
+        if let Some(source) = project.split_source() {
+            let source = KvCatalog::open_for_salvage(ProjectKv::new(store.kv(), source));
+            if !is_split_committed(&source, project.number).unwrap_or(true) {
+                continue;
+            }
         }
         if let Some(folder) = project.shown_folder {
             report.skipped.push(Skipped {

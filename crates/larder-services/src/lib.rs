@@ -99,6 +99,7 @@ pub use records::{
 pub use schedules::{ClaimedRun, RunClaim, RunReport, ScheduleSpec, Schedules};
 pub use shares::{ShareLinks, ShareTarget, unknown_link};
 pub use shown_folders::ShownProject;
+pub use split::is_split_committed;
 pub use tokens::{NewToken, Tokens};
 pub use transfers::{
     NewTransfer, TransferFilter, TransferNotification, TransferReport, TransferStatus, Transfers,

@@ -3,8 +3,8 @@
 //! No commit spans two projects, so a split has three steps:
 //!
 //! 1. Copy the folder's metadata into a new, hidden project.
-//! 2. Delete the folder if it is unchanged, and store a marker with the same commit. This decides
-//!    the outcome.
+//! 2. Delete the folder if it is unchanged, and store a marker and a forwarding address with the
+//!    same commit. This decides the outcome.
 //! 3. If the marker exists, carry over members, stars and share links, and reveal the project.
 //!    Otherwise, purge the project. This step is repeated after a crash.
 //!
@@ -26,7 +26,8 @@ use larder_core::{
 };
 use larder_drive::{Actor, Drive, Frontend, NodeSnapshot};
 use larder_rest_proto::ProjectSplit;
-use larder_store::Durability;
+use larder_store::catalog::splits;
+use larder_store::{Catalog, Durability};
 
 impl Services {
     /// Turns a folder of `project` into a new project with the same members, payer and settings,
@@ -88,6 +89,33 @@ impl Services {
         moved?;
         settled?;
         Ok(new.id)
+    }
+
+    /// Returns the new address of a missing `path` whose folder has become a project that the
+    /// caller can see. The first component of the address is the project's name.
+    pub fn forwarding_address(
+        &self,
+        caller: &Caller,
+        drive: &Drive,
+        path: &DrivePath,
+    ) -> Result<Option<DrivePath>> {
+        let mut parent = NodeId::ROOT;
+        for (index, name) in path.names().iter().enumerate() {
+            if let Some(node) = existing(drive.lookup(parent, name))? {
+                parent = node.id;
+                continue;
+            }
+
+            if let Some(number) = splits::project_at(drive.catalog(), &(parent, name.clone()))?
+                && let Some(project) = self.access.visible_name(caller, number)?
+            {
+                let mut names = vec![project];
+                names.extend_from_slice(&path.names()[index + 1..]);
+                return Ok(Some(names.into()));
+            }
+            break;
+        }
+        Ok(None)
     }
 
     /// Completes or rolls back the splits that were interrupted. One failure does not stop the
@@ -176,7 +204,8 @@ impl Services {
         };
         let mut changes = RecordChanges::default();
         changes.put(&marker, Precondition::Any);
-        let (_, ops) = self.records.commit_parts(changes);
+        let (_, mut ops) = self.records.commit_parts(changes);
+        ops.extend(splits::record_ops(folder, snapshot.location(), to));
         snapshot.remove_with(&actor, ops)
     }
 
@@ -188,9 +217,7 @@ impl Services {
             return Ok(());
         };
         let from = self.drives.open(source.project)?;
-        let source_records = self.records.with_catalog(from.shared_catalog());
-        let has_marker = source_records.guard(&marker_name(number))?.record.count > 0;
-        if !has_marker {
+        if !is_split_committed(from.catalog(), number)? {
             return self.discard_split(project);
         }
 
@@ -221,6 +248,7 @@ impl Services {
 
         let mut changes = RecordChanges::default();
         changes.remove_unchecked(GuardRecord::TABLE, marker_name(number).into_bytes());
+        let source_records = self.records.with_catalog(from.shared_catalog());
         // A leftover marker is harmless, because project numbers are never reused.
         let _ = source_records.commit_with(changes, Durability::Process);
         Ok(())
@@ -324,6 +352,13 @@ impl Services {
         }
         Ok(())
     }
+}
+
+/// Returns true if the hidden project `to` holds the only copy of its folder, because the split has
+/// already deleted the folder from `source`.
+pub fn is_split_committed(source: &dyn Catalog, to: ProjectNumber) -> Result<bool> {
+    let marker = source.versioned_record(GuardRecord::TABLE, marker_name(to).as_bytes())?;
+    Ok(marker.is_some())
 }
 
 /// Returns the name of the guard record in the source project that marks a folder as moved to

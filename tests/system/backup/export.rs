@@ -8,8 +8,12 @@ use crate::support::export::{example_script, export_with_both, exported_state};
 use crate::support::server::{Server, TestEnv};
 use crate::support::world::{MIB, publish};
 use crate::support::{eventually, is_root, missing_requirement, process, skip};
-use larder_store::log::{LogDeps, LogStore};
+use larder_core::Timestamp;
+use larder_store::catalog::{CatalogRecords, NewRecord, RecordRange, RecordScan, RecordTable};
+use larder_store::log::{LogDeps, LogSettings, LogStore};
+use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
 use larder_testkit::Random;
+use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::os::unix::ffi::OsStrExt;
@@ -436,5 +440,78 @@ fn unprivileged_user_needs_only_read_access() -> std::io::Result<()> {
     process::ok("chmod", &["-R", "o+rX", text(&data)], TIMEOUT_SECS);
     process::run(&mut export, TIMEOUT_SECS).ok();
     assert_eq!(fs::read(target.join("home/letter"))?, b"readable");
+    Ok(())
+}
+
+#[test]
+fn interrupted_split_is_exported_once_it_has_deleted_the_folder() -> larder_core::Result<()> {
+    for has_marker in [false, true] {
+        let home = TestEnv::new();
+        let server = home.start();
+        let mut client = server.client();
+        client.ok("MKCOL", "/dav/home/trip", &[], b"");
+        put(&mut client, "trip/plan", b"north");
+        let headers = [("Content-Type", "application/json")];
+        client.ok(
+            "POST",
+            "/api/projects/home/split",
+            &headers,
+            br#"{"path":"trip"}"#,
+        );
+        drop(client);
+        server.stop();
+
+        // Hide the project again, as it is before the last step of a split.
+        let deps = LogDeps {
+            boot_id: "later".into(),
+            random: |bytes| bytes.fill(7),
+            key: None,
+            trace: None,
+        };
+        let store = LogStore::open(&home.data_dir(), LogSettings::default(), &deps)?;
+        let catalog = KvCatalog::open(store.kv(), Timestamp(1), (0, 0))?;
+        let scan = RecordScan {
+            table: RecordTable::Projects,
+            index: None,
+            range: RecordRange::All,
+        };
+        let (_, record) = catalog
+            .versioned_records_page(&scan, None, 9)?
+            .pop()
+            .expect("there are projects");
+        let mut project: Value = serde_json::from_slice(&record.value).expect("the record is JSON");
+        project["split_from"] = json!({ "project": 0, "folder": 2 });
+
+        let put_op = |table, key, value: &Value| {
+            Op::Put(Box::new(NewRecord {
+                table,
+                key,
+                value: value.to_string().into_bytes(),
+                indexes: Vec::new(),
+                expires: None,
+                manifest_root: None,
+                feed_project: None,
+            }))
+        };
+        let mut ops = vec![put_op(RecordTable::Projects, record.key, &project)];
+        if has_marker {
+            let key = format!("split/{}", project["number"]).into_bytes();
+            ops.push(put_op(RecordTable::Guards, key, &json!({})));
+        }
+        catalog.commit(Commit {
+            at: Timestamp(1),
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Power,
+        })?;
+        store.close()?;
+        drop((catalog, store));
+
+        for (target, output) in export_with_both(&home, None) {
+            output.ok();
+            assert_eq!(target.join("trip/plan").exists(), has_marker);
+        }
+    }
     Ok(())
 }

@@ -295,6 +295,7 @@ fn unsent_change_survives_when_its_folder_becomes_a_project() {
     let Some(team) = Team::start() else { return };
     team.owner().ok("MKCOL", "/dav/home/trip", &[], b"");
     team.owner().ok("PUT", "/dav/home/trip/plan", &[], b"north");
+    team.owner().ok("PUT", "/dav/home/trip/map", &[], b"map");
     let mounted = team.mount();
     let dir = team.device.mount_point().display().to_string();
     assert_eq!(read(&team.file("home/trip/plan")).as_deref(), Some("north"));
@@ -317,6 +318,16 @@ fn unsent_change_survives_when_its_folder_becomes_a_project() {
             .ok("GET", "/dav/home/trip/plan", &[], b"")
             .text(),
         "south"
+    );
+    assert!(eventually(|| names(&team.file("home/trip")) == ["plan"]));
+    let conflicts = team
+        .device
+        .run(&["conflicts", &dir], TIMEOUT_SECS)
+        .ok()
+        .stdout;
+    assert!(
+        conflicts.contains("moved to the project trip"),
+        "{conflicts}"
     );
     signal(mounted.id(), libc::SIGHUP);
     assert!(

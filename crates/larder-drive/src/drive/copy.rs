@@ -6,7 +6,8 @@ use super::draft_folder::DraftFolder;
 use super::hashes::store_hash_op;
 use crate::{Actor, Commits, Destination, Drive, KeyedLock, Tree, acl, is_within};
 use larder_core::{Error, Location, Node, NodeId, Result, existing, stop};
-use larder_store::catalog::{Attrs, NewNode, Replace, Unlink, XattrMode};
+use larder_store::catalog::record_keys::settings;
+use larder_store::catalog::{Attrs, NewNode, RawTable, Replace, Unlink, XattrMode};
 use larder_store::{Catalog, ChunkStore, Expect, Op};
 use std::collections::HashMap;
 use std::ops::Range;
@@ -80,7 +81,8 @@ impl Drive {
 
     /// Durably copies `folder` in `from` onto the root of this drive, as part of a move. Owners,
     /// modes, times, ACLs, extended attributes and hard links within the folder are kept. The copy
-    /// is not atomic, so the project must be new and still hidden.
+    /// is not atomic, so the project must be new and still hidden. The actor did not write the
+    /// files, so the copies have no author, and no undo takes them back.
     ///
     /// # Errors
     /// `Unsupported` for device-hosted content, because its device serves only the original
@@ -90,6 +92,8 @@ impl Drive {
         // Content and owners stay the same, so nobody gains a privilege.
         let actor = Actor {
             keeps_privileges: true,
+            user: String::new(),
+            device: None,
             ..actor.clone()
         };
         let copier = Copier {
@@ -128,6 +132,13 @@ impl Drive {
                 None => Ok(()),
             }
         })?;
+        copy.commit_batch()?;
+
+        copy.draft.push(Op::SetRecord {
+            table: RawTable::Settings,
+            key: settings::FILLED_AT.to_vec(),
+            value: Some(self.now().0.to_be_bytes().to_vec()),
+        });
         copy.commit_batch()?;
         self.commits().wait_durable()
     }

@@ -28,6 +28,7 @@ mod problems;
 mod restore;
 mod rollback;
 mod saves;
+mod splits;
 mod states;
 mod trashed;
 mod tree;

@@ -73,7 +73,7 @@ impl History<'_> {
     /// # Errors
     /// `NotFound` if the state or the destination folder does not exist; `Exists` if the path is
     /// taken, or if a folder has been moved elsewhere and no time is given; `Invalid` if the
-    /// content was only on a device; `Locked`.
+    /// content was only on a device, or has moved to another project and `to` is `None`; `Locked`.
     pub fn restore(
         &self,
         actor: &Actor,
@@ -403,6 +403,10 @@ impl History<'_> {
         let RestoreRequest {
             state, point, to, ..
         } = *request;
+        if to.is_none() {
+            self.check_not_split(state.node.id)?;
+        }
+
         let current = self.catalog().node(state.node.id)?;
         let is_copy = to.is_some() && matches!(point, RestorePoint::At(_));
         tree.outcome.recreated += 1;

@@ -153,6 +153,9 @@ impl Rollback<'_, '_> {
     /// Checks that the unused name `at` can get its earlier `state`.
     fn check_recreatable(&self, folder: &FolderPair, at: &Location, state: &Node) -> Result<()> {
         let history = self.restore.history;
+        if folder.origin != Origin::Copy {
+            history.check_not_split(state.id)?;
+        }
         if folder.origin == Origin::Existing {
             let undelete = Op::Undelete {
                 node: state.id,
@@ -239,6 +242,7 @@ impl Rollback<'_, '_> {
             ));
         }
         let history = self.restore.history;
+        history.check_not_split(state.id)?;
         history
             .commits
             .check_locks(self.restore.batches.actor(), std::slice::from_ref(change))?;

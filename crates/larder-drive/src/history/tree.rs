@@ -6,7 +6,7 @@ use super::problems::Problems;
 use crate::{Actor, History};
 use larder_core::{Error, Location, MINUTE_NS, Node, NodeId, OpId, Result, Timestamp, existing};
 use larder_store::Op;
-use larder_store::catalog::{Deleted, NewNode, PAGE_SIZE, XattrMode, paginate};
+use larder_store::catalog::{Deleted, NewNode, PAGE_SIZE, XattrMode, paginate, splits};
 use larder_store::kv_catalog::documents;
 
 /// Deletions at most this many nanoseconds apart count as one operation. `rm -r` deletes children
@@ -151,6 +151,7 @@ impl<'a> TreeRestore<'a> {
             .history
             .still_deleted(deletion)?
             .ok_or_else(not_found)?;
+        self.history.check_not_split(node.id)?;
         let scope = if node.is_folder() {
             Some(self.history.deletion_run(&node)?)
         } else {
@@ -230,6 +231,9 @@ impl<'a> TreeRestore<'a> {
         })?;
 
         for (deletion, node) in to_restore {
+            if splits::project_of(self.history.catalog(), node.id)?.is_some() {
+                continue;
+            }
             if self.restore_name(deletion, node, folders)? {
                 skipped -= 1;
             }

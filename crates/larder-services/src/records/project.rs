@@ -146,6 +146,11 @@ impl ProjectRecord {
         self.is_purged || self.split_from.is_some()
     }
 
+    /// Returns the project that an unfinished split takes this project's files from.
+    pub fn split_source(&self) -> Option<ProjectNumber> {
+        self.split_from.map(|source| source.project)
+    }
+
     /// Returns the key of the record of a project.
     pub(crate) fn key_for(number: ProjectNumber) -> Vec<u8> {
         number.0.to_be_bytes().to_vec()

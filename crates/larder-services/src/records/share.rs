@@ -5,7 +5,8 @@ use super::{MemberRecord, Stored, Token, UnknownFields};
 use larder_core::{NodeId, ProjectNumber, Timestamp};
 use larder_rest_proto::ShareKind;
 use larder_store::Catalog;
-use larder_store::catalog::RecordTable;
+use larder_store::catalog::record_keys::settings;
+use larder_store::catalog::{RawTable, RecordTable};
 use larder_store::kv_catalog::documents;
 use serde::{Deserialize, Serialize};
 
@@ -76,7 +77,18 @@ impl ShareLink {
 
     /// Returns the node that the link leads to in its project's catalog. An ordinary link follows
     /// its document to whichever node holds it now. A one-time link stays with the original node.
+    ///
+    /// Returns [`NodeId::NOWHERE`] if the link's folder was deleted, and came back only as the path
+    /// to a late change, because nobody has decided to share that folder again.
     pub fn current_node(&self, catalog: &dyn Catalog) -> larder_core::Result<NodeId> {
+        if let Some(record) =
+            catalog.record(RawTable::Settings, &settings::revived_at(self.node))?
+            && let Ok(revived_at) = record.try_into()
+            && self.created_at.0 < i64::from_be_bytes(revived_at)
+        {
+            return Ok(NodeId::NOWHERE);
+        }
+
         if self.is_parcel() {
             Ok(self.node)
         } else {

@@ -12,8 +12,6 @@ use crate::{id_offset, retry};
 use larder_core::{Error, ErrorCode, Name, Node, NodeId, ProjectNumber, Result, existing};
 use larder_drive::{Drive, desktop_trash, is_in_tree, is_purged};
 use larder_store::Durability;
-use larder_store::catalog::RawTable;
-use larder_store::catalog::record_keys::settings;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -54,16 +52,6 @@ impl ShareLinks {
         let drive = self.drives.open(link.project)?;
         let id = link.current_node(drive.catalog())?;
         if !is_in_tree(drive.catalog(), id)? {
-            return Err(unknown_link());
-        }
-
-        // A folder that came back only as the path to a late change was not shared again.
-        if let Some(record) = drive
-            .catalog()
-            .record(RawTable::Settings, &settings::revived_at(id))?
-            && let Ok(revived_at) = record.try_into()
-            && link.created_at.0 < i64::from_be_bytes(revived_at)
-        {
             return Err(unknown_link());
         }
 

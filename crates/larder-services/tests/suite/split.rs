@@ -3,8 +3,12 @@
 use crate::support::{
     Store, add_home_member, add_project, error_kind, operator, services, set_role, users, write,
 };
-use larder_core::{DrivePath, ErrorKind, Name, NodeId, Result, Role, Timestamp};
-use larder_drive::{Actor, CopyDepth, Destination, Drive, Frontend, WriteTarget};
+use larder_core::{
+    DrivePath, ErrorCode, ErrorKind, Name, NodeId, Result, Role, SECOND_NS, Timestamp,
+};
+use larder_drive::{
+    Actor, ChangeFilter, CopyDepth, Destination, Drive, Frontend, RestorePoint, WriteTarget,
+};
 use larder_services::{
     Caller, HOME, NewShare, ProjectAction, ProjectChange, ProjectRecord, ProjectSplit, Services,
     ShareKind, ShareTarget, UserChange,
@@ -355,5 +359,145 @@ fn only_the_caller_sees_a_split_as_a_phone_folder() -> Result<()> {
     services.split_project(&Caller::operator("ann"), HOME, &request)?;
     open(&services, "ann", "Photos")?;
     open(&services, "ben", "Photos (shared)")?;
+    Ok(())
+}
+
+#[test]
+fn no_undo_or_restore_reaches_behind_a_split() -> Result<()> {
+    let (services, store, _) = filled_home()?;
+    let old = services.home();
+    let before = old.now();
+    store.clock.advance(SECOND_NS);
+    let since = Some(old.now());
+    split(&services, &Caller::operator("ann"), HOME)?;
+    store.clock.advance(SECOND_NS);
+
+    let new = open(&services, "ann", "trip")?;
+    let photo = new.resolve(&DrivePath::parse("day/photo")?)?;
+    assert_eq!(new.history().author_at(photo.ctime)?.user, None);
+    write(&new, "mistake", 1)?;
+    let filter = ChangeFilter {
+        since,
+        ..ChangeFilter::default()
+    };
+    assert_eq!(new.history().undo(&actor(), &filter)?.removed, 1);
+    assert_eq!(
+        [node(&new, "day/photo"), node(&new, "mistake")],
+        [Some(photo.id), None]
+    );
+
+    let history = old.history();
+    let root = DrivePath::default();
+    let deletion = history
+        .deleted_in(&root, None, 1)?
+        .entries
+        .remove(0)
+        .deletion;
+    for problems in [
+        history.undo(&actor(), &filter)?.problems,
+        history
+            .restore(&actor(), &root, RestorePoint::At(before), None)?
+            .problems,
+        history
+            .undelete_many(&actor(), vec![deletion.clone()])?
+            .problems,
+    ] {
+        let codes = Vec::from_iter(problems.listed.iter().map(|problem| problem.code));
+        assert_eq!(codes, [ErrorCode::MovedToProject]);
+    }
+    let error = history
+        .undelete(&actor(), &deletion, None)
+        .expect_err("it would fork the folder");
+    assert_eq!(error.code(), ErrorCode::MovedToProject);
+    assert_eq!(node(old, "trip"), None);
+
+    history.undelete(&actor(), &deletion, Some(&DrivePath::parse("copy")?))?;
+    assert!(node(old, "copy/day/photo").is_some());
+    Ok(())
+}
+
+#[test]
+fn old_address_leads_only_members_to_the_new_project() -> Result<()> {
+    let (services, _, _) = filled_home()?;
+    let request = ProjectSplit {
+        path: "trip".to_owned(),
+        name: Some("Rome".to_owned()),
+    };
+    services.split_project(&Caller::operator("ann"), HOME, &request)?;
+    services.accounts().add_with_hash("ben", Role::Editor, "")?;
+
+    let address = |user: &str, path: &str| {
+        services.forwarding_address(
+            &Caller::operator(user),
+            services.home(),
+            &DrivePath::parse(path)?,
+        )
+    };
+    assert_eq!(
+        address("ann", "trip/day")?,
+        Some(DrivePath::parse("Rome/day")?)
+    );
+    assert_eq!(address("ann", "other")?, None);
+    assert_eq!(address("ben", "trip/day")?, None);
+    Ok(())
+}
+
+#[test]
+fn path_to_a_late_change_leaves_the_deletion_and_the_past_intact() -> Result<()> {
+    for is_split in [false, true] {
+        let (services, store, day) = filled_home()?;
+        let (ann, drive) = (Caller::operator("ann"), services.home());
+        save_photo(drive, day, 5)?;
+        let trip = drive.node(day)?.parent;
+        let link = share(&services, &ann, HOME, "trip")?;
+        let pause = || {
+            store.clock.advance(SECOND_NS);
+            let time = drive.now();
+            store.clock.advance(SECOND_NS);
+            time
+        };
+
+        let before = pause();
+        if is_split {
+            split(&services, &ann, HOME)?;
+        } else {
+            drive.remove(&actor(), NodeId::ROOT, &name("trip"), Unlink::Tree)?;
+        }
+        let after = pause();
+        assert_eq!(drive.catalog().used_bytes()?, 0);
+        let revive = Op::ReviveEmpty {
+            node: trip,
+            to: (NodeId::ROOT, name("trip")),
+        };
+        let ben = Actor::new(Frontend::Api, 0, 0, "ben");
+        drive.commit(&ben, Vec::new(), vec![revive], Durability::Process)?;
+        pause();
+
+        assert_eq!(drive.catalog().used_bytes()?, 0);
+        assert!(node(&*drive.at(before)?, "trip/day/photo").is_some());
+        assert_eq!(node(&*drive.at(after)?, "trip"), None);
+        let shared = target(&services, &link).ok().map(|target| target.node.id);
+        assert_eq!(shared, is_split.then_some(NodeId::ROOT));
+        let listed = services.shares().list_own(&ann, None, 9)?.items;
+        assert_eq!(listed[0].inactive, !is_split);
+        let path = DrivePath::parse("trip")?;
+        let reaching = services
+            .shares()
+            .list_reaching(&ann, HOME, &path, None, 9)?;
+        assert!(reaching.items.is_empty());
+        let deleted = drive.history().deleted_in_folder(trip, None, 9)?.entries;
+        assert_eq!(
+            Vec::from_iter(deleted.iter().map(|entry| entry.node.id)),
+            [day]
+        );
+
+        let filter = ChangeFilter {
+            user: Some("ann".to_owned()),
+            since: Some(before),
+            ..ChangeFilter::default()
+        };
+        drive.history().undo(&actor(), &filter)?;
+        assert_eq!(node(drive, "trip/day/photo").is_none(), is_split);
+    }
     Ok(())
 }

@@ -63,9 +63,8 @@ impl<'a> Plan<'a> {
     pub(super) fn new(history: History<'a>, actor: &Actor, filter: &ChangeFilter) -> Result<Self> {
         // Before the start of the history, the records of other people's changes may have been
         // purged.
-        let since = filter
-            .since
-            .map_or(history.start(), |since| since.max(history.start()));
+        let start = history.undo_start()?;
+        let since = filter.since.map_or(start, |since| since.max(start));
         let Changes {
             reversals,
             overtaken,
@@ -85,6 +84,7 @@ impl<'a> Plan<'a> {
         plan.report_overtaken(&overtaken, filter)?;
         plan.drop_names_in_deleted_folders()?;
         plan.restrict_to_path(filter)?;
+        plan.drop_splits()?;
 
         stop::start_phase("checking", plan.reversals.len());
         for id in plan.ids() {
@@ -182,6 +182,19 @@ impl<'a> Plan<'a> {
         }
         for id in outside {
             self.leave_alone(id);
+        }
+        Ok(())
+    }
+
+    /// Gives up on the nodes that have moved to another project, so that they stay deleted here.
+    fn drop_splits(&mut self) -> Result<()> {
+        for id in self.ids() {
+            stop::check()?;
+            if self.reversals[&id].node.nlink == 0
+                && let Err(error) = self.history.check_not_split(id)
+            {
+                self.give_up(id, error)?;
+            }
         }
         Ok(())
     }
