@@ -186,3 +186,38 @@ test("a group omits saves and temporary files, and its undo lists what it skips"
     [12, false],
   ]);
 });
+
+test("a folder with someone else's unseen file is deleted only on the second try", async ({
+  server,
+  ben,
+  openAs,
+}) => {
+  for (const path of ["Trip", "Trip/Day"]) await server.send("MKCOL", `/dav/home/${path}`);
+  const page = await openAs(ben, "/p/home", { hasWorker: false });
+  const row = page.getByRole("row", { name: /Trip/ });
+  await expect(row).toBeVisible();
+  async function remove() {
+    await row.click({ button: "right" });
+    await page.getByRole("menuitem", { name: "Delete" }).click();
+  }
+
+  // The file arrives just before the deletion.
+  await page.route("**/changes", (route) => server.put("Trip/Day/new.jpg").then(() => route.continue()), {
+    times: 1,
+  });
+  const reloaded = page.waitForResponse("**/changes").then(() => page.waitForResponse(/\/entries\?/));
+  await remove();
+  await expect(page.getByText("This has changed in the meantime").first()).toBeVisible();
+  await reloaded;
+  await remove();
+  await expect(row).toBeHidden();
+});
+
+test("the old address of a folder that became a project leads there", async ({ server, ben, openAs }) => {
+  for (const path of ["Trip", "Trip/Day"]) await server.send("MKCOL", `/dav/home/${path}`);
+  await server.put("Trip/Day/plan.txt");
+  await server.send("POST", "/api/projects/home/split", { by: ben, body: { path: "Trip" } });
+  const page = await openAs(ben, "/p/home/Trip/Day");
+  await expect(page).toHaveURL(/\/p\/Trip\/Day$/);
+  await expect(page.getByRole("row", { name: /plan/ })).toBeVisible();
+});

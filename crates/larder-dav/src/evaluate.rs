@@ -33,7 +33,19 @@ impl Conditions {
         let is_read = matches!(call.method(), &Method::GET | &Method::HEAD);
 
         if let Some(wanted) = &self.if_match {
-            if !wanted.matches(exists, tag().as_deref()) {
+            // Only Nextcloud's dialect gives folders a tag, which covers all their descendants.
+            let tag = match node {
+                Some(node)
+                    if node.is_folder()
+                        && call.service.is_nextcloud()
+                        && call.method() == Method::DELETE =>
+                {
+                    let may_write = true;
+                    Some(call.service.folder_tag(node.id, may_write)?)
+                }
+                _ => tag(),
+            };
+            if !wanted.matches(exists, tag.as_deref()) {
                 return Err(precondition_failed("If-Match"));
             }
         } else if let (Some(since), Some(node)) = (self.if_unmodified_since, node)

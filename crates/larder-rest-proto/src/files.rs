@@ -82,6 +82,11 @@ pub struct FileEntry {
     pub modified_at: String,
     /// Increases with every change. Pass it as `if_version` to make a change conditional.
     pub version: u64,
+    /// Changes whenever anything below a folder changes. Pass it as `if_change_token` to make a
+    /// deletion conditional. Only set for the folders in a folder listing, if the caller may write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub change_token: Option<u64>,
     /// The caller's permissions: `read`, `write`.
     pub permissions: Vec<String>,
     /// The user who holds a lock on this entry, or null if it is not locked.

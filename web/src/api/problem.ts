@@ -19,6 +19,7 @@ export class Problem extends Error {
     readonly detail?: string,
     /** Identifies the request in the server's log. */
     readonly requestId?: string,
+    readonly params: ProblemParams = {},
   ) {
     super(message);
   }
@@ -31,18 +32,22 @@ export class Problem extends Error {
   ): Problem {
     const { code = codeForStatus(status), detail, params = {} } = body;
     // Translate on first use, because the session request can fail before the texts have loaded.
-    return Object.defineProperty(new Problem(status, code as Code, "", detail, requestId), "message", {
-      configurable: true,
-      set(value: string) {
-        Object.defineProperty(this, "message", { value, writable: true });
+    return Object.defineProperty(
+      new Problem(status, code as Code, "", detail, requestId, params),
+      "message",
+      {
+        configurable: true,
+        set(value: string) {
+          Object.defineProperty(this, "message", { value, writable: true });
+        },
+        get() {
+          const { codes, offline, other } = coreTexts().problems;
+          const text = status === 0 ? offline : codes[code as keyof typeof codes];
+          const message = typeof text === "function" ? text(params) : (text ?? other);
+          return detail && (!text || VAGUE_CODES.includes(code)) ? `${message} (${detail})` : message;
+        },
       },
-      get() {
-        const { codes, offline, other } = coreTexts().problems;
-        const text = status === 0 ? offline : codes[code as keyof typeof codes];
-        const message = typeof text === "function" ? text(params) : (text ?? other);
-        return detail && (!text || VAGUE_CODES.includes(code)) ? `${message} (${detail})` : message;
-      },
-    });
+    );
   }
 }
 

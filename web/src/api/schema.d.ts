@@ -1444,8 +1444,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists the share links of a project.
-         * @description Owners and editors of the project.
+         * Lists the share links that the members of a project have created.
+         * @description Members of the project.
          */
         get: operations["get_api_projects_project_shares"];
         put?: never;
@@ -3184,6 +3184,7 @@ export interface components {
          *     - `csrf-token-required`: A change made with a session cookie needs the X-CSRF-Token header.
          *     - `password-length`: A new password must be between `min` and `max` bytes long.
          *     - `name-taken`: Another project is already called `name`.
+         *     - `moved-to-project`: The folder has become a project. `name`, if present, is the new address: PROJECT/PATH.
          *     - `role-required`: The caller's role in the project does not allow this.
          *     - `user-not-found`: No user has this name.
          *     - `already-member`: The user is already a member of the project.
@@ -3208,7 +3209,7 @@ export interface components {
          *     - `interrupted`: Command line only: a signal stopped the command.
          * @enum {string}
          */
-        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "name-taken" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "link-traffic-limit" | "server-restored" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted";
+        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "name-taken" | "moved-to-project" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "link-traffic-limit" | "server-restored" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted";
         /** @description An audit log event. */
         Event: {
             /**
@@ -3274,6 +3275,12 @@ export interface components {
             content?: string | null;
             /**
              * Format: u-int64
+             * @description Only for `delete`: reject the change unless the folder has this `change_token`. Unlike a
+             *     version, the token covers everything below the folder.
+             */
+            if_change_token?: number | null;
+            /**
+             * Format: u-int64
              * @description Reject the change unless the file or folder has this version. Not allowed for `add` and
              *     `mkdir`.
              */
@@ -3311,6 +3318,12 @@ export interface components {
         };
         /** @description A file or a folder. */
         FileEntry: {
+            /**
+             * Format: u-int64
+             * @description Changes whenever anything below a folder changes. Pass it as `if_change_token` to make a
+             *     deletion conditional. Only set for the folders in a folder listing, if the caller may write.
+             */
+            change_token?: number | null;
             /**
              * @description The BLAKE3 hash of the content. Null for a folder, or if the server does not know the hash.
              *     For files above roughly 100 KiB, the hash becomes available a few seconds after a change, or
@@ -3428,6 +3441,11 @@ export interface components {
          *     earlier request with the same Idempotency-Key.
          */
         FileResult: {
+            /**
+             * Format: u-int64
+             * @description The change token of a folder that was created or copied.
+             */
+            change_token?: number | null;
             /** @description The file's ID among the deleted files, which can be used to restore it. */
             deleted_id?: string | null;
             /** @description The ID of the file or folder. */
@@ -3455,7 +3473,10 @@ export interface components {
         FileVersion: {
             /** @description Who created this version. */
             by: components["schemas"]["ChangeAuthor"];
-            /** @description True if this version stopped being current because it was deleted. */
+            /**
+             * @description True if this version stopped being current because it was deleted, and not because another
+             *     file replaced it.
+             */
             deleted: boolean;
             /**
              * Format: date-time
@@ -5334,6 +5355,11 @@ export interface components {
             files?: number | null;
             /** @description The share link ID: 16 hexadecimal digits. */
             id: string;
+            /**
+             * @description True if the link does not work at the moment, because its target is deleted, it has expired
+             *     or has no downloads left, or its creator may no longer share.
+             */
+            inactive?: boolean;
             /** @description True if the target is a folder. */
             is_folder: boolean;
             /** @enum {string} */
@@ -5345,7 +5371,8 @@ export interface components {
             last_opened_at?: string | null;
             /**
              * @description The link as a URL, or as a path if the server does not know its public URL. Because it
-             *     contains the secret token, it is only returned to its creator. Null for other users.
+             *     contains the secret token, it is only returned to its creator, and only with credentials
+             *     that may create links. Otherwise null.
              */
             link?: string | null;
             /**
@@ -9006,6 +9033,8 @@ export interface operations {
     get_api_projects_project_shares: {
         parameters: {
             query?: {
+                /** @description Only the working links that reach this path, including links to folders above it. */
+                path?: string;
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
                 /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
@@ -9149,7 +9178,12 @@ export interface operations {
     };
     post_api_projects_project_split: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description Fail without a change unless the caller may add this user to the new project. */
+                for_user?: string;
+                /** @description Fail without a change unless the caller may invite people to the new project. */
+                for_invite?: "" | "true" | "false";
+            };
             header?: {
                 /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;

@@ -1,7 +1,7 @@
 // File operations. Each one shows a toast that can undo it.
 
 import { api, Problem } from "../api/client";
-import { refresh } from "../api/events";
+import { refresh, refreshNow } from "../api/events";
 import type { Entry, Schemas } from "../api/types";
 import { showToast } from "../components/toasts";
 import { coreTexts } from "../i18n";
@@ -30,9 +30,16 @@ export interface Change {
   on_conflict?: "fail" | "keep_both" | "replace";
   /** Also creates missing parent folders. */
   parents?: boolean;
+  /** For `delete`: fails if anything in the folder has changed since the token was read. */
+  if_change_token?: number | null;
 }
 
 type Result = Schemas["FileResult"];
+
+/** Returns the change that deletes an item, unless it is a folder with changes that the user has not seen. */
+function deletion({ path, change_token }: Entry | Result): Change {
+  return { op: "delete", path: path!, if_change_token: change_token };
+}
 
 /** Explains why one item of a batch failed. */
 function itemProblem({ code, message }: { code: string; message: string }): Problem {
@@ -48,9 +55,7 @@ export function checkName(name: string): string {
 /** Creates a folder and returns its path. */
 export async function createFolderAt(project: string, folder: string, name: string): Promise<string> {
   const [created] = await applyChanges(project, [{ op: "mkdir", path: joinPath(folder, checkName(name)) }]);
-  showToast(texts().created(name), () =>
-    applyChanges(project, [{ op: "delete", path: created!.path! }]).then(() => {}),
-  );
+  showToast(texts().created(name), () => applyChanges(project, [deletion(created!)]).then(() => {}));
   return created!.path!;
 }
 
@@ -65,10 +70,7 @@ export async function rename(project: string, entry: Entry, name: string) {
 /** Deletes entries. Entries without a project of their own belong to `currentProject`. */
 export async function remove(currentProject: string, entries: Entry[]) {
   const undo = await forEachProject(currentProject, entries, async (project, group) => {
-    const results = await applyChanges(
-      project,
-      group.map(({ path }) => ({ op: "delete", path })),
-    );
+    const results = await applyChanges(project, group.map(deletion));
     const ids = results.map((result) => result.deleted_id!);
     return async () => {
       const request = { params: { project }, body: { ids } };
@@ -96,10 +98,10 @@ export async function moveOrCopy(
       project,
       group.map((entry) => moveOrCopyChange(op, entry.path, project, target)),
     );
-    const undoChanges = results.map(({ path }, index): Change => {
-      if (op === "copy") return { op: "delete", path: path! };
+    const undoChanges = results.map((result, index): Change => {
+      if (op === "copy") return deletion(result);
       const origin = { project, path: parentOf(group[index]!.path), name: "" };
-      return moveOrCopyChange("rename", path!, target.project, origin, group[index]!.path);
+      return moveOrCopyChange("rename", result.path!, target.project, origin, group[index]!.path);
     });
     return () => applyChanges(target.project, undoChanges);
   });
@@ -151,6 +153,8 @@ export async function applyChanges(project: string, deltas: Change[]): Promise<R
     );
   }
   refresh();
+  // No event reloads a list for a change deep inside a folder, but a second try needs the new token.
+  if (results.some((result) => result.problem?.code === "conflict")) refreshNow();
   const problem = results.find((result) => result.problem)?.problem;
   if (problem) throw itemProblem(problem);
   return results;

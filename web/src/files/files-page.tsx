@@ -58,6 +58,13 @@ export function FilesPage() {
     else openFile(entry.name);
   }
 
+  // The old address of a folder that has become a project leads to that project.
+  createEffect(() => {
+    const problem = folder.problem();
+    if (problem?.code !== "moved-to-project" || !problem.params.name) return;
+    navigate(pageUrl("p", ...problem.params.name.split("/")) + location.search, { replace: true });
+  });
+
   const isMissing = () => folder.problem()?.code === "not-found";
   const canWrite = () => !isMissing() && isWritable(project());
   createEffect(() => {
@@ -119,6 +126,9 @@ export function FilesPage() {
               </a>
             </div>
           </EmptyState>
+        </Match>
+        <Match when={folder.problem()?.code === "moved-to-project"}>
+          <Skeleton />
         </Match>
         <Match when={folder.problem()}>
           {(problem) => <ErrorState problem={problem()} onRetry={folder.reload} />}

@@ -147,9 +147,19 @@ export function createFolder(params: Accessor<FolderParams>) {
       candidate !== null && candidate !== "" && parentOf(candidate) === path;
     const inProject = events?.filter((event) => event.project === project);
     const folderEvents = inProject?.filter((event) => isHere(event.path) || isHere(event.old_path));
+    if (inProject) forgetOwnTokens(inProject);
     if (folderEvents?.length === 0) return;
     if (folderEvents) markChanged(folderEvents);
     if (!folderEvents?.every(replaceInPlace)) reloadSoon();
+  }
+
+  /** Keeps the user's own changes in a subfolder, such as uploads, from blocking its deletion. */
+  function forgetOwnTokens(events: FileEvent[]) {
+    const own = events.filter((event) => event.by?.user === me()?.user);
+    for (const entry of [...pages().values()].flat()) {
+      if (entry.change_token && own.some((event) => event.path?.startsWith(`${entry.path}/`)))
+        delete entry.change_token;
+    }
   }
 
   /** Updates an entry without moving it. Returns false if the order may have changed. */
@@ -160,7 +170,8 @@ export function createFolder(params: Accessor<FolderParams>) {
       const index = items.findIndex((item) => item.id === entry.id && item.name === entry.name);
       if (index < 0) continue;
       // Keep the existing `on_devices`. Events go to all members, so they do not list this user's devices.
-      items[index] = { ...entry, on_devices: items[index]!.on_devices };
+      const { on_devices, change_token } = items[index]!;
+      items[index] = { ...entry, on_devices, change_token };
       setPages((loadedPages) => loadedPages);
       return true;
     }

@@ -191,6 +191,8 @@ export const core: CoreTexts = {
     codes: {
       "not-found": "Das gibt es nicht mehr. Sieh nach, ob es verschoben oder gelöscht wurde.",
       exists: "Dieser Name ist schon vergeben. Wähle einen anderen.",
+      "moved-to-project":
+        "Das wurde nicht gelöscht, sondern in ein anderes Projekt verschoben. Öffne es dort.",
       "name-taken": "Dieser Name ist schon vergeben. Wähle einen anderen.",
       "name-too-long": "Dieser Name ist zu lang. Wähle einen kürzeren.",
       invalid: "Das geht nicht. Prüfe deine Eingabe.",
@@ -942,6 +944,7 @@ export const features: FeatureTexts = {
       working: "Wird ausgeführt …",
       takeBack: "Rückgängig machen",
       reasons: {
+        "moved-to-project": "Wurde in ein anderes Projekt verschoben",
         conflict: "Hat neuere Änderungen, die erhalten bleiben",
         exists: "Unter diesem Pfad liegt jetzt etwas anderes",
         "not-found": "Der Ordner oder die frühere Version existiert nicht mehr",

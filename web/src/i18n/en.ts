@@ -195,6 +195,7 @@ export const core = {
     codes: {
       "not-found": "This no longer exists. Check whether it was moved or deleted.",
       exists: "This name is already taken. Choose another one.",
+      "moved-to-project": "This was not deleted, but has moved to another project. Open it there.",
       "name-taken": "This name is already taken. Choose another one.",
       "name-too-long": "This name is too long. Choose a shorter one.",
       invalid: "That is not possible. Check what you entered.",
@@ -943,6 +944,7 @@ export const features = {
       working: "Working…",
       takeBack: "Take this back",
       reasons: {
+        "moved-to-project": "It has moved to another project",
         conflict: "It has newer changes, which are kept",
         exists: "Another file or folder has this path now",
         "not-found": "Its folder or its earlier version no longer exists",

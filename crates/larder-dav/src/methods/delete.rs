@@ -27,6 +27,16 @@ pub(crate) async fn delete(call: Arc<DavCall>) -> Result<Response<Body>, Failure
 fn remove(call: &DavCall) -> Result<(), Failure> {
     call.lookup_budget.reset();
     let resolved = call.resolve(FinalSymlink::Keep)?;
+    // Read a folder's change token before its tag is checked, so that the commit notices any
+    // change after the check.
+    let drive = &call.service.drive;
+    let mut commits = drive.commits().clone();
+    if let Resolved::Found(FoundNode { node, .. }) = &resolved
+        && node.is_folder()
+        && call.conditions.if_match.is_some()
+    {
+        commits = commits.if_unchanged(vec![node.id], drive.change_tokens(&[node.id])?);
+    }
     call.conditions.check(call, &resolved)?;
     let mut expect = call.conditions.expectations(&resolved);
 
@@ -55,8 +65,6 @@ fn remove(call: &DavCall) -> Result<(), Failure> {
         name,
         mode: Unlink::Tree,
     };
-    call.service
-        .drive
-        .commit(&call.actor(), expect, vec![op], Durability::Power)?;
+    commits.commit(&call.actor(), expect, vec![op], Durability::Power)?;
     Ok(())
 }

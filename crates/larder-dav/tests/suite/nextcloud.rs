@@ -121,6 +121,24 @@ fn each_entry_has_what_clients_need_to_sync() {
 }
 
 #[test]
+fn conditional_delete_covers_the_descendants_of_a_folder() {
+    let world = World::new();
+    for folder in ["/home/a", "/home/a/b"] {
+        world.send("MKCOL", folder, &[], "");
+    }
+    let tag = || world.tag("/home/a").replace("&quot;", "\"");
+    let delete = |tag: &str| {
+        world
+            .send("DELETE", "/home/a", &[("If-Match", tag)], "")
+            .status
+    };
+    let seen = tag();
+    world.send("PUT", "/home/a/b/f", &[], "new");
+    assert_eq!(delete(&seen), 412);
+    assert_eq!(delete(&tag()), 204);
+}
+
+#[test]
 fn folder_etags_change_with_their_descendants() {
     let world = World::new();
     for folder in ["/home/a", "/home/a/b", "/home/c"] {

@@ -1,10 +1,9 @@
 //! Applies several deletions and renames atomically, in one commit.
 
 use super::change::{AppliedChange, Change};
-use super::planned_change::PlannedChange;
+use super::planned_change::{PlannedChange, commit_all};
 use larder_core::{Error, Result, stop};
 use larder_drive::{Actor, Drive};
-use larder_store::Durability;
 
 /// Applies `changes` in one commit, and returns the result of each.
 ///
@@ -23,15 +22,7 @@ pub(super) fn apply(
     }
     check_disjoint(&planned)?;
 
-    let expect = planned
-        .iter()
-        .flat_map(|change| change.expect.clone())
-        .collect();
-    let ops = planned
-        .iter()
-        .flat_map(|change| change.ops.clone())
-        .collect();
-    drive.commit(actor, expect, ops, Durability::Process)?;
+    commit_all(drive, actor, &planned)?;
     changes
         .iter()
         .zip(&planned)

@@ -1,7 +1,7 @@
 //! Applies a single change from a batch: resolves the nodes involved, and commits the change.
 
 use super::delta::{FileChange, OnConflict, Operation};
-use super::planned_change::PlannedChange;
+use super::planned_change::{PlannedChange, commit_all};
 use super::{actor, trash};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +15,7 @@ use larder_drive::{
 use larder_rest_proto::time;
 use larder_services::{Caller, ProjectAction, ProjectHandle, Services, UploadDestination};
 use larder_store::catalog::{Replace, Unlink};
-use larder_store::{Durability, Expect, Op};
+use larder_store::{Expect, Op};
 use std::sync::Arc;
 
 /// Permissions of new files and folders.
@@ -55,6 +55,7 @@ impl Writer<'_> {
 pub(super) struct AppliedChange {
     pub(super) status: u16,
     pub(super) version: Option<u64>,
+    pub(super) change_token: Option<u64>,
     pub(super) path: Option<String>,
     pub(super) id: Option<NodeId>,
     pub(super) deleted_id: Option<String>,
@@ -65,6 +66,7 @@ impl AppliedChange {
         Self {
             status,
             version: None,
+            change_token: None,
             path: Some(path.to_text()),
             id: Some(id),
             deleted_id: None,
@@ -82,14 +84,20 @@ impl AppliedChange {
         Self {
             status,
             version: None,
+            change_token: None,
             path: None,
             id: None,
             deleted_id: None,
         }
     }
 
-    /// Adds the node's current version.
-    fn with_current_version(self, drive: &Drive) -> Self {
+    /// Adds the node's current version, and the change token of a folder.
+    fn with_current_version(mut self, drive: &Drive) -> Self {
+        if let Some(id) = self.id
+            && drive.node(id).is_ok_and(|node| node.is_folder())
+        {
+            self.change_token = drive.change_tokens(&[id]).unwrap_or_default().pop();
+        }
         self.with_version(drive, |_| true)
     }
 
@@ -169,6 +177,10 @@ impl<'a> Change<'a> {
             return Err(Error::invalid("to_project: only for rename and copy"));
         }
 
+        if request.op != Operation::Delete && request.if_change_token.is_some() {
+            return Err(Error::invalid("if_change_token: only for delete"));
+        }
+
         let needs_content = matches!(request.op, Operation::Add | Operation::Update);
         let content = match (&request.content, &request.upload_id) {
             (Some(_), Some(_)) => {
@@ -209,7 +221,9 @@ impl<'a> Change<'a> {
         // Without a version the change is unconditional, so retry it after a conflict. Also retry
         // if another writer takes the alternative name that was chosen.
         let should_retry = |error: &Error| match error.kind() {
-            ErrorKind::Conflict => self.request.if_version.is_none(),
+            ErrorKind::Conflict => {
+                self.request.if_version.is_none() && self.request.if_change_token.is_none()
+            }
             ErrorKind::Exists => self.request.on_conflict == Some(OnConflict::KeepBoth),
             _ => false,
         };
@@ -309,12 +323,7 @@ impl<'a> Change<'a> {
 
     fn commit(&self, planned: PlannedChange) -> Result<AppliedChange> {
         if !planned.ops.is_empty() {
-            self.drive.commit(
-                self.actor,
-                planned.expect.clone(),
-                planned.ops.clone(),
-                Durability::Process,
-            )?;
+            commit_all(self.drive, self.actor, std::slice::from_ref(&planned))?;
         }
         self.outcome(&planned)
     }
@@ -330,6 +339,15 @@ impl<'a> Change<'a> {
 
     fn plan_deletion(&self, path: DrivePath) -> Result<PlannedChange> {
         let (from, node) = self.resolve_existing(&path)?;
+        // The commit checks the token again, but blocks other commits while it does so.
+        let change_token = self.request.if_change_token;
+        if let Some(token) = change_token
+            && (!node.is_folder() || self.drive.change_tokens(&[node.id])? != [token])
+        {
+            return Err(Error::conflict(format!("something in {path} has changed"))
+                .with_hint("read it again"));
+        }
+
         let expect = self.preconditions(&from, &node);
         let (parent, name) = from.clone();
         let op = Op::Unlink {
@@ -342,6 +360,7 @@ impl<'a> Change<'a> {
             ops: vec![op],
             path,
             to: None,
+            change_token,
             from,
             node,
         })
@@ -381,6 +400,7 @@ impl<'a> Change<'a> {
                 ops: Vec::new(),
                 path,
                 to: Some(to.clone()),
+                change_token: None,
                 from,
                 node,
             });
@@ -419,6 +439,7 @@ impl<'a> Change<'a> {
             ops,
             path,
             to: Some(dest.path),
+            change_token: None,
             from,
             node,
         })
@@ -609,6 +630,7 @@ impl<'a> Change<'a> {
                 path: Some(path.to_text()),
                 id: current.map(|current| current.id),
                 deleted_id: None,
+                change_token: None,
             });
         }
 

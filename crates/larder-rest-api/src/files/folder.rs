@@ -12,7 +12,10 @@ use crate::parameters::ParameterFormat::{Index, OneOf, Text, Time};
 use crate::reply::{HandlerResult, Reply};
 use crate::values::entry::FileDescriber;
 use larder_api_common::Failure;
-use larder_core::{DrivePath, Error, ErrorKind, Name, NodeId, Result, Timestamp, name_text, stop};
+use larder_core::{
+    DrivePath, Error, ErrorCode, ErrorKind, ErrorParams, Name, NodeId, Result, Timestamp,
+    name_text, stop,
+};
 use larder_drive::{Drive, ListStart, SortBy, SortOrder};
 use larder_rest_proto::FileEntry;
 use larder_services::ProjectAction;
@@ -123,7 +126,24 @@ pub(crate) fn find(call: &ApiCall) -> HandlerResult {
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let handle = open_project(call, ProjectAction::Read)?;
     let describer = FileDescriber::new(&call.services, &handle, call.require_caller()?);
-    list_below(call, &handle.drive, NodeId::ROOT, describer)
+    let listed = list_below(call, &handle.drive, NodeId::ROOT, describer);
+    if listed.is_ok() {
+        return listed;
+    }
+
+    let path = parse_path("path", &call.query()?.text("path")?.unwrap_or_default())?;
+    let caller = call.require_caller()?;
+    let Ok(Some(address)) = call
+        .services
+        .forwarding_address(caller, &handle.drive, &path)
+    else {
+        return listed;
+    };
+    let address = address.to_text();
+    let error = Error::not_found(format!("{path} has moved to the project folder {address}"))
+        .with_code(ErrorCode::MovedToProject)
+        .with_params(ErrorParams::name(address));
+    Err(error.into())
 }
 
 /// Like [`list`], but paths are relative to `root`. The `at` parameter always resolves paths from
@@ -216,13 +236,28 @@ pub(crate) fn list_below(
     } else {
         describer.folder_lock(folder)?
     };
-    let entries = page.items.into_iter().map(|entry| {
-        describer.child_entry(&path.join(entry.name), &entry.node, folder_lock.as_ref())
-    });
+
+    let subfolders = page.items.iter().filter(|entry| entry.node.is_folder());
+    let subfolders: Vec<NodeId> = subfolders.map(|entry| entry.node.id).collect();
+    let mut tokens = Vec::new();
+    if describer.may_delete() && !subfolders.is_empty() {
+        // Computing tokens may write, but a listing has to work on a full disk too.
+        tokens = drive.change_tokens(&subfolders).unwrap_or_default();
+    }
+
+    let mut tokens = tokens.into_iter();
+    let mut items = Vec::with_capacity(page.items.len());
+    for DirEntry { name, node } in page.items {
+        let mut item = describer.child_entry(&path.join(name), &node, folder_lock.as_ref())?;
+        if node.is_folder() {
+            item.change_token = tokens.next();
+        }
+        items.push(item);
+    }
     Ok(page_reply(
         call,
         FolderPage {
-            items: entries.collect::<Result<_>>()?,
+            items,
             next_cursor: page_request.encode_cursor(page.next.as_deref())?,
             total: page.total,
             offset: page.offset,

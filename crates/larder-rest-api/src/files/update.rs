@@ -62,6 +62,10 @@ pub(crate) struct FileResult {
     id: Option<String>,
     /// The file's ID among the deleted files, which can be used to restore it.
     deleted_id: Option<String>,
+    /// The change token of a folder that was created or copied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    change_token: Option<u64>,
     /// Why the change was rejected.
     problem: Option<FileProblem>,
 }
@@ -87,6 +91,7 @@ impl FileResult {
                     path: applied.path,
                     id: applied.id.map(|id| id.to_string()),
                     deleted_id: applied.deleted_id,
+                    change_token: applied.change_token,
                     problem: None,
                 };
             }
@@ -103,6 +108,7 @@ impl FileResult {
             path: None,
             id: None,
             deleted_id: None,
+            change_token: None,
             problem: Some(FileProblem {
                 kind: problem.kind,
                 code: problem.code,

@@ -112,6 +112,11 @@ impl<'a> FileDescriber<'a> {
         Self { at, ..self }
     }
 
+    /// Returns true if the caller can delete the described entries.
+    pub(crate) fn may_delete(&self) -> bool {
+        self.permissions == READ_AND_WRITE && !self.is_for_guests && self.at.is_none()
+    }
+
     /// Describes the node at `path`.
     pub(crate) fn entry(&self, path: &DrivePath, node: &Node) -> Result<FileEntry> {
         let locks = self.drive.locks().covering(node.id)?;
@@ -200,6 +205,7 @@ impl<'a> FileDescriber<'a> {
             mime_type,
             modified_at: time::rfc3339(node.mtime),
             version: node.version,
+            change_token: None,
             permissions: self
                 .permissions
                 .iter()

@@ -404,3 +404,24 @@ fn folder_size_includes_all_descendants() {
         None
     );
 }
+
+#[test]
+fn change_token_protects_everything_below_a_folder() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    let apply = |change: Value| update(&world, &ann, &[], &json!([change]));
+    let delete = |token: &Value| {
+        statuses(&apply(
+            json!({ "op": "delete", "path": "a", "if_change_token": token }),
+        ))
+    };
+    let listed_token = || read(&world, &ann, "entries")["items"][0]["change_token"].clone();
+
+    let created = apply(json!({ "op": "mkdir", "path": "a" })).json();
+    assert_eq!(created["results"][0]["change_token"], listed_token());
+    apply(json!({ "op": "mkdir", "path": "a/b" }));
+    let seen = listed_token();
+    apply(json!({ "op": "add", "path": "a/b/new", "content": "" }));
+    assert_eq!(delete(&seen), [412]);
+    assert_eq!(delete(&listed_token()), [204]);
+}
