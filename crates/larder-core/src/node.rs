@@ -97,6 +97,11 @@ impl Node {
         self.kind == NodeKind::File
     }
 
+    /// Returns true for a file without any write bit, whose content users may not overwrite.
+    pub fn is_write_protected(&self) -> bool {
+        self.is_file() && self.mode & 0o222 == 0
+    }
+
     /// Returns the node with its creation time advanced by one nanosecond. This marks a node that
     /// reappears after a purge has deleted it or some of its contents.
     #[must_use]

@@ -98,7 +98,7 @@ pub use drive::services::{Drive, FetchMeter, ProjectSettings};
 pub use drive::sorted::{ListStart, Listing, SortBy, SortOrder, SortedPage};
 pub use drive::tree::{Tree, retry_on_conflict};
 pub use drive::upload::{
-    FileUpload, FinalizedUpload, Published, WriteTarget, expect_unchanged,
+    FileUpload, FinalizedUpload, Published, WriteTarget, check_overwrite, expect_unchanged,
     preconditions_if_disconnected,
 };
 pub use events::{CommitEvent, Subscribers, Subscription};

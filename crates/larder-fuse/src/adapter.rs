@@ -11,11 +11,10 @@ use crate::requests::Op;
 use crate::view::View;
 use crate::xattrs::SetxattrArgs;
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, INodeNo,
-    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek,
-    ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow,
-    WriteFlags,
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, INodeNo, IoctlFlags,
+    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow, WriteFlags,
 };
 use larder_drive::{Handle, MakeKind, Mount};
 use std::ffi::OsStr;
@@ -215,10 +214,16 @@ impl Filesystem for Adapter {
         });
     }
 
-    fn access(&self, _: &Request, _: INodeNo, _: AccessFlags, reply: ReplyEmpty) {
-        // The kernel sends this request only if it does not check permissions itself. After
-        // receiving ENOSYS, it grants all access without further requests.
-        reply.error(Errno::ENOSYS);
+    fn access(&self, req: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+        // The kernel sends this request only if it does not check permissions itself.
+        let actor = self.0.actor(req);
+        let op = self.0.operation(Op::Access, ino, req);
+        self.0.reply(op, reply, move |view| {
+            if mask.contains(AccessFlags::W_OK) {
+                view.check_write_bits(&actor, ino.0)?;
+            }
+            Ok(())
+        });
     }
 
     fn create(

@@ -5,7 +5,7 @@
 use crate::errno::FuseResult;
 use crate::procfs;
 use crate::view::View;
-use fuser::{FileAttr, Request, TimeOrNow};
+use fuser::{Errno, FileAttr, Request, TimeOrNow};
 use larder_core::{ErrorKind, NodeId, Timestamp};
 use larder_drive::{Actor, Handle, Inode, InodeTarget, privileges};
 use larder_store::catalog::Attrs;
@@ -101,6 +101,18 @@ impl View {
         }
     }
 
+    /// Fails with EACCES for a file without any write bit, unless the kernel checks permissions.
+    /// As on a local disk, root may write anyway.
+    pub(crate) fn check_write_bits(&self, actor: &Actor, ino: u64) -> FuseResult<()> {
+        if self.owners.are_checked() || actor.uid == 0 {
+            return Ok(());
+        }
+        if self.mount.inode_node(Inode(ino))?.is_write_protected() {
+            return Err(Errno::EACCES.into());
+        }
+        Ok(())
+    }
+
     pub(crate) fn set_attributes(
         &self,
         caller: &CallingProcess,
@@ -117,6 +129,11 @@ impl View {
             // unchanged.
             let node = self.mount.resize_inode(inode, Handle(fh), size)?;
             return Ok(self.attr_with_inode(&node, inode));
+        }
+
+        // ftruncate(2) passes a handle, which was checked when it was opened.
+        if args.size.is_some() && fh.is_none() {
+            self.check_write_bits(&caller.actor, ino)?;
         }
 
         let now = self.drive.clock().now();

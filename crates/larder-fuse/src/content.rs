@@ -109,6 +109,10 @@ impl View {
             return Err(Errno::ETXTBSY.into());
         }
 
+        if !is_read_only(raw_flags) {
+            self.check_write_bits(&caller.actor, ino)?;
+        }
+
         let flags = parse_open_flags(raw_flags);
         if flags.write {
             self.detect_capabilities(node);

@@ -242,6 +242,7 @@ impl Dispatcher {
             // blocked.
             Op::Getattr
             | Op::Statx
+            | Op::Access
             | Op::Readlink
             | Op::Statfs
             | Op::Getxattr

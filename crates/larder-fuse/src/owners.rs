@@ -15,6 +15,8 @@ const GROUP_READ: u16 = 0o040;
 const GROUP_WRITE: u16 = 0o020;
 /// The group search permission bit of a folder.
 const GROUP_SEARCH: u16 = 0o010;
+/// The write permission bits of the owner, the group and others.
+const ANY_WRITE: u16 = 0o222;
 /// The owner's read, write and search permission bits.
 const OWNER_ALL: u16 = 0o700;
 
@@ -24,7 +26,7 @@ pub(crate) enum Owners {
     /// The stored owners. The kernel checks permissions.
     Stored,
     /// Like `Stored`, but files owned by the server's user are writable by that user's group,
-    /// regardless of their mode. These are the files that came through other frontends.
+    /// unless they have no write bit. These are the files that came through other frontends.
     Shared { uid: u32, gid: u32 },
     /// Everything appears to belong to the mounting user and group, and the kernel checks no
     /// permissions.
@@ -65,14 +67,16 @@ impl Owners {
     pub(crate) fn apply(self, stat: FileAttr) -> FileAttr {
         match self {
             Self::Shared { uid, gid } if (stat.uid, stat.gid) == (uid, gid) => {
-                // Writing in a folder also requires search permission.
-                let search_bit = if stat.kind == fuser::FileType::Directory {
-                    GROUP_SEARCH
+                let added = if stat.kind == fuser::FileType::Directory {
+                    // Writing in a folder also requires search permission.
+                    GROUP_READ | GROUP_WRITE | GROUP_SEARCH
+                } else if stat.perm & ANY_WRITE == 0 {
+                    GROUP_READ
                 } else {
-                    0
+                    GROUP_READ | GROUP_WRITE
                 };
                 FileAttr {
-                    perm: stat.perm | GROUP_READ | GROUP_WRITE | search_bit,
+                    perm: stat.perm | added,
                     ..stat
                 }
             }

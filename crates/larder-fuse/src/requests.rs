@@ -38,6 +38,7 @@ operations! {
     Unlink "unlink",
     Rmdir "rmdir",
     Rename "rename",
+    Access "access",
     Open "open",
     Create "create",
     Read "read",

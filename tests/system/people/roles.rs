@@ -20,11 +20,19 @@ const EDITOR_UID: u32 = 65_534;
 const VIEWER_UID: u32 = 2;
 const SERVER_UID: u32 = 65_533;
 
-/// Script that changes files stored by others, regardless of their owner and mode.
+/// Script that changes files stored by others, regardless of their owner. Only the lack of any
+/// write bit protects a file's content.
 const CHANGE_SCRIPT: &str = r#"
     [ "$(stat -c %u:%g . closed closed/file | sort -u)" = "$(id -u):$(id -g)" ]
     [ "$(stat -c %a closed/file)" = 400 ]
     grep -q private closed/file
+    refused [ -w closed/file ]
+    refused sh -c 'echo more >>closed/file'
+    refused sh -c ': >closed/file'
+    refused perl -e 'truncate "closed/file", 0 or die'
+    cp closed/file closed/copy
+    grep -q private closed/copy
+    chmod u+w closed/file
     [ -w closed/file ]
     echo more >>closed/file
     chmod +x closed/file

@@ -397,6 +397,8 @@ pub(crate) fn permissions(node: &Node, may_write: bool) -> &'static str {
         "GCK"
     } else if node.is_folder() {
         "GDNVCK"
+    } else if node.is_write_protected() {
+        "GDNV"
     } else {
         "GDNVW"
     }

@@ -21,7 +21,7 @@ use http_body_util::BodyExt;
 use larder_core::{Error, ErrorKind, MAX_FILE_BYTES, Name, Node, NodeId, Result};
 use larder_drive::{
     Drive, FileReader, FileUpload, FinalizedUpload, UploadReservation, WriteTarget,
-    expect_unchanged, preconditions_if_disconnected,
+    check_overwrite, expect_unchanged, preconditions_if_disconnected,
 };
 use larder_http::{BodyWriter, ReceivedBody, Sink, UserQueue};
 use larder_store::Expect;
@@ -326,6 +326,7 @@ fn plan(
             let (parent, name) = found
                 .entry
                 .ok_or_else(|| Error::denied(call.head.uri.path()))?;
+            check_overwrite(&found.node, &name)?;
             (parent, name, Some(found.node))
         }
         Resolved::Vacant { parent, name } => {

@@ -125,6 +125,18 @@ pub fn preconditions_if_disconnected(location: Location, original: Option<&Node>
     }
 }
 
+/// Checks that an upload may replace the content of `file`, which it reaches as `name`.
+///
+/// # Errors
+/// `Denied` if the file has no write bit.
+pub fn check_overwrite(file: &Node, name: &Name) -> Result<()> {
+    if file.is_write_protected() {
+        let hint = "use another name, delete the file first, or run `chmod +w` on it in a mount";
+        return Err(Error::denied(format!("{name} is read-only")).with_hint(hint));
+    }
+    Ok(())
+}
+
 impl Drive {
     /// Starts an upload.
     pub fn upload(self: &Arc<Self>) -> FileUpload {
@@ -313,7 +325,8 @@ impl FinalizedUpload {
     ///
     /// # Errors
     /// `IsADirectory` if the name refers to a folder; `Conflict` if a precondition no longer holds;
-    /// `Locked`; `NoSpace`. After an error, the old file is unchanged.
+    /// `Denied` if the old file has no write bit; `Locked`; `NoSpace`. After an error, the old file
+    /// is unchanged.
     pub fn publish(
         self,
         actor: &Actor,
@@ -418,6 +431,7 @@ impl FinalizedUpload {
         let mtime = target.mtime.unwrap_or_else(|| self.drive.now());
         let (id, mut ops) = match existing_node {
             Some(node) if node.is_file() => {
+                check_overwrite(node, &target.name)?;
                 let op = Op::SetContent {
                     node: node.id,
                     root: self.root.clone(),

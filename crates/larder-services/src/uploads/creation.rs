@@ -440,8 +440,8 @@ fn too_many_uploads(user: &str, count: usize, example: &Upload) -> Error {
 /// Returns the size of the file that an upload to `path` replaces, or 0 for a new file.
 ///
 /// # Errors
-/// `NotADirectory` if the parent is not a folder; `IsADirectory` if `path` is a folder; catalog
-/// errors.
+/// `NotADirectory` if the parent is not a folder; `IsADirectory` if `path` is a folder; `Denied`
+/// if the file is read-only; catalog errors.
 fn replaced_bytes(drive: &Drive, path: &str) -> Result<u64> {
     // A missing folder is created along with the file.
     let Some((folder, name)) = existing(resolve_location(drive, path))? else {
@@ -452,7 +452,10 @@ fn replaced_bytes(drive: &Drive, path: &str) -> Result<u64> {
             ErrorKind::IsADirectory,
             format!("{name} is a folder"),
         )),
-        Ok(node) => Ok(node.size_bytes()),
+        Ok(node) => {
+            larder_drive::check_overwrite(&node, &name)?;
+            Ok(node.size_bytes())
+        }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
         Err(error) => Err(error),
     }

@@ -212,3 +212,25 @@ fn a_new_writer_does_not_disturb_readers_of_old_content() {
     assert_eq!(world.read_all(reader), b"old");
     world.mount.release(reader).expect("the handle is closed");
 }
+
+#[test]
+fn an_upload_does_not_overwrite_a_file_without_write_bits() {
+    let world = World::new(Backend::Memory);
+    let id = world.put("file", b"old").expect("the content is stored");
+    let chmod = |mode| {
+        let attrs = Attrs {
+            mode: Some(mode),
+            ..Attrs::default()
+        };
+        let changed = world.mount.set_attrs(&world.actor, id, attrs);
+        changed.expect("the mode is changed");
+    };
+
+    chmod(0o555);
+    let error = world.put("file", b"new").expect_err("it is read-only");
+    assert_eq!(error.kind(), ErrorKind::Denied);
+    assert_eq!(world.committed("file").expect("file is committed"), b"old");
+
+    chmod(0o464);
+    world.put("file", b"new").expect("one write bit is enough");
+}
