@@ -78,7 +78,7 @@ impl Mount {
             // away.
             file.live.lock().mark_created();
         }
-        Ok((node, self.table.add(OpenHandle { file, flags })))
+        Ok((node, self.table.add(file, flags)))
     }
 
     /// Opens a file without fetching any content.
@@ -154,7 +154,7 @@ impl Mount {
         let file = self
             .table
             .open(id, files_in_use, || self.load_working_file(id))?;
-        Ok(self.table.add(OpenHandle { file, flags }))
+        Ok(self.table.add(file, flags))
     }
 
     fn load_working_file(&self, id: NodeId) -> Result<Arc<WorkingFile>> {
@@ -206,12 +206,25 @@ impl Mount {
     }
 
     /// Publishes all changes to the file, as on close(2). On return, they are visible to other
-    /// frontends and survive a process crash.
+    /// frontends and survive a process crash. The exception is the first flush of a handle that has
+    /// only truncated its file, which leaves the truncation to the next flush or to the release.
     ///
     /// # Errors
     /// `NoSpace` and other store errors. The changes remain readable, and later calls retry.
     pub fn flush(&self, handle: Handle) -> Result<()> {
         let open = self.table.handle(handle)?;
+
+        // For `command >file`, a shell opens the file, duplicates the descriptor and closes the
+        // original. Publishing now would empty the file for everyone, and leave it empty if the
+        // command's output cannot be stored.
+        let is_first = !open.was_flushed.swap(true, Ordering::Relaxed);
+        if is_first && open.flags.write && open.flags.truncate {
+            let data = open.file.data.lock();
+            if data.size == 0 && data.root.size_bytes > 0 {
+                return Ok(());
+            }
+        }
+
         if open.flags.is_modifying() {
             open.file.commit(Durability::Process)?;
         }

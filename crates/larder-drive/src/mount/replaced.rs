@@ -4,7 +4,6 @@
 //! `separate_file` publishes any further writes to the old content.
 
 use super::data::OpenFileData;
-use super::table::OpenHandle;
 use super::working_file::{OpenFileState, WorkingFile};
 use super::{Handle, Inode, InodeTarget, Inodes, Mount, OpenFlags};
 use crate::{Actor, is_in_tree};
@@ -191,7 +190,7 @@ impl Mount {
             None => self.reopen(inode, node)?,
         };
         self.table.attach(&file);
-        Ok(self.table.add(OpenHandle { file, flags }))
+        Ok(self.table.add(file, flags))
     }
 
     /// Opens content that was replaced and closed after the caller looked up its name.

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// The number of shards, which is more than the number of threads that a mount uses.
 const SHARDS: usize = 32;
@@ -25,6 +25,8 @@ const MAX_CLOSED_FILES: usize = 1024;
 pub(super) struct OpenHandle {
     pub file: Arc<WorkingFile>,
     pub flags: OpenFlags,
+    /// Set once a file descriptor of this handle has been closed.
+    pub was_flushed: AtomicBool,
 }
 
 struct Slot {
@@ -432,7 +434,12 @@ impl OpenFileTable {
     }
 
     /// Creates a handle.
-    pub fn add(&self, open: OpenHandle) -> Handle {
+    pub fn add(&self, file: Arc<WorkingFile>, flags: OpenFlags) -> Handle {
+        let open = OpenHandle {
+            file,
+            flags,
+            was_flushed: AtomicBool::new(false),
+        };
         let number = self.next_handle.fetch_add(1, Ordering::Relaxed);
         self.handles[number as usize % SHARDS]
             .write()

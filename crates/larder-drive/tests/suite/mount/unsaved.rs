@@ -2,7 +2,7 @@
 
 use super::world::{Backend, RDWR, ROOT, World, name};
 use larder_core::{ErrorKind, NodeId};
-use larder_drive::{LocalState, MakeKind, RenameFlags};
+use larder_drive::{LocalState, MakeKind, OpenFlags, RenameFlags};
 use std::sync::atomic::Ordering;
 
 /// More files than a mount keeps for retrying.
@@ -266,4 +266,32 @@ fn discarded_files_stay_listed_as_unsaved() {
     assert_eq!(world.drive.unsaved().list().len(), MANY_FILES);
     let error = world.mount.sync_all().expect_err("the disk is full");
     assert!(error.to_string().contains("/file"), "{error}");
+}
+
+#[test]
+fn a_shell_redirection_on_a_full_disk_does_not_empty_the_file() {
+    let world = world();
+    let id = world.put("file", b"v1").expect("the content is stored");
+    let committed = || world.committed("file").expect("file is committed");
+    let redirect = || {
+        let flags = OpenFlags {
+            truncate: true,
+            ..RDWR
+        };
+        let handle = world.open(id, flags);
+        world.mount.flush(handle).expect("a duplicate is closed");
+        handle
+    };
+
+    set_disk_full(&world, true);
+    let handle = redirect();
+    world.mount.append(handle, b"v2").expect("it is buffered");
+    world.mount.flush(handle).expect_err("the disk is full");
+    world.mount.release(handle).expect_err("the disk is full");
+    assert_eq!(committed(), b"v1");
+
+    // A command without output empties the file.
+    set_disk_full(&world, false);
+    world.mount.flush(redirect()).expect("the file is closed");
+    assert_eq!(committed(), b"");
 }
