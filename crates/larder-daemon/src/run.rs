@@ -220,6 +220,8 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     if let Some(mount) = &plan.mount {
         create_mount(mount, &opened, &mounts, &mut ready)?;
     }
+    // The drive may have been mounted before a crash, even if it is not mounted now.
+    opened.drive.recover_open_files();
 
     // Start after creating the certificate and the first user, so that the first restore point
     // includes them.

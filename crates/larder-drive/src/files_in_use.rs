@@ -11,10 +11,11 @@ type LockProbe = Box<dyn Fn(NodeId) -> bool + Send + Sync>;
 #[derive(Default)]
 pub struct FilesInUse {
     writers: Arc<Mutex<RefCounts<NodeId>>>,
+    unpublished: Arc<Mutex<RefCounts<NodeId>>>,
     lock_probes: RwLock<Vec<LockProbe>>,
 }
 
-/// Marks a file as open for writing until it is dropped.
+/// Marks a file as open for writing, or as having unpublished changes, until it is dropped.
 pub struct WriteGuard {
     node: NodeId,
     writers: Arc<Mutex<RefCounts<NodeId>>>,
@@ -28,6 +29,20 @@ impl FilesInUse {
             node,
             writers: self.writers.clone(),
         }
+    }
+
+    /// Marks `node` as having changes that only its mount can see.
+    pub(crate) fn mark_unpublished(&self, node: NodeId) -> WriteGuard {
+        self.unpublished.lock().add(node);
+        WriteGuard {
+            node,
+            writers: self.unpublished.clone(),
+        }
+    }
+
+    /// Returns the files with unpublished changes, including deleted files.
+    pub(crate) fn unpublished(&self) -> Vec<NodeId> {
+        self.unpublished.lock().keys().copied().collect()
     }
 
     /// Registers a callback that reports whether a process holds a lock on a file. It runs before

@@ -59,7 +59,8 @@ pub(crate) struct View {
 impl View {
     /// Creates the state of a mount of `drive`.
     pub(crate) fn new(drive: Arc<Drive>, options: &FuseOptions) -> Self {
-        let mount = drive.mount();
+        let mut mount = drive.mount();
+        mount.start_autosaving();
         let invalidator = Arc::new(Invalidator::new(mount.number()));
         Self {
             drive,

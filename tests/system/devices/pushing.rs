@@ -7,6 +7,7 @@ pub mod conflicts;
 pub mod deleted_folders;
 pub mod locks;
 pub mod names;
+pub mod open_files;
 pub mod restored;
 pub mod server_full;
 pub mod unmounting;

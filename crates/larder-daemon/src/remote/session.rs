@@ -179,6 +179,9 @@ impl RemoteSession {
         mirror.set_device(&server.device_id)?;
         mirror_cell.get_or_init(|| Arc::downgrade(&mirror));
 
+        // `larder push` has to send these files even if the project is never mounted again.
+        drive.recover_open_files();
+
         let follower = FeedFollower::start(deps.clone())?;
         let pusher = Pusher::start(
             deps.clone(),

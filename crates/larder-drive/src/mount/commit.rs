@@ -209,6 +209,43 @@ impl WorkingFile {
         Ok(())
     }
 
+    /// Like [`WorkingFile::consolidate`], but passes the stored content to `retain`, which must
+    /// protect it from garbage collection. The caller must hold `commit_lock`.
+    pub(super) fn store_privately(
+        &self,
+        retain: impl FnOnce(ManifestRoot) -> Result<()>,
+    ) -> Result<()> {
+        let snapshot = self.snapshot()?;
+        let stored = match self.store_chunks(&snapshot, RemoteContent::Fetch) {
+            Err(error) if is_unreadable_content(&error) => {
+                self.store_chunks(&snapshot, RemoteContent::Minimal)
+            }
+            stored => stored,
+        };
+        let retained = stored.and_then(|manifest| {
+            retain(self.store_manifest(&snapshot, &manifest)?)?;
+            Ok(manifest)
+        });
+        let manifest = retained.inspect_err(|_| self.unfreeze())?;
+
+        let obsolete_bytes = snapshot.layer.staged_bytes() + self.data.lock().obsolete_staged_bytes;
+        let has_newer_changes = self.set_base(&snapshot, manifest);
+        let mut data = self.data.lock();
+        if has_newer_changes {
+            data.obsolete_staged_bytes = obsolete_bytes;
+        }
+
+        // From now on, only the newer changes need a lease. The old lease would keep every
+        // overwritten chunk on the disk until the file is closed.
+        self.wait_for_chunking(&mut data);
+        let lease = self.shared.drive.chunks().lease();
+        for id in data.live.chunks() {
+            lease.protect(id);
+        }
+        data.lease = Some(Arc::new(lease));
+        Ok(())
+    }
+
     /// Returns true if dropping this file would lose no changes.
     pub fn is_saved(&self) -> bool {
         self.data.lock().is_clean() || self.is_removed().unwrap_or(false)
@@ -408,6 +445,7 @@ impl WorkingFile {
                     mtime: snapshot.mtime,
                 };
                 self.publish_separately(&edit, durability)?;
+                self.discard_autosave();
                 return Ok(true);
             }
 
@@ -429,6 +467,7 @@ impl WorkingFile {
             ops.extend(revival);
             ops.extend(deferred);
             ops.push(content);
+            ops.extend(self.remove_autosave_op());
 
             // Locks were checked when the file was opened for writing, and no lock can have been
             // acquired since then.
@@ -436,6 +475,7 @@ impl WorkingFile {
             match commits.commit_unchecked(&actor, Vec::new(), ops, durability) {
                 Ok(committed) => {
                     self.live.lock().mark_published();
+                    *self.autosave_key.lock() = None;
                     if is_revived {
                         // Notify the kernel, which does not expect this name because no process
                         // created it.
@@ -482,6 +522,7 @@ impl WorkingFile {
         data.set_manifest(manifest.clone().into());
         data.frozen = None;
         data.staged_since_recount = 0;
+        data.obsolete_staged_bytes = 0;
 
         if has_newer_changes {
             let size = data.size;
@@ -519,6 +560,8 @@ impl WorkingFile {
         data.root = root;
         if data.is_clean() {
             data.lease = None;
+            data.unpublished = None;
+            data.changed_at = None;
         }
         // `set_base` released the lock on `data`, so another write may have arrived since.
         let has_newer_changes = changed_before_rebase || !data.is_clean();

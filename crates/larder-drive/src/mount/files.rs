@@ -73,7 +73,7 @@ impl Mount {
         if node.draft {
             // Mark the file dirty, so that closing publishes it even if nothing is written.
             let mut data = file.data.lock();
-            data.generation += 1;
+            file.mark_dirty(&mut data);
             // Do this before releasing the lock, because `sync_all` may publish the file right
             // away.
             file.live.lock().mark_created();

@@ -18,6 +18,10 @@ impl Mount {
     /// Returns the first error. The other files are published nevertheless. If changes had to go
     /// into a separate file, the error names that file.
     pub fn final_sync(&self) -> Result<()> {
+        if let Some(autosaver) = &self.autosaver {
+            autosaver.shut_down();
+        }
+
         self.publish_all(|file, cause| {
             if is_unreadable_content(&cause) {
                 save_separately(file, cause)
@@ -43,6 +47,8 @@ fn save_separately(file: &WorkingFile, cause: Error) -> Result<()> {
         Err(error) if error.kind() == ErrorKind::Exists => return Err(cause),
         created => created?.name,
     };
+    file.discard_autosave();
+
     let message =
         format!("changes were saved in \"{name}\", with zeros for content that could not be read");
     Err(Error::new(cause.kind(), message).with_source(cause))

@@ -4,7 +4,8 @@
 //! Within a mount, POSIX semantics apply. Every handle sees every write immediately, and an
 //! unlinked file stays usable until its last handle is closed. Other frontends see only complete,
 //! committed versions. A new version is published on fsync(2) and close(2) ([`Mount::fsync`],
-//! [`Mount::flush`], [`Mount::release`]).
+//! [`Mount::flush`], [`Mount::release`]). Until then, [`Mount::autosave`] protects the changes
+//! against a crash.
 //!
 //! Another frontend may replace a file that is open for reading. Existing handles keep the content
 //! that they opened, and the next open gets the new content under a new [`Inode`]. Replacing a file
@@ -26,6 +27,7 @@
 //! See `docs/design/mounts.md` and `docs/design/sync.md`.
 
 mod attributes;
+mod autosave;
 mod commit;
 mod data;
 mod files;
@@ -223,12 +225,14 @@ pub struct Mount {
     drive: Arc<Drive>,
     shared: Arc<SharedMountState>,
     table: Arc<OpenFileTable>,
+    autosaver: Option<Worker<autosave::Timer>>,
     _subscription: Subscription,
     _worker: Option<Worker<Queue<ChunkJob>>>,
 }
 
 impl Drive {
-    /// Creates a live view. Dropping it loses uncommitted changes: call [`Mount::sync_all`] first.
+    /// Creates a live view, and recovers the files that were open during a crash. Dropping the view
+    /// loses uncommitted changes: call [`Mount::sync_all`] first.
     pub fn mount(self: &Arc<Self>) -> Mount {
         let (worker, queue) = Queue::start(WorkingFile::chunk_on_worker);
         let table = Arc::new(OpenFileTable::new(self));
@@ -280,13 +284,16 @@ impl Drive {
             staging_dir,
             queue,
         });
-        Mount {
+        let mount = Mount {
             drive: self.clone(),
             shared,
             table,
+            autosaver: None,
             _subscription: subscription,
             _worker: worker,
-        }
+        };
+        mount.recover();
+        mount
     }
 }
 

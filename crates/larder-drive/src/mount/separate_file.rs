@@ -189,6 +189,16 @@ impl WorkingFile {
             .find(|copy| copy.nlink > 0 && copy.manifest_root() == Some(base)))
     }
 
+    /// Registers `root` as derived from this file's content. On a server, the unchanged chunks may
+    /// exist only on a host device.
+    pub(super) fn register_derived(&self, root: &ManifestRoot) -> Result<()> {
+        let hosted = self.shared.drive.hosted();
+        hosted.register_derived(root, || {
+            let record = hosted.newest_record(self.id)?;
+            Ok(record.map(|record| record.hosts).unwrap_or_default())
+        })
+    }
+
     /// Creates a sibling file with the same owner and permissions, for content that cannot be
     /// published in this file. Its name is `NAME (label N)`.
     ///
@@ -224,13 +234,7 @@ impl WorkingFile {
         let actor = self.commit_actor();
         let id = catalog.new_id()?;
 
-        // On a server, the unchanged chunks may exist only on a host device, so register the new
-        // content as derived from device-hosted content.
-        let drive = &self.shared.drive;
-        drive.hosted().register_derived(root, || {
-            let record = drive.hosted().newest_record(self.id)?;
-            Ok(record.map(|record| record.hosts).unwrap_or_default())
-        })?;
+        self.register_derived(root)?;
 
         for number in 1..=MAX_NUMBERED_NAMES {
             let name = labeled_name(&name, label, number)?;
@@ -262,7 +266,7 @@ impl WorkingFile {
                 ops.push(conflict.record_op());
             }
 
-            let commits = drive.commits();
+            let commits = self.shared.drive.commits();
             match commits.commit_unchecked(&actor, Vec::new(), ops, durability) {
                 Ok(committed) => {
                     return Ok(SeparateFile {

@@ -51,7 +51,13 @@ impl Slot {
             // Clear any earlier failure to save the file.
             self.file.record_outcome(None);
         }
-        saved && self.handles == 0
+
+        let can_drop = saved && self.handles == 0;
+        if can_drop {
+            // An unlinked file needed its autosave until now, to protect its chunks.
+            self.file.discard_autosave();
+        }
+        can_drop
     }
 }
 
@@ -221,6 +227,27 @@ impl OpenFileTable {
         // content.
         slot.write_guard = None;
         files.detached.push(slot);
+    }
+
+    /// Adds a closed file whose changes still have to be saved. Unless the file is marked as
+    /// replaced, its node must not be open.
+    pub fn add_unsaved(&self, file: Arc<WorkingFile>, write_guard: WriteGuard) {
+        let mut files = self.shard(file.id).lock();
+        let mut slot = Slot {
+            file,
+            handles: 0,
+            writers: 0,
+            write_guard: None,
+        };
+
+        self.unsaved.fetch_add(1, Ordering::Relaxed);
+        if slot.file.replaced.load(Ordering::Acquire) {
+            files.detached.push(slot);
+        } else {
+            slot.write_guard = Some(write_guard);
+            self.count.fetch_add(1, Ordering::SeqCst);
+            files.current.insert(slot.file.id, slot);
+        }
     }
 
     /// Adds a handle to a file whose content was replaced.

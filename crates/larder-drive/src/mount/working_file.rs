@@ -83,6 +83,8 @@ pub(super) struct WorkingFile {
     pub separate_file: Mutex<Option<NodeId>>,
     /// Marks the separate file as open for writing.
     pub separate_file_guard: Mutex<Option<WriteGuard>>,
+    /// The key of this file's autosave, if it may have one.
+    pub autosave_key: Mutex<Option<Vec<u8>>>,
     /// The number of handles that change the file.
     pub writers: AtomicUsize,
     /// The uid that most recently opened the file for writing. History attributes the content to
@@ -134,6 +136,7 @@ impl WorkingFile {
             unlinked_locally: AtomicBool::new(false),
             separate_file: Mutex::default(),
             separate_file_guard: Mutex::default(),
+            autosave_key: Mutex::default(),
             writers: AtomicUsize::new(0),
             retries: AtomicUsize::new(0),
             read_ahead: Mutex::default(),
@@ -173,8 +176,8 @@ impl WorkingFile {
         // A new append stream begins with the file's last chunk, which may have to be fetched.
         let starts_stream =
             data.stream.is_none() && data.size > 0 && at.is_none_or(|at| at == data.size);
-        let consolidates =
-            data.live.len() > MAX_CHANGED_RANGES || data.staged_since_recount > MAX_STAGED_BYTES;
+        let staged_bytes = data.staged_since_recount.max(data.obsolete_staged_bytes);
+        let consolidates = data.live.len() > MAX_CHANGED_RANGES || staged_bytes > MAX_STAGED_BYTES;
         lacks_pages || starts_stream || consolidates
     }
 
@@ -445,13 +448,28 @@ impl WorkingFile {
             data.resize(size)?;
         }
         self.record_change(&mut data);
+        if size == 0 {
+            data.emptied_generation = data.generation;
+        }
         Ok(())
+    }
+
+    /// Records that the file has something to publish.
+    pub fn mark_dirty(&self, data: &mut OpenFileData) {
+        let drive = &self.shared.drive;
+        data.generation += 1;
+        if data.changed_at.is_none() {
+            data.changed_at = Some(drive.clock().monotonic());
+        }
+        if data.unpublished.is_none() {
+            data.unpublished = Some(drive.files_in_use().mark_unpublished(self.id));
+        }
     }
 
     /// Records a change to the data. Call this before releasing the lock, so that a commit that
     /// finishes later sees that more changes exist.
     pub fn record_change(&self, data: &mut OpenFileData) {
-        data.generation += 1;
+        self.mark_dirty(data);
         self.live.lock().record_write(
             data.size,
             data.size - data.hole_bytes,

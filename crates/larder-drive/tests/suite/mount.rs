@@ -1,6 +1,7 @@
 //! Tests the live view of a drive: files, names and concurrent use.
 
 mod acl;
+mod autosave;
 mod closing;
 mod commits;
 mod device;

@@ -114,8 +114,9 @@ pub struct NewNode {
     /// Last change of content; `None` takes the time of the commit.
     pub mtime: Option<Timestamp>,
     /// Hides the node from other frontends. A draft is removed at the next startup unless
-    /// [`Op::SetContent`] has published it. A draft folder is not linked under its name yet, so
-    /// even mounts do not show the folder or its contents until [`Op::Link`] publishes it.
+    /// [`Op::SetContent`] has published it, or it is in [`RecordTable::Autosaves`]. A draft folder
+    /// is not linked under its name yet, so even mounts do not show the folder or its contents
+    /// until [`Op::Link`] publishes it.
     pub draft: bool,
 }
 

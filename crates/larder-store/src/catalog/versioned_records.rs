@@ -60,6 +60,9 @@ pub enum RecordTable {
     Passkeys = 17,
     /// Web UI preferences, by user name.
     Preferences = 18,
+    /// The unpublished content of a mount's open files. A key starts with the node id, as 8
+    /// big-endian bytes. A draft that has such a record survives a restart.
+    Autosaves = 19,
 }
 
 impl RecordTable {

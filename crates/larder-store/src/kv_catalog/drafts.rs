@@ -7,7 +7,9 @@
 
 use super::txn::Txn;
 use super::{KvCatalog, PAGE_SIZE, keys};
-use crate::catalog::{Catalog, CatalogChange, Commit, Deleted, Durability, OldVersion, Op, Unlink};
+use crate::catalog::{
+    Catalog, CatalogChange, Commit, Deleted, Durability, OldVersion, Op, RecordTable, Unlink,
+};
 use crate::kv::Kv;
 use larder_core::{
     Error, Location, ManifestRoot, Name, Node, NodeContent, NodeId, Result, Timestamp, name,
@@ -19,22 +21,34 @@ use std::collections::HashSet;
 /// Other drafts have an empty value.
 const WAS_LINKED: &[u8] = b"n";
 
-/// Removes drafts left behind by a crash. On a device this does nothing, because drafts are kept
-/// until the device starts a session.
+/// Returns the key prefix of a file's autosaves.
+fn autosaves_prefix(id: NodeId) -> Vec<u8> {
+    keys::versioned_record(RecordTable::Autosaves, &id.0.to_be_bytes())
+}
+
+/// Removes drafts left behind by a crash, unless they have an autosave. On a device this does
+/// nothing, because drafts are kept until the device starts a session.
 pub(super) fn drop_drafts(catalog: &KvCatalog, at: Timestamp) -> Result<()> {
     if super::is_mirror(&*catalog.kv)? {
         return Ok(());
     }
 
+    let mut after: Option<Vec<u8>> = None;
     loop {
-        let drafts = catalog.kv.scan(keys::DRAFTS, None, PAGE_SIZE)?;
-        if drafts.is_empty() {
+        let drafts = catalog.kv.scan(keys::DRAFTS, after.as_deref(), PAGE_SIZE)?;
+        let Some((last, _)) = drafts.last() else {
             return Ok(());
-        }
+        };
+        after = Some(last.clone());
 
         let mut ops = Vec::new();
         for (key, _) in &drafts {
             let node = catalog.node(keys::decode_id(&key[keys::DRAFTS.len()..])?)?;
+            let autosaves = catalog.kv.scan(&autosaves_prefix(node.id), None, 1)?;
+            if !autosaves.is_empty() {
+                continue;
+            }
+
             if node.is_folder() {
                 ops.push(Op::Discard { node: node.id });
             } else if let Some(name) = node.name {
@@ -68,6 +82,11 @@ pub(crate) fn is_purge_mark(key: &[u8], value: &[u8]) -> bool {
 }
 
 impl Txn<'_> {
+    /// Returns true if a file has a record in [`RecordTable::Autosaves`].
+    pub fn has_autosave(&self, id: NodeId) -> Result<bool> {
+        Ok(!self.keys_with_prefix(&autosaves_prefix(id), 1)?.is_empty())
+    }
+
     /// Turns a folder into a draft by unlinking its name. The history of the name is kept.
     pub(super) fn conceal(&mut self, id: NodeId) -> Result<()> {
         let mut node = self.node(id)?;

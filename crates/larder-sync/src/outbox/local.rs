@@ -370,7 +370,7 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
     Ok(true)
 }
 
-/// Starts a session, and then removes any drafts left by a crash.
+/// Starts a session, and then removes any drafts left by a crash, unless they have an autosave.
 ///
 /// All existing entries count as sent, because a device restored from a backup has no record of
 /// what it sent afterward. The removals use operation ids from the new session, because the next
@@ -387,7 +387,13 @@ pub(crate) fn start_session(txn: &mut Txn<'_>, session_id: u64) -> Result<()> {
     );
 
     // On a device, only files can be drafts.
-    for Node { parent, name, .. } in txn.drafts()? {
+    for Node {
+        id, parent, name, ..
+    } in txn.drafts()?
+    {
+        if txn.has_autosave(id)? {
+            continue;
+        }
         let name = name.ok_or_else(|| Error::corrupt("draft without a name"))?;
         apply(
             txn,

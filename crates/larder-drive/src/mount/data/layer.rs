@@ -2,6 +2,7 @@
 //! storage.
 
 pub(in crate::mount) use crate::fragment::{BackingStore, Fragment};
+use larder_core::ChunkId;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -29,6 +30,14 @@ impl Layer {
             .filter(|(_, backing)| *backing == BackingStore::Staged)
             .map(|(len, _)| len)
             .sum()
+    }
+
+    /// Returns the chunks that the ranges refer to.
+    pub fn chunks(&self) -> impl Iterator<Item = &ChunkId> {
+        self.runs.values().filter_map(|(_, backing)| match backing {
+            BackingStore::Chunk { id, .. } => Some(id),
+            _ => None,
+        })
     }
 
     /// Removes everything from `from` to `to`.
@@ -164,7 +173,6 @@ impl Layer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_core::ChunkId;
 
     fn runs(layer: &Layer, to: u64) -> Vec<(u64, u64, Option<BackingStore>)> {
         let mut visited = Vec::new();

@@ -5,6 +5,7 @@ pub(super) mod layer;
 
 use super::staging::Staging;
 use super::stream::{AppendStream, Block, ChunkList};
+use crate::WriteGuard;
 use crate::drive::temp_file::StagingDir;
 use larder_core::{
     Error, ErrorKind, LazyManifest, MINUTE_NS, ManifestEntry, ManifestRoot, MemoryBudget,
@@ -14,6 +15,7 @@ use larder_store::Lease;
 use layer::{BackingStore, Fragment, Layer};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A stored version of the file. Bytes at or after the offset `limit` have since been cut off by
 /// truncation.
@@ -133,12 +135,23 @@ pub(super) struct OpenFileData {
     pub staging: Staging,
     /// The number of bytes staged since the staged bytes in `live` were last counted.
     pub staged_since_recount: u64,
-    /// Protects chunks that no commit refers to yet.
+    /// The number of staged bytes that autosaves have stored, but could not free because the file
+    /// was being written.
+    pub obsolete_staged_bytes: u64,
+    /// Protects chunks that neither a commit nor an autosave refers to yet.
     pub lease: Option<Arc<Lease>>,
     /// Increases with every change.
     pub generation: u64,
     /// The generation that is committed.
     pub committed_generation: u64,
+    /// The generation in which the file was last truncated to zero.
+    pub emptied_generation: u64,
+    /// Lists the file as having unpublished changes.
+    pub unpublished: Option<WriteGuard>,
+    /// The monotonic time of the oldest change that a crash would lose.
+    pub changed_at: Option<Duration>,
+    /// How long the last autosave took.
+    pub autosave_duration: Duration,
     /// The time at which an fsync published the committed version; `None` if a writer has closed
     /// the file since.
     pub interim_since: Option<Timestamp>,
@@ -169,9 +182,14 @@ impl OpenFileData {
             stream: None,
             staging,
             staged_since_recount: 0,
+            obsolete_staged_bytes: 0,
             lease: None,
             generation: 0,
             committed_generation: 0,
+            emptied_generation: 0,
+            unpublished: None,
+            changed_at: None,
+            autosave_duration: Duration::ZERO,
             interim_since: None,
             min_size: 0,
             budget,
@@ -180,6 +198,11 @@ impl OpenFileData {
 
     pub fn is_clean(&self) -> bool {
         self.generation == self.committed_generation && self.frozen.is_none()
+    }
+
+    /// Returns true if the uncommitted changes discard all of the committed content.
+    pub fn is_rewritten(&self) -> bool {
+        self.emptied_generation > self.committed_generation && self.root.size_bytes > 0
     }
 
     /// Returns the base version. Its manifest contains only the pages that have already been
@@ -321,6 +344,9 @@ impl OpenFileData {
     /// Returns true if more than `max` bytes are staged. To amortize the cost, recounts only after
     /// another `max` bytes have been staged.
     pub fn exceeds_staged_limit(&mut self, max: u64) -> bool {
+        if self.obsolete_staged_bytes > max {
+            return true;
+        }
         if self.staged_since_recount <= max {
             return false;
         }

@@ -32,8 +32,9 @@ pub struct Device {
     pub faults: Faults,
     /// A user of the mount.
     pub actor: Actor,
-    deps: SyncDeps,
-    clock: Clock,
+    pub deps: SyncDeps,
+    pub clock: Clock,
+    kv: Arc<MemoryKv>,
     uploader: Mutex<(Uploader, Instant)>,
 }
 
@@ -51,17 +52,33 @@ fn random(bytes: &mut [u8]) {
 impl Device {
     /// Creates a device connected to an empty server.
     pub fn new() -> Arc<Self> {
-        let server = Server::new();
+        Self::start(Server::new(), Arc::default(), Arc::default(), 1)
+    }
+
+    /// Starts the device again, as after a crash.
+    pub fn restart(self: Arc<Self>) -> Arc<Self> {
+        Self::start(self.server.clone(), self.kv.clone(), self.chunks.clone(), 2)
+    }
+
+    fn start(
+        server: Arc<Server>,
+        kv: Arc<MemoryKv>,
+        chunks: Arc<HookedChunks>,
+        session_id: u64,
+    ) -> Arc<Self> {
         let clock = Clock::manual(Timestamp(1));
         let origin: Arc<dyn Origin> = server.clone();
-        let catalog =
-            KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
+        let catalog = KvCatalog::open(kv.clone(), clock.now(), (0, 0)).expect("catalog opens");
         let faults = Faults::default();
         let catalog = Faulty::new(catalog, faults.clone());
-        let mirror = Mirror::open(Arc::new(catalog), origin.clone(), || Timestamp(1), 1)
-            .expect("mirror opens");
+        let mirror = Mirror::open(
+            Arc::new(catalog),
+            origin.clone(),
+            || Timestamp(1),
+            session_id,
+        )
+        .expect("mirror opens");
         let mirror = Arc::new(mirror);
-        let chunks = Arc::<HookedChunks>::default();
         let deps = DriveDeps {
             chunks: chunks.clone(),
             catalog: mirror.clone(),
@@ -98,6 +115,7 @@ impl Device {
             actor,
             deps,
             clock,
+            kv,
             uploader,
         })
     }
