@@ -78,7 +78,9 @@ fn format_event(event: &DriveEvent) -> String {
             } = &**fetch;
             ("fetch", format!("{path}: {}, {percent} %", state.as_str()))
         }
-        DriveEvent::Push(PushEvent { changes: 0, .. }) => ("push", "all changes sent".to_owned()),
+        DriveEvent::Push(PushEvent { changes: 0, .. }) => {
+            ("push", "all saved changes sent".to_owned())
+        }
         DriveEvent::Push(PushEvent { changes, error, .. }) => {
             let changes = count(*changes, "change");
             let reason = prefixed(": ", error.as_ref());

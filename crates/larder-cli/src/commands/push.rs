@@ -95,9 +95,12 @@ impl PushArgs {
         context.show(&json!(combined), |response: PushResponse| {
             format_response(&response, context.options.verbose)
         })?;
+
+        // Waiting for open files would not help, because a database or a log stays open for days.
+        let has_skipped_files = self.wait && !combined.unsent.being_written.is_empty();
         let needs_user =
             combined.held.is_some() || combined.unsent.project_gone || stranded_changes > 0;
-        Ok(if needs_user {
+        Ok(if needs_user || has_skipped_files {
             ExitCode::FAILURE
         } else {
             ExitCode::SUCCESS
@@ -193,6 +196,7 @@ fn merge(first: PushResponse, second: PushResponse) -> PushResponse {
         held,
         unsent: UnsentChanges {
             changes: a.changes + b.changes,
+            being_written: [a.being_written, b.being_written].concat(),
             error: a.error.or(b.error),
             sent_bytes: a.sent_bytes + b.sent_bytes,
             rejected: a.rejected + b.rejected,
@@ -244,6 +248,7 @@ fn format_response(response: &PushResponse, verbose: bool) -> String {
 pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
     let UnsentChanges {
         changes,
+        being_written,
         error,
         sent_bytes,
         rejected,
@@ -263,6 +268,10 @@ pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
              files out of the mount",
         );
     }
+    let open_files = being_written
+        .iter()
+        .map(|path| format!("{path}: will be sent when the application closes it"));
+    fields.add_each("Still open", open_files);
     if *conflicts > 0 {
         let conflicts = count(*conflicts, "conflict");
         let description =

@@ -30,6 +30,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long `larder push` keeps sending the changes of a mount whose process has died. The command
 /// holds the data directory's lock during that time, so the project cannot be mounted again.
 const STANDALONE_PUSH_TIMEOUT: Duration = Duration::from_secs(600);
+/// Maximum number of paths in [`UnsentChanges::being_written`].
+const MAX_OPEN_FILES_LISTED: usize = 20;
 /// The status label for a file that could not be stored.
 const NOT_STORED: &str = "Not stored";
 
@@ -140,6 +142,9 @@ pub struct ServerResponse {
 pub struct UnsentChanges {
     /// Number of unsent changes.
     pub changes: u64,
+    /// The first few files with data that cannot be sent until an application closes them. They do
+    /// not count as `changes`.
+    pub being_written: Vec<String>,
     /// Why the changes cannot currently be sent, if there is a problem.
     pub error: Option<String>,
     /// Bytes sent since the process started.
@@ -159,7 +164,7 @@ pub struct UnsentChanges {
 impl UnsentChanges {
     /// Returns true if the server has all changes.
     pub fn is_all_sent(&self) -> bool {
-        self.changes == 0 && !self.project_gone
+        self.changes == 0 && self.being_written.is_empty() && !self.project_gone
     }
 }
 
@@ -366,13 +371,32 @@ impl RequestHandler {
         (!lines.is_empty()).then_some(lines)
     }
 
+    /// Returns the paths of the open files with unpublished changes.
+    fn being_written(&self) -> Result<Vec<String>> {
+        let drive = self.drive();
+        let mut files = drive.unpublished_files()?;
+        files.retain(|id| !drive.unsaved().contains(*id));
+        files.sort_unstable();
+        files.truncate(MAX_OPEN_FILES_LISTED);
+
+        let paths = files.into_iter().map(|id| match drive.path_of(id) {
+            Ok(path) => path.to_string(),
+            Err(_) => format!("file {id}"),
+        });
+        Ok(paths.collect())
+    }
+
     fn unsent(&self) -> Result<Option<UnsentChanges>> {
         let Some(session) = self.opened().remote_session() else {
             return Ok(None);
         };
+
+        // Read the open files first, because closing a file moves its changes to the outbox.
+        let being_written = self.being_written()?;
         let status = session.pusher.status()?;
         Ok(Some(UnsentChanges {
             changes: status.entries,
+            being_written,
             error: status.stall_reason,
             sent_bytes: status.sent_bytes,
             rejected: status.resolved,

@@ -176,11 +176,11 @@ impl RemoteSession {
             recovery_folder,
         );
 
+        // `larder push` has to send these files even if the project is never mounted again. Queue
+        // them first, so that they are held too if the device has logged in again.
+        drive.recover_open_files();
         mirror.set_device(&server.device_id)?;
         mirror_cell.get_or_init(|| Arc::downgrade(&mirror));
-
-        // `larder push` has to send these files even if the project is never mounted again.
-        drive.recover_open_files();
 
         let follower = FeedFollower::start(deps.clone())?;
         let pusher = Pusher::start(

@@ -2,7 +2,7 @@
 //! content.
 
 use crate::{Drive, LocalState};
-use larder_core::{Error, ErrorKind, Node, NodeId, Result};
+use larder_core::{Error, ErrorKind, Node, NodeId, Result, existing};
 
 impl Drive {
     /// Returns true if this device's outbox contains changes to the node.
@@ -36,12 +36,36 @@ impl Drive {
         }
     }
 
+    /// Returns the files with changes that only a mount can see, usually because an application has
+    /// not closed them yet. On a device, these changes are not in the outbox.
+    pub fn unpublished_files(&self) -> Result<Vec<NodeId>> {
+        let mut files = Vec::new();
+        for id in self.files_in_use().unpublished() {
+            // The changes to a file that was deleted locally are never published.
+            let has_name = existing(self.catalog().node(id))?.is_some_and(|node| node.nlink > 0);
+            if has_name || self.is_removed_on_server(id)? {
+                files.push(id);
+            }
+        }
+        Ok(files)
+    }
+
+    /// Returns true if `node` shows unpublished writes. A mount returns such a node with the live
+    /// size, but without extents.
+    fn has_live_content(&self, node: &Node) -> bool {
+        match node.manifest_root() {
+            Some(root) if root.size_bytes > 0 => root.extents.is_empty(),
+            Some(_) => self.files_in_use().unpublished().contains(&node.id),
+            None => false,
+        }
+    }
+
     /// Returns the state of `node` and the percentage of its bytes that are local, rounded down.
     pub fn local_state(&self, node: &Node) -> Result<(LocalState, u64)> {
         if self.unsaved().contains(node.id) {
             return Ok((LocalState::NotStored, 100));
         }
-        if node.draft {
+        if node.draft || self.has_live_content(node) {
             return Ok((LocalState::BeingWritten, 100));
         }
         if self.contents().fetcher().is_none() {

@@ -20,7 +20,7 @@ pub(crate) const PAGE_BYTES: u32 = (PAGE_EXTENTS * EXTENT_BYTES) as u32;
 /// stored and uploaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalState {
-    /// A draft: created and never committed.
+    /// Created or changed in a mount, and not closed or synced since.
     BeingWritten,
     /// Written data could not be stored, and will be lost on unmount.
     NotStored,

@@ -59,3 +59,28 @@ fn a_recording_survives_a_crash() {
     assert!(world.get("film") == film);
     world.shut_down(vec![device]);
 }
+
+#[test]
+fn status_and_push_name_a_file_with_unsent_writes() {
+    let Some(world) = World::new() else { return };
+    let device = world.device();
+    device.write("log", b"old");
+    device.push();
+    let mut recorder = record(&device, "log", b"new");
+
+    let mount = device.env.mount_point().display().to_string();
+    for (command, code) in [(&["status"][..], 0), (&["push", &mount, "--wait"], 1)] {
+        let output = device.env.run(command, 60);
+        let text = &output.stdout;
+        assert!(output.code() == code && text.contains("/log: "), "{output}");
+        assert!(
+            !text.contains("all sent") && !text.contains("All changes"),
+            "{output}"
+        );
+    }
+
+    recorder.wait().expect("tee exits");
+    device.push();
+    assert_eq!(world.get("log"), b"oldnew");
+    world.shut_down(vec![device]);
+}

@@ -295,3 +295,26 @@ fn a_shell_redirection_on_a_full_disk_does_not_empty_the_file() {
     world.mount.flush(redirect()).expect("the file is closed");
     assert_eq!(committed(), b"");
 }
+
+#[test]
+fn an_open_file_is_listed_while_it_has_changes_to_publish() {
+    let world = world();
+    let id = world.put("log", b"old").expect("the content is stored");
+    let handle = world.open(id, RDWR);
+    let listed = || world.drive.unpublished_files().expect("files are listed");
+    let state = || {
+        let node = world.mount.node(id).expect("node exists");
+        world.drive.local_state(&node).expect("state is known").0
+    };
+    assert_eq!((listed(), state()), (vec![], LocalState::Available));
+
+    world.mount.append(handle, b"new").expect("it is written");
+    assert_eq!((listed(), state()), (vec![id], LocalState::BeingWritten));
+    world.mount.fsync(handle).expect("the file is published");
+    assert_eq!((listed(), state()), (vec![], LocalState::Available));
+
+    world.mount.append(handle, b"new").expect("it is written");
+    let removed = world.mount.unlink(&world.actor, ROOT, &name("log"));
+    removed.expect("the name is removed");
+    assert_eq!(listed(), []);
+}
