@@ -44,6 +44,19 @@ impl QueuedEntry {
     /// Returns the net number of bytes the entry allocates, or `None` if it overwrites content of
     /// unknown size.
     pub fn growth_bytes(&self) -> Option<u64> {
+        let (old_bytes, new_bytes) = self.old_and_new_bytes()?;
+        Some(new_bytes.saturating_sub(old_bytes))
+    }
+
+    /// Like [`QueuedEntry::growth_bytes`], but negative if the entry frees space, and 0 if the
+    /// growth is unknown.
+    pub fn signed_growth_bytes(&self) -> i64 {
+        let (old_bytes, new_bytes) = self.old_and_new_bytes().unwrap_or_default();
+        let new_bytes = i64::try_from(new_bytes).unwrap_or(i64::MAX);
+        new_bytes.saturating_sub_unsigned(old_bytes)
+    }
+
+    fn old_and_new_bytes(&self) -> Option<(u64, u64)> {
         let mut new_bytes = 0_u64;
         let mut old_bytes = 0_u64;
         for step in &self.steps {
@@ -69,7 +82,7 @@ impl QueuedEntry {
             new_bytes = new_bytes.saturating_add(new.map_or(0, |root| root.allocated_bytes));
             old_bytes = old_bytes.saturating_add(old.map_or(0, |root| root.allocated_bytes));
         }
-        Some(new_bytes.saturating_sub(old_bytes))
+        Some((old_bytes, new_bytes))
     }
 }
 

@@ -268,7 +268,7 @@ impl FollowTask {
 
 /// Applies all pending changes from the server. Commits made before an error are kept.
 pub fn catch_up(deps: &SyncDeps) -> Result<()> {
-    let SyncDeps { drive, mirror, .. } = deps;
+    let mirror = &deps.mirror;
     loop {
         match mirror.follow(CHANGES_PER_COMMIT) {
             Ok((_, more)) if more => {}
@@ -276,7 +276,6 @@ pub fn catch_up(deps: &SyncDeps) -> Result<()> {
                 // The mirror is up to date, so any recovery is over. The arm below clears this flag
                 // too, but a concurrent request may have set it again since then.
                 mirror.is_recovering.store(false, Ordering::Relaxed);
-                drive.quota().set_server_space(mirror.space());
                 return Ok(());
             }
             // The feed cannot continue from the mirror's cursor, or the server has lost changes.

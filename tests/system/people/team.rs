@@ -342,7 +342,7 @@ fn mount_becomes_read_only_when_its_user_is_demoted() {
 }
 
 #[test]
-fn df_on_a_device_shows_the_project_quota() {
+fn a_device_shows_and_enforces_the_project_quota() {
     if let Some(reason) = missing_requirement(true, &["fusermount3"]) {
         return skip(&reason);
     }
@@ -365,6 +365,24 @@ fn df_on_a_device_shows_the_project_quota() {
     fs::write(device.mount_point().join("g"), vec![2_u8; 2 * MIB as usize])
         .expect("the file is written");
     assert!(eventually(|| shown() == [10, 7]), "{:?}", shown());
+
+    // Unsent files count too, and `mv` keeps a source that does not fit.
+    device.run(&["pause", "--up"], TIMEOUT_S).ok();
+    let film = vec![3_u8; 4 * MIB as usize];
+    fs::write(device.mount_point().join("h"), &film).expect("the file is written");
+    assert_eq!(shown(), [10, 3]);
+    let source = device.path("film");
+    fs::write(&source, &film).expect("the file is written");
+    let move_film = || {
+        let mut mv = std::process::Command::new("mv");
+        mv.arg(&source).arg(device.mount_point()).env("LC_ALL", "C");
+        String::from_utf8_lossy(&mv.output().expect("mv runs").stderr).into_owned()
+    };
+    assert!(move_film().contains("uota exceeded") && source.exists());
+
+    let larger = json!({ "quota": 20 * MIB }).to_string();
+    owner.ok("PATCH", "/api/projects/photos", &[JSON], larger.as_bytes());
+    assert_eq!(move_film(), "");
     mounted.stop();
     server.stop();
     device.assert_no_panic();
@@ -569,7 +587,7 @@ fn device_does_not_upload_a_large_file_over_quota() {
     }
     let env = TestEnv::new();
     let server = env.start();
-    let photos = json!({ "name": "photos", "quota": 10 * MIB }).to_string();
+    let photos = json!({ "name": "photos" }).to_string();
     server
         .client()
         .ok("POST", "/api/projects", &[JSON], photos.as_bytes());
@@ -578,7 +596,13 @@ fn device_does_not_upload_a_large_file_over_quota() {
     let mounted = mount(&device, server.address(), "photos");
     let point = device.mount_point();
     let film = Random::seeded().bytes(20 * MIB as usize);
-    fs::write(point.join("film"), film).expect("the device has room");
+    device.run(&["pause", "--up"], TIMEOUT_S).ok();
+    fs::write(point.join("film"), film).expect("there is no quota yet");
+    let quota = json!({ "quota": 10 * MIB }).to_string();
+    server
+        .client()
+        .ok("PATCH", "/api/projects/photos", &[JSON], quota.as_bytes());
+    device.run(&["resume", "--up"], TIMEOUT_S).ok();
 
     let mount_point = point.display().to_string();
     let state = || device.json(&["push", &mount_point], TIMEOUT_S);

@@ -4,17 +4,19 @@
 //! immediately. Excluding them may require a scan of all files. Only writes wait for that scan, and
 //! only if they would otherwise be rejected.
 
+mod mirrored;
 mod reservations;
 
+pub(crate) use mirrored::OpenFileGrowth;
 pub use reservations::UploadReservation;
 
 use super::file_counter::FileCounter;
-use crate::DriveDeps;
+use crate::{Clock, DriveDeps};
 use larder_core::{Error, ErrorKind, ErrorParams, Result};
 use larder_device_proto::QuotaSpace;
 use larder_store::catalog::{Counts, SizeEstimate};
 use larder_store::{Catalog, ChunkStore, Commit, Committed, Expect, Op};
-use parking_lot::Mutex;
+use mirrored::MirroredQuota;
 use reservations::UnfinishedUploads;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -85,12 +87,12 @@ pub trait SharedQuota: Send + Sync {
 pub struct Quota {
     catalog: Arc<dyn Catalog>,
     chunks: Arc<dyn ChunkStore>,
+    clock: Clock,
     own_limit: AtomicU64,
     shared: Option<Arc<dyn SharedQuota>>,
-    /// `None` on a device, which has no quota.
+    /// `None` on a device, which has no quota of its own.
     file_counter: Option<Arc<FileCounter>>,
-    /// On a device, the quota usage of the mirrored project, if it has a quota.
-    server_space: Mutex<Option<QuotaSpace>>,
+    mirrored: MirroredQuota,
     unfinished: UnfinishedUploads,
 }
 
@@ -103,10 +105,11 @@ impl Quota {
         Self {
             catalog: deps.catalog.clone(),
             chunks: deps.chunks.clone(),
+            clock: deps.clock.clone(),
             own_limit: AtomicU64::new(NO_QUOTA),
             shared,
             file_counter,
-            server_space: Mutex::default(),
+            mirrored: MirroredQuota::default(),
             unfinished: UnfinishedUploads::default(),
         }
     }
@@ -133,7 +136,7 @@ impl Quota {
     /// Returns true if [`Usage::used_bytes`] includes deleted files that are still in the history.
     /// Excluding them requires a full scan, which is only worthwhile if there is a quota.
     pub fn counts_deleted(&self) -> bool {
-        self.server_space.lock().is_none() && !self.may_limit()
+        !self.is_mirrored() && !self.may_limit()
     }
 
     /// Returns the effective size limit in bytes, or [`NO_QUOTA`]. Can take minutes (see
@@ -169,17 +172,11 @@ impl Quota {
         Ok(used_bytes)
     }
 
-    /// Sets the quota usage that the server reported for the mirrored project. `None` means no
-    /// quota.
-    pub fn set_server_space(&self, space: Option<QuotaSpace>) {
-        *self.server_space.lock() = space;
-    }
-
     /// Returns the used and available space under the quotas that `audience` may see, or `None` if
-    /// no such quota applies. On a device, these are the numbers from the server. Deleted files
+    /// no such quota applies. On a device, the numbers include unsent changes. Deleted files
     /// count as used until the background count has finished: see [`Quota::estimated_used_bytes`].
     pub fn space(&self, audience: Audience) -> Result<Option<QuotaSpace>> {
-        if let Some(space) = *self.server_space.lock() {
+        if let Some(space) = self.expected_space()? {
             return Ok(Some(space));
         }
         let limit = self.size_limit_lower_bound(audience)?;

@@ -159,13 +159,14 @@ impl WorkingFile {
         let snapshot = self.snapshot()?;
         let published = self.store_chunks(&snapshot, remote).and_then(|manifest| {
             let root = self.store_manifest(&snapshot, &manifest)?;
+            let publishing = self.shared.publications.read();
             let exists = self.publish(&snapshot, &root, durability)?;
-            Ok((manifest, root, exists))
+            Ok((manifest, root, exists, publishing))
         });
         if published.is_err() {
             self.unfreeze();
         }
-        let (manifest, root, exists) = published?;
+        let (manifest, root, exists, _publishing) = published?;
         if !exists {
             // The file was removed, so the catalog does not refer to the new chunks. The changes
             // stay uncommitted, and the lease protects their chunks.
@@ -558,6 +559,7 @@ impl WorkingFile {
         let mut data = self.data.lock();
         data.committed_generation = snapshot.generation;
         data.root = root;
+        self.growth.set(data.growth_bytes(0));
         if data.is_clean() {
             data.lease = None;
             data.unpublished = None;

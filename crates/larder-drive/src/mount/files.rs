@@ -190,8 +190,8 @@ impl Mount {
     /// length of `data` only if writing the rest failed.
     ///
     /// # Errors
-    /// `Invalid` for an invalid handle; `TooLarge`; `NoSpace`; store errors, including those from
-    /// storing the data of earlier writes.
+    /// `Invalid` for an invalid handle; `TooLarge`; `NoSpace`; `QuotaExceeded` on a device; store
+    /// errors, including those from storing the data of earlier writes.
     pub fn write(&self, handle: Handle, offset: u64, data: &[u8]) -> Result<usize> {
         self.table.writer(handle)?.file.write(Some(offset), data)
     }

@@ -54,6 +54,7 @@ use larder_core::{MemoryBudget, Result};
 use larder_store::CatalogChange;
 use larder_store::catalog::Attrs;
 pub use live_attrs::Xattr;
+use parking_lot::RwLock;
 pub use read::{PartialRead, StartedRead};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -283,6 +284,7 @@ impl Drive {
             evict_manifests: Box::new(evict_manifests),
             staging_dir,
             queue,
+            publications: RwLock::default(),
         });
         let mount = Mount {
             drive: self.clone(),

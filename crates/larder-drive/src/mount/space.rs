@@ -191,10 +191,8 @@ impl CopyPart {
 impl WorkingFile {
     fn allocate(&self, offset: u64, end: u64, mode: Allocate) -> Result<()> {
         if mode != Allocate::PunchHole {
-            let data = self.lock_all()?;
-            let bytes_past_end = end.saturating_sub(offset.max(data.size));
-            let needed = data.holes_in(offset, end) + bytes_past_end;
-            drop(data);
+            self.check_quota(Some(offset), end - offset)?;
+            let needed = self.lock_all()?.unallocated_in(offset, end);
             // Check without holding the file's lock, because the check may wait for garbage
             // collection.
             self.shared.drive.quota().check_room(needed)?;
@@ -333,13 +331,17 @@ impl WorkingFile {
     /// Makes the range at `offset` reference the content of `fragment`.
     ///
     /// # Errors
-    /// `Unsupported` if the chunk is neither on this device nor in `on_server`.
+    /// `Unsupported` if the chunk is neither on this device nor in `on_server`; `QuotaExceeded`.
     fn insert_reference(
         &self,
         offset: u64,
         fragment: Fragment,
         on_server: &HashSet<ChunkId>,
     ) -> Result<u64> {
+        if fragment.backing != BackingStore::Hole {
+            self.check_quota(Some(offset), fragment.len)?;
+        }
+
         let mut data = self.lock_for_change()?;
         self.wait_for_chunking(&mut data);
 

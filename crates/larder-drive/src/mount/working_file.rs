@@ -1,22 +1,23 @@
 //! The state of an open file. All handles of a node share one `WorkingFile`, so each sees every
 //! write immediately.
 //!
-//! Lock order: `commit_lock`, `publish_lock`, `data`, `live`. The `data` lock is held for memory
-//! copies and page cache calls. It is released to read, split or store chunks, except when there is
-//! no memory for a second stream block.
+//! Lock order: `commit_lock`, `publications`, `publish_lock`, `data`, `live`. The `data` lock is
+//! held for memory copies and page cache calls. It is released to read, split or store chunks,
+//! except when there is no memory for a second stream block.
 
 use super::data::layer::BackingStore;
 use super::data::{OpenFileData, is_unreadable_content};
 use super::live_attrs::LiveAttrs;
 use super::stream::{self, AppendStream, Block, MAX_WRITE_BYTES};
 use super::worker::Queue;
+use crate::drive::quota::OpenFileGrowth;
 use crate::drive::temp_file::StagingDir;
 use crate::{Actor, Drive, SnapshotPin, WriteGuard};
 use larder_core::{Error, ErrorKind, MemoryBudget, Node, NodeId, Result, existing};
 use larder_policy::ReadAhead;
 use larder_policy::tree_prefetch::ReadProgress;
 use larder_store::Lease;
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -34,6 +35,8 @@ const MAX_CHANGED_RANGES: usize = 256 * 1024;
 /// Above this many staged bytes, changes are stored as chunks without waiting for a commit. Bounds
 /// the size of staging files.
 const MAX_STAGED_BYTES: u64 = 1 << 30;
+/// With less quota left than this, one of several concurrent writes may have to ask the server.
+const LOW_QUOTA_BYTES: u64 = 16 * MAX_WRITE_BYTES as u64;
 
 /// The state that all open files of a mount share.
 pub(super) struct SharedMountState {
@@ -49,6 +52,9 @@ pub(super) struct SharedMountState {
     pub evict_manifests: Box<dyn Fn() + Send + Sync>,
     pub staging_dir: StagingDir,
     pub queue: Arc<Queue<ChunkJob>>,
+    /// Held for reading while a file is being published. During that time, the file's growth may be
+    /// counted twice: in the open file and in the outbox.
+    pub publications: RwLock<()>,
 }
 
 /// A block for the worker thread to split into chunks.
@@ -83,6 +89,8 @@ pub(super) struct WorkingFile {
     pub separate_file: Mutex<Option<NodeId>>,
     /// Marks the separate file as open for writing.
     pub separate_file_guard: Mutex<Option<WriteGuard>>,
+    /// Changed only while `data` is locked.
+    pub growth: OpenFileGrowth,
     /// The key of this file's autosave, if it may have one.
     pub autosave_key: Mutex<Option<Vec<u8>>>,
     /// The number of handles that change the file.
@@ -136,6 +144,7 @@ impl WorkingFile {
             unlinked_locally: AtomicBool::new(false),
             separate_file: Mutex::default(),
             separate_file_guard: Mutex::default(),
+            growth: OpenFileGrowth::new(shared.drive.quota().clone()),
             autosave_key: Mutex::default(),
             writers: AtomicUsize::new(0),
             retries: AtomicUsize::new(0),
@@ -165,6 +174,10 @@ impl WorkingFile {
     /// Returns true if a write may have to fetch something or wait for the lock. `at` is the offset
     /// of the write, or `None` for an append.
     pub fn may_wait(&self, at: Option<u64>) -> bool {
+        let quota = self.shared.drive.quota();
+        if self.shared.is_mirror && quota.check_server_room(LOW_QUOTA_BYTES).is_err() {
+            return true;
+        }
         let Some(data) = self.data.try_lock() else {
             return true;
         };
@@ -280,11 +293,39 @@ impl WorkingFile {
             .clone()
     }
 
+    /// On a device, checks that the project's quota has room to fill `len` bytes at offset `at`, or
+    /// at the end of the file if `at` is `None`. The caller must not hold any lock.
+    ///
+    /// # Errors
+    /// `QuotaExceeded`; same as [`WorkingFile::lock_all`].
+    pub fn check_quota(&self, at: Option<u64>, len: u64) -> Result<()> {
+        let quota = self.shared.drive.quota();
+        if !self.shared.is_mirror || quota.check_server_room(len).is_ok() {
+            return Ok(());
+        }
+
+        // Even a full project may overwrite its files.
+        let data = self.lock_all()?;
+        let at = at.unwrap_or(data.size);
+        let added_bytes = data.unallocated_in(at, at.saturating_add(len));
+        let needed = data.growth_bytes(added_bytes) - data.growth_bytes(0);
+        drop(data);
+        if quota.check_server_room(needed).is_ok() {
+            return Ok(());
+        }
+
+        // The server does not announce that a quota was raised, or that another project shrank.
+        quota.refresh_server_space();
+        let _guard = self.shared.publications.write();
+        quota.check_server_room(needed)
+    }
+
     /// Writes `bytes` at offset `at`, or at the end of the file if `at` is `None`. Returns the
     /// number of bytes written.
     ///
     /// # Errors
-    /// `NoSpace`; `TooLarge` beyond [`MAX_FILE_BYTES`]; errors from reading the file's last chunk.
+    /// `NoSpace`; `QuotaExceeded`; `TooLarge` beyond [`MAX_FILE_BYTES`]; errors from reading the
+    /// file's last chunk.
     pub fn write(self: &Arc<Self>, at: Option<u64>, bytes: &[u8]) -> Result<usize> {
         let mut written = 0;
         for part in bytes.chunks(MAX_WRITE_BYTES) {
@@ -303,6 +344,8 @@ impl WorkingFile {
     /// and all others to the staging area. Preparing the stream may release the lock, so each such
     /// step is followed by another round of the loop, which examines the file again.
     fn write_one(self: &Arc<Self>, at: Option<u64>, bytes: &[u8]) -> Result<()> {
+        self.check_quota(at, bytes.len() as u64)?;
+
         let data = &mut self.lock_for_change()?;
         let mut may_start_stream = true;
         loop {
@@ -470,6 +513,7 @@ impl WorkingFile {
     /// finishes later sees that more changes exist.
     pub fn record_change(&self, data: &mut OpenFileData) {
         self.mark_dirty(data);
+        self.growth.set(data.growth_bytes(0));
         self.live.lock().record_write(
             data.size,
             data.size - data.hole_bytes,

@@ -12,6 +12,7 @@ mod handles;
 mod limits;
 mod namespace_model;
 mod other_frontends;
+mod quota;
 mod races;
 mod remote;
 mod removed;

@@ -31,6 +31,15 @@ pub trait Outbox {
     /// `Unavailable` if the server cannot be reached.
     fn server_keeps_history(&self) -> Result<bool>;
 
+    /// Returns by how many bytes the entries will grow the project. Negative if they free space.
+    fn growth_bytes(&self) -> Result<i64>;
+
+    /// Asks the server for the project's quota usage, and passes it to the drive.
+    ///
+    /// # Errors
+    /// `Unavailable` if the server cannot be reached.
+    fn refresh_space(&self) -> Result<()>;
+
     /// Returns true if an outbox entry affects the node.
     fn is_queued(&self, node: NodeId) -> Result<bool>;
 

@@ -9,7 +9,7 @@ use super::single_flight::{FlightGuard, SingleFlight};
 use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::{self, KnownEntries, MirrorStore};
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, existing};
-use larder_device_proto::{FolderPage, Origin, QuotaSpace, RemoteChange, RemoteLock};
+use larder_device_proto::{FolderPage, Origin, RemoteChange, RemoteLock};
 use larder_drive::Drive;
 use larder_store::catalog::record_keys::mirror::CURSOR;
 use larder_store::catalog::{
@@ -80,8 +80,6 @@ pub struct Mirror {
     pub(super) session_id: u64,
     pub(super) on_queued: OnceLock<Box<dyn Fn() + Send + Sync>>,
     on_changed: OnceLock<ChangeListener>,
-    /// The project's quota usage, as of the last feed page.
-    pub(super) space: Mutex<Option<QuotaSpace>>,
     /// The locks of other clients, as of the last time that the feed was read to its end.
     pub(crate) remote_locks: Mutex<Vec<RemoteLock>>,
 }
@@ -119,7 +117,6 @@ impl Mirror {
             session_id,
             on_queued: OnceLock::new(),
             on_changed: OnceLock::new(),
-            space: Mutex::default(),
             remote_locks: Mutex::default(),
         };
 

@@ -13,6 +13,7 @@ use larder_store::catalog::{
     CatalogChange, Durability, HostedContent, Op, Outbox, OutboxStep, RawTable, Replace, Unlink,
 };
 use std::ops::Range;
+use std::sync::Weak;
 use std::sync::atomic::Ordering;
 
 /// Why a held outbox is not sent.
@@ -30,9 +31,12 @@ pub struct MirrorPush {
 }
 
 impl Mirror {
-    /// Returns the project's quota usage, if it has a quota and [`Mirror::follow`] has received it.
-    pub fn space(&self) -> Option<QuotaSpace> {
-        *self.space.lock()
+    /// Passes the project's quota usage to the drive. Callers must hold `server_request_lock`, so
+    /// that a push is not counted both on the server and in the outbox.
+    fn set_space(&self, space: Option<QuotaSpace>) {
+        if let Some(drive) = self.drive.get().and_then(Weak::upgrade) {
+            drive.quota().set_server_space(space);
+        }
     }
 
     /// Returns true if the server no longer has the project, or no longer shows it to this user.
@@ -67,7 +71,7 @@ impl Mirror {
         if let Some(last) = &acknowledged {
             self.check_acknowledged(last, &cursor)?;
         }
-        *self.space.lock() = space;
+        self.set_space(space);
         if !more {
             *self.remote_locks.lock() = locks;
         }
@@ -407,6 +411,11 @@ impl Mirror {
             }
             times.record_accepted(txn, &remote_changes)
         })?;
+        if let Some(drive) = self.drive.get().and_then(Weak::upgrade) {
+            for entry in entries.iter().take(applied) {
+                drive.quota().record_sent(entry.signed_growth_bytes());
+            }
+        }
 
         Ok(MirrorPush {
             applied,
@@ -471,6 +480,16 @@ impl Outbox for Mirror {
 
     fn server_keeps_history(&self) -> Result<bool> {
         Ok(self.origin.project()?.keeps_history)
+    }
+
+    fn growth_bytes(&self) -> Result<i64> {
+        keys::from_json(self.local().record(RawTable::PushState, keys::GROWTH)?)
+    }
+
+    fn refresh_space(&self) -> Result<()> {
+        let _guard = self.server_request_lock.lock();
+        self.set_space(self.origin.changes(&self.cursor()?, 1)?.space);
+        Ok(())
     }
 
     fn is_queued(&self, node: NodeId) -> Result<bool> {

@@ -30,6 +30,8 @@ pub(crate) const ID_RANGE: &[u8] = b"range";
 /// Record key for the feed position after the newest acknowledged changes. The record is kept until
 /// the feed has been read up to there.
 pub(crate) const ACKNOWLEDGED: &[u8] = b"acknowledged";
+/// Record key for the number of bytes by which all entries will grow the project, in JSON.
+pub(crate) const GROWTH: &[u8] = b"growth";
 /// Record key for the progress of reconciliation, in JSON.
 pub(crate) const RECONCILE_PROGRESS: &[u8] = b"comparing";
 /// Record key for the newest `ReconcileMarker`, in JSON.

@@ -119,6 +119,7 @@ pub(super) fn append_as(txn: &mut Txn<'_>, op_id: OpId, steps: Vec<OutboxStep>) 
         queued_at: txn.at(),
         fate: Fate::Undecided,
     };
+    update_growth(txn, number, entry.signed_growth_bytes())?;
     versions::save_with_trailer(txn, &entry, trailer);
 
     state.next_number += 1;
@@ -130,10 +131,16 @@ pub(super) fn append_as(txn: &mut Txn<'_>, op_id: OpId, steps: Vec<OutboxStep>) 
 pub(super) fn dequeue(txn: &mut Txn<'_>, entry: QueuedEntry) -> Result<()> {
     dirty::unmark_all(txn, &entry.steps)?;
     versions::refund(txn, entry.number)?;
+    update_growth(txn, entry.number, 0)?;
     txn.write(keys::entry(entry.number), None);
     let mut state = queue_state(txn)?;
     state.len = state.len.saturating_sub(1);
     save_queue_state(txn, state);
+
+    // Start again from zero, because entries from version 0.1.0 were never added to the total.
+    if state.len == 0 {
+        txn.set_record(RawTable::PushState, keys::GROWTH, None)?;
+    }
     Ok(())
 }
 
@@ -247,9 +254,26 @@ pub(super) fn get_entry(txn: &Txn<'_>, number: u64) -> Result<Option<QueuedEntry
 
 /// Overwrites the entry with the same number, and keeps that entry's trailer.
 pub(super) fn save_entry(txn: &mut Txn<'_>, entry: &QueuedEntry) -> Result<()> {
+    update_growth(txn, entry.number, entry.signed_growth_bytes())?;
     let trailer = versions::trailer(txn, entry.number)?;
     versions::save_with_trailer(txn, entry, trailer);
     Ok(())
+}
+
+/// Updates the total growth of the outbox, before the growth of entry `number` becomes `new_bytes`.
+fn update_growth(txn: &mut Txn<'_>, number: u64, new_bytes: i64) -> Result<()> {
+    let old_bytes = get_entry(txn, number)?.map_or(0, |old| old.signed_growth_bytes());
+    if old_bytes == new_bytes {
+        return Ok(());
+    }
+
+    let total: i64 = keys::from_json(txn.record(RawTable::PushState, keys::GROWTH)?)?;
+    let total = total.saturating_sub(old_bytes).saturating_add(new_bytes);
+    txn.set_record(
+        RawTable::PushState,
+        keys::GROWTH,
+        Some(keys::to_json(&total)),
+    )
 }
 
 pub(super) fn queue_state(txn: &Txn<'_>) -> Result<QueueState> {

@@ -9,7 +9,8 @@ use larder_core::{
 };
 use larder_device_proto::{
     FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, Origin, PushOutcome,
-    PushRejection, RemoteChange, RemoteProject, RulesRecord, SplitProject, TreePage, WaitOutcome,
+    PushRejection, QuotaSpace, RemoteChange, RemoteProject, RulesRecord, SplitProject, TreePage,
+    WaitOutcome,
 };
 use larder_store::catalog::{
     CatalogFeed, Cursor, NewNode, OutboxEntry, OutboxStep, Unlink, splits,
@@ -87,6 +88,8 @@ pub struct Server {
     pub chunk_files: Mutex<HashMap<ChunkId, NodeId>>,
     /// If set, the server stores the chunks that devices upload, and reports all others as missing.
     pub stores_chunks: AtomicBool,
+    /// The quota usage that the feed reports. The server neither updates nor enforces it.
+    pub space: Mutex<Option<QuotaSpace>>,
     /// If set, devices may not create anything.
     pub is_read_only: AtomicBool,
     /// If set, the next push is applied but its response is lost.
@@ -121,6 +124,7 @@ impl Server {
             hosted_files: Mutex::default(),
             chunk_files: Mutex::default(),
             stores_chunks: AtomicBool::new(false),
+            space: Mutex::default(),
             is_read_only: AtomicBool::new(false),
             loses_response: AtomicBool::new(false),
             on_commit: Mutex::default(),
@@ -430,7 +434,7 @@ impl Origin for Server {
             changes: self.current_state(names, nodes)?,
             cursor,
             more,
-            space: None,
+            space: *self.space.lock(),
             locks: Vec::new(),
         })
     }

@@ -200,6 +200,17 @@ impl OpenFileData {
         self.generation == self.committed_generation && self.frozen.is_none()
     }
 
+    /// Returns by how many allocated bytes the file exceeds its committed version, if `added_bytes`
+    /// more are allocated.
+    pub fn growth_bytes(&self, added_bytes: u64) -> u64 {
+        (self.size - self.hole_bytes + added_bytes).saturating_sub(self.root.allocated_bytes)
+    }
+
+    /// Returns the number of bytes from `from` to `to` that are in holes or past the end.
+    pub fn unallocated_in(&self, from: u64, to: u64) -> u64 {
+        self.holes_in(from, to) + to.saturating_sub(from.max(self.size))
+    }
+
     /// Returns true if the uncommitted changes discard all of the committed content.
     pub fn is_rewritten(&self) -> bool {
         self.emptied_generation > self.committed_generation && self.root.size_bytes > 0

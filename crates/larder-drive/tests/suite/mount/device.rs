@@ -32,7 +32,7 @@ pub struct Device {
     pub faults: Faults,
     /// A user of the mount.
     pub actor: Actor,
-    pub deps: SyncDeps,
+    deps: SyncDeps,
     pub clock: Clock,
     kv: Arc<MemoryKv>,
     uploader: Mutex<(Uploader, Instant)>,
