@@ -14,7 +14,7 @@ use larder_client::PeersStatus;
 use larder_core::{
     DrivePath, Error, ErrorKind, Node, NodeId, NodeKind, ProjectNumber, Result, Timestamp,
 };
-use larder_drive::{Audience, LocalState};
+use larder_drive::{Audience, LocalState, is_in_tree};
 use larder_policy::transfer::percent_of;
 use larder_rest_api::describe_space;
 use larder_rest_proto::SpaceUsage;
@@ -97,6 +97,9 @@ pub struct StatusResponse {
     pub peers: Option<PeersStatus>,
     /// Files that could not be stored, with reasons; `None` if there are none.
     pub not_stored: Option<Vec<String>>,
+    /// The files that were open during a crash, and that this process has recovered.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub interrupted: Vec<String>,
     /// A message that lists the log segments that are missing, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing_segments: Option<String>,
@@ -331,6 +334,7 @@ impl RequestHandler {
             shown: self.opened().shown_folders.status(),
             peers: session.and_then(RemoteSession::peers),
             not_stored: self.not_stored(),
+            interrupted: self.interrupted(),
             missing_segments: self.opened().store.missing_segments(),
             backup: BackupResponse::read(self.opened()),
             notify: self.notify_status(),
@@ -369,6 +373,20 @@ impl RequestHandler {
             .map(line)
             .collect();
         (!lines.is_empty()).then_some(lines)
+    }
+
+    /// Returns the paths of the recovered files that still exist.
+    fn interrupted(&self) -> Vec<String> {
+        let drive = self.drive();
+        let mut paths = Vec::new();
+        for id in drive.unsaved().recovered() {
+            if is_in_tree(drive.catalog(), id).unwrap_or(false)
+                && let Ok(path) = drive.path_of(id)
+            {
+                paths.push(path.to_string());
+            }
+        }
+        paths
     }
 
     /// Returns the paths of the open files with unpublished changes.

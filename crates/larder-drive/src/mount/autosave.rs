@@ -47,8 +47,8 @@ struct Autosave {
     /// See [`WorkingFile::replaced`].
     is_replaced: bool,
     separate_file: Option<NodeId>,
-    /// True if the writer discarded the committed content and started over.
-    is_rewritten: bool,
+    /// True if the committed content is unchanged, and the writer has only added to it.
+    is_append: bool,
 }
 
 /// The stop signal of the autosave thread.
@@ -146,11 +146,13 @@ impl Mount {
         *file.autosave_key.lock() = Some(record.key);
         file.load_autosave(&saved, &content)?;
 
-        // Unfinished work never replaces a version that it does not continue.
+        // A device purges its history by itself. On a server, a user deleted the missing file.
         let current = existing(self.drive.catalog().node(id))?;
+        let is_deleted = file.is_removed()? || (current.is_none() && !self.shared.is_mirror);
+        // Unfinished work may extend the current version, but never changes any of its bytes.
         let has_newer_version = current.is_some_and(|node| node.content != saved.node.content);
-        let is_separate = saved.is_rewritten || has_newer_version || self.table.find(id).is_some();
-        if file.is_removed()? || (is_separate && content.size_bytes == 0) {
+        let is_separate = !saved.is_append || has_newer_version || self.table.find(id).is_some();
+        if is_deleted || (is_separate && content.size_bytes == 0) {
             file.discard_autosave();
             return Ok(());
         }
@@ -163,7 +165,9 @@ impl Mount {
         file.commit(Durability::Process)?;
         self.table.drop_saved(id);
 
-        if let Ok(path) = self.drive.path_of(file.commit_target().unwrap_or(id)) {
+        let recovered = file.commit_target().unwrap_or(id);
+        self.drive.unsaved().record_recovery(recovered);
+        if let Ok(path) = self.drive.path_of(recovered) {
             tracing::warn!(%path, "recovered a file that was open during a crash");
         }
         Ok(())
@@ -245,7 +249,7 @@ impl WorkingFile {
             writer_uid: self.writer_uid.load(Ordering::Relaxed),
             is_replaced: self.replaced.load(Ordering::Acquire),
             separate_file,
-            is_rewritten: data.is_rewritten(),
+            is_append: data.changed_from >= data.root.size_bytes,
         };
         drop(live);
         drop(data);
@@ -281,7 +285,7 @@ impl WorkingFile {
         data.rebase(content.clone());
         data.set_manifest(LazyManifest::new(content)?);
         data.root = base;
-        self.record_change(&mut data);
+        self.record_change(&mut data, saved.node.size_bytes());
 
         let now = self.shared.drive.now();
         let mut live = self.live.lock();

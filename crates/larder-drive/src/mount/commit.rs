@@ -354,6 +354,7 @@ impl WorkingFile {
         let layer = Arc::new(std::mem::take(&mut data.live));
         data.frozen = Some(layer.clone());
         data.min_size = data.size;
+        data.live_changed_from = u64::MAX;
         let start = data.stream_start();
         let bytes = match &data.stream {
             Some(stream) => stream.slices(start, data.size).concat(),
@@ -558,6 +559,7 @@ impl WorkingFile {
         let changed_before_rebase = self.set_base(&snapshot, manifest);
         let mut data = self.data.lock();
         data.committed_generation = snapshot.generation;
+        data.changed_from = data.live_changed_from;
         data.root = root;
         self.growth.set(data.growth_bytes(0));
         if data.is_clean() {

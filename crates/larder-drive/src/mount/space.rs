@@ -242,7 +242,9 @@ impl WorkingFile {
                 backing,
             });
         }
-        self.record_change(&mut data);
+        // Allocating leaves the existing bytes as they are.
+        let changed_from = if clears { offset } else { data.size };
+        self.record_change(&mut data, changed_from);
         Ok(())
     }
 
@@ -366,7 +368,7 @@ impl WorkingFile {
             data.resize(offset)?;
         }
         data.overlay(Fragment { offset, ..fragment });
-        self.record_change(&mut data);
+        self.record_change(&mut data, offset);
         Ok(fragment.len)
     }
 }

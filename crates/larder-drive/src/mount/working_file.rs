@@ -384,7 +384,7 @@ impl WorkingFile {
             } else if overflows {
                 self.chunk_full_block(data)?;
             } else if data.write_to_stream(at, bytes)? {
-                self.record_change(data);
+                self.record_change(data, at);
                 if let Some(stream) = &data.stream
                     && stream.is_full()
                     && !stream.is_chunking()
@@ -405,7 +405,7 @@ impl WorkingFile {
 
     fn stage(&self, data: &mut OpenFileData, at: u64, bytes: &[u8]) -> Result<()> {
         data.stage(at, bytes)?;
-        self.record_change(data);
+        self.record_change(data, at);
         Ok(())
     }
 
@@ -490,10 +490,7 @@ impl WorkingFile {
             self.wait_for_chunking(&mut data);
             data.resize(size)?;
         }
-        self.record_change(&mut data);
-        if size == 0 {
-            data.emptied_generation = data.generation;
-        }
+        self.record_change(&mut data, size);
         Ok(())
     }
 
@@ -509,9 +506,11 @@ impl WorkingFile {
         }
     }
 
-    /// Records a change to the data. Call this before releasing the lock, so that a commit that
-    /// finishes later sees that more changes exist.
-    pub fn record_change(&self, data: &mut OpenFileData) {
+    /// Records a change to the data that starts at `offset`. Call this before releasing the lock,
+    /// so that a commit that finishes later sees that more changes exist.
+    pub fn record_change(&self, data: &mut OpenFileData, offset: u64) {
+        data.changed_from = data.changed_from.min(offset);
+        data.live_changed_from = data.live_changed_from.min(offset);
         self.mark_dirty(data);
         self.growth.set(data.growth_bytes(0));
         self.live.lock().record_write(

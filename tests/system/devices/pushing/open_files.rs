@@ -57,6 +57,7 @@ fn a_recording_survives_a_crash() {
     device.mount(&world);
     device.push();
     assert!(world.get("film") == film);
+    assert_eq!(device.env.json(&["status"], 60)["interrupted"][0], "/film");
     world.shut_down(vec![device]);
 }
 

@@ -93,6 +93,11 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
         );
     }
     fields.add_each("Not stored", status.not_stored.iter().flatten());
+    let interrupted = status
+        .interrupted
+        .iter()
+        .map(|path| format!("{path}: was open during a crash; check that it is complete"));
+    fields.add_each("Interrupted", interrupted);
 
     if let Some(published) = &status.published {
         let is_sent = status

@@ -144,8 +144,10 @@ pub(super) struct OpenFileData {
     pub generation: u64,
     /// The generation that is committed.
     pub committed_generation: u64,
-    /// The generation in which the file was last truncated to zero.
-    pub emptied_generation: u64,
+    /// The lowest offset of an uncommitted change, or `u64::MAX`.
+    pub changed_from: u64,
+    /// Like `changed_from`, for the changes since `frozen` was last set.
+    pub live_changed_from: u64,
     /// Lists the file as having unpublished changes.
     pub unpublished: Option<WriteGuard>,
     /// The monotonic time of the oldest change that a crash would lose.
@@ -186,7 +188,8 @@ impl OpenFileData {
             lease: None,
             generation: 0,
             committed_generation: 0,
-            emptied_generation: 0,
+            changed_from: u64::MAX,
+            live_changed_from: u64::MAX,
             unpublished: None,
             changed_at: None,
             autosave_duration: Duration::ZERO,
@@ -209,11 +212,6 @@ impl OpenFileData {
     /// Returns the number of bytes from `from` to `to` that are in holes or past the end.
     pub fn unallocated_in(&self, from: u64, to: u64) -> u64 {
         self.holes_in(from, to) + to.saturating_sub(from.max(self.size))
-    }
-
-    /// Returns true if the uncommitted changes discard all of the committed content.
-    pub fn is_rewritten(&self) -> bool {
-        self.emptied_generation > self.committed_generation && self.root.size_bytes > 0
     }
 
     /// Returns the base version. Its manifest contains only the pages that have already been

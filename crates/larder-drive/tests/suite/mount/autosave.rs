@@ -98,18 +98,20 @@ fn a_new_file_stays_private_and_survives_a_crash() -> Result<()> {
 }
 
 #[test]
-fn changes_in_place_become_a_new_version() -> Result<()> {
+fn appended_data_becomes_a_new_version() -> Result<()> {
     let disk = Disk::default();
     let world = disk.start()?;
     let id = world.put("log", b"one")?;
     let handle = world.open(id, RDWR);
     world.mount.write(handle, 0, b"O")?;
+    world.mount.flush(handle)?;
     append_and_wait(&world, handle, b" two")?;
-    assert_eq!(world.committed("log")?, b"one");
+    assert_eq!(world.committed("log")?, b"One");
 
     let world = disk.crash(world)?;
     assert_eq!(world.committed("log")?, b"One two");
-    assert_eq!(versions(world.drive.catalog(), id).count(), 1);
+    assert_eq!(versions(world.drive.catalog(), id).count(), 2);
+    assert_eq!(world.drive.unsaved().recovered(), [id]);
     Ok(())
 }
 
@@ -122,14 +124,16 @@ fn an_unfinished_rewrite_does_not_replace_the_complete_version() -> Result<()> {
         ..RDWR
     };
     world.open(world.put("emptied", b"complete")?, flags);
-    let handle = world.open(world.put("file", b"complete")?, flags);
-    append_and_wait(&world, handle, b"ha")?;
+    let handle = world.open(world.put("file", b"complete")?, RDWR);
+    world.mount.write(handle, 0, b"C")?;
+    wait(&world)?;
+    append_and_wait(&world, handle, b"d")?;
 
     let world = disk.crash(disk.crash(world)?)?;
     assert_eq!(names(&world)?, ["emptied", "file", "file (kept 1)"]);
     assert_eq!(world.committed("emptied")?, b"complete");
     assert_eq!(world.committed("file")?, b"complete");
-    assert_eq!(world.committed("file (kept 1)")?, b"ha");
+    assert_eq!(world.committed("file (kept 1)")?, b"Completed");
     Ok(())
 }
 
@@ -232,7 +236,7 @@ fn a_device_sends_recovered_files_even_if_the_server_removed_them() -> Result<()
     let location = (ROOT, name("new"));
     let (_, new) = device.mount.create(&device.actor, location, 0o644, RDWR)?;
     device.push();
-    device.write(old, b"one two");
+    device.mount.append(old, b" two")?;
     device.write(new, b"three");
     device.clock.advance(HALF_A_MINUTE);
     device.mount.autosave()?;
