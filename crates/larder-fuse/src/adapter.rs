@@ -220,7 +220,7 @@ impl Filesystem for Adapter {
         let op = self.0.operation(Op::Access, ino, req);
         self.0.reply(op, reply, move |view| {
             if mask.contains(AccessFlags::W_OK) {
-                view.check_write_bits(&actor, ino.0)?;
+                view.check_writable(&actor, ino.0)?;
             }
             Ok(())
         });

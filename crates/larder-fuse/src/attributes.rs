@@ -101,13 +101,16 @@ impl View {
         }
     }
 
-    /// Fails with EACCES for a file without any write bit, unless the kernel checks permissions.
-    /// As on a local disk, root may write anyway.
-    pub(crate) fn check_write_bits(&self, actor: &Actor, ino: u64) -> FuseResult<()> {
-        if self.owners.are_checked() || actor.uid == 0 {
+    /// Fails with EACCES for a file that is locked or has no write bit, unless the kernel checks
+    /// permissions. As on a local disk, root needs no write bit.
+    pub(crate) fn check_writable(&self, actor: &Actor, ino: u64) -> FuseResult<()> {
+        if self.owners.are_checked() {
             return Ok(());
         }
-        if self.mount.inode_node(Inode(ino))?.is_write_protected() {
+
+        let node = self.mount.inode_node(Inode(ino))?;
+        let is_locked = !self.drive.locks().covering(node.id)?.is_empty();
+        if is_locked || (actor.uid != 0 && node.is_write_protected()) {
             return Err(Errno::EACCES.into());
         }
         Ok(())
@@ -133,7 +136,7 @@ impl View {
 
         // ftruncate(2) passes a handle, which was checked when it was opened.
         if args.size.is_some() && fh.is_none() {
-            self.check_write_bits(&caller.actor, ino)?;
+            self.check_writable(&caller.actor, ino)?;
         }
 
         let now = self.drive.clock().now();

@@ -110,7 +110,7 @@ impl View {
         }
 
         if !is_read_only(raw_flags) {
-            self.check_write_bits(&caller.actor, ino)?;
+            self.check_writable(&caller.actor, ino)?;
         }
 
         let flags = parse_open_flags(raw_flags);

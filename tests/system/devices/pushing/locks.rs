@@ -4,6 +4,7 @@ use crate::support::eventually;
 use crate::support::remote::{RemoteWorld, errno};
 use crate::support::world::{Device, World};
 use std::fs;
+use std::io::Write;
 use std::time::Duration;
 
 const FILE: &str = "contract.docx";
@@ -22,18 +23,29 @@ fn a_locked_file_is_read_only_while_the_device_is_connected() {
     let mut client = world.server().client();
     client.ok("PUT", URL, &[], b"first");
     let device = world.device();
+    let mut open = fs::File::options()
+        .append(true)
+        .open(device.path(FILE))
+        .expect("the file opens");
     let locked = client.ok("LOCK", URL, &[("Timeout", "Second-600")], LOCK);
     assert!(eventually(|| is_locked(&device)));
 
     let path = device.path(FILE);
     device.write("new", b"new");
-    assert_eq!(errno(fs::write(&path, "second")), Some(libc::EBUSY));
+    assert_eq!(errno(fs::write(&path, "second")), Some(libc::EACCES));
+    assert!(rustix::fs::access(&path, rustix::fs::Access::WRITE_OK).is_err());
     assert_eq!(
         errno(fs::rename(device.path("new"), &path)),
         Some(libc::EBUSY)
     );
     assert_eq!(errno(fs::remove_file(&path)), Some(libc::EBUSY));
-    assert_eq!(device.read(FILE), b"first");
+
+    // A program that opened the file before it was locked can still save.
+    open.write_all(b"!")
+        .and_then(|()| open.sync_all())
+        .expect("the file is saved");
+    drop(open);
+    assert_eq!(device.read(FILE), b"first!");
 
     world.disconnect();
     assert!(eventually(|| fs::write(&path, "offline").is_ok()));
