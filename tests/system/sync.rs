@@ -193,7 +193,7 @@ fn conflicts_are_listed_and_resolved() {
     let file = device.path("a.txt");
     device
         .env
-        .json(&["conflicts", text(&file), "--keep", "local"], TIMEOUT_SECS);
+        .json(&["conflicts", text(&file), "--keep", "copy"], TIMEOUT_SECS);
     assert_eq!(device.read("a.txt"), "device");
     assert_eq!(
         device.env.json(&["conflicts", text(&folder)], TIMEOUT_SECS),

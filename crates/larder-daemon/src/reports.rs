@@ -170,8 +170,8 @@ impl MirroredProject<'_> {
                     .ok_or_else(|| Error::internal("a mirror has no evictor"))?;
                 evictor.free(&path()?).map(drop)
             }
-            DeviceAction::KeepLocal => resolve(Keep::Local),
-            DeviceAction::KeepServer => resolve(Keep::Server),
+            DeviceAction::KeepLocal => resolve(Keep::Copy),
+            DeviceAction::KeepServer => resolve(Keep::File),
             DeviceAction::KeepBoth => resolve(Keep::Both),
         }
     }

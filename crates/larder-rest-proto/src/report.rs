@@ -84,9 +84,9 @@ pub enum DeviceAction {
     Cancel,
     /// Equivalent to `larder free`.
     Free,
-    /// Equivalent to `larder conflicts --keep local`.
+    /// Equivalent to `larder conflicts --keep copy`.
     KeepLocal,
-    /// Equivalent to `larder conflicts --keep server`.
+    /// Equivalent to `larder conflicts --keep file`.
     KeepServer,
     /// Equivalent to `larder conflicts --keep both`.
     KeepBoth,

@@ -43,11 +43,9 @@ pub struct ConflictsArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum KeepArg {
     /// Keep the version that reached the server first
-    #[value(name = "file", alias = "server")]
-    Server,
+    File,
     /// Keep the version in the conflict copy, which may come from another device
-    #[value(name = "copy", alias = "local")]
-    Local,
+    Copy,
     /// Keep both files
     Both,
 }
@@ -55,8 +53,8 @@ enum KeepArg {
 impl From<KeepArg> for Keep {
     fn from(keep: KeepArg) -> Keep {
         match keep {
-            KeepArg::Server => Keep::Server,
-            KeepArg::Local => Keep::Local,
+            KeepArg::File => Keep::File,
+            KeepArg::Copy => Keep::Copy,
             KeepArg::Both => Keep::Both,
         }
     }
@@ -197,8 +195,8 @@ fn format_resolved(keep: Keep, response: &ConflictResponse) -> String {
     let [path, copy] = full_paths(response).map(|path| escape::line(&path).into_owned());
     match keep {
         _ if response.over == "deleted" => format!("Kept {path}\n"),
-        Keep::Server => format!("Kept the server's version of {path}\n"),
-        Keep::Local => format!("Kept the conflict copy as {path}\n"),
+        Keep::File => format!("Kept {path}\n"),
+        Keep::Copy => format!("Kept the conflict copy as {path}\n"),
         Keep::Both => format!("Kept both files: {path} and {copy}\n"),
     }
 }

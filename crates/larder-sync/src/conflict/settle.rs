@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "kebab-case")]
 pub enum Keep {
     /// One file with the content that reached the server first.
-    Server,
+    File,
     /// One file with the content of the conflict copy, whichever device wrote it.
-    Local,
+    Copy,
     /// Both files.
     Both,
 }
@@ -108,12 +108,6 @@ fn resolution_commit(
     let conflict = &paths.conflict;
     let delete_record = conflict.delete_op();
     let is_deletion = matches!(conflict.kind, ConflictKind::Deleted { .. });
-    if is_deletion && keep == Keep::Server {
-        return Err(
-            Error::unsupported(format!("{} has only one version", paths.ours))
-                .with_hint("delete it, or keep it with --keep local"),
-        );
-    }
     if is_deletion || keep == Keep::Both {
         return Ok((Vec::new(), vec![delete_record]));
     }
@@ -141,7 +135,7 @@ fn resolution_commit(
     ];
 
     let mut ops = vec![delete_record];
-    if keep == Keep::Local {
+    if keep == Keep::Copy {
         ops.push(Op::SetContent {
             node: theirs.id,
             root: root.clone(),

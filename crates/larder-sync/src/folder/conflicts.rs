@@ -45,14 +45,23 @@ pub struct FolderConflict {
     /// When the conflict was found.
     #[serde(rename = "at")]
     pub found_at: Timestamp,
-    /// True if the server had deleted the item, and a local change brought it back.
+    /// What happened to the item.
     #[serde(default)]
-    pub was_deleted: bool,
-    /// The project that the deleted item had moved to.
-    #[serde(default)]
-    pub project: Option<SplitProject>,
+    pub kind: FolderConflictKind,
     #[serde(default)]
     pub(super) sharing: Sharing,
+}
+
+/// What happened to the item of a [`FolderConflict`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FolderConflictKind {
+    /// The item has two versions.
+    #[default]
+    Content,
+    /// A mount put the item into its recovery folder.
+    Recovered,
+    /// A change brought the item back after it was deleted, or had moved to this project.
+    Deleted(Option<SplitProject>),
 }
 
 /// What the server knows about a [`FolderConflict`].
@@ -74,8 +83,7 @@ impl FolderConflict {
             copy: escape_bytes(copy),
             found_at,
             sharing: Sharing::Local,
-            was_deleted: false,
-            project: None,
+            kind: FolderConflictKind::Content,
         }
     }
 
@@ -307,8 +315,7 @@ impl Round<'_> {
 
         let disk_path = self.root.disk_path(path);
         let conflict = FolderConflict {
-            was_deleted: true,
-            project: self.origin.split_project(node)?,
+            kind: FolderConflictKind::Deleted(self.origin.split_project(node)?),
             ..FolderConflict::new(&disk_path, &disk_path, (self.now)())
         };
         self.tracker.update(|summary| {

@@ -44,7 +44,7 @@ pub(crate) mod tree;
 mod upload;
 mod writer;
 
-pub use conflicts::{FolderConflict, folder_conflicts};
+pub use conflicts::{FolderConflict, FolderConflictKind, folder_conflicts};
 pub use journal::is_syncing;
 pub use own_files::OwnFiles;
 pub use pair::{FolderDeps, FolderSettings};

@@ -5,9 +5,10 @@
 //! saved attributes are translated into the records that `larder conflicts` lists, which have
 //! paths.
 
-use super::conflicts::{FolderConflict, Sharing, read_records};
+use super::conflicts::{FolderConflict, FolderConflictKind, Sharing, read_records};
 use super::round::Round;
 use super::writer::node_name;
+use crate::outbox::redacted;
 use larder_core::{ErrorKind, NodeId, OutboxStep, Result};
 use larder_drive::conflict::{
     CONFLICT_XATTR, Conflict, ConflictKind, ConflictSubject, MAX_CONFLICTS, SharedConflict,
@@ -35,6 +36,14 @@ pub(super) fn update_server_conflicts(
 
     let mut current = saved.clone();
     for (node, value) in changes {
+        // This folder's own record may say more than the attribute.
+        if current
+            .get(node)
+            .is_some_and(|record| redacted(record) == *value)
+        {
+            continue;
+        }
+
         current.remove(node);
         if current.len() < MAX_CONFLICTS && SharedConflict::from_xattr(*node, value).is_some() {
             current.insert(*node, value.clone());
@@ -82,7 +91,7 @@ impl Round<'_> {
             entries.push(self.writer.entry(vec![OutboxStep::Xattr {
                 node,
                 name: CONFLICT_XATTR.to_vec(),
-                value: Some(value.clone()),
+                value: Some(redacted(&value)),
             }]));
             unsent.push((record, node, value));
         }
@@ -126,9 +135,9 @@ impl Round<'_> {
             |path: &[u8]| Some(NodeId(self.journal.lock().synced(path)?.remote.id.number));
         let folder = self.remote_folder(parent(&path), &HashMap::new())?;
 
-        let kind = if record.was_deleted {
+        let kind = if let FolderConflictKind::Deleted(project) = &record.kind {
             ConflictKind::Deleted {
-                project: record.project.clone(),
+                project: project.clone(),
             }
         } else {
             ConflictKind::BothKept {
@@ -196,10 +205,11 @@ impl Round<'_> {
             let [path, copy] = [&path[..], copy].map(|path| self.root.disk_path(path));
             let mut record = FolderConflict::new(&path, &copy, conflict.at);
             record.sharing = Sharing::Shared(node);
-            if let ConflictKind::Deleted { project } = conflict.kind {
-                record.was_deleted = true;
-                record.project = project;
-            }
+            record.kind = match conflict.kind {
+                ConflictKind::BothKept { .. } => FolderConflictKind::Content,
+                ConflictKind::Recovered { .. } => FolderConflictKind::Recovered,
+                ConflictKind::Deleted { project } => FolderConflictKind::Deleted(project),
+            };
             records.insert(node, record);
         }
 

@@ -6,6 +6,7 @@
 
 use super::{keys, queue};
 use larder_core::{Location, NodeId, OutboxStep, Result};
+use larder_device_proto::SplitProject;
 use larder_drive::conflict::{CONFLICT_XATTR, Conflict, ConflictKind, SharedConflict};
 use larder_store::Op;
 use larder_store::catalog::RawTable;
@@ -62,23 +63,48 @@ fn store_and_queue(txn: &mut Txn<'_>, node: NodeId, record: Option<Vec<u8>>) -> 
         &keys::node_record(node),
         record.clone(),
     )?;
-    if txn.find_node(node)?.is_none_or(|node| node.nlink == 0) {
+    let Some(file) = txn.find_node(node)?.filter(|file| file.nlink > 0) else {
+        return Ok(());
+    };
+
+    let value = Some(redacted(&record.unwrap_or_default()));
+    if file.draft {
+        // The entry that creates the file will include its attributes.
+        txn.put_xattr(node, CONFLICT_XATTR, value);
         return Ok(());
     }
 
     // The record gets its own entry, so that its rejection cannot hold back the file's content.
-    let step = OutboxStep::Xattr {
-        node,
-        name: CONFLICT_XATTR.to_vec(),
-        value: Some(record.unwrap_or_default()),
+    let name = CONFLICT_XATTR.to_vec();
+    queue::append(txn, vec![OutboxStep::Xattr { node, name, value }])
+}
+
+/// Returns a record as other devices receive it: without the name of a project, which their users
+/// may not be allowed to see. An empty record stays empty.
+pub(crate) fn redacted(record: &[u8]) -> Vec<u8> {
+    let Ok(mut shared) = SharedConflict::decode(record) else {
+        return Vec::new();
     };
-    queue::append(txn, vec![step])
+    if let ConflictKind::Deleted {
+        project: Some(project),
+    } = &mut shared.conflict.kind
+    {
+        *project = SplitProject::Hidden;
+    }
+    shared.encode()
 }
 
 /// Updates the index after the server has sent a new `value` for the attribute of `node`.
 pub(super) fn adopt(txn: &mut Txn<'_>, node: NodeId, value: &[u8]) -> Result<()> {
+    let key = keys::node_record(node);
+    // This device's own record may say more than the attribute.
+    let own = txn.record(RawTable::Conflicts, &key)?;
+    if own.is_some_and(|record| redacted(&record) == value) {
+        return Ok(());
+    }
+
     let record = SharedConflict::from_xattr(node, value).map(|_| value.to_vec());
-    txn.set_record(RawTable::Conflicts, &keys::node_record(node), record)
+    txn.set_record(RawTable::Conflicts, &key, record)
 }
 
 /// Removes a node that is being purged from the index.

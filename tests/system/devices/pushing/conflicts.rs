@@ -52,7 +52,7 @@ fn conflicts_are_listed_and_resolved_as_chosen() {
     let Some(world) = World::new() else { return };
     let one = world.device();
     let mut two = world.device();
-    for (side, content) in [("local", &b"of the other"[..]), ("server", b"of the one")] {
+    for (side, content) in [("copy", &b"of the other"[..]), ("file", b"of the one")] {
         write_conflicting_changes(&world, &one, &mut two);
         assert!(eventually(|| conflicts(&one).len() == 1));
         let listed = conflicts(&two);
@@ -79,7 +79,7 @@ fn conflicts_are_listed_and_resolved_as_chosen() {
         // Either file's path identifies the conflict.
         resolve_keeping(
             &two,
-            if side == "local" { &copy } else { "letter.txt" },
+            if side == "copy" { &copy } else { "letter.txt" },
             side,
         );
         assert_eq!(two.names(), ["letter.txt"]);
@@ -97,7 +97,7 @@ fn conflicts_are_listed_and_resolved_as_chosen() {
     assert!(eventually(|| conflicts(&two).is_empty()));
     assert_eq!((two.names().len(), conflicts(&two).len()), (2, 0));
     let path = two.path("letter.txt").display().to_string();
-    let no_conflict = two.env.run(&["conflicts", &path, "--keep", "server"], 30);
+    let no_conflict = two.env.run(&["conflicts", &path, "--keep", "file"], 30);
     assert!(
         no_conflict.code() == 1
             && no_conflict

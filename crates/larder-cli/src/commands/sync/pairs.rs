@@ -15,7 +15,7 @@ use larder_device_proto::{escape_bytes, unescape_bytes};
 use larder_drive::Clock;
 use larder_store::log::Disk;
 use larder_sync::conflict::Keep;
-use larder_sync::folder::{FolderConflict, folder_conflicts, is_syncing};
+use larder_sync::folder::{FolderConflict, FolderConflictKind, folder_conflicts, is_syncing};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -147,14 +147,9 @@ impl SyncPair {
         let is_only_in_history = conflict.copy.is_empty();
         let trash_folder = trash_folder_name(Clock::system().now());
         match keep {
-            Keep::Local if conflict.was_deleted => {}
-            Keep::Server | Keep::Local if conflict.path == conflict.copy => {
-                let message = format!("{} has no other version to choose", path.display());
-                return Err(
-                    Error::unsupported(message).with_hint("delete it, or use `--keep both`")
-                );
-            }
-            Keep::Server if is_only_in_history => {
+            // There is only one file, which stays.
+            _ if conflict.kind != FolderConflictKind::Content => {}
+            Keep::Copy if is_only_in_history => {
                 let message = format!(
                     "the server's content of {} only exists as an earlier version",
                     path.display()
@@ -162,12 +157,12 @@ impl SyncPair {
                 return Err(Error::unsupported(message)
                     .with_hint("restore it on the server with `larder restore`"));
             }
-            Keep::Server => conflict.discard_copy(&self.local, trash_folder)?,
-            Keep::Local if !is_only_in_history => {
-                conflict.replace_with_copy(&self.local, trash_folder)?
+            Keep::Copy => conflict.replace_with_copy(&self.local, trash_folder)?,
+            Keep::File if !is_only_in_history => {
+                conflict.discard_copy(&self.local, trash_folder)?
             }
-            // The files are already as requested: either the local version has won, or both stay.
-            Keep::Local | Keep::Both => {}
+            // The files are already as requested.
+            Keep::File | Keep::Both => {}
         }
 
         conflict.mark_resolved(&self.data)?;
@@ -182,14 +177,13 @@ impl SyncPair {
         let [file, copy] = conflict
             .local_paths(&self.local)
             .map(|path| path.display().to_string());
-        let (over, copy) = if conflict.was_deleted {
-            ("deleted", String::new())
-        } else if conflict.copy.is_empty() {
-            ("content", "a version on the server".to_owned())
-        } else if file == copy {
-            ("recovered", copy)
-        } else {
-            ("content", copy)
+        let (over, copy, project) = match &conflict.kind {
+            FolderConflictKind::Content if conflict.copy.is_empty() => {
+                ("content", "a version on the server".to_owned(), None)
+            }
+            FolderConflictKind::Content => ("content", copy, None),
+            FolderConflictKind::Recovered => ("recovered", copy, None),
+            FolderConflictKind::Deleted(project) => ("deleted", String::new(), project.clone()),
         };
         let at = time::rfc3339(conflict.found_at);
         ConflictResponse {
@@ -197,7 +191,7 @@ impl SyncPair {
             path: file,
             copy,
             over: over.to_owned(),
-            project: conflict.project.clone(),
+            project,
             at,
             kept,
         }

@@ -4,7 +4,7 @@
 use super::{Device, REMOTE, devices, name, remote_root, server};
 use larder_core::{ErrorCode, ErrorKind, NodeId, Result, Timestamp};
 use larder_device_proto::SplitProject;
-use larder_sync::folder::{SyncSummary, folder_conflicts};
+use larder_sync::folder::{FolderConflictKind, SyncSummary, folder_conflicts};
 
 /// Syncs a device that is expected to hold back deletions, and returns the warnings that explain
 /// why.
@@ -150,10 +150,13 @@ fn late_edit_in_a_split_folder_is_a_conflict_that_names_the_project() {
     let conflicts = folder_conflicts(one.data_dir.path(), one.local.path(), Timestamp(0));
     let listed = conflicts
         .iter()
-        .map(|conflict| (&*conflict.path, conflict.project.clone()));
+        .map(|conflict| (&*conflict.path, conflict.kind.clone()));
     assert_eq!(
         Vec::from_iter(listed),
-        [("trip", Some(SplitProject::Named("project 7".to_owned())))]
+        [(
+            "trip",
+            FolderConflictKind::Deleted(Some(SplitProject::Named("project 7".to_owned())))
+        )]
     );
 }
 

@@ -4,6 +4,7 @@
 use super::device::{Device, manifest_root};
 use super::{ROOT, commit, tree};
 use larder_core::{NodeId, Timestamp};
+use larder_device_proto::SplitProject;
 use larder_drive::conflict::{Conflict, ConflictKind, ConflictSubject};
 use larder_store::catalog::{Attrs, RawTable};
 use larder_store::{Catalog, Op};
@@ -214,4 +215,24 @@ fn conflict_copies_in_a_git_directory_go_to_its_top() {
         assert_eq!(copies, names.map(|name| device.lookup(git, name)).into());
         assert_eq!(tree(&device.mirror).len(), 9);
     }
+}
+
+#[test]
+fn other_devices_do_not_learn_the_name_of_a_project() {
+    let server = Server::new();
+    let [one, two] = [Device::new(&server), Device::new(&server)];
+    let ours = replace(&one, ROOT, "file", 1);
+    let moved_to = |project| Conflict {
+        ours,
+        kind: ConflictKind::Deleted {
+            project: Some(project),
+        },
+        at: Timestamp(1),
+    };
+
+    let named = moved_to(SplitProject::Named("Surprise".to_owned()));
+    one.run(named.record_op())
+        .expect("the conflict is recorded");
+    assert_eq!(listed(&one), [named]);
+    assert_eq!(listed(&two), [moved_to(SplitProject::Hidden)]);
 }
