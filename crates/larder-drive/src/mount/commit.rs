@@ -11,6 +11,7 @@ use super::separate_file::{MAX_NUMBERED_NAMES, ReplacedEdit, numbered_name};
 use super::staging::StagingSnapshot;
 use super::working_file::WorkingFile;
 use crate::conflict::{Conflict, ConflictKind};
+use crate::git;
 use crate::rechunk::{ChunkIo, Rechunker};
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
@@ -328,16 +329,13 @@ impl WorkingFile {
         }
 
         for number in first_number..=MAX_NUMBERED_NAMES {
-            let candidate = if number == 0 {
-                name.clone()
-            } else {
-                numbered_name(&name, number)?
-            };
-            if existing(catalog.lookup(node.parent, &candidate))?.is_none() {
-                ops.push(Op::Revive {
-                    node: self.id,
-                    to: (node.parent, candidate),
-                });
+            let mut to = (node.parent, name.clone());
+            if number > 0 {
+                let (folder, name) = git::copy_location(catalog, &to);
+                to = (folder, numbered_name(&name, number)?);
+            }
+            if existing(catalog.lookup(to.0, &to.1))?.is_none() {
+                ops.push(Op::Revive { node: self.id, to });
                 ops.push(conflict.record_op());
                 return Ok(ops);
             }
