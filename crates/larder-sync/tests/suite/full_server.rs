@@ -3,7 +3,7 @@
 
 use super::salvage::Device;
 use larder_core::{
-    ChunkId, Error, ErrorKind, Extent, ManifestRoot, Name, NodeId, NodeKind, Timestamp,
+    ChunkId, Error, ErrorKind, Extent, MINUTE_NS, ManifestRoot, Name, NodeId, NodeKind, Timestamp,
 };
 use larder_store::catalog::{Attrs, OutboxStep, Unlink};
 use larder_store::{Catalog, Op};
@@ -90,6 +90,25 @@ fn push(device: &Device) {
     let is_finished =
         (0..MAX_STEPS).any(|_| matches!(uploader.step(now), StepOutcome::Deferred(_)));
     assert!(is_finished, "the upload never finishes");
+}
+
+#[test]
+fn version_that_exceeds_the_quota_does_not_block_a_long_series_of_saves() {
+    const SAVE_COUNT: u64 = 400;
+    let server = Server::new();
+    let device = Device::new(&server, &Arc::default());
+    exhaust_quota(&server);
+    device.create("file", manifest_root(VIDEO_BYTES));
+    for size_bytes in 1..=SAVE_COUNT {
+        device.clock.advance(MINUTE_NS);
+        delete(&device, "file");
+        device.create("file", manifest_root(size_bytes));
+    }
+
+    device.push();
+    assert_eq!(server.created.lock().len() as u64, SAVE_COUNT);
+    let requests = server.request_count();
+    assert!(requests < 50, "{requests} requests");
 }
 
 #[test]

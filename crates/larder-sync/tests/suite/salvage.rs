@@ -74,6 +74,8 @@ pub struct Device {
     pub deps: SyncDeps,
     /// Fault injection for the device's index.
     pub faults: Faults,
+    /// The device's clock.
+    pub clock: Clock,
 }
 
 impl Device {
@@ -115,6 +117,7 @@ impl Device {
             drive,
             deps,
             faults,
+            clock,
         }
     }
 
