@@ -221,6 +221,7 @@ fn name_lost(
         let (parent, name) = &vacated.location;
         if let Some(successor) = vacated.successor
             && is_deleted
+            && vacated.author == txn.author
             && is_near(vacated.changed_at, changed_at)
             && txn.entry(*parent, name)? == Some(successor)
             && load(txn, successor)?.is_none()

@@ -242,6 +242,30 @@ fn a_file_by_another_author_does_not_inherit() {
 }
 
 #[test]
+fn a_deletion_by_another_author_does_not_complete_a_save() {
+    let (world, document) = World::new(true);
+    world.run("mv a.txt b.txt; new a.txt");
+
+    let unlink = Op::Unlink {
+        parent: ROOT,
+        name: name("b.txt"),
+        mode: Unlink::File,
+    };
+    let author = Op::SetAuthor(Box::new(Author {
+        user: Some("ben".to_owned()),
+        device: None,
+    }));
+    let now = Timestamp(world.device.clock.load(Ordering::Relaxed));
+    let commit = Commit::new(now, vec![unlink, author], Durability::Process);
+    world
+        .server
+        .catalog
+        .commit(commit)
+        .expect("the change is committed");
+    assert_eq!(world.name_of(document), None);
+}
+
+#[test]
 fn a_record_in_the_stored_layout_completes_its_save() {
     let (world, document) = World::new(true);
     world.run("mv a.txt aside; new a.txt");
