@@ -146,7 +146,14 @@ pub(super) fn follow_changes(txn: &mut Txn<'_>) -> Result<()> {
 
     let changes = std::mem::take(&mut txn.committed.changes);
     for (index, change) in changes.iter().enumerate() {
+        let is_earlier = txn
+            .earlier_deletions
+            .iter()
+            .any(|range| range.contains(&index));
         let outcome = match change {
+            CatalogChange::Unlinked { parent, name, node } if is_earlier => {
+                deleted_with_folder(txn, *node, (*parent, name.clone()))
+            }
             CatalogChange::Unlinked { parent, name, node } => {
                 let at = changed_at(txn, *node, index);
                 let later_changes = &changes[index + 1..];
@@ -181,6 +188,17 @@ pub(super) fn ignore_damage(outcome: Result<()>) -> Result<()> {
         }
         outcome => outcome,
     }
+}
+
+/// Records that `node` lost a name when its folder was deleted, which is never a step of a save.
+fn deleted_with_folder(txn: &mut Txn<'_>, node: NodeId, location: Location) -> Result<()> {
+    if let Some(mut document) = load(txn, node)?
+        && document.location == Some(location)
+    {
+        document.location = None;
+        store(txn, node, &document)?;
+    }
+    Ok(())
 }
 
 /// Records that `node` lost a name. `after` holds the later changes of the commit.

@@ -64,6 +64,8 @@ pub struct Txn<'a> {
     /// When a device changed each node, by its own clock, whether or not the time was accepted.
     /// The key includes the index of the first change to which the time applies.
     pub(super) device_ctimes: BTreeMap<(NodeId, usize), Timestamp>,
+    /// The indexes of the changes that only record an earlier deletion of a whole folder.
+    pub(super) earlier_deletions: Vec<std::ops::Range<usize>>,
     /// The author of the commit.
     pub(super) author: Option<Author>,
     /// The project whose feed is notified of the changed records.
@@ -102,6 +104,7 @@ impl<'a> Txn<'a> {
             is_local: false,
             times: Vec::new(),
             device_ctimes: BTreeMap::new(),
+            earlier_deletions: Vec::new(),
             author: None,
             feed_project: None,
             lock_ops: Vec::new(),

@@ -28,7 +28,11 @@ impl Txn<'_> {
             && !self.is_visible(id)?
             && let Some(deleted) = self.nearest_deleted(id)?
         {
+            let first_change = self.committed.changes.len();
             self.delete_entries(id, &deleted)?;
+            self.earlier_deletions
+                .push(first_change..self.committed.changes.len());
+
             let now = self.at.0.to_be_bytes().to_vec();
             self.set_record(RawTable::Settings, &settings::revived_at(id), Some(now))?;
         }

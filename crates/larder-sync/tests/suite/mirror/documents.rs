@@ -2,7 +2,7 @@
 
 use super::{Device, ROOT, name};
 use larder_core::{HOUR_NS, ManifestRoot, NodeContent, NodeId, NodeKind, Result, Timestamp};
-use larder_store::catalog::{Author, NewNode, RawTable, Unlink};
+use larder_store::catalog::{Author, NewNode, RawTable, Replace, Unlink};
 use larder_store::kv_catalog::{documents, encode};
 use larder_store::{Catalog, Commit, Durability, Op};
 use larder_testkit::{Random, Server, scaled};
@@ -263,6 +263,23 @@ fn a_deletion_by_another_author_does_not_complete_a_save() {
         .commit(commit)
         .expect("the change is committed");
     assert_eq!(world.name_of(document), None);
+}
+
+#[test]
+fn a_late_file_in_a_deleted_folder_does_not_inherit() -> Result<()> {
+    let (world, document) = World::new(true);
+    world.run("mkdir folder");
+    let folder = world.device.lookup(ROOT, "folder");
+    world.server.run(Op::Rename {
+        from: (ROOT, name("a.txt")),
+        to: (folder, name("a.txt")),
+        replace: Replace::Nothing,
+    })?;
+    world.server.remove(ROOT, "folder");
+
+    world.device.create_node(folder, "a.txt", Some(2))?;
+    assert_eq!(world.name_of(document), None);
+    Ok(())
 }
 
 #[test]
