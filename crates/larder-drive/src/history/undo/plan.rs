@@ -382,8 +382,12 @@ impl<'a> Plan<'a> {
                 continue;
             };
             let mut is_unreachable = false;
-            for ((folder, _), _) in &reversal.add {
-                is_unreachable |= self.position(*folder)? == Position::Unreachable;
+            for ((folder, _), left_at) in &reversal.add {
+                is_unreachable |= match self.position(*folder)? {
+                    Position::InTree { .. } => false,
+                    Position::Removed => self.was_deleted_by_others_after(*folder, *left_at)?,
+                    Position::Unreachable => true,
+                };
             }
             if reversal.content.is_some() && self.best_position(id)? == Position::Unreachable {
                 // After the undo, the file has names only in deleted folders. If it is in the tree
@@ -396,6 +400,14 @@ impl<'a> Plan<'a> {
             }
         }
         Ok(has_changed)
+    }
+
+    /// Returns true if the undo takes back a restore of `folder` or of a folder above it, which
+    /// others deleted after `time`. That deletion did not include a node that had left by then.
+    fn was_deleted_by_others_after(&self, folder: NodeId, time: Timestamp) -> Result<bool> {
+        Ok(self.ancestors_after(folder)?.iter().any(|(id, ancestor)| {
+            ancestor.is_deleted && self.protected.get(id).is_some_and(|at| *at > time)
+        }))
     }
 
     /// Lets a node keep its present names because of `error`, and does the same for the nodes that

@@ -353,3 +353,22 @@ fn progress_only_grows_and_ends_at_the_total() {
         );
     }
 }
+
+#[test]
+fn a_file_is_not_moved_back_into_a_folder_that_the_undo_deletes() {
+    let mut f = Fixture::new();
+    f.mkdir("/d");
+    f.put("/d/a", "good");
+    f.as_user("admin", "laptop");
+    f.mv("/d/a", "/a");
+    f.as_user("ben", "laptop");
+    f.rm("/d");
+    f.undo(&by_ben());
+
+    let report = f.undo(&ChangeFilter {
+        user: Some("admin".to_owned()),
+        ..ChangeFilter::default()
+    });
+    assert_eq!(f.listing(), "/a=good");
+    assert_eq!(problem_paths(&report), ["/a"]);
+}
