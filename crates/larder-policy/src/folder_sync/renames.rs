@@ -6,7 +6,7 @@
 //! [`plan`](super::plan()), which copies and deletes.
 
 use super::path::{ancestors, is_below};
-use super::row::{Item, ItemContent, ItemId, Row, Rows, SideState};
+use super::row::{Item, ItemChange, ItemContent, ItemId, Row, Rows, SideState};
 use super::{SyncAction, TreePath};
 use crate::conflict::Side;
 use larder_core::ManifestRoot;
@@ -93,6 +93,15 @@ pub fn detect_renames(rows: &Rows, may_move: &dyn Fn(&[u8], &[u8]) -> bool) -> V
 
 /// Finds the items whose path on `side` differs from the common state.
 fn moves(rows: &Rows, side: Side) -> Moves<'_> {
+    let mut present_ids = HashSet::new();
+    for row in rows.values() {
+        if let SideState::Present(item) = row.state(side)
+            && item.id.is_known()
+        {
+            present_ids.insert(item.id);
+        }
+    }
+
     let mut by_id: HashMap<ItemId, (&TreePath, &ItemContent)> = HashMap::new();
     // Files with the same content are paired in the order of their paths.
     let mut by_content: HashMap<&ManifestRoot, VecDeque<&TreePath>> = HashMap::new();
@@ -106,8 +115,13 @@ fn moves(rows: &Rows, side: Side) -> Moves<'_> {
         if base.id(side).is_known() {
             by_id.insert(base.id(side), (path, &base.remote.content));
         }
+
+        // A file with the same content may be a copy. The copy must neither stand in for an
+        // original that still exists, nor be overwritten by an edit of the original.
         if let ItemContent::File(root) = &base.remote.content
             && root.size_bytes > 0
+            && !present_ids.contains(&base.id(side))
+            && row.change(side.other()) != ItemChange::Content
         {
             by_content.entry(root).or_default().push_back(path);
         }

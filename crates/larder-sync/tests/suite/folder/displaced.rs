@@ -124,3 +124,28 @@ fn copy_of_the_whole_folder_keeps_its_nodes() {
     one.sync_as_previewed();
     assert_eq!(node(&server, "out").id, id);
 }
+
+#[test]
+fn a_copy_does_not_take_the_node_of_its_renamed_original() {
+    let (server, [one, _]) = devices(["m"]);
+    let original = node(&server, "m").id;
+    one.rename("m", "z");
+    one.write("a", "m");
+
+    one.sync();
+    assert_eq!(node(&server, "z").id, original);
+}
+
+#[test]
+fn an_edit_of_a_deleted_file_does_not_overwrite_its_copy() {
+    let (_, [one, other]) = devices(["original"]);
+    other.write("copy", "original");
+    other.sync();
+    other.remove("original");
+    other.sync();
+
+    one.write("original", "edited");
+    one.sync();
+    assert_eq!(one.read("copy"), "original");
+    assert_eq!(one.read("original"), "edited");
+}
