@@ -117,7 +117,15 @@ fn cost_if_deserving(
     trailer: EntryTrailer,
     ended_at: Timestamp,
 ) -> Result<Option<u64>> {
-    let lifetime_ns = ended_at.0.saturating_sub(trailer.queued_at.0);
+    // A new file may stay open long after its last write, or be recovered after a crash. An mtime
+    // from before the file's creation was copied from another file.
+    let written_at = match &entry.steps[..] {
+        [OutboxStep::Create { node, .. }] if node.node.mtime >= node.node.btime => {
+            node.node.mtime.min(trailer.queued_at)
+        }
+        _ => trailer.queued_at,
+    };
+    let lifetime_ns = ended_at.0.saturating_sub(written_at.0);
     if lifetime_ns < MIN_SMALL_LIFETIME_NS || matches!(trailer.fate, Fate::Expendable) {
         return Ok(None);
     }

@@ -67,6 +67,22 @@ fn lasting_states_are_sent_however_they_were_saved() -> Result<()> {
 }
 
 #[test]
+fn the_time_that_a_new_file_was_open_counts() -> Result<()> {
+    let server = Server::new();
+    let device = Device::new(&server);
+    device.create_draft(ROOT, "f")?;
+    let file = device.lookup(ROOT, "f");
+    let written_at = device.clock.load(Ordering::Relaxed);
+
+    wait(&device, MINUTE_NS);
+    device.write_at(file, 0, written_at)?;
+    device.write(file, 1)?;
+    device.settle();
+    assert_eq!(sizes_on(&server), [1, 2].into());
+    Ok(())
+}
+
+#[test]
 fn temporary_and_short_lived_files_are_not_sent() -> Result<()> {
     let server = Server::new();
     let device = Device::new(&server);
