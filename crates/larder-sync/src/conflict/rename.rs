@@ -9,8 +9,10 @@ use super::resolve::Replacement;
 use super::server_state::ServerState;
 use super::{equivalent, local, moved_folder};
 use larder_core::{ManifestRoot, Node, NodeId, Result};
+use larder_drive::conflict::ConflictSubject;
 use larder_policy::conflict::Side;
-use larder_store::catalog::{Location, OutboxStep, Removal};
+use larder_store::catalog::{Location, OutboxStep, PAGE_SIZE, Removal, entries, paginate};
+use larder_store::kv_catalog::documents::is_backup_name;
 
 impl Replacement<'_> {
     /// Returns the step that restores a node that this device moved to `to` and the server deleted.
@@ -38,6 +40,71 @@ impl Replacement<'_> {
             self.steps.push(step);
         }
         Ok(())
+    }
+
+    /// Resolves the removal of a file that another client has changed, which normally just stays.
+    ///
+    /// If an editor had moved the file aside during a save, the other client's work would stay
+    /// under a backup name until the next save overwrites it. Such a file gets its name back
+    /// instead, and the editor's file becomes a conflict copy.
+    pub(super) fn resolve_changed_backup(&mut self, node: NodeId, backup: Location) -> Result<()> {
+        let Some(original) = self.name_before_save(node, &backup)? else {
+            return Ok(());
+        };
+
+        let move_back = OutboxStep::Rename {
+            node,
+            from: backup,
+            to: original.clone(),
+            over: None,
+        };
+        let Some(saved) = self.origin.lookup(original.0, &original.1)? else {
+            // The editor's file is still queued, and its creation will conflict in the usual way.
+            self.steps.push(move_back);
+            return Ok(());
+        };
+
+        let saved = saved.node.id;
+        let copy =
+            local::conflict_copy_location(self.store.catalog(), &original, self.options.label)?;
+        self.steps.push(OutboxStep::Rename {
+            node: saved,
+            from: original.clone(),
+            to: copy.clone(),
+            over: None,
+        });
+        self.conflict = Some((node, saved, ConflictSubject::Content));
+        self.moved = Some((saved, original, copy));
+        // This needs an entry of its own, because an entry's preconditions are checked up front.
+        self.appended.push(move_back);
+        Ok(())
+    }
+
+    /// Returns the name that `node` left for the name `backup`, if another file has replaced it.
+    fn name_before_save(
+        &self,
+        node: NodeId,
+        (folder, backup): &Location,
+    ) -> Result<Option<Location>> {
+        let catalog = self.store.catalog();
+        if local::local_node(catalog, *folder)?.is_none_or(|folder| folder.nlink == 0) {
+            return Ok(None);
+        }
+
+        for entry in entries(catalog, *folder) {
+            let entry = entry?;
+            if !entry.node.is_file() || !is_backup_name(backup, &entry.name) {
+                continue;
+            }
+
+            let at = (*folder, entry.name);
+            for former in paginate(|last| catalog.former_names(&at, last, PAGE_SIZE)) {
+                if former?.node == node {
+                    return Ok(Some(at.clone()));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Resolves an [`OutboxStep::Exchange`]. Drops it unless the server has deleted a side.

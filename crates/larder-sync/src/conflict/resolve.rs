@@ -72,7 +72,7 @@ pub(super) struct Replacement<'a> {
     pub(super) conflict: Option<(NodeId, NodeId, ConflictSubject)>,
     /// The nodes that are kept although one side has deleted them.
     pub(super) kept: Vec<NodeId>,
-    /// The steps that restore the contents of moved folders.
+    /// Steps for the end of the outbox, such as those that restore the contents of moved folders.
     pub(super) appended: Vec<OutboxStep>,
     /// Set if no valid location was found on the server.
     needs_recovery: bool,
@@ -120,7 +120,7 @@ impl Mirror {
 
         let mut steps = entry.steps.clone();
         let remote = ServerState::from_changes(changes);
-        self.create_or_undelete(&mut steps, error.kind(), &remote)?;
+        self.create_or_undelete(entry.number, &mut steps, error.kind(), &remote)?;
         let replacement = self.resolve_steps(entry.number, steps, remote, options)?;
         if options.stage == RetryStage::Recover
             && let Some(recovered) =
@@ -261,10 +261,22 @@ impl Mirror {
     /// create that failed because the server still has the deleted node becomes an undelete.
     fn create_or_undelete(
         &self,
+        entry_number: u64,
         steps: &mut Vec<OutboxStep>,
         error: ErrorKind,
         remote: &ServerState,
     ) -> Result<()> {
+        // A folder that a later entry creates explains the failure, and `resolve_undelete` creates
+        // that folder early. Nothing has been purged in that case.
+        for step in steps.iter() {
+            if let OutboxStep::UndeleteEmpty { node, .. } = step
+                && !remote.exists(*node)
+                && equivalent::is_created_later(&self.store, *node, entry_number)?
+            {
+                return Ok(());
+            }
+        }
+
         let needs_conversion = |step: &OutboxStep| match step {
             OutboxStep::Undelete { node, .. } | OutboxStep::UndeleteEmpty { node, .. } => {
                 error == ErrorKind::NotFound && !remote.exists(*node)
@@ -288,6 +300,15 @@ impl Mirror {
         match steps[index].clone() {
             OutboxStep::Undelete { node, to } | OutboxStep::UndeleteEmpty { node, to } => {
                 match local::local_node(self.local(), node)? {
+                    // The user has deleted the file, which may never have left this device.
+                    Some(file)
+                        if file.is_file()
+                            && file.nlink == 0
+                            && index + 1 == steps.len()
+                            && !self.store.is_removed_on_server(node)? =>
+                    {
+                        steps.remove(index);
+                    }
                     Some(node) => {
                         let node =
                             Box::new(local::with_xattrs(self.local(), node.with_purge_marker())?);
@@ -442,6 +463,17 @@ impl Mirror {
             }
             OutboxStep::Rename { .. } => replacement.resolve_rename(&step, remote)?,
             OutboxStep::Exchange { a, b } => replacement.resolve_exchange(&a, &b, remote)?,
+            OutboxStep::Unlink {
+                at,
+                node,
+                was: Some(was),
+                ..
+            } if remote.exists(at.0)
+                && remote.lookup(&at) == Some(node)
+                && !remote.has_content(node, &was) =>
+            {
+                replacement.resolve_changed_backup(node, at)?;
+            }
             // Another client moved the folder away before this device emptied it.
             OutboxStep::Unlink {
                 at,

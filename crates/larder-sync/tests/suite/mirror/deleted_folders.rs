@@ -262,3 +262,37 @@ fn restore_on_a_device_does_not_fork_a_split_folder() {
     world.device.run(restore).expect("the folder is restored");
     world.expect(&["/Old"], Some("project 7"));
 }
+
+#[test]
+fn late_rm_r_does_not_send_a_file_that_never_left_the_device() -> larder_core::Result<()> {
+    let world = World::new();
+    world.device.create_node(world.taxes, "private", Some(1))?;
+    world.device.remove(world.taxes, "private")?;
+    for op in world.rm_r() {
+        world.device.run(op)?;
+    }
+
+    world.server.run(Op::Rename {
+        from: (world.old, name("Taxes")),
+        to: (ROOT, name("Taxes")),
+        replace: Replace::Nothing,
+    })?;
+    world.expect(&["/Taxes", "/Taxes/1", "/Taxes/2"], None);
+    Ok(())
+}
+
+#[test]
+fn folder_that_is_edited_and_then_moved_into_a_new_folder_stays_complete() -> larder_core::Result<()>
+{
+    let world = World::new();
+    world.edit(world.taxes, "1");
+    let new = world.device.create_node(ROOT, "New", None)?;
+    world.device.rename((world.old, "Taxes"), (new, "Taxes"))?;
+
+    world.server.remove(ROOT, "Old");
+    world.expect(
+        &["/New", "/New/Taxes", "/New/Taxes/1", "/New/Taxes/2"],
+        None,
+    );
+    Ok(())
+}

@@ -585,3 +585,37 @@ fn folder_moved_on_both_sides_never_has_two_parents() {
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
     assert_eq!(device.lookup(two, "there"), one);
 }
+
+#[test]
+fn a_concurrent_edit_is_not_left_in_an_editors_backup() -> larder_core::Result<()> {
+    for saves in 1..=2 {
+        let server = Server::new();
+        let [editor, other] = [Device::new(&server), Device::new(&server)];
+        let file = editor.create_node(ROOT, "f", Some(0))?;
+        editor.settle();
+        other.settle();
+        other.write(other.lookup(ROOT, "f"), 9)?;
+        other.settle();
+
+        for content in 1..=saves {
+            editor.rename((ROOT, "f"), (ROOT, "f~"))?;
+            editor.create_node(ROOT, "f", Some(content))?;
+            editor.remove(ROOT, "f~")?;
+        }
+        let saved = editor.lookup(ROOT, "f");
+        editor.settle();
+
+        assert_eq!(editor.lookup(ROOT, "f"), file);
+        assert_eq!(tree(&editor.mirror), tree(&server.catalog));
+        let conflicts = editor.mirror.conflicts()?;
+        assert_eq!(
+            Vec::from_iter(
+                conflicts
+                    .iter()
+                    .map(|conflict| (conflict.ours, conflict.theirs()))
+            ),
+            [(saved, file)]
+        );
+    }
+    Ok(())
+}
