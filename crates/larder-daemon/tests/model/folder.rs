@@ -1,0 +1,150 @@
+//! A local folder that is synced with the project `home`.
+
+use crate::clock;
+use crate::files::Files;
+use crate::operation::{Client, User};
+use crate::server::Server;
+use crate::tree::{FolderId, Tree, is_within, moved, parent};
+use larder_client::HttpOrigin;
+use larder_core::{DrivePath, Error, ErrorKind, Result};
+use larder_sync::folder::{FolderDeps, FolderSettings, FolderSync, OwnFiles, SyncSummary};
+use larder_sync::{ChangedFolders, SharedIds};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+pub const IGNORE_FILE: &str = "home/.larderignore";
+
+pub struct Folder {
+    user: User,
+    directory: PathBuf,
+    origin: Arc<HttpOrigin>,
+    /// The server's folder that each local folder was last synced with.
+    ids: BTreeMap<String, Option<FolderId>>,
+    was_server_restored: bool,
+}
+
+/// Returns true for the files that patterns may exclude. Ordinary edits leave these files alone.
+pub fn is_secret(path: &str) -> bool {
+    path.ends_with(".env") || path.ends_with(".key")
+}
+
+impl Folder {
+    pub fn new(user: User, directory: PathBuf, server: &Server, token: &str) -> Result<Self> {
+        fs::create_dir_all(directory.join("files/home")).map_err(io_error)?;
+        // Without an ignore file of its own, a first run stops if the server has one.
+        fs::write(directory.join("files").join(IGNORE_FILE), "").map_err(io_error)?;
+        Ok(Self {
+            user,
+            directory,
+            origin: server.connect(token, "home")?,
+            ids: BTreeMap::new(),
+            was_server_restored: false,
+        })
+    }
+
+    fn local(&self, path: &str) -> PathBuf {
+        self.directory.join("files").join(path)
+    }
+
+    pub fn tree(&self) -> Tree {
+        let mut tree = Tree::read(&self.local(""));
+        for (path, id) in &mut tree.folders {
+            *id = self.ids.get(path).cloned().flatten();
+        }
+        tree
+    }
+
+    /// Returns true if the current patterns exclude `path`.
+    pub fn excludes(&self, path: &str) -> bool {
+        if path.ends_with(".key") {
+            return parent(path) == "home/a";
+        }
+        fs::read_to_string(self.local(IGNORE_FILE)).is_ok_and(|text| text.contains("*.env"))
+    }
+
+    pub fn reconnect_after_restore(&mut self, server: &Server, token: &str) -> Result<()> {
+        self.origin = server.connect(token, "home")?;
+        self.was_server_restored = true;
+        Ok(())
+    }
+
+    pub fn sync(&mut self, server: &Server) -> Result<SyncSummary> {
+        let summary = match self.run(false) {
+            // The error tells the user to start over.
+            Err(error) if self.was_server_restored && error.kind() == ErrorKind::Conflict => {
+                self.run(true)?
+            }
+            summary => summary?,
+        };
+
+        self.was_server_restored = false;
+        self.ids = server.tree()?.folders;
+        Ok(summary)
+    }
+
+    fn run(&self, start_over: bool) -> Result<SyncSummary> {
+        let mut settings = FolderSettings {
+            excluded: "/a/*.key".to_owned(),
+            start_over,
+            ..FolderSettings::default()
+        };
+        settings.options.device = Client::Folder(self.user).to_string();
+        settings.options.sync_deletions = true;
+        settings.max_delete.percent = Some(100);
+
+        let deps = FolderDeps {
+            origin: self.origin.clone(),
+            project: "home".to_owned(),
+            remote: DrivePath::default(),
+            local: self.local("home"),
+            data_dir: self.directory.join("state"),
+            ids: SharedIds::new(self.directory.join("ids")),
+            own_files: OwnFiles::new([self.directory.join("state")]),
+            clock: clock::shared(),
+            trash_folder_name: |time| time.0.to_string(),
+            random: clock::random,
+        };
+        FolderSync::open(deps, settings)?.run(ChangedFolders::All, &|_| {})
+    }
+}
+
+fn io_error(error: io::Error) -> Error {
+    Error::io("change the local folder", error)
+}
+
+impl Files for Folder {
+    fn write(&mut self, path: &str, bytes: &[u8]) -> Result<()> {
+        let mut file = File::create(self.local(path)).map_err(io_error)?;
+        file.write_all(bytes).map_err(io_error)?;
+        let now = UNIX_EPOCH + Duration::from_nanos(clock::now().0 as u64);
+        file.set_modified(now).map_err(io_error)
+    }
+
+    fn make_folder(&mut self, path: &str) -> Result<()> {
+        fs::create_dir(self.local(path)).map_err(io_error)
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> Result<()> {
+        let ids = std::mem::take(&mut self.ids).into_iter();
+        self.ids = ids.map(|(path, id)| (moved(&path, from, to), id)).collect();
+        fs::rename(self.local(from), self.local(to)).map_err(io_error)
+    }
+
+    fn copy(&mut self, from: &str, to: &str) -> Result<()> {
+        self.write(to, &fs::read(self.local(from)).map_err(io_error)?)
+    }
+
+    fn remove(&mut self, path: &str) -> Result<()> {
+        self.ids.retain(|folder, _| !is_within(folder, path));
+        let local = self.local(path);
+        if local.is_dir() {
+            fs::remove_dir_all(local).map_err(io_error)
+        } else {
+            fs::remove_file(local).map_err(io_error)
+        }
+    }
+}

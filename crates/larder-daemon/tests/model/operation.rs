@@ -1,0 +1,229 @@
+//! The steps that a history is made of, and how they read in a story.
+
+use crate::tree::Content;
+use std::fmt;
+
+/// A user. Anna owns the projects, and Ben is an editor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum User {
+    Anna,
+    Ben,
+}
+
+impl User {
+    pub const ALL: [Self; 2] = [Self::Anna, Self::Ben];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Anna => "anna",
+            Self::Ben => "ben",
+        }
+    }
+}
+
+/// A way in which a user reaches the files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Client {
+    /// Uses WebDAV, and so always sees what the server has.
+    Phone(User),
+    /// Mounts every project. Anna's laptop downloads all files, and Ben's downloads none.
+    Laptop(User),
+    /// A local folder that is synced with the project `home`.
+    Folder(User),
+}
+
+impl Client {
+    pub fn user(self) -> User {
+        let (Self::Phone(user) | Self::Laptop(user) | Self::Folder(user)) = self;
+        user
+    }
+
+    pub fn kind(self) -> &'static str {
+        match self {
+            Self::Phone(_) => "phone",
+            Self::Laptop(_) => "laptop",
+            Self::Folder(_) => "folder",
+        }
+    }
+}
+
+impl fmt::Display for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}'s {}", self.user(), self.kind())
+    }
+}
+
+/// How an editor saves a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SaveStyle {
+    InPlace,
+    /// Writes a temporary file, and renames it over the old file.
+    Replace,
+    /// Moves the old file aside, writes a new file, and deletes the old file.
+    Backup,
+}
+
+/// A change to files, which every client can make. Missing parent folders are created.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Edit {
+    Save(String, SaveStyle),
+    Move(String, String),
+    /// Copies a file, by reference unless it is on a local disk.
+    Copy(String, String),
+    Delete(String),
+}
+
+/// Something that happens to a laptop.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LaptopEvent {
+    /// Receives the server's changes, and sends nothing.
+    Pull,
+    /// Sends a single request.
+    PushOnce,
+    GoOffline,
+    GoOnline,
+    /// Replaces the selective sync rules with one that excludes this folder.
+    Hide(String),
+    ShowAll,
+    /// Writes a new file, and keeps it open.
+    Record(String),
+    Close,
+    Crash,
+    /// The device is revoked, and its user logs in again.
+    Revoke,
+    SendHeld,
+    DiscardHeld,
+}
+
+/// Something that Anna does on the server. A number stands for the time just before that step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Command {
+    Share(String),
+    Split(String),
+    Undo(String, User, u32),
+    RestoreAt(String, u32),
+    Undelete(String),
+    /// Purges the deleted files of a project, and collects garbage.
+    Purge(String),
+    /// Sets a quota that leaves room for this number of new files.
+    Limit(String, u64),
+    Unlimit(String),
+    BackUp,
+    RestoreServer,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Edit(Client, Edit),
+    /// Sends and receives everything. The first sync sets up the client.
+    Sync(Client),
+    /// Writes `.larderignore`, with or without the pattern `*.env`.
+    Ignore(Client, bool),
+    /// Writes a file that the patterns of the user's synced folder exclude.
+    Secret(User, String),
+    Laptop(User, LaptopEvent),
+    Server(Command),
+    /// Two minutes pass. Every other step takes a second.
+    Wait,
+}
+
+impl Operation {
+    /// Returns the name under which the operation's effects are counted.
+    pub fn kind(&self) -> String {
+        fn variant(value: &dyn fmt::Debug) -> String {
+            let text = format!("{value:?}");
+            text.chars().take_while(|c| *c != '(').collect()
+        }
+
+        match self {
+            Self::Edit(client, edit) => format!("{} {}", client.kind(), variant(edit)),
+            Self::Sync(client) => format!("{} Sync", client.kind()),
+            Self::Laptop(_, event) => variant(event),
+            Self::Server(command) => variant(command),
+            _ => variant(self),
+        }
+    }
+}
+
+/// An operation with a number, which stays the same when other steps are removed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    pub number: u32,
+    pub operation: Operation,
+}
+
+impl Step {
+    /// Returns the content that this step writes, if it writes a file.
+    pub fn content(&self) -> Content {
+        Content::Written(self.number)
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "#{:<3} ", self.number)?;
+        match &self.operation {
+            Operation::Edit(client, edit) => write!(f, "{client} {edit}"),
+            Operation::Sync(client) => write!(f, "{client} syncs"),
+            Operation::Ignore(client, true) => write!(f, "{client} lists *.env in .larderignore"),
+            Operation::Ignore(client, false) => write!(f, "{client} empties .larderignore"),
+            Operation::Secret(user, path) => {
+                write!(f, "{user:?}'s folder gets the excluded file {path}")
+            }
+            Operation::Laptop(user, event) => write!(f, "{user:?}'s laptop {event}"),
+            Operation::Server(command) => write!(f, "Anna {command}"),
+            Operation::Wait => write!(f, "two minutes pass"),
+        }
+    }
+}
+
+impl fmt::Display for Edit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Save(path, SaveStyle::InPlace) => write!(f, "writes {path}"),
+            Self::Save(path, SaveStyle::Replace) => write!(f, "saves {path} via a temporary file"),
+            Self::Save(path, SaveStyle::Backup) => write!(f, "saves {path} via a backup file"),
+            Self::Move(from, to) => write!(f, "moves {from} to {to}"),
+            Self::Copy(from, to) => write!(f, "copies {from} to {to}"),
+            Self::Delete(path) => write!(f, "deletes {path}"),
+        }
+    }
+}
+
+impl fmt::Display for LaptopEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Pull => write!(f, "receives changes"),
+            Self::PushOnce => write!(f, "sends one request"),
+            Self::GoOffline => write!(f, "goes offline"),
+            Self::GoOnline => write!(f, "goes online"),
+            Self::Hide(path) => write!(f, "gets a rule that excludes {path}"),
+            Self::ShowAll => write!(f, "loses its rules"),
+            Self::Record(path) => write!(f, "writes {path} and keeps it open"),
+            Self::Close => write!(f, "closes its open file"),
+            Self::Crash => write!(f, "crashes"),
+            Self::Revoke => write!(f, "is revoked, and logs in again"),
+            Self::SendHeld => write!(f, "releases its held changes"),
+            Self::DiscardHeld => write!(f, "discards its held changes"),
+        }
+    }
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Share(path) => write!(f, "creates a link to {path}"),
+            Self::Split(path) => write!(f, "turns {path} into a project"),
+            Self::Undo(project, user, since) => {
+                write!(f, "undoes {user:?}'s changes in {project} from #{since} on")
+            }
+            Self::RestoreAt(path, step) => write!(f, "restores {path} to before #{step}"),
+            Self::Undelete(path) => write!(f, "restores the deleted {path}"),
+            Self::Purge(project) => write!(f, "purges the deleted files of {project}"),
+            Self::Limit(project, files) => write!(f, "limits {project} to {files} more files"),
+            Self::Unlimit(project) => write!(f, "removes the quota of {project}"),
+            Self::BackUp => write!(f, "backs up the server"),
+            Self::RestoreServer => write!(f, "restores the server from its backup"),
+        }
+    }
+}

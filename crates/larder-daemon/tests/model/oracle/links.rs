@@ -1,0 +1,246 @@
+//! Which contents a link may serve.
+//!
+//! A link to a file may serve the versions of its *document*: the contents that users have saved
+//! over each other. A link to a folder may serve the documents that a user has seen in that folder
+//! before the link served them.
+
+use super::{Checked, Invariant};
+use crate::clock;
+use crate::operation::{Client, Edit};
+use crate::tree::{Content, FolderId, Tree, file_name, is_within, moved};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The longest time between the steps of one save.
+const SAVE_WINDOW: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Default)]
+struct Link {
+    /// The path at which the link was created.
+    path: String,
+    contents: BTreeSet<Content>,
+    /// The shared folder and its subfolders. Empty for a link to a file.
+    folders: BTreeSet<FolderId>,
+    /// The files that the link has served.
+    served: BTreeSet<(String, Content)>,
+}
+
+/// A name that a client has recently taken away from a file.
+struct Vacated {
+    client: Client,
+    name: String,
+    content: Content,
+    /// `None` until a synced folder is scanned, because a scan cannot tell when a change was made.
+    at: Option<Duration>,
+    is_removed: bool,
+    /// The files that the client has given the name since.
+    successors: Vec<Content>,
+}
+
+#[derive(Default)]
+pub struct Links {
+    /// The links by secret.
+    links: BTreeMap<String, Link>,
+    /// Leads from a content to another version of the same document, and finally to a
+    /// representative.
+    documents: BTreeMap<Content, Content>,
+    vacated: Vec<Vacated>,
+    /// The names of the folders that each client has moved away since it last sent everything.
+    moved_folders: BTreeSet<(Client, String)>,
+    /// Contents that have been in two files, and so do not identify a file.
+    copied: BTreeSet<Content>,
+}
+
+impl Links {
+    pub fn secrets(&self) -> Vec<String> {
+        self.links.keys().cloned().collect()
+    }
+
+    pub fn created(&mut self, secret: String, path: &str, server: &Tree) {
+        let link = Link {
+            path: path.to_owned(),
+            contents: server.files_in(path).map(|(_, content)| content).collect(),
+            folders: server
+                .folders
+                .get(path)
+                .into_iter()
+                .flatten()
+                .cloned()
+                .collect(),
+            served: BTreeSet::new(),
+        };
+        self.links.insert(secret, link);
+    }
+
+    /// Records a restore of the server from a backup that has the links with these secrets.
+    pub fn server_restored(&mut self, secrets: &[String]) {
+        self.links.retain(|secret, _| secrets.contains(secret));
+        for link in self.links.values_mut() {
+            link.served.clear();
+        }
+    }
+
+    /// Returns the same content for all versions of a document.
+    pub fn document(&self, mut content: Content) -> Content {
+        while let Some(next) = self.documents.get(&content) {
+            content = *next;
+        }
+        content
+    }
+
+    /// Records that a user has put `new` in the place of `old`.
+    pub fn replaced(&mut self, old: Content, new: Content) {
+        let (old, new) = (self.document(old), self.document(new));
+        if old != new {
+            self.documents.insert(new, old);
+        }
+    }
+
+    /// Records an edit that took a client's view from `before` to `after`.
+    ///
+    /// Removing a file and giving its name to another file is a save, in either order.
+    pub fn edited(&mut self, client: Client, edit: &Edit, before: &Tree, after: &Tree) {
+        let now = clock::elapsed();
+        self.vacated
+            .retain(|old| old.at.is_none_or(|at| now <= at + SAVE_WINDOW));
+        for (path, content) in &before.files {
+            if after.files.get(path) != Some(content) {
+                let is_scanned = matches!(client, Client::Folder(_));
+                self.vacated.push(Vacated {
+                    client,
+                    name: file_name(path).to_owned(),
+                    content: *content,
+                    at: if is_scanned { None } else { Some(now) },
+                    is_removed: false,
+                    successors: Vec::new(),
+                });
+            }
+        }
+
+        let mut saves = Vec::new();
+        for old in self.vacated.iter_mut().filter(|old| old.client == client) {
+            for (path, content) in &after.files {
+                if file_name(path) == old.name && before.files.get(path) != Some(content) {
+                    old.successors.push(*content);
+                }
+            }
+            old.is_removed |= after.count(old.content) < before.count(old.content);
+            if old.is_removed {
+                saves.extend(old.successors.iter().map(|new| (old.content, *new)));
+            }
+        }
+        for (old, new) in saves {
+            self.replaced(old, new);
+        }
+
+        match edit {
+            Edit::Move(from, _) if before.folders.contains_key(from) => {
+                self.moved_folders
+                    .insert((client, file_name(from).to_owned()));
+            }
+            Edit::Copy(from, _) => {
+                self.copied.insert(before.files[from]);
+            }
+            _ => {}
+        }
+    }
+
+    pub fn all_sent(&mut self, client: Client) {
+        self.moved_folders.retain(|(mover, _)| *mover != client);
+        for old in self.vacated.iter_mut().filter(|old| old.client == client) {
+            old.at.get_or_insert(clock::elapsed());
+        }
+    }
+
+    /// Shares what `client` shows inside shared folders.
+    pub fn observe(&mut self, client: Client, view: &Tree, server: &Tree) {
+        for link in self.links.values_mut() {
+            for (path, id) in &view.folders {
+                let is_shared =
+                    |id: &Option<FolderId>| id.as_ref().is_some_and(|id| link.folders.contains(id));
+
+                // A new folder is merged with the server's folder of the same name, unless the
+                // client has moved that folder away to make room. Folder sync also merges a folder
+                // that was renamed to that path.
+                let name = file_name(path);
+                let is_new = !server.folders.values().any(|known| known == id);
+                let is_renamed = matches!(client, Client::Folder(_))
+                    && server.folders.get(path).is_some_and(is_shared);
+                let is_merged = (is_new || is_renamed)
+                    && server
+                        .folders
+                        .iter()
+                        .any(|(path, id)| file_name(path) == name && is_shared(id))
+                    && !self.moved_folders.contains(&(client, name.to_owned()));
+                if !is_shared(id) && !is_merged {
+                    continue;
+                }
+
+                link.contents
+                    .extend(view.files_in(path).map(|(_, content)| content));
+                let below = view
+                    .folders
+                    .iter()
+                    .filter(|(below, _)| is_within(below, path));
+                link.folders.extend(below.filter_map(|(_, id)| id.clone()));
+            }
+        }
+    }
+
+    /// Records that `folder` has become the project `project`, in which its folders have new ids.
+    pub fn split(&mut self, folder: &str, project: &str, before: &Tree, after: &Tree) {
+        for link in self.links.values_mut() {
+            for (path, id) in &before.folders {
+                if id.as_ref().is_some_and(|id| link.folders.contains(id)) {
+                    link.folders
+                        .extend(after.folders[&moved(path, folder, project)].clone());
+                }
+            }
+        }
+    }
+
+    /// Checks what a visitor of a link gets.
+    pub fn check_visit(&mut self, secret: &str, served: &Tree, server: &Tree) -> Checked {
+        let link = &self.links[secret];
+        for (path, content) in &served.files {
+            let document = self.document(*content);
+            let is_shared = link
+                .contents
+                .iter()
+                .any(|shared| self.document(*shared) == document);
+            if !is_shared && matches!(content, Content::Written(_)) {
+                return Invariant::LinksServeOnlyWhatWasShared.violated(format!(
+                    "the link to {} serves {content:?} at {path}",
+                    link.path
+                ));
+            }
+        }
+
+        self.copied.extend(
+            server
+                .files
+                .values()
+                .filter(|content| server.count(**content) > 1),
+        );
+        let link = self.links.get_mut(secret).expect("the link exists");
+        link.served.extend(served.files.clone());
+        Ok(())
+    }
+
+    /// Checks a link that is dead after an undo or a restore took the server from `before` to
+    /// `after`.
+    pub fn check_dead(&self, secret: &str, before: &Tree, after: &Tree) -> Checked {
+        let link = &self.links[secret];
+        for (path, content) in &link.served {
+            let is_back = !before.has_path(path) && after.files.get(path) == Some(content);
+            let is_unique =
+                matches!(content, Content::Written(_)) && !self.copied.contains(content);
+            if is_back && is_unique && link.folders.is_empty() {
+                return Invariant::LinksComeBack.violated(format!(
+                    "{path} is back with {content:?}, but its link is dead"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

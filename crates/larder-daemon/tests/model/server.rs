@@ -1,0 +1,387 @@
+//! A server with its log in a temporary directory, which serves HTTP on the loopback interface.
+//! It has none of the daemon's background tasks, so it only acts when it gets a request.
+
+use crate::clock::{self, random};
+use crate::operation::{Client, User};
+use crate::tree::{Content, Tree, file_name, in_project, parent, project};
+use larder_api_common::{Api, ApiSettings};
+use larder_client::{ApiClient, Credentials, HttpOrigin, TrustAnchor};
+use larder_core::{ErrorKind, Name, ProjectNumber, Result, Role, Timestamp};
+use larder_daemon::config::Config;
+use larder_daemon::config::options::GlobalOptions;
+use larder_dav::{DavService, DavSettings};
+use larder_device_api::DeviceApi;
+use larder_drive::maintenance::Maintenance;
+use larder_drive::{Actor, Drive, DriveDeps, DriveSettings, Frontend, WriteTarget};
+use larder_rest_api::{Rest, RestDeps};
+use larder_server::auth::basic::Auth;
+use larder_server::auth::rate_limit::{FILES_PER_USER, RateLimiter};
+use larder_server::bandwidth::limit_table::LimitTable;
+use larder_server::bandwidth::limiter::Limiter;
+use larder_server::dav_projects::DavProjects;
+use larder_server::listener::HttpListener;
+use larder_server::router::HttpService;
+use larder_server::shares::Shares;
+use larder_services::{
+    Caller, NewShare, NewToken, ProjectAction, ProjectChange, ProjectHandle, ProjectSplit,
+    Services, ServicesDeps, ServicesSettings,
+};
+use larder_store::log::{LogDeps, LogSettings, LogStore};
+use larder_store::projects::Projects;
+use larder_store::{ChunkStore, KvCatalog, ProjectStore};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+
+pub struct Server {
+    pub address: SocketAddr,
+    /// The projects by name.
+    pub projects: BTreeMap<String, ProjectHandle>,
+    services: Arc<Services>,
+    maintenance: Maintenance,
+    data: PathBuf,
+    runtime: Option<Runtime>,
+    _stop: watch::Sender<bool>,
+}
+
+fn caller(user: User) -> Caller {
+    Caller::operator(user.name())
+}
+
+pub fn actor(user: User) -> Actor {
+    Actor::new(Frontend::Api, 0, 0, user.name())
+}
+
+impl Server {
+    /// Opens or creates the data directory `data`, and serves it on `socket`.
+    pub fn start(data: PathBuf, socket: &TcpListener) -> Result<Self> {
+        let maintenance = open_store(&data)?;
+        let deps = ServicesDeps {
+            store: maintenance.projects.clone(),
+            home: maintenance.drive.clone(),
+            clock: clock::shared(),
+            random,
+        };
+        let services = Services::open(deps, ServicesSettings::default())?;
+        let accounts = services.accounts();
+        if accounts.list(None, 1)?.items.is_empty() {
+            accounts.add_with_hash(User::Anna.name(), Role::Owner, "unused")?;
+            accounts.add_with_hash(User::Ben.name(), Role::Editor, "unused")?;
+        }
+
+        let (stop, stopped) = watch::channel(false);
+        let mut server = Self {
+            address: socket.local_addr().expect("the socket is bound"),
+            projects: BTreeMap::new(),
+            runtime: Some(serve(&services, socket, stopped)?),
+            services,
+            maintenance,
+            data,
+            _stop: stop,
+        };
+        server.open_projects()?;
+        Ok(server)
+    }
+
+    fn open_projects(&mut self) -> Result<()> {
+        let anna = caller(User::Anna);
+        for info in self
+            .services
+            .projects()
+            .list(&anna, false, None, 100)?
+            .items
+        {
+            let access = self.services.access();
+            let handle = access.open_project(&anna, &info.name, ProjectAction::Write)?;
+            self.projects.insert(info.name, handle);
+        }
+        Ok(())
+    }
+
+    pub fn stop(&mut self) -> Result<()> {
+        self.runtime = None;
+        self.services.drives().stop_fetching();
+        self.maintenance.store.close()
+    }
+
+    /// Returns the drive of the project that `path` is in.
+    pub fn drive(&self, path: &str) -> &Arc<Drive> {
+        &self.projects[project(path)].drive
+    }
+
+    /// Creates a file, and its folder if necessary, without the cost of a request.
+    pub fn add_file(&self, user: User, path: &str, content: Content) -> Result<()> {
+        let drive = self.drive(path);
+        let folder_path = parent(path);
+        let folder = match drive.resolve(&in_project(folder_path)) {
+            Ok(folder) => folder,
+            Err(_) => {
+                let above = drive.resolve(&in_project(parent(folder_path)))?;
+                let name = Name::new(file_name(folder_path))?;
+                drive.make_folder(&actor(user), above.id, name, 0o755)?
+            }
+        };
+
+        let mut upload = drive.upload();
+        upload.write(&content.bytes())?;
+        let target = WriteTarget {
+            parent: folder.id,
+            name: Name::new(file_name(path))?,
+            expect: Vec::new(),
+            mtime: None,
+            mode: 0o644,
+        };
+        upload.finish(&actor(user), target).map(drop)
+    }
+
+    /// Registers a device, and returns its token.
+    pub fn log_in(&self, client: Client) -> Result<String> {
+        let device = NewToken::device(client.kind());
+        let created = self
+            .services
+            .tokens()
+            .create(&caller(client.user()), device)?;
+        Ok(created.commit()?.1)
+    }
+
+    /// Returns the id of the device with this token, unless the server rejects the token.
+    pub fn device_id(&self, token: &str) -> Result<Option<String>> {
+        let caller = self.services.callers().token_caller(token)?;
+        Ok(caller.and_then(|caller| Some(caller.token()?.id.clone())))
+    }
+
+    pub fn revoke(&self, token: &str) -> Result<()> {
+        let id = self.device_id(token)?.expect("the device is logged in");
+        self.services.tokens().remove(&caller(User::Anna), &id)
+    }
+
+    /// Returns a device's connection to the project with this id.
+    pub fn connect(&self, token: &str, project_id: &str) -> Result<Arc<HttpOrigin>> {
+        // Without a trust anchor, every client would load the system's certificates.
+        let trusted = vec![TrustAnchor::Fingerprint([0; 32])];
+        let url = format!("http://{}", self.address);
+        let client = ApiClient::new(&url, &Credentials::Token(token), trusted)?;
+        Ok(Arc::new(HttpOrigin::new(client, project_id)))
+    }
+
+    pub fn tree(&self) -> Result<Tree> {
+        let mut tree = Tree::default();
+        for (name, handle) in &self.projects {
+            tree.add_project(handle.drive.catalog(), name)?;
+        }
+        Ok(tree)
+    }
+
+    /// Returns the contents of all files, deleted files and earlier versions.
+    pub fn history(&self) -> Result<BTreeSet<Content>> {
+        let mut contents = BTreeSet::new();
+        for handle in self.projects.values() {
+            let catalog = handle.drive.catalog();
+            let mut nodes = BTreeSet::new();
+            catalog.for_each_past_change(Timestamp(0), &mut |change| {
+                nodes.insert(change.node);
+                Ok(())
+            })?;
+
+            for id in nodes {
+                contents.extend(catalog.node(id).iter().map(Content::of_node));
+                let versions = catalog.versions(id)?;
+                contents.extend(versions.iter().map(|old| Content::of_node(&old.node)));
+            }
+        }
+        Ok(contents)
+    }
+
+    /// Returns true if the bytes are in the log, even if no file refers to them.
+    pub fn has_received(&self, content: Content) -> bool {
+        self.maintenance.store.get(&content.chunk()).is_ok()
+    }
+
+    /// Creates a link, and returns its secret.
+    pub fn share(&self, path: &str) -> Result<String> {
+        let share = NewShare {
+            path: in_project(path).to_text(),
+            ..NewShare::default()
+        };
+        let created = self
+            .services
+            .shares()
+            .create(&caller(User::Anna), project(path), &share)?;
+        let (_, url) = created.commit()?;
+        Ok(file_name(url.trim_end_matches('/')).to_owned())
+    }
+
+    /// Returns what a link serves, which is nothing if the link is dead.
+    pub fn visit(&self, secret: &str) -> Result<Tree> {
+        let shares = self.services.shares();
+        let mut tree = Tree::default();
+        let link = shares.find_by_secret(secret)?;
+        let target = match shares.open(&link) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(tree),
+            target => target?,
+        };
+
+        let handle = self
+            .projects
+            .values()
+            .find(|handle| handle.number == link.project);
+        let name = &handle.expect("the project exists").name;
+        let path = format!("{name}{}", target.drive.path_of(target.node.id)?);
+        tree.add_node(
+            target.drive.catalog(),
+            path.trim_end_matches('/'),
+            &target.node,
+        )?;
+        Ok(tree)
+    }
+
+    pub fn split(&mut self, path: &str, name: &str) -> Result<()> {
+        let split = ProjectSplit {
+            path: in_project(path).to_text(),
+            name: Some(name.to_owned()),
+        };
+        self.services
+            .split_project(&caller(User::Anna), project(path), &split)?;
+        self.open_projects()
+    }
+
+    /// Sets or removes a quota. Returns true if that changed anything.
+    pub fn set_quota(&self, project: &str, bytes: Option<u64>) -> Result<bool> {
+        let anna = caller(User::Anna);
+        let current = self.services.projects().info(&anna, project)?.project;
+        if current.record.quota_bytes == bytes {
+            return Ok(false);
+        }
+
+        let change = ProjectChange {
+            quota: Some(bytes),
+            ..ProjectChange::default()
+        };
+        self.services.projects().change(&anna, &current, change)?;
+        Ok(true)
+    }
+
+    /// Purges the deleted files of a project. Returns true if there were any.
+    pub fn purge(&self, project: &str) -> Result<bool> {
+        let history = self.drive(project).history();
+        let deleted = history.all_deleted(None, 1)?;
+        history.purge_all_deleted(&actor(User::Anna), None)?;
+        self.maintenance.collect_garbage(false, &|_| {})?;
+        Ok(!deleted.entries.is_empty())
+    }
+
+    /// Copies the data directory, as a snapshot of the file system would.
+    pub fn back_up(&self, target: &Path) -> Result<()> {
+        self.maintenance.store.sync()?;
+        copy_directory(&self.data, target).expect("the data directory is copied");
+        Ok(())
+    }
+
+    /// Stops the server, and exports its data directory.
+    pub fn export(mut self, target: &Path) -> Result<Tree> {
+        self.stop()?;
+        let options = GlobalOptions {
+            data: Some(self.data.clone()),
+            ..GlobalOptions::default()
+        };
+        drop(self);
+
+        larder_daemon::export::export(&Config::default().store(&options)?, target, &|_| {})?;
+        Ok(Tree::read(target))
+    }
+}
+
+fn open_store(data: &Path) -> Result<Maintenance> {
+    let settings = LogSettings {
+        segment_bytes: 1 << 20,
+        reserve_bytes: 64 << 10,
+        ..LogSettings::default()
+    };
+    let deps = LogDeps {
+        boot_id: "model".to_owned(),
+        random,
+        key: None,
+        trace: None,
+    };
+    let store = LogStore::open(data, settings, &deps)?;
+    let catalog = Arc::new(KvCatalog::open(store.kv(), clock::now(), (0, 0))?);
+    let projects = Projects::open(catalog.clone(), store.clone(), store.leases().clone())?;
+
+    let deps = DriveDeps {
+        chunks: projects.chunks(ProjectNumber::HOME),
+        catalog: catalog.clone(),
+        clock: clock::shared(),
+        random,
+    };
+    Ok(Maintenance {
+        drive: Drive::open(deps, DriveSettings::default())?,
+        store,
+        catalog,
+        projects: Arc::new(projects),
+        lock: Arc::default(),
+    })
+}
+
+fn serve(
+    services: &Arc<Services>,
+    socket: &TcpListener,
+    stop: watch::Receiver<bool>,
+) -> Result<Runtime> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build();
+    let runtime = runtime.expect("the runtime starts");
+    let _context = runtime.enter();
+
+    let auth = Arc::new(Auth::new(services.clone(), random));
+    let api = Api::new(services.clone(), ApiSettings::new(random))?;
+    let dav = DavSettings::home(0, 0, random);
+    let home = DavService::new(services.home().clone(), dav.clone());
+    let http_service = HttpService {
+        rate_limiter: RateLimiter::new(FILES_PER_USER, Arc::default()),
+        dav: DavProjects::new(services.clone(), api.clone(), home, String::new()),
+        devices: DeviceApi::new(api.clone()),
+        rest: Rest::new(api.clone(), RestDeps::default()),
+        shares: Shares::new(auth.clone(), dav, Arc::default()),
+        auth,
+        api,
+        direct_urls: Arc::default(),
+        pages: axum::Router::new(),
+        guard: Arc::default(),
+        counters: Arc::default(),
+        gate: None,
+    };
+
+    let socket = socket.try_clone().expect("the socket is duplicated");
+    socket.set_nonblocking(true).expect("the mode is set");
+    let listener = HttpListener {
+        listener: tokio::net::TcpListener::from_std(socket).expect("the socket is registered"),
+        tls: None,
+        http_service,
+        client_timeout: Duration::from_secs(600),
+        accounts: Limiter::new(LimitTable::default()).accounts().clone(),
+        counters: Arc::default(),
+    };
+    listener.spawn(stop);
+    Ok(runtime)
+}
+
+fn copy_directory(from: &Path, to: &Path) -> std::io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let target = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy_directory(&entry.path(), &target)?;
+        } else {
+            fs::copy(entry.path(), target)?;
+        }
+    }
+    Ok(())
+}

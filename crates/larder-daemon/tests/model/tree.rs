@@ -1,0 +1,198 @@
+//! What a server or a client shows, in a form that can be compared.
+//!
+//! A path starts with the name of its project, as in `home/a/x.txt`.
+
+use larder_core::{ChunkId, DrivePath, ErrorKind, Node, NodeId, Result};
+use larder_store::Catalog;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::fs;
+use std::path::Path;
+use std::sync::LazyLock;
+
+/// The size of every file that a user writes.
+pub const FILE_BYTES: u64 = 8;
+
+/// One of the first files is so large that a laptop copies it without downloading it.
+pub const LARGE: Content = Content::Written(3);
+const LARGE_BYTES: usize = 256 << 10;
+
+static CONTENTS: LazyLock<BTreeMap<ChunkId, Content>> = LazyLock::new(|| {
+    let contents = (0..1000).map(Content::Written);
+    contents.map(|content| (content.chunk(), content)).collect()
+});
+
+/// The content of a file.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Content {
+    /// What the step with this number wrote. No two steps write the same bytes.
+    Written(u32),
+    Empty,
+    /// Bytes that nobody wrote.
+    Garbage,
+}
+
+impl Content {
+    pub fn bytes(self) -> Vec<u8> {
+        if self == LARGE {
+            return vec![b'x'; LARGE_BYTES];
+        }
+        format!("{:7}\n", format!("{self:?}")).into_bytes()
+    }
+
+    pub fn chunk(self) -> ChunkId {
+        ChunkId::from_body(&self.bytes())
+    }
+
+    /// Recognizes a file by its manifest, so that looking at a device does not fill its cache.
+    pub fn of_node(node: &Node) -> Self {
+        match node.manifest_root().map(|root| &root.extents[..]) {
+            None | Some([]) => Self::Empty,
+            Some([extent]) => Self::of_chunk(&extent.id),
+            Some(_) => Self::Garbage,
+        }
+    }
+
+    fn of_bytes(bytes: &[u8]) -> Self {
+        match bytes {
+            [] => Self::Empty,
+            _ => Self::of_chunk(&ChunkId::from_body(bytes)),
+        }
+    }
+
+    fn of_chunk(id: &ChunkId) -> Self {
+        CONTENTS.get(id).copied().unwrap_or(Self::Garbage)
+    }
+}
+
+impl fmt::Debug for Content {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Written(number) => write!(f, "#{number}"),
+            Self::Empty => f.write_str("nothing"),
+            Self::Garbage => f.write_str("garbage"),
+        }
+    }
+}
+
+/// A project, and the node of a folder in that project.
+pub type FolderId = (String, NodeId);
+
+/// Files and folders by path.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tree {
+    pub files: BTreeMap<String, Content>,
+    /// A folder on a local disk has no id until it is synced.
+    pub folders: BTreeMap<String, Option<FolderId>>,
+}
+
+impl Tree {
+    /// Adds `node` and everything below it.
+    pub fn add_node(&mut self, catalog: &dyn Catalog, path: &str, node: &Node) -> Result<()> {
+        if !node.is_folder() {
+            if !node.draft && !is_bookkeeping(path) {
+                self.files.insert(path.into(), Content::of_node(node));
+            }
+            return Ok(());
+        }
+
+        let id = (project(path).to_owned(), node.id);
+        self.folders.insert(path.into(), Some(id));
+        let entries = match catalog.list(node.id, None, 1000) {
+            // A device has heard of this folder, but the server has deleted it since.
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            entries => entries?,
+        };
+        for entry in entries {
+            self.add_node(catalog, &format!("{path}/{}", entry.name), &entry.node)?;
+        }
+        Ok(())
+    }
+
+    pub fn add_project(&mut self, catalog: &dyn Catalog, project: &str) -> Result<()> {
+        self.add_node(catalog, project, &catalog.node(NodeId::ROOT)?)
+    }
+
+    /// Reads a local directory that has a subdirectory for each project.
+    pub fn read(root: &Path) -> Self {
+        let mut tree = Self::default();
+        let mut directories = vec![root.to_owned()];
+        while let Some(directory) = directories.pop() {
+            for entry in fs::read_dir(directory).expect("the directory is listed") {
+                let local = entry.expect("the entry is readable").path();
+                let path = local
+                    .strip_prefix(root)
+                    .expect("the path is below the root");
+                let path = path.display().to_string();
+                if is_bookkeeping(&path) {
+                    continue;
+                }
+
+                if local.is_dir() {
+                    tree.folders.insert(path, None);
+                    directories.push(local);
+                } else {
+                    let bytes = fs::read(local).expect("the file is read");
+                    tree.files.insert(path, Content::of_bytes(&bytes));
+                }
+            }
+        }
+        tree
+    }
+
+    pub fn has_path(&self, path: &str) -> bool {
+        self.files.contains_key(path) || self.folders.contains_key(path)
+    }
+
+    /// Returns the files at or below `root`.
+    pub fn files_in(&self, root: &str) -> impl Iterator<Item = (&str, Content)> {
+        let files = self.files.iter().map(|(path, content)| (&**path, *content));
+        files.filter(move |(path, _)| is_within(path, root))
+    }
+
+    pub fn contents(&self) -> BTreeSet<Content> {
+        self.files.values().copied().collect()
+    }
+
+    /// Returns the number of files with this content.
+    pub fn count(&self, content: Content) -> usize {
+        self.files.values().filter(|own| **own == content).count()
+    }
+}
+
+/// Returns true for the marker, the trash and the ignore files of folder sync.
+fn is_bookkeeping(path: &str) -> bool {
+    let name = file_name(path);
+    name.starts_with(".larder-") || name == ".larderignore"
+}
+
+/// Returns true if `path` is `root` or lies below it.
+pub fn is_within(path: &str, root: &str) -> bool {
+    path.strip_prefix(root)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Returns what `path` becomes when `from` is moved to `to`.
+pub fn moved(path: &str, from: &str, to: &str) -> String {
+    if is_within(path, from) {
+        path.replacen(from, to, 1)
+    } else {
+        path.to_owned()
+    }
+}
+
+pub fn project(path: &str) -> &str {
+    path.split_once('/').map_or(path, |(project, _)| project)
+}
+
+pub fn in_project(path: &str) -> DrivePath {
+    DrivePath::parse(&path[project(path).len()..]).expect("the path is valid")
+}
+
+pub fn parent(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(parent, _)| parent)
+}
+
+pub fn file_name(path: &str) -> &str {
+    path.rsplit_once('/').map_or(path, |(_, name)| name)
+}

@@ -1,0 +1,154 @@
+//! Runs the events that happen to a laptop.
+
+use super::{Held, World};
+use crate::clock;
+use crate::laptop::Laptop;
+use crate::operation::{Client, Edit, LaptopEvent, SaveStyle, User};
+use crate::oracle::Checked;
+use crate::tree::{Content, in_project, parent};
+use larder_policy::NetworkMode;
+use larder_sync::StepOutcome;
+use std::time::Duration;
+
+/// A crash may lose what was written to an open file within this time. Timers only run while a
+/// history waits, and this is longer than all of its other steps together.
+const CRASH_WINDOW: Duration = Duration::from_secs(100);
+
+impl World {
+    pub(super) fn laptop_mut(&mut self, user: User) -> &mut Laptop {
+        self.laptops.get_mut(&user).expect("the laptop exists")
+    }
+
+    /// Returns the content of the file that `client` has open.
+    pub(super) fn open_content(&self, client: Client) -> Option<Content> {
+        let Client::Laptop(user) = client else {
+            return None;
+        };
+        Some(self.laptops[&user].recording.as_ref()?.content)
+    }
+
+    pub(super) fn laptop_event(
+        &mut self,
+        user: User,
+        event: &LaptopEvent,
+        content: Content,
+    ) -> Checked<bool> {
+        let client = Client::Laptop(user);
+        let Some(laptop) = self.laptops.get_mut(&user) else {
+            return Ok(false);
+        };
+        let token = &self.tokens[&client];
+        let is_online = laptop.is_online();
+        let before = self.views[&client].clone();
+
+        match event {
+            LaptopEvent::Pull if is_online => {
+                laptop.pull(&self.server, token)?;
+                self.check_exchange(client)?;
+                return Ok(before != self.views[&client]);
+            }
+            LaptopEvent::PushOnce if is_online => {
+                let outcome = laptop.replica("home").push_once();
+                self.check_exchange(client)?;
+                return Ok(matches!(outcome, StepOutcome::Sent));
+            }
+            LaptopEvent::GoOffline if is_online => laptop.set_network_mode(NetworkMode::Offline),
+            LaptopEvent::GoOnline if !is_online => laptop.set_network_mode(NetworkMode::default()),
+            LaptopEvent::Hide(path) if is_online => {
+                laptop
+                    .replica("home")
+                    .set_rules(&format!("exclude \"{}\"\n", in_project(path)))?;
+                laptop.has_rules = true;
+                self.check_exchange(client)?;
+                return Ok(before != self.views[&client]);
+            }
+            LaptopEvent::ShowAll if is_online && laptop.has_rules => {
+                laptop.replica("home").set_rules("")?;
+                laptop.has_rules = false;
+                self.check_exchange(client)?;
+            }
+            LaptopEvent::Record(path)
+                if laptop.recording.is_none()
+                    && before.has_path(parent(path))
+                    && !before.has_path(path) =>
+            {
+                let recorded = laptop.record(path, content);
+                self.look_at(client)?;
+                match recorded {
+                    Err(error) if self.is_expected(client, &error) => return Ok(false),
+                    recorded => recorded?,
+                }
+
+                let edit = Edit::Save(path.clone(), SaveStyle::InPlace);
+                self.note_change(client);
+                self.work.wrote(client, content);
+                self.links
+                    .edited(client, &edit, &before, &self.views[&client]);
+            }
+            LaptopEvent::Close if laptop.recording.is_some() => laptop.close()?,
+            LaptopEvent::Crash => {
+                if let Some(recording) = &laptop.recording
+                    && clock::elapsed() < recording.started + CRASH_WINDOW
+                {
+                    self.work.forget(recording.content);
+                }
+                laptop.restart(&self.server, token)?;
+            }
+            LaptopEvent::Revoke if is_online => {
+                self.server.revoke(token)?;
+                laptop.push();
+                self.log_in_again(user)?;
+            }
+            LaptopEvent::SendHeld if self.held.contains_key(&user) => {
+                laptop.release(false)?;
+                self.held.remove(&user);
+            }
+            LaptopEvent::DiscardHeld if is_online && self.held.contains_key(&user) => {
+                laptop.close()?;
+                laptop.release(true)?;
+                let held = &self.held[&user];
+                self.work.discarded(client, held.since, &self.tree);
+                // While the laptop counts as held, its sync must not change the server.
+                if held.has_later_changes || self.was_restored {
+                    self.held.remove(&user);
+                }
+                self.sync(client)?;
+                self.held.remove(&user);
+            }
+            _ => return Ok(false),
+        }
+
+        self.look_at(client)?;
+        self.observe_shared_folders();
+        Ok(true)
+    }
+
+    pub(super) fn note_change(&mut self, client: Client) {
+        if let Client::Laptop(user) = client
+            && let Some(held) = self.held.get_mut(&user)
+        {
+            held.has_later_changes = true;
+        }
+    }
+
+    /// Mounts a laptop's projects again as a new device.
+    pub(super) fn log_in_again(&mut self, user: User) -> Checked {
+        self.tokens.remove(&Client::Laptop(user));
+        let token = self.token(Client::Laptop(user))?;
+
+        let laptop = self.laptops.get_mut(&user).expect("the laptop exists");
+        laptop.close()?;
+        let projects = laptop.unsent_projects()?;
+        if !projects.is_empty() {
+            self.held.insert(
+                user,
+                Held {
+                    projects,
+                    since: clock::elapsed(),
+                    has_later_changes: false,
+                },
+            );
+        }
+        Ok(laptop.restart(&self.server, &token)?)
+    }
+}

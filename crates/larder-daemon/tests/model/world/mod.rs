@@ -1,0 +1,527 @@
+//! Runs steps against the product, and tells the oracle what the users saw and did.
+
+mod commands;
+mod laptops;
+
+use crate::clock;
+use crate::files::Files;
+use crate::folder::{Folder, IGNORE_FILE, is_secret};
+use crate::laptop::Laptop;
+use crate::operation::{Client, Edit, LaptopEvent, Operation, Step, User};
+use crate::oracle::{Checked, Invariant, Links, Work, check_agreement};
+use crate::phone::Phone;
+use crate::server::Server;
+use crate::tree::{Content, FolderId, Tree, is_within, parent, project};
+use larder_core::{Error, ErrorKind, Result, Timestamp};
+use parking_lot::MutexGuard;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::time::Duration;
+use tempfile::TempDir;
+
+/// The files with which every history starts, as steps 1 to 4.
+pub const FIRST_FILES: [(User, &str); 4] = [
+    (User::Anna, "home/x.txt"),
+    (User::Anna, "home/a/x.txt"),
+    (User::Ben, "home/a/y.txt"),
+    (User::Ben, "home/a/b/z.txt"),
+];
+
+/// The number of rounds in which all clients must come to rest at the end of a history.
+const MAX_FINAL_ROUNDS: usize = 30;
+
+/// The client that stands for Anna's commands on the server.
+const ADMIN: Client = Client::Phone(User::Anna);
+
+/// A copy of the server's data directory.
+struct Backup {
+    data: PathBuf,
+    step: u32,
+    links: Vec<String>,
+}
+
+/// The changes that a laptop had not sent when it logged in again.
+pub struct Held {
+    projects: Vec<String>,
+    since: Duration,
+    /// True if the laptop has other things to send, which a discard does not drop.
+    has_later_changes: bool,
+}
+
+pub struct World {
+    laptops: BTreeMap<User, Laptop>,
+    folders: BTreeMap<User, Folder>,
+    server: Server,
+    socket: TcpListener,
+    tokens: BTreeMap<Client, String>,
+    backup: Option<Backup>,
+
+    /// The server's current files.
+    pub tree: Tree,
+    /// The time and the server's files before each step.
+    pub past: BTreeMap<u32, (Timestamp, Tree)>,
+    /// What the laptops and the synced folders show.
+    views: BTreeMap<Client, Tree>,
+
+    work: Work,
+    links: Links,
+    /// The excluded files that their owners have done nothing to publish.
+    secrets: BTreeMap<Content, User>,
+    /// The laptops that had unsent changes when they were revoked.
+    pub held: BTreeMap<User, Held>,
+    /// The folders that have become projects, unless a late change has brought back their path.
+    split_folders: BTreeSet<Option<FolderId>>,
+    has_had_quota: bool,
+    was_restored: bool,
+    has_purged: bool,
+
+    directory: TempDir,
+    _turn: MutexGuard<'static, ()>,
+}
+
+impl World {
+    pub fn new() -> Result<Self> {
+        let turn = clock::reset();
+        // No history cuts the power, so waiting for a disk would only cost time.
+        let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+        let directory = directory.expect("the directory is created");
+        let socket = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+        let server = Server::start(directory.path().join("server"), &socket)?;
+
+        let mut work = Work::default();
+        for ((user, path), number) in FIRST_FILES.into_iter().zip(1..) {
+            clock::tick();
+            server.add_file(user, path, Content::Written(number))?;
+            work.wrote(Client::Phone(user), Content::Written(number));
+        }
+        let tree = server.tree()?;
+        work.observe_server(&tree);
+        clock::advance(Duration::from_secs(3600));
+
+        Ok(Self {
+            laptops: BTreeMap::new(),
+            folders: BTreeMap::new(),
+            server,
+            socket,
+            tokens: BTreeMap::new(),
+            backup: None,
+            tree,
+            past: BTreeMap::new(),
+            views: BTreeMap::new(),
+            work,
+            links: Links::default(),
+            secrets: BTreeMap::new(),
+            held: BTreeMap::new(),
+            split_folders: BTreeSet::new(),
+            has_had_quota: false,
+            was_restored: false,
+            has_purged: false,
+            directory,
+            _turn: turn,
+        })
+    }
+
+    /// Returns what a client shows, or `None` before its first sync.
+    pub fn view(&self, client: Client) -> Option<&Tree> {
+        match client {
+            Client::Phone(_) => Some(&self.tree),
+            _ => self.views.get(&client),
+        }
+    }
+
+    pub fn laptop(&self, user: User) -> Option<&Laptop> {
+        self.laptops.get(&user)
+    }
+
+    pub fn has_backup(&self) -> bool {
+        self.backup.is_some()
+    }
+
+    /// Runs a step, and returns true if it had an effect. An impossible step is skipped, so that
+    /// any part of a history is a history too.
+    pub fn run(&mut self, step: &Step) -> Checked<bool> {
+        clock::advance(Duration::from_millis(500));
+        self.past
+            .insert(step.number, (clock::now(), self.tree.clone()));
+        clock::advance(Duration::from_millis(500));
+
+        match &step.operation {
+            Operation::Edit(client, edit) => self.edit(*client, edit, step.content()),
+            Operation::Sync(client) => {
+                let before = (self.tree.clone(), self.view(*client).cloned());
+                self.sync(*client)?;
+                Ok(before.0 != self.tree || before.1.as_ref() != self.view(*client))
+            }
+            Operation::Ignore(client, is_listed) => self.write_ignore_file(*client, *is_listed),
+            Operation::Secret(user, path) => self.write_secret(*user, path, step.content()),
+            Operation::Laptop(user, event) => self.laptop_event(*user, event, step.content()),
+            Operation::Server(command) => self.command(command, step.number),
+            Operation::Wait => {
+                for _ in 0..4 {
+                    clock::advance(Duration::from_secs(30));
+                    for laptop in self.laptops.values() {
+                        laptop.run_timers()?;
+                    }
+                }
+                Ok(true)
+            }
+        }
+    }
+
+    /// Returns the token of a client, which logs in if necessary.
+    fn token(&mut self, client: Client) -> Result<String> {
+        if !self.tokens.contains_key(&client) {
+            self.tokens.insert(client, self.server.log_in(client)?);
+        }
+        Ok(self.tokens[&client].clone())
+    }
+
+    /// Changes files in the project of `path`. Returns false if the change is rejected for a good
+    /// reason.
+    fn change_files(
+        &mut self,
+        client: Client,
+        path: &str,
+        change: impl FnOnce(&mut dyn Files) -> Result<()>,
+    ) -> Checked<bool> {
+        self.note_change(client);
+        let outcome = match client {
+            Client::Phone(_) => change(&mut Phone {
+                token: self.token(client)?,
+                server: self.server.address,
+            }),
+            Client::Laptop(user) => change(self.laptop_mut(user).replica(path)),
+            Client::Folder(user) => change(self.folders.get_mut(&user).expect("the folder exists")),
+        };
+        self.look_at(client)?;
+
+        match outcome {
+            Ok(()) => Ok(true),
+            Err(error) if self.is_expected(client, &error) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn is_expected(&self, client: Client, error: &Error) -> bool {
+        match (client, error.kind()) {
+            (_, kind) if kind.is_full() => self.has_had_quota,
+            (Client::Laptop(user), ErrorKind::Denied | ErrorKind::Exists) => {
+                self.laptops[&user].has_rules
+            }
+            (Client::Laptop(user), ErrorKind::Unavailable) => !self.laptops[&user].is_online(),
+            // The folder has a file that the laptop did not show.
+            (Client::Laptop(_), ErrorKind::NotEmpty) => true,
+            // The source of a copy is not in the cache, and the server cannot stand in for it.
+            (Client::Laptop(_), ErrorKind::Unsupported) => true,
+            _ => false,
+        }
+    }
+
+    /// Reads what a client shows now.
+    fn look_at(&mut self, client: Client) -> Result<()> {
+        let mut view = match client {
+            Client::Phone(_) => self.server.tree()?,
+            Client::Laptop(user) => self.laptops[&user].tree()?,
+            Client::Folder(user) => self.folders[&user].tree(),
+        };
+        view.files.retain(|path, _| !is_secret(path));
+
+        if let Client::Phone(_) = client {
+            self.work.observe_server(&view);
+            self.tree = view;
+        } else {
+            self.views.insert(client, view);
+        }
+        Ok(())
+    }
+
+    fn edit(&mut self, client: Client, edit: &Edit, content: Content) -> Checked<bool> {
+        let Some(before) = self.view(client).cloned() else {
+            return Ok(false);
+        };
+        let (Edit::Save(path, _) | Edit::Move(path, _) | Edit::Copy(path, _) | Edit::Delete(path)) =
+            edit;
+        let is_open = self
+            .open_content(client)
+            .is_some_and(|open| before.files.get(path) == Some(&open));
+        if !edit.is_possible(&before)
+            || (is_open && matches!(edit, Edit::Save(..) | Edit::Copy(..)))
+        {
+            return Ok(false);
+        }
+
+        if let Client::Folder(user) = client {
+            // The owner may delete excluded files, or move them to where no pattern applies.
+            for (_, content) in self.folders[&user].tree().files_in(path) {
+                self.secrets.remove(&content);
+            }
+        }
+        let is_done =
+            self.change_files(client, path, |files| edit.apply(files, &before, content))?;
+
+        self.inform_phones();
+        // A deletion that fails may have removed a part of the folder.
+        if is_done || matches!(edit, Edit::Delete(_)) {
+            self.work.edited(client, &before, edit, content);
+        }
+        self.inform_phones();
+
+        let after = self.view(client).expect("the client exists").clone();
+        self.links.edited(client, edit, &before, &after);
+        self.observe_shared_folders();
+        if let Client::Phone(_) = client {
+            self.check_leaks()?;
+        }
+        Ok(is_done)
+    }
+
+    /// Records that the phones, which have no state of their own, know what the server knows.
+    fn inform_phones(&mut self) {
+        for user in [User::Anna, User::Ben, User::Anna] {
+            self.work.contacted_server(Client::Phone(user));
+        }
+    }
+
+    fn write_ignore_file(&mut self, client: Client, is_listed: bool) -> Checked<bool> {
+        if self.view(client).is_none() {
+            return Ok(false);
+        }
+        if let Client::Folder(user) = client
+            && !is_listed
+        {
+            for (path, content) in self.folders[&user].tree().files {
+                if path.ends_with(".env") {
+                    self.secrets.remove(&content);
+                }
+            }
+        }
+
+        let text = if is_listed { "*.env\n" } else { "\n" };
+        self.change_files(client, IGNORE_FILE, |files| {
+            files.write(IGNORE_FILE, text.as_bytes())
+        })
+    }
+
+    fn write_secret(&mut self, user: User, path: &str, content: Content) -> Checked<bool> {
+        let Some(folder) = self.folders.get_mut(&user) else {
+            return Ok(false);
+        };
+        if !folder.excludes(path) || !self.views[&Client::Folder(user)].has_path(parent(path)) {
+            return Ok(false);
+        }
+
+        folder.write(path, &content.bytes())?;
+        self.secrets.insert(content, user);
+        Ok(true)
+    }
+
+    /// Syncs a client. Returns why it has not sent everything, if it has not.
+    fn sync(&mut self, client: Client) -> Checked<Option<String>> {
+        let token = self.token(client)?;
+        let stall = match client {
+            Client::Phone(_) => None,
+            Client::Laptop(user) => {
+                let laptop = self
+                    .laptops
+                    .entry(user)
+                    .or_insert_with(|| Laptop::new(user));
+                laptop.push();
+                if !laptop.is_online() {
+                    return Ok(Some("offline".to_owned()));
+                }
+                laptop.pull(&self.server, &token)?;
+                for replica in laptop.replicas.values().filter(|replica| replica.is_gone()) {
+                    self.work
+                        .kept_on_device(client, &replica.cached_contents()?);
+                }
+                if laptop.unsent_projects()?.is_empty() {
+                    None
+                } else {
+                    Some(laptop.stall.clone())
+                }
+            }
+            Client::Folder(user) => {
+                if !self.folders.contains_key(&user) {
+                    let directory = self.directory.path().join(user.name());
+                    self.folders
+                        .insert(user, Folder::new(user, directory, &self.server, &token)?);
+                }
+                let folder = self.folders.get_mut(&user).expect("the folder exists");
+                let summary = folder.sync(&self.server)?;
+                let is_complete = summary.failed.is_empty() && summary.waiting.is_empty();
+                if is_complete {
+                    None
+                } else {
+                    Some(format!("{:?} {:?}", summary.failed, summary.waiting))
+                }
+            }
+        };
+        self.check_exchange(client)?;
+
+        if stall.is_none() {
+            self.drop_dangling_claims();
+            self.work
+                .check_all_sent(client, &self.tree, self.open_content(client))?;
+            self.links.all_sent(client);
+        }
+        Ok(stall)
+    }
+
+    /// Checks the server after `client` has talked to it.
+    fn check_exchange(&mut self, client: Client) -> Checked {
+        let before = self.tree.clone();
+        self.look_at(ADMIN)?;
+        self.look_at(client)?;
+        self.work.merge_copies(client, &before, &self.tree);
+        self.work.contacted_server(client);
+        for id in self.tree.folders.values() {
+            self.split_folders.remove(id);
+        }
+        if self.has_had_quota {
+            self.work.may_skip_versions(client);
+        }
+        if self.work.expects_versions() {
+            self.work.observe_history(&self.server.history()?);
+        }
+
+        if let Client::Laptop(user) = client
+            && let Some(held) = self.held.get(&user)
+            && held
+                .projects
+                .iter()
+                .any(|project| before.files_in(project).ne(self.tree.files_in(project)))
+        {
+            return Invariant::RevokedChangesAreHeld
+                .violated(format!("{client} sent its old changes unasked"));
+        }
+        self.work
+            .check_push(client, &before, &self.tree, &self.links)?;
+        self.check_leaks()?;
+
+        // This comes after the check, so that a sync cannot make its own result look shared.
+        self.observe_shared_folders();
+        Ok(())
+    }
+
+    fn observe_shared_folders(&mut self) {
+        // One client may have moved a folder into which another client has put a file.
+        for _ in 0..2 {
+            self.links.observe(ADMIN, &self.tree, &self.tree);
+            for (client, view) in &self.views {
+                self.links.observe(*client, view, &self.tree);
+            }
+        }
+    }
+
+    fn check_leaks(&mut self) -> Checked {
+        for (content, user) in &self.secrets {
+            if self.server.has_received(*content) {
+                return Invariant::ExcludedFilesStayLocal.violated(format!(
+                    "the server has {user:?}'s excluded file {content:?}"
+                ));
+            }
+        }
+
+        for secret in self.links.secrets() {
+            let mut served = self.server.visit(&secret)?;
+            served.files.retain(|path, _| !is_secret(path));
+            self.links.check_visit(&secret, &served, &self.tree)?;
+        }
+        Ok(())
+    }
+
+    fn drop_dangling_claims(&mut self) {
+        self.work.drop_dangling(|client, content| match client {
+            Client::Laptop(user) => self.laptops[&user]
+                .replicas
+                .values()
+                .any(|replica| replica.is_cached(content)),
+            _ => true,
+        });
+    }
+
+    /// Removes every obstacle, and syncs all clients until nothing changes.
+    fn settle(&mut self) -> Checked {
+        for project in self.server.projects.keys() {
+            self.server.set_quota(project, None)?;
+        }
+        for user in User::ALL {
+            use LaptopEvent::{Close, GoOnline, SendHeld, ShowAll};
+            for event in [GoOnline, ShowAll, Close, SendHeld] {
+                self.laptop_event(user, &event, Content::Empty)?;
+            }
+        }
+
+        let clients: Vec<Client> = self.views.keys().copied().collect();
+        let mut at_rest = BTreeSet::new();
+        let mut problem = "the files keep changing".to_owned();
+        for client in clients
+            .iter()
+            .cycle()
+            .take(MAX_FINAL_ROUNDS * clients.len())
+        {
+            if at_rest.contains(client) {
+                continue;
+            }
+
+            clock::advance(Duration::from_secs(1));
+            let before = self.tree.clone();
+            let stall = self.sync(*client)?;
+            if before != self.tree {
+                at_rest.clear();
+            }
+            if let Some(stall) = stall {
+                problem = format!("{client} cannot send its changes: {stall}");
+            } else {
+                at_rest.insert(client);
+            }
+        }
+
+        if at_rest.len() < clients.len() {
+            return Invariant::ReplicasAgree.violated(problem);
+        }
+        Ok(())
+    }
+
+    /// Ends the history, checks the final state, and returns the exported files.
+    pub fn finish(mut self) -> Checked<Tree> {
+        self.settle()?;
+
+        self.drop_dangling_claims();
+        self.work.check_exists(&self.tree.contents())?;
+        for (content, user) in &self.secrets {
+            if self.folders[user].tree().count(*content) == 0 {
+                return Invariant::NothingVanishes
+                    .violated(format!("{user:?}'s excluded file {content:?} is gone"));
+            }
+        }
+
+        for (client, view) in &self.views {
+            let (mut view, mut expected) = (view.clone(), self.tree.clone());
+            if let Client::Folder(user) = client {
+                expected.files.retain(|path, _| project(path) == "home");
+                expected.folders.retain(|path, _| project(path) == "home");
+
+                // A deleted folder stays on the side that has excluded files in it.
+                let paths = self.folders[user]
+                    .tree()
+                    .files
+                    .into_keys()
+                    .chain(self.server.tree()?.files.into_keys());
+                for secret in paths.filter(|path| is_secret(path)) {
+                    view.folders.retain(|path, _| !is_within(&secret, path));
+                    expected.folders.retain(|path, _| !is_within(&secret, path));
+                }
+            }
+
+            check_agreement(&client.to_string(), &view, &expected)?;
+        }
+
+        self.laptops.clear();
+        let expected = self.server.tree()?;
+        let exported = self.server.export(&self.directory.path().join("export"))?;
+        check_agreement("the export", &exported, &expected)?;
+        Ok(exported)
+    }
+}
