@@ -247,6 +247,14 @@ impl Row {
         }
     }
 
+    /// Returns true if the server has another node at the path of a synced folder.
+    pub fn is_remote_folder_replaced(&self) -> bool {
+        let (Some(base), SideState::Present(item)) = (&self.base, &self.remote) else {
+            return false;
+        };
+        base.remote.content.is_folder() && item.id.number != base.remote.id.number
+    }
+
     /// Marks the path as unknown on a side where it exists, so that neither side is modified.
     pub fn skip(&mut self) {
         if self.exists_on(Side::Local) {

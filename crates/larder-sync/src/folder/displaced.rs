@@ -5,12 +5,13 @@
 //! next round renames, deletes or creates as usual. Swaps and chains need no special handling.
 
 use super::entry::is_known_id;
+use super::filter::Filter;
 use super::root::LocalRoot;
 use larder_core::{Name, NodeId, Result};
 use larder_policy::conflict::Side;
-use larder_policy::folder_sync::path::{ancestors, below, join, name, parent};
+use larder_policy::folder_sync::path::{ancestors, below, join, name, parent, rebase};
 use larder_policy::folder_sync::{
-    CommonState, ItemContent, ItemId, Rows, SideState, SyncAction, TreePath,
+    CommonState, ItemContent, ItemId, Rows, SideState, SyncAction, TreePath, detect_renames,
 };
 use larder_store::kv_catalog::documents::is_backup_name;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -124,6 +125,109 @@ impl Displaced {
         }
         self.0.into_keys().collect()
     }
+}
+
+/// Returns the renames of a round in which nothing is left to park.
+pub(super) fn plan_renames(rows: &Rows, filter: &Filter, root: &LocalRoot) -> Vec<SyncAction> {
+    let carried = carry_over(rows);
+    if !carried.is_empty() {
+        return carried;
+    }
+
+    // If another device has parked a folder, the ignored and unsent files here keep their paths.
+    detect_renames(rows, &|from, to| {
+        original_path(rows, to).is_none() && filter.may_move(root, from, to)
+    })
+}
+
+/// Returns the path that the server's item at `path` had before it was parked, if it is parked.
+fn original_path(rows: &Rows, path: &[u8]) -> Option<TreePath> {
+    let label = format!(" (replaced {:x})", rows.get(path)?.remote_item()?.id.number);
+    let start = path
+        .windows(label.len())
+        .rposition(|part| part == label.as_bytes())?;
+    Some([&path[..start], &path[start + label.len()..]].concat())
+}
+
+/// Returns the actions that move the changes of others from parked folders into their replacements.
+/// Programs such as git delete and recreate folders, and expect the contents at the same paths.
+fn carry_over(rows: &Rows) -> Vec<SyncAction> {
+    let mut parked = HashMap::new();
+    for (path, row) in rows {
+        if row.local == SideState::Gone
+            && let Some(original) = original_path(rows, path)
+        {
+            parked.insert(&path[..], original);
+        }
+    }
+    if parked.is_empty() {
+        return Vec::new();
+    }
+
+    let old_id = |path: &[u8]| Some(rows.get(path)?.base.as_ref()?.local.id);
+    let old_ids: HashSet<ItemId> = rows.keys().filter_map(|path| old_id(path)).collect();
+    let new_ids = rows.values().map(|row| row.change_token.id);
+    let moved_ids: HashSet<ItemId> = new_ids
+        .filter(|id| is_known_id(*id) && old_ids.contains(id))
+        .collect();
+    let has_moved = |path: &[u8]| old_id(path).is_some_and(|id| moved_ids.contains(&id));
+
+    let mut actions = Vec::new();
+    let mut targets = HashSet::new();
+    for (path, row) in rows {
+        let Some(top) = ancestors(path).find(|folder| parked.contains_key(folder)) else {
+            continue;
+        };
+        let is_changed =
+            row.content(Side::Remote) != row.base.as_ref().map(|base| &base.remote.content);
+        if row.remote_item().is_none()
+            || !is_changed
+            || ancestors(path).chain([&path[..]]).any(has_moved)
+        {
+            continue;
+        }
+
+        // Descend while the replacement has the same folders, and move the first other item.
+        let mut chain = vec![&path[..]];
+        chain.extend(ancestors(path).filter(|folder| folder.len() >= top.len()));
+        for from in chain.into_iter().rev() {
+            let to = rebase(from, top, &parked[top]);
+            let target = rows.get(&to);
+            let is_folder = target
+                .and_then(|row| row.content(Side::Local))
+                .is_some_and(ItemContent::is_folder);
+            // An item that the server already has, under any name, may be shared with other people.
+            let is_taken = target.is_some_and(|row| {
+                row.base.is_some()
+                    || row.remote != SideState::Same
+                    || moved_ids.contains(&row.change_token.id)
+            });
+            // The journal would take the move of a replaced folder for a rename by the server.
+            let is_movable = rows
+                .get(from)
+                .is_some_and(|row| !row.is_remote_folder_replaced());
+            if is_taken || !is_movable || (from == top && !is_folder) {
+                break;
+            }
+
+            if targets.insert(to.clone()) {
+                actions.push(if is_folder {
+                    SyncAction::MakeFolder(Side::Remote, to)
+                } else {
+                    SyncAction::Rename {
+                        on: Side::Remote,
+                        base_path: from.to_vec(),
+                        from: from.to_vec(),
+                        to,
+                    }
+                });
+            }
+            if !is_folder {
+                break;
+            }
+        }
+    }
+    actions
 }
 
 fn is_backup_path(path: &[u8], original: &[u8]) -> bool {

@@ -1,7 +1,7 @@
 //! A dry run of folder sync, which plays the rounds of a run in memory.
 
 use super::conflicts::relocate_git_copies;
-use super::displaced::Displaced;
+use super::displaced::{Displaced, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
 use super::root::LocalRoot;
 use super::run::{FolderSync, MAX_ROUNDS};
@@ -11,7 +11,7 @@ use larder_drive::maintenance::TaskProgress;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, rebase};
 use larder_policy::folder_sync::{
-    ItemContent, Options, Rows, Simulation, SyncAction, SyncPlan, TreePath, detect_renames, plan,
+    ItemContent, Options, Rows, Simulation, SyncAction, SyncPlan, TreePath, plan,
 };
 use std::collections::{HashMap, HashSet};
 
@@ -80,7 +80,6 @@ impl FolderSync {
         filter: &Filter,
         options: &Options,
     ) -> Result<Preview> {
-        let may_move = |from: &[u8], to: &[u8]| filter.may_move(root, from, to);
         let mut steps = SyncPlan::default();
         let mut warnings = Vec::new();
         // The paths that parked items had before, by their temporary paths.
@@ -100,7 +99,7 @@ impl FolderSync {
                 continue;
             }
 
-            let mut actions = detect_renames(&rows, &may_move);
+            let mut actions = plan_renames(&rows, filter, root);
             if actions.is_empty() {
                 let mut plan = plan(&rows, options);
                 relocate_git_copies(root, &rows, &mut plan);

@@ -3,7 +3,7 @@
 
 use super::conflicts::{CONFLICTS_DIR, relocate_git_copies};
 use super::content::{ComparedFile, known_chunks};
-use super::displaced::Displaced;
+use super::displaced::{Displaced, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
 use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
 use super::pair::{FolderDeps, FolderSettings};
@@ -24,7 +24,7 @@ use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
 use larder_policy::folder_sync::{
     CommonState, ItemContent, ItemId, Options, Row, Rows, SideState, SyncAction, SyncPlan,
-    TreePath, detect_renames, files_to_read, plan,
+    TreePath, files_to_read, plan,
 };
 use larder_store::log::Disk;
 use parking_lot::Mutex;
@@ -337,8 +337,7 @@ impl FolderSync {
             }
 
             let commits_before = self.journal.lock().commit_count();
-            let may_move = |from: &[u8], to: &[u8]| filter.may_move(round.root, from, to);
-            let actions = detect_renames(&comparison.rows, &may_move);
+            let actions = plan_renames(&comparison.rows, filter, round.root);
             // The actions may also create folders to move items into. That must wait for the full
             // comparison, because the contents of a folder count as compared once it is created.
             let has_only_renames = actions

@@ -17,7 +17,7 @@ pub(super) use record::{
 pub(super) use times::PendingFolderTime;
 
 use larder_core::{Error, NodeId, Result};
-use larder_policy::folder_sync::path::{below, remove_subtree, rename, subtree_end};
+use larder_policy::folder_sync::path::{below, rebase, remove_subtree, rename, subtree_end};
 use larder_policy::folder_sync::{
     CommonState, ItemCounts, ItemId, LocalAliases, SideState, TreePath,
 };
@@ -231,12 +231,25 @@ impl Journal {
     /// Applies a rename to the server-side changes that have not been synced yet.
     fn rename_unsynced_changes(&mut self, from: &[u8], to: &[u8]) {
         let changes = &mut self.position.unsynced_changes;
-        if changes.get(from) != Some(&SideState::Gone) {
-            return rename(changes, from, to);
+        match (changes.get(from), self.synced.get(to)) {
+            (Some(SideState::Gone), _) => {
+                remove_subtree(changes, from);
+            }
+            (Some(SideState::Present(item)), Some(moved))
+                if moved.remote.content.is_folder() && item.id.number != moved.remote.id.number =>
+            {
+                // Another node has the path. Whatever was unchanged below it is now unsynced.
+                for (path, base) in self.synced.range(below(to)) {
+                    changes
+                        .entry(rebase(path, to, from))
+                        .or_insert_with(|| SideState::Present(base.clone().into_remote()));
+                }
+            }
+            _ => return rename(changes, from, to),
         }
-        // `from` is gone on the server, so the rename happened there, and `changes` already lists
-        // what the server has at and below `to`. Any other synced path there has been deleted.
-        remove_subtree(changes, from);
+
+        // The rename happened on the server, so `changes` already lists what the server has at and
+        // below `to`. Any other synced path there has been deleted.
         for path in self
             .synced
             .range(below(to))

@@ -286,12 +286,13 @@ impl Round<'_> {
     ) -> Result<Option<ServerChange>> {
         let from = self.location(base_path, created)?;
         let at = self.location(to, created)?;
-        let (Some(from), Some(at), Some(base)) = (from, at, &self.rows[base_path].base) else {
+        let item = self.rows[base_path].remote_item();
+        let (Some(from), Some(at), Some(item)) = (from, at, item) else {
             return Ok(None);
         };
 
-        let node = NodeId(base.remote.id.number);
-        if base.remote.content.is_folder() {
+        let node = NodeId(item.id.number);
+        if item.content.is_folder() {
             created.insert(to.clone(), node);
         }
         let entry = self.writer.entry(vec![OutboxStep::Rename {

@@ -104,7 +104,7 @@ fn folder_moved_in_arrives_with_its_contents() {
 }
 
 #[test]
-fn new_file_goes_to_the_folder_that_took_over_its_path() {
+fn new_file_follows_its_folder_when_another_takes_over_the_path() {
     let (server, [one, other]) = devices(["current/january", "next/plan"]);
     let to = |name: &str| (remote_root(&server), super::name(name));
     for [from, to] in [["current", "2025"], ["next", "current"]].map(|names| names.map(to)) {
@@ -121,9 +121,9 @@ fn new_file_goes_to_the_folder_that_took_over_its_path() {
         device.sync();
     }
     assert_eq!(one.snapshot(), other.snapshot());
-    assert!(other.path("2025/january").exists() && !other.path("2025/report").exists());
+    assert!(other.path("2025/january").exists() && !other.path("current/report").exists());
     assert_eq!(
-        ["current/plan", "current/report"].map(|path| other.read(path)),
+        ["current/plan", "2025/report"].map(|path| other.read(path)),
         ["next/plan", "report"]
     );
 }

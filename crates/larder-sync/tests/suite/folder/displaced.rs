@@ -70,14 +70,11 @@ fn recreated_folder_keeps_its_files_and_the_work_of_others() {
     let summary = one.sync_as_previewed();
     assert_eq!(
         (summary.renamed, summary.deleted, summary.sent_bytes),
-        (50, 0, 0)
+        (51, 1, 0)
     );
     assert!(!summary.needs_user());
     assert_ne!(node(&server, "build").id, old);
-    assert_eq!(
-        one.read(&format!("build (replaced {:x})/theirs", old.0)),
-        "new"
-    );
+    assert_eq!(one.read("build/theirs"), "new");
 }
 
 #[test]
@@ -148,4 +145,72 @@ fn an_edit_of_a_deleted_file_does_not_overwrite_its_copy() {
     one.sync();
     assert_eq!(one.read("copy"), "original");
     assert_eq!(one.read("original"), "edited");
+}
+
+#[test]
+fn changes_of_others_keep_their_paths_in_a_recreated_folder() {
+    let (_, [one, other]) = devices(["src/a", "src/kept/b", "src/gone/c", "src/gone/d"]);
+    let changed = ["src/a", "src/kept/new", "src/gone/c", "src/new/e"];
+    for path in changed {
+        other.write(path, format!("their {path}"));
+    }
+    other.sync();
+
+    fs::remove_dir_all(one.path("src")).expect("the folder is removed");
+    for path in ["src/a", "src/kept/b"] {
+        one.write(path, path);
+    }
+    one.sync_as_previewed();
+    other.sync();
+    for path in changed {
+        assert_eq!(one.read(path), format!("their {path}"));
+    }
+    assert!(!one.path("src/gone/d").exists());
+    assert_eq!(one.snapshot(), other.snapshot());
+}
+
+#[test]
+fn changes_of_others_stay_out_of_an_existing_folder_that_takes_the_name() {
+    let (_, [one, other]) = devices(["out/a", "public/b"]);
+    other.write("out/private", "new");
+    other.sync();
+    fs::remove_dir_all(one.path("out")).expect("the folder is removed");
+    one.rename("public", "out");
+    one.sync();
+    assert!(!one.path("out/private").exists());
+}
+
+#[test]
+fn ignored_file_does_not_follow_a_parked_folder() {
+    let (server, [one, other]) = devices(["app/a"]);
+    other.write(".larderignore", ".env");
+    other.write("app/.env", "secret");
+    other.sync();
+    one.rename(
+        "app",
+        &format!("app (replaced {:x})", node(&server, "app").id.0),
+    );
+    one.sync();
+    other.sync();
+    assert_eq!(other.read("app/.env"), "secret");
+}
+
+#[test]
+fn unsent_file_follows_a_folder_whose_name_another_device_has_reused() {
+    for sent in ["sent", "archive/sent"] {
+        let (_, [one, other]) = devices(["out/a", "out/template"]);
+        one.write("archive/index", "new");
+        one.rename("out", sent);
+        one.write("out/b", "for B");
+        one.rename(&format!("{sent}/template"), "out/template");
+        one.sync();
+
+        other.write("out/late", "for A");
+        other.sync_as_previewed();
+        one.sync();
+        assert_eq!(one.read(&format!("{sent}/late")), "for A");
+        assert_eq!(other.read("out/template"), "out/template");
+        assert!(!one.path("out/late").exists());
+        assert_eq!(one.snapshot(), other.snapshot());
+    }
 }
