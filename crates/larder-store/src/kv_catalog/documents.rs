@@ -18,7 +18,7 @@
 
 use super::keys;
 use super::txn::Txn;
-use crate::catalog::{Author, Catalog, CatalogChange, Expect, Op, RawTable};
+use crate::catalog::{Author, Catalog, CatalogChange, Expect, FormerName, Op, PAGE_SIZE, RawTable};
 use larder_core::{ErrorKind, Location, Name, Node, NodeId, Result, SECOND_NS, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +61,17 @@ struct FormerDocument {
     locations: Vec<Location>,
     /// The [`content_hash`] of the node at that time.
     content_hash: [u8; 32],
+}
+
+impl FormerDocument {
+    fn new(document: Document, node: &Node) -> Self {
+        let vacated = document.vacated.into_iter();
+        Self {
+            id: document.id,
+            locations: vacated.map(|vacated| vacated.location).collect(),
+            content_hash: content_hash(node),
+        }
+    }
 }
 
 /// Returns the node that currently holds a document. The node may be deleted.
@@ -123,14 +134,21 @@ pub fn track(catalog: &dyn Catalog, node: &Node) -> Result<(NodeId, Vec<Op>)> {
     Ok((id, ops))
 }
 
-/// Returns the operation that lets `copy` get back the document that `original` has passed on, if
-/// there is one. The operation must be committed no later than the copy is created.
+/// Returns the operation that lets `copy` get back the document that `original` has passed on, or
+/// has taken into a deleted folder. The operation must be committed no later than the copy is
+/// created.
 pub fn restore_as_copy(
     catalog: &dyn Catalog,
     original: NodeId,
     copy: NodeId,
 ) -> Result<Option<Op>> {
-    let former = catalog.record(TABLE, &former_key(original))?;
+    let former = match catalog.record(TABLE, &node_key(original))? {
+        Some(bytes) => {
+            let former = FormerDocument::new(keys::decode(&bytes)?, &catalog.node(original)?);
+            Some(keys::encode(&former))
+        }
+        None => catalog.record(TABLE, &former_key(original))?,
+    };
     Ok(former.map(|value| Op::SetRecord {
         table: TABLE,
         key: former_key(copy),
@@ -196,6 +214,9 @@ fn deleted_with_folder(txn: &mut Txn<'_>, node: NodeId, location: Location) -> R
         && document.location == Some(location)
     {
         document.location = None;
+        for vacated in &document.vacated {
+            release_name(txn, node, &vacated.location)?;
+        }
         store(txn, node, &document)?;
     }
     Ok(())
@@ -330,6 +351,11 @@ fn name_taken(
         return Ok(());
     }
 
+    // A file that an undo moves back to its own earlier name is not a new version either.
+    if !is_new && has_had_name(txn, &file, &location)? {
+        return Ok(());
+    }
+
     let completes_save = match &document.location {
         Some((_, name)) => is_backup_name(name, &location.1),
         None => true,
@@ -339,6 +365,20 @@ fn name_taken(
     }
     vacated.successor = Some(id);
     store(txn, previous, &document)
+}
+
+/// Returns true if `file` has been moved away from `location` before.
+fn has_had_name(txn: &Txn<'_>, file: &Node, (parent, name): &Location) -> Result<bool> {
+    let prefix = keys::former_with_name(*parent, name);
+    let created = keys::former(*parent, name, file.btime, NodeId(0));
+    for (_, bytes) in txn.pairs_after(&prefix, &created, PAGE_SIZE)? {
+        let former: FormerName = keys::decode(&bytes)?;
+        // A device's commit may hold several saves, the next of which moves this file aside.
+        if former.node == file.id && former.moved_at < txn.at {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Gives node `id` its former document back if the node has returned to `location`, and the
@@ -363,10 +403,10 @@ fn take_back(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
         return Ok(());
     }
 
-    let Some(current) = txn.record(TABLE, &document_key(former.id))? else {
-        return Ok(());
+    let current = match txn.record(TABLE, &document_key(former.id))? {
+        Some(id) => keys::decode_id(&id)?,
+        None => former.id,
     };
-    let current = keys::decode_id(&current)?;
     let current_location = load(txn, current)?.and_then(|document| document.location);
     let is_backup = current_location.is_some_and(|(_, name)| is_backup_name(&name, &location.1));
     match txn.is_visible(current) {
@@ -389,15 +429,7 @@ fn hand_over(
     if let Some(document) = load(txn, from)?
         && let Some(node) = txn.find_node(from)?
     {
-        let former = FormerDocument {
-            id,
-            locations: document
-                .vacated
-                .into_iter()
-                .map(|vacated| vacated.location)
-                .collect(),
-            content_hash: content_hash(&node),
-        };
+        let former = FormerDocument::new(document, &node);
         txn.set_record(TABLE, &former_key(from), Some(keys::encode(&former)))?;
     }
 

@@ -3,8 +3,9 @@
 use super::{Fixture, SECOND, path};
 use larder_core::stop::{Progress, Stop};
 use larder_core::{ErrorKind, Timestamp};
-use larder_drive::{ChangeFilter, UndoAction, UndoReport};
+use larder_drive::{ChangeFilter, RestorePoint, UndoAction, UndoReport};
 use larder_store::catalog::{Attrs, CatalogFeed, Unlink};
+use larder_store::kv_catalog::documents;
 use larder_store::{Durability, Op};
 use larder_testkit::scaled;
 use std::time::Duration;
@@ -371,4 +372,25 @@ fn a_file_is_not_moved_back_into_a_folder_that_the_undo_deletes() {
     });
     assert_eq!(f.listing(), "/a=good");
     assert_eq!(problem_paths(&report), ["/a"]);
+}
+
+#[test]
+fn a_file_that_is_restored_from_a_deleted_folder_to_its_earlier_path_has_its_link()
+-> larder_core::Result<()> {
+    let mut f = Fixture::new();
+    let catalog = &*f.drive.shared_catalog();
+    f.put("/a", "shared");
+    let (document, ops) = documents::track(catalog, &catalog.node(f.id("/a"))?)?;
+    f.drive
+        .commit(&f.actor, Vec::new(), ops, Durability::Process)?;
+    f.mkdir("/d");
+    f.mv("/a", "/d/a");
+    f.rm("/d");
+    f.as_user("ben", "laptop");
+
+    f.drive
+        .history()
+        .restore(&f.actor, &path("/a"), RestorePoint::Latest, None)?;
+    assert_eq!(documents::current_node(catalog, document)?, f.id("/a"));
+    Ok(())
 }

@@ -283,6 +283,27 @@ fn a_late_file_in_a_deleted_folder_does_not_inherit() -> Result<()> {
 }
 
 #[test]
+fn the_deletion_of_a_folder_does_not_complete_a_save() -> Result<()> {
+    let (world, document) = World::new(true);
+    let folder = world.device.create_node(ROOT, "folder", None)?;
+    world.device.rename((ROOT, "a.txt"), (folder, "a.txt"))?;
+    world.device.rename((folder, "a.txt"), (folder, "b.txt"))?;
+    world.device.settle();
+    world.server.remove(ROOT, "folder");
+
+    world.device.create_node(folder, "a.txt", Some(2))?;
+    assert_eq!(world.name_of(document), None);
+    Ok(())
+}
+
+#[test]
+fn a_file_that_returns_to_its_own_name_does_not_inherit() {
+    let (world, document) = World::new(true);
+    world.run("new b.txt; wait; mv b.txt c.txt; mv a.txt b.txt; wait; rm b.txt; mv c.txt b.txt");
+    assert_eq!(world.name_of(document), None);
+}
+
+#[test]
 fn a_record_in_the_stored_layout_completes_its_save() {
     let (world, document) = World::new(true);
     world.run("mv a.txt aside; new a.txt");
