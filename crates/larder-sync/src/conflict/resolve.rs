@@ -284,11 +284,8 @@ impl Mirror {
             OutboxStep::Create { node, .. } => {
                 let id = node.node.id;
                 // An earlier conversion can have produced this step for a parent folder, or for a
-                // file that the entry goes on to write.
-                let may_have_been_undelete = node.node.is_folder()
-                    || steps
-                        .iter()
-                        .any(|s| matches!(s, OutboxStep::Content { node, .. } if *node == id));
+                // file that the entry writes, or moves into a restored folder.
+                let may_have_been_undelete = node.node.is_folder() || steps.len() > 1;
                 error == ErrorKind::Invalid && may_have_been_undelete && !remote.exists(id)
             }
             _ => false,

@@ -17,6 +17,7 @@ use larder_core::{
 };
 use larder_store::catalog::{Op, Unlink};
 use larder_store::kv_catalog::Txn;
+use larder_store::kv_catalog::documents::is_backup_name;
 
 /// Names and values of extended attributes.
 type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
@@ -348,8 +349,9 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
     }
 
     // An editor may be moving the file aside to save it again. The version belongs to the history
-    // of the name that it had until now.
-    if versions::would_keep(txn, &entry)? {
+    // of the name that it had until now. The name must also stay dirty, or else a file that the
+    // server has under that name would appear just in time for the editor to overwrite it.
+    if is_backup_name(&to.1, &from.1) || versions::would_keep(txn, &entry)? {
         return Ok(false);
     }
 

@@ -296,3 +296,20 @@ fn folder_that_is_edited_and_then_moved_into_a_new_folder_stays_complete() -> la
     );
     Ok(())
 }
+
+#[test]
+fn deleted_file_that_is_moved_into_a_purged_folder_survives() -> larder_core::Result<()> {
+    let world = World::new();
+    world
+        .device
+        .rename((world.old, "photo"), (world.taxes, "photo"))?;
+    world.server.remove(world.old, "Taxes");
+    world.server.purge(100);
+    world.server.remove(world.old, "photo");
+
+    world.expect(
+        &["/Old", "/Old/Taxes", "/Old/Taxes/photo", "/Old/junk"],
+        None,
+    );
+    Ok(())
+}

@@ -619,3 +619,16 @@ fn a_concurrent_edit_is_not_left_in_an_editors_backup() -> larder_core::Result<(
     }
     Ok(())
 }
+
+#[test]
+fn the_servers_file_does_not_appear_in_the_middle_of_a_save() -> larder_core::Result<()> {
+    let server = Server::new();
+    let device = Device::new(&server);
+    device.create_node(ROOT, "f", Some(1))?;
+    server.create(ROOT, "f", NodeKind::File);
+    follow(&device.mirror);
+
+    device.rename((ROOT, "f"), (ROOT, "f~"))?;
+    assert!(device.mirror.lookup(ROOT, &name("f")).is_err());
+    Ok(())
+}
