@@ -47,14 +47,19 @@ impl Replacement<'_> {
     /// If an editor had moved the file aside during a save, the other client's work would stay
     /// under a backup name until the next save overwrites it. Such a file gets its name back
     /// instead, and the editor's file becomes a conflict copy.
-    pub(super) fn resolve_changed_backup(&mut self, node: NodeId, backup: Location) -> Result<()> {
+    pub(super) fn resolve_changed_backup(
+        &mut self,
+        node: NodeId,
+        backup: Location,
+        expected_content: ManifestRoot,
+    ) -> Result<()> {
         let Some(original) = self.name_before_save(node, &backup)? else {
             return Ok(());
         };
 
         let move_back = OutboxStep::Rename {
             node,
-            from: backup,
+            from: backup.clone(),
             to: original.clone(),
             over: None,
         };
@@ -63,6 +68,17 @@ impl Replacement<'_> {
             self.steps.push(move_back);
             return Ok(());
         };
+
+        if self.is_name_used_later(&backup)? {
+            // A later save would take the original name again, so retry after the last save.
+            self.appended.push(OutboxStep::Unlink {
+                at: backup,
+                node,
+                was: Some(expected_content),
+                what: Removal::File,
+            });
+            return Ok(());
+        }
 
         let saved = saved.node.id;
         let copy =
@@ -78,6 +94,23 @@ impl Replacement<'_> {
         // This needs an entry of its own, because an entry's preconditions are checked up front.
         self.appended.push(move_back);
         Ok(())
+    }
+
+    /// Returns true if an entry after the rejected one changes the name `at`.
+    fn is_name_used_later(&self, at: &Location) -> Result<bool> {
+        let mut number = self.entry_number;
+        loop {
+            let page = self.store.queued(number + 1, PAGE_SIZE)?;
+            let Some(last) = page.last() else {
+                return Ok(false);
+            };
+
+            let mut steps = page.iter().flat_map(|entry| &entry.steps);
+            if steps.any(|step| step.touched().names.contains(at)) {
+                return Ok(true);
+            }
+            number = last.number;
+        }
     }
 
     /// Returns the name that `node` left for the name `backup`, if another file has replaced it.

@@ -60,7 +60,7 @@ pub(super) struct Replacement<'a> {
     pub(super) store: &'a MirrorStore,
     pub(super) origin: &'a dyn Origin,
     /// The number of the entry.
-    entry_number: u64,
+    pub(super) entry_number: u64,
     pub(super) options: &'a ResolveOptions<'a>,
     pub(super) steps: Vec<OutboxStep>,
     /// A node that needs a different name, with its intended location and its new location.
@@ -469,7 +469,7 @@ impl Mirror {
                 && remote.lookup(&at) == Some(node)
                 && !remote.has_content(node, &was) =>
             {
-                replacement.resolve_changed_backup(node, at)?;
+                replacement.resolve_changed_backup(node, at, was)?;
             }
             // Another client moved the folder away before this device emptied it.
             OutboxStep::Unlink {

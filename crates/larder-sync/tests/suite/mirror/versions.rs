@@ -156,7 +156,7 @@ fn version_that_cannot_be_sent_gives_way_to_the_next() -> Result<()> {
 
 #[test]
 fn conflicting_versions_make_one_listed_copy() -> Result<()> {
-    for save in &SAVES[..2] {
+    for save in SAVES {
         let server = Server::new();
         let other = Device::new(&server);
         let file = other.create_node(ROOT, "f", Some(0))?;
@@ -173,10 +173,16 @@ fn conflicting_versions_make_one_listed_copy() -> Result<()> {
         device.settle();
         assert_eq!(sizes_on(&server), [1, 2, 3, 4, 10].into());
         assert_eq!(device.contents(), [4, 10].into());
+        assert_eq!(server.catalog.lookup(ROOT, &name("f"))?.id, file);
+        assert_eq!(tree(&device.mirror), tree(&server.catalog));
         let copy = server.catalog.lookup(ROOT, &name("f (conflict)"))?;
         let mut listed = Vec::new();
         for record in records(&device.mirror, RawTable::Conflicts) {
-            listed.push(Conflict::decode(&record?.1)?.ours);
+            // Conflicts of deleted files, such as an editor's backups, are not listed.
+            let ours = Conflict::decode(&record?.1)?.ours;
+            if device.mirror.node(ours)?.nlink > 0 {
+                listed.push(ours);
+            }
         }
         assert_eq!(listed, [copy.id]);
     }
