@@ -9,7 +9,7 @@ use super::VersionEntry;
 use crate::desktop_trash::INFO_SUFFIX;
 use crate::{History, is_in_tree};
 use larder_core::{Location, Name, Node, NodeId, Result, Timestamp, existing, stop};
-use larder_store::catalog::{Arrival, Deleted, FormerName};
+use larder_store::catalog::{Arrival, Deleted, FormerName, paginate};
 use larder_store::kv_catalog::documents;
 use std::collections::{HashMap, HashSet};
 
@@ -134,7 +134,7 @@ impl<'a> Saves<'a> {
         let has_temporary_name = is_temporary_name(&deletion.name);
         let previous = self.previous_name(deletion)?;
         if let Some(previous) = &previous
-            && (has_temporary_name || documents::is_near(previous.moved_at, deletion.at))
+            && (has_temporary_name || self.history.was_moved_aside(previous, deletion)?)
             && let Some(successor) = self.history.successor(previous)?
             && (has_temporary_name || successor.until.is_none_or(|until| until > deletion.at))
         {
@@ -205,6 +205,36 @@ impl History<'_> {
             moved_at: until,
         };
         Ok(!state.node.is_folder() && self.successor(&lost)?.is_some())
+    }
+
+    /// Returns true if a file went straight from the name `previous` to its last name, and was then
+    /// deleted at once. A file that got its last name later was restored under that name.
+    fn was_moved_aside(&self, previous: &FormerName, deletion: &Deleted) -> Result<bool> {
+        Ok(documents::is_near(previous.moved_at, deletion.at)
+            && !self.got_last_name_after(deletion, previous.moved_at)?)
+    }
+
+    /// Returns true if a move, a hard link or a restore after `time` gave a deleted node its name.
+    fn got_last_name_after(&self, deletion: &Deleted, time: Timestamp) -> Result<bool> {
+        let location = (deletion.parent, deletion.name.clone());
+        let start = Arrival {
+            node: NodeId(u64::MAX),
+            at: time,
+            version: 0,
+        };
+        let catalog = self.catalog();
+        let arrivals =
+            paginate(|last| catalog.arrivals(&location, last.or(Some(&start)), MAX_ARRIVALS));
+        for arrival in arrivals {
+            let arrival = arrival?;
+            if arrival.at > deletion.at {
+                break;
+            }
+            if arrival.node == deletion.node && arrival.version > 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the next file that had the name `lost`, if that file got the name in a save.

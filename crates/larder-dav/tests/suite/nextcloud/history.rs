@@ -226,6 +226,7 @@ fn restore_never_overwrites_a_file() {
     let old = HistoryTarget::Deleted(id(&world, "a.txt"));
     world.send("DELETE", "/home/a.txt", &[], "");
     world.send("PUT", "/home/a.txt", &[], "new");
+    world.server.clock.advance(1_000_000_000);
     assert_eq!(history_request(&world, Role::Editor, "MOVE", old).0, 201);
     assert_eq!(
         (file("a.txt"), file("a%20(2).txt")),

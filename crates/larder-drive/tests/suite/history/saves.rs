@@ -172,6 +172,16 @@ fn deletions_that_only_resemble_saves_are_listed() {
 }
 
 #[test]
+fn a_version_that_is_restored_under_another_name_is_a_file_of_its_own() {
+    let mut f = Fixture::new();
+    f.run_script("put /a 1; rm /a; put /a 2");
+    f.restore("/a", RestorePoint::Version(1), Some("/b"))
+        .expect("the deleted file is a version of its path");
+    f.run_script("rm /b");
+    assert_eq!(f.listed_as_deleted(), "b");
+}
+
+#[test]
 fn an_unlisted_file_with_a_temporary_name_can_be_restored() {
     for (deleted, is_undo) in [("/d/x.tmp", false), ("/d", false), ("/d/x.tmp", true)] {
         let mut f = Fixture::new();
