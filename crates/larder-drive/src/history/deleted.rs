@@ -200,7 +200,7 @@ impl History<'_> {
         let mut saves = Saves::new(*self);
         if saves.is_version_of_live_file(node.id)? {
             let message = format!(
-                "{} is an earlier version of a file that still exists",
+                "{} seems to be an earlier version of a file that still exists",
                 deletion.name
             );
             return Err(

@@ -17,7 +17,7 @@ use std::collections::{HashMap, HashSet};
 pub(super) const MAX_SAVES: usize = 100_000;
 /// Maximum number of former names to read per folder, which takes a few megabytes at most.
 const MAX_FORMER_NAMES: usize = 5000;
-/// Maximum number of arrivals at a name to examine for one save. Several can share a commit time.
+/// Maximum number of arrivals at a name to read at once.
 const MAX_ARRIVALS: usize = 16;
 
 /// What a recorded deletion means to a user.
@@ -72,13 +72,15 @@ impl<'a> Saves<'a> {
             return Ok(true);
         }
 
-        // Without all renames, a version that was moved aside looks like a temporary file.
-        match self.history.find_node(newest)? {
-            Some(node) if node.is_file() && node.name.as_ref().is_some_and(is_temporary_name) => {
-                Ok(!self.load_renames(node.parent)?)
-            }
-            _ => Ok(false),
+        // Without all renames, a version that was moved aside looks like a deleted file.
+        if let Some(node) = self.history.find_node(newest)?
+            && node.is_file()
+            && let Some(deletion) = self.history.last_deletion(&node)?
+            && !self.load_renames(deletion.parent)?
+        {
+            return self.history.may_have_been_moved_aside(&deletion);
         }
+        Ok(false)
     }
 
     /// Returns true if one or more saves have replaced the node `id` with `file`.
@@ -214,6 +216,15 @@ impl History<'_> {
             && !self.got_last_name_after(deletion, previous.moved_at)?)
     }
 
+    /// Returns true if a deleted file's previous name, which is unknown, could make it a version.
+    fn may_have_been_moved_aside(&self, deletion: &Deleted) -> Result<bool> {
+        let before_save = Timestamp(deletion.at.0.saturating_sub(documents::SAVE_WINDOW_NS + 1));
+        let removed_links = self.catalog().former_names_in(deletion.node, 1)?;
+        Ok(is_temporary_name(&deletion.name)
+            || !removed_links.is_empty()
+            || self.got_last_name_after(deletion, before_save)?)
+    }
+
     /// Returns true if a move, a hard link or a restore after `time` gave a deleted node its name.
     fn got_last_name_after(&self, deletion: &Deleted, time: Timestamp) -> Result<bool> {
         let location = (deletion.parent, deletion.name.clone());
@@ -248,9 +259,10 @@ impl History<'_> {
             _ => return Ok(None),
         };
 
-        // The file was either created with the name, or has a record of its arrival.
+        // The file was either created with the name, or has a record of its arrival. Start just
+        // before the file, because a device's commit can hold any number of earlier saves.
         let start = Arrival {
-            node: NodeId(0),
+            node: NodeId(file.id.0 - 1),
             at: lost.moved_at,
             version: 0,
         };

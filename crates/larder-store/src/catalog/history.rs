@@ -223,7 +223,8 @@ pub trait CatalogHistory {
     ) -> Result<Vec<FormerName>>;
 
     /// Returns up to `limit` names in a folder that nodes have lost while they lived on under
-    /// another name, in no particular order. These are former names and removed hard links.
+    /// another name, in no particular order. These are former names and removed hard links. If
+    /// `folder` is a file, returns the hard links that the file has lost.
     fn former_names_in(&self, folder: NodeId, limit: usize) -> Result<Vec<FormerName>>;
 
     /// Returns up to `limit` records of existing nodes acquiring a name, oldest first, after

@@ -23,7 +23,7 @@ use larder_core::{ErrorKind, Location, Name, Node, NodeId, Result, SECOND_NS, Ti
 use serde::{Deserialize, Serialize};
 
 /// The longest time between the steps of one save.
-const SAVE_WINDOW_NS: i64 = 60 * SECOND_NS;
+pub const SAVE_WINDOW_NS: i64 = 60 * SECOND_NS;
 /// The maximum number of former names that are remembered per document.
 const MAX_VACATED_NAMES: usize = 4;
 /// The maximum number of changes that a rename or an exchange reports after its first one.

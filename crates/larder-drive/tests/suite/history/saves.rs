@@ -137,6 +137,45 @@ fn versions_of_a_live_file_are_neither_listed_nor_purged_as_deleted() {
 }
 
 #[test]
+fn versions_survive_a_purge_in_a_folder_with_many_renames() {
+    let mut f = Fixture::new();
+    f.run_script("put /0 real; put /a.txt first");
+    for number in 0..5001 {
+        f.mv(&format!("/{number}"), &format!("/{}", number + 1));
+    }
+    for (number, save) in SAVES.iter().enumerate() {
+        let save = save.replace("TEXT", &number.to_string());
+        f.run_script(&format!("{save}; wait"));
+    }
+    f.rm("/5001");
+
+    f.empty_trash("/");
+    assert_eq!(f.contents("/a.txt").len(), 1 + SAVES.len());
+    assert!(f.contents("/5001").is_empty());
+}
+
+#[test]
+fn versions_survive_a_purge_after_many_saves_in_one_commit() {
+    let mut f = Fixture::new();
+    f.put("/a", "first");
+    let mut ops = Vec::new();
+    for number in 0..40 {
+        f.run_script(&format!("put /{number} {number}; wait"));
+        ops.push(Op::Rename {
+            from: f.location(&format!("/{number}")),
+            to: f.location("/a"),
+            replace: Replace::Posix,
+        });
+    }
+    f.drive
+        .commit(&f.actor, Vec::new(), ops, Durability::Process)
+        .expect("the files are renamed");
+
+    f.empty_trash("/");
+    assert_eq!(f.contents("/a").len(), 41);
+}
+
+#[test]
 fn a_deleted_file_is_listed_once_and_purged_with_its_versions() {
     for save in SAVES {
         for purged_path in [None, Some("/"), Some("/a.txt")] {
