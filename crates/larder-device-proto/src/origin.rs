@@ -94,6 +94,19 @@ pub struct QuotaSpace {
     pub available_bytes: u64,
 }
 
+impl QuotaSpace {
+    /// Returns the usage after the project has grown by `bytes`, which may be negative.
+    #[must_use]
+    pub fn after_growth(self, bytes: i64) -> Self {
+        Self {
+            used_bytes: self.used_bytes.saturating_add_signed(bytes),
+            available_bytes: self
+                .available_bytes
+                .saturating_add_signed(bytes.saturating_neg()),
+        }
+    }
+}
+
 /// One page of the change feed.
 #[derive(Clone, Debug, Default)]
 pub struct FeedPage {

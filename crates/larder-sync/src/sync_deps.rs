@@ -36,6 +36,7 @@ impl SyncDeps {
         recovery_folder: LabelFn,
     ) -> Self {
         mirror.drive.get_or_init(|| Arc::downgrade(&drive));
+        drive.quota().set_server_space(mirror.stored_space());
         Self {
             drive,
             mirror,

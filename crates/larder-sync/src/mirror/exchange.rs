@@ -39,6 +39,29 @@ impl Mirror {
         }
     }
 
+    /// Returns the last known quota usage on the server. An unreadable record counts as no quota,
+    /// until the server's next report replaces the record.
+    pub(crate) fn stored_space(&self) -> Option<QuotaSpace> {
+        let record = self.local().record(RawTable::PushState, keys::SERVER_SPACE);
+        let stored: Option<(u64, u64)> = record.and_then(keys::from_json).ok()?;
+        stored.map(|(used_bytes, available_bytes)| QuotaSpace {
+            used_bytes,
+            available_bytes,
+        })
+    }
+
+    /// Returns the operation that stores `space`, or `None` if the stored usage is the same.
+    fn space_record(&self, space: Option<QuotaSpace>) -> Option<Op> {
+        if space == self.stored_space() {
+            return None;
+        }
+        Some(Op::SetRecord {
+            table: RawTable::PushState,
+            key: keys::SERVER_SPACE.to_vec(),
+            value: space.map(|space| keys::to_json(&(space.used_bytes, space.available_bytes))),
+        })
+    }
+
     /// Returns true if the server no longer has the project, or no longer shows it to this user.
     /// Eviction then pauses, because the cache may hold the last copy of its files.
     pub fn is_project_gone(&self) -> bool {
@@ -77,7 +100,7 @@ impl Mirror {
         }
 
         let store_guard = self.store_lock.lock();
-        let mut records = Vec::new();
+        let mut records = Vec::from_iter(self.space_record(space));
         // A poll that finds nothing must not wake the disk.
         if cursor != self.cursor()? {
             records.push(cursor_record(cursor));
@@ -400,10 +423,18 @@ impl Mirror {
             }
         }
 
+        // Count the applied entries as used space, until the server's next report includes them.
+        let mut space = self.stored_space();
+        for entry in entries.iter().take(applied) {
+            space = space.map(|space| space.after_growth(entry.signed_growth_bytes()));
+        }
+        let mut records = Vec::from_iter(acknowledged);
+        records.extend(self.space_record(space));
+
         let _store_guard = self.store_lock.lock();
         let update = ServerUpdate {
             changes: remote_changes.clone(),
-            records: Vec::from_iter(acknowledged),
+            records,
         };
         self.store_server_state(update, |txn| {
             for entry in entries.iter().take(applied) {
@@ -411,11 +442,7 @@ impl Mirror {
             }
             times.record_accepted(txn, &remote_changes)
         })?;
-        if let Some(drive) = self.drive.get().and_then(Weak::upgrade) {
-            for entry in entries.iter().take(applied) {
-                drive.quota().record_sent(entry.signed_growth_bytes());
-            }
-        }
+        self.set_space(space);
 
         Ok(MirrorPush {
             applied,
@@ -488,7 +515,12 @@ impl Outbox for Mirror {
 
     fn refresh_space(&self) -> Result<()> {
         let _guard = self.server_request_lock.lock();
-        self.set_space(self.origin.changes(&self.cursor()?, 1)?.space);
+        let space = self.origin.changes(&self.cursor()?, 1)?.space;
+        self.set_space(space);
+        if let Some(record) = self.space_record(space) {
+            self.store
+                .edit((self.now)(), Durability::Process, |txn| txn.apply(record))?;
+        }
         Ok(())
     }
 

@@ -32,6 +32,8 @@ pub(crate) const ID_RANGE: &[u8] = b"range";
 pub(crate) const ACKNOWLEDGED: &[u8] = b"acknowledged";
 /// Record key for the number of bytes by which all entries will grow the project, in JSON.
 pub(crate) const GROWTH: &[u8] = b"growth";
+/// Record key for the used and the available bytes of the project's quota on the server, in JSON.
+pub(crate) const SERVER_SPACE: &[u8] = b"server-space";
 /// Record key for the progress of reconciliation, in JSON.
 pub(crate) const RECONCILE_PROGRESS: &[u8] = b"comparing";
 /// Record key for the newest `ReconcileMarker`, in JSON.

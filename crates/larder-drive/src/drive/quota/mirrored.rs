@@ -59,13 +59,6 @@ impl Quota {
         *self.mirrored.server_space.lock() = space;
     }
 
-    /// Counts changes that have left the outbox, until the server's next report includes them.
-    pub fn record_sent(&self, growth_bytes: i64) {
-        if let Some(space) = &mut *self.mirrored.server_space.lock() {
-            *space = after_growth(*space, growth_bytes);
-        }
-    }
-
     /// Returns true on a device whose project is known to have a quota.
     pub(super) fn is_mirrored(&self) -> bool {
         self.mirrored.server_space.lock().is_some()
@@ -82,7 +75,7 @@ impl Quota {
         };
         let open_bytes = self.mirrored.open_bytes.load(Ordering::Relaxed);
         let growth_bytes = queued_bytes.saturating_add_unsigned(open_bytes);
-        Ok(Some(after_growth(space, growth_bytes)))
+        Ok(Some(space.after_growth(growth_bytes)))
     }
 
     /// Checks that the server is expected to have room for `len` more bytes.
@@ -113,14 +106,5 @@ impl Quota {
             tracing::debug!(%error, "cannot refresh the quota");
             *retry_at = self.clock.monotonic() + REFRESH_RETRY_DELAY;
         }
-    }
-}
-
-fn after_growth(space: QuotaSpace, bytes: i64) -> QuotaSpace {
-    QuotaSpace {
-        used_bytes: space.used_bytes.saturating_add_signed(bytes),
-        available_bytes: space
-            .available_bytes
-            .saturating_add_signed(bytes.saturating_neg()),
     }
 }

@@ -94,3 +94,21 @@ fn a_copy_by_reference_counts_against_the_quota() -> Result<()> {
     )));
     Ok(())
 }
+
+#[test]
+fn the_quota_is_known_after_a_restart() -> Result<()> {
+    let device = device_with_100_bytes();
+    device
+        .mount
+        .release(device.create("sent", &noise(1, 10)).1)?;
+    device.push();
+    device
+        .mount
+        .release(device.create("unsent", &noise(2, 20)).1)?;
+
+    let device = device.restart();
+    assert_eq!(device.mount.stats()?.available_bytes, 70);
+    let (_, handle) = device.create("large", b"");
+    assert!(is_over_quota(device.mount.append(handle, &noise(3, 90))));
+    Ok(())
+}
