@@ -364,7 +364,7 @@ impl Txn<'_> {
 
 /// Returns the depth of a node, where the root has depth 0, or `None` if the node is not in the
 /// tree. The ancestors of a node that is or was hard-linked are not counted.
-fn depth_in_tree(
+pub(super) fn depth_in_tree(
     id: NodeId,
     find_node: impl Fn(NodeId) -> Result<Option<Node>>,
 ) -> Result<Option<usize>> {

@@ -13,7 +13,15 @@ use std::collections::HashSet;
 pub(super) fn deletions(txn: &Txn<'_>) -> Result<Deletions> {
     let mut result = Deletions::default();
     let mut seen = HashSet::new();
-    for change in &txn.committed.changes {
+    for (index, change) in txn.committed.changes.iter().enumerate() {
+        // The entries that stay behind when a folder is revived already count as deleted.
+        if txn
+            .earlier_deletions
+            .iter()
+            .any(|range| range.contains(&index))
+        {
+            continue;
+        }
         let (CatalogChange::Linked { node: id, .. } | CatalogChange::Unlinked { node: id, .. }) =
             change
         else {

@@ -7,6 +7,7 @@
 mod deletions;
 
 use super::counts::{Totals, allocated_bytes_in};
+use super::drafts::depth_in_tree;
 use super::history::has_one_name;
 use super::txn::Txn;
 use super::{KvCatalog, keys};
@@ -312,12 +313,13 @@ impl KvCatalog {
         Ok(is_current)
     }
 
-    /// Returns the number of bytes that restoring a node would add, or 0 if the node is not
-    /// deleted.
+    /// Returns the number of bytes that restoring a node would add, or 0 if neither the node nor a
+    /// folder above it is deleted.
     fn restorable_bytes(&self, id: NodeId) -> Result<u128> {
-        match self.find_node(id)?.filter(|node| node.nlink == 0) {
-            Some(node) => self.subtree_bytes(&node),
-            None => Ok(0),
+        let is_deleted = depth_in_tree(id, |id| self.find_node(id))?.is_none();
+        match self.find_node(id)? {
+            Some(node) if is_deleted => self.subtree_bytes(&node),
+            _ => Ok(0),
         }
     }
 

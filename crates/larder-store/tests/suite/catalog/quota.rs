@@ -203,3 +203,52 @@ fn concurrent_restore_does_not_reject_a_write_within_quota() {
         ErrorKind::QuotaExceeded
     );
 }
+
+#[test]
+fn a_file_that_returns_from_a_deleted_folder_counts_against_the_quota() -> Result<()> {
+    let f = Fixture::new();
+    let [folder, back, gone] = [(); 3].map(|()| f.new_id());
+    f.commit(vec![create(
+        folder,
+        ROOT,
+        "folder",
+        NodeKind::Folder,
+        false,
+    )])?;
+    for (node, text) in [(back, "back"), (gone, "gone")] {
+        let set = Op::SetContent {
+            node,
+            root: manifest_root(50),
+            mtime: Timestamp(1),
+            interim: None,
+            base: None,
+        };
+        f.commit(vec![create(node, folder, text, NodeKind::File, false), set])?;
+    }
+    f.commit(vec![Op::Unlink {
+        parent: ROOT,
+        name: name("folder"),
+        mode: Unlink::Tree,
+    }])?;
+
+    let revive_within = |max_bytes| {
+        let ops = vec![
+            Op::ReviveEmpty {
+                node: folder,
+                to: (ROOT, name("folder")),
+            },
+            Op::Revive {
+                node: back,
+                to: (folder, name("back")),
+            },
+        ];
+        f.0.commit(Commit {
+            preconditions: vec![Expect::WithinQuota(max_bytes)],
+            ..Commit::new(Timestamp(100), ops, Durability::Process)
+        })
+    };
+    assert!(revive_within(49).is_err_and(|error| error.is_over_quota()));
+    revive_within(50)?;
+    assert_eq!(f.0.used_bytes()?, 50);
+    Ok(())
+}
