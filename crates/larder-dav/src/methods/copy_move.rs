@@ -84,22 +84,22 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
         };
         // A large copy can take minutes, during which the user may lose access.
         let permission = || call.queue.check_account();
-        let copier = if to.is_cross_project {
-            to.service.drive.copier_from(&call.service.drive, &actor)
-        } else {
-            call.service.drive.copier(&actor)
-        };
-        let mut copier = copier.with_permission_check(&permission);
-
         if is_move && to.is_cross_project {
             let attempts_left = Cell::new(MAX_MOVE_ATTEMPTS);
             let may_retry =
                 |failure: &Failure| failure.is_concurrent_change() && attempts_left.get() > 0;
             return retry_on_conflict(may_retry, || {
                 attempts_left.set(attempts_left.get() - 1);
-                move_across_projects(&call, &to, &actor, &mut copier)
+                move_across_projects(&call, &to, &actor, &permission)
             });
         }
+
+        let copier = if to.is_cross_project {
+            to.service.drive.copier_from(&call.service.drive, &actor)
+        } else {
+            call.service.drive.copier(&actor)
+        };
+        let mut copier = copier.with_permission_check(&permission);
 
         retry_on_conflict(Failure::is_concurrent_change, || {
             if is_move {
@@ -313,7 +313,7 @@ fn move_across_projects(
     call: &DavCall,
     to: &Target,
     actor: &Actor,
-    copier: &mut Copier<'_>,
+    permission: &dyn Fn() -> Result<()>,
 ) -> Result<Response<Body>, Failure> {
     call.lookup_budget.reset();
     let drive = &call.service.drive;
@@ -330,7 +330,10 @@ fn move_across_projects(
     }
 
     let source = NodeSnapshot::new(drive, node, (parent, name))?;
-    let (endpoints, copy) = make_copy(call, to, CopyDepth::Infinity, copier)?;
+    // The copier of an earlier attempt could publish a copy that is older than this snapshot.
+    let copier = to.service.drive.copier_from(drive, actor);
+    let mut copier = copier.with_permission_check(permission);
+    let (endpoints, copy) = make_copy(call, to, CopyDepth::Infinity, &mut copier)?;
     let copy = NodeSnapshot::new(&to.service.drive, copy, endpoints.to);
     if let Err(error) = source.remove(&call.actor()) {
         // Remove the copy, because with `Overwrite: F` the next attempt needs the destination to be

@@ -7,8 +7,9 @@ use larder_dav::{DavService, DavSettings, ProjectView};
 use larder_drive::{
     Actor, Audience, Clock, CommitEvent, Drive, DriveDeps, Frontend, ProjectSettings, WriteTarget,
 };
+use larder_store::catalog::Unlink;
 use larder_store::memory::{MemoryChunks, MemoryKv};
-use larder_store::{KvCatalog, ProjectStore, Projects};
+use larder_store::{Commit, Durability, KvCatalog, Op, ProjectStore, Projects};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -385,5 +386,51 @@ fn cross_project_copy_respects_destination_locks() {
             &[("If", &format!("(<{token}>)"))]
         ),
         412
+    );
+}
+
+#[test]
+fn a_retried_move_does_not_publish_an_outdated_copy() {
+    let world = World::new(Role::Editor);
+    let actor = Actor::new(Frontend::Dav, 0, 0, "ben");
+    let make = move |drive: &Drive, parent, text: &str| {
+        let name = Name::new(text).expect("the name is valid");
+        drive
+            .make_folder(&actor, parent, name, 0o755)
+            .expect("the folder is created")
+            .id
+    };
+    // A folder of this size is copied in several commits.
+    let home = world.server.drive.clone();
+    let source = make(&home, NodeId::ROOT, "big");
+    for number in 0..1100 {
+        make(&home, source, &format!("n{number}"));
+    }
+
+    // During the copy, the source gets a new entry, and a change at the destination forces a retry.
+    let work = world.work.clone();
+    let commits = AtomicUsize::new(0);
+    let change = move |_: &CommitEvent<'_>| {
+        if commits.fetch_add(1, Ordering::Relaxed) == 0 {
+            make(&home, source, "late");
+            let unlink = Op::Unlink {
+                parent: NodeId::ROOT,
+                name: Name::new("big").expect("the name is valid"),
+                mode: Unlink::Tree,
+            };
+            let commit = Commit::new(work.now(), vec![unlink], Durability::Process);
+            work.catalog().commit(commit).expect("it is deleted");
+        }
+    };
+    world.server.put("/dav/work/big", "in the way");
+    let _subscription = world.work.subscribers().subscribe(Box::new(change), None);
+
+    let service = world.service.for_nextcloud("/files/ann".to_owned(), "");
+    let server = Server::with_service(service, world.server.drive.clone(), Role::Owner);
+    let to = [("Destination", "/files/ann/work/big")];
+    assert_eq!(server.status("MOVE", "/files/ann/home/big", &to), 201);
+    assert_eq!(
+        server.status("PROPFIND", "/files/ann/work/big/late", &[("Depth", "0")]),
+        207
     );
 }
