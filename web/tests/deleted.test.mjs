@@ -221,3 +221,12 @@ test("the old address of a folder that became a project leads there", async ({ s
   await expect(page).toHaveURL(/\/p\/Trip\/Day$/);
   await expect(page.getByRole("row", { name: /plan/ })).toBeVisible();
 });
+
+test("a file is not deleted if someone else has just changed it", async ({ server, ben, openAs }) => {
+  await server.put("plan.txt", "old");
+  const page = await openAs(ben, "/p/home", { hasWorker: false });
+  await page.route("**/changes", (route) => server.put("plan.txt", "new").then(() => route.continue()));
+  await page.getByRole("row", { name: /plan/ }).click({ button: "right" });
+  await page.getByRole("menuitem", { name: "Delete" }).click();
+  await expect(page.getByText("This has changed in the meantime").first()).toBeVisible();
+});

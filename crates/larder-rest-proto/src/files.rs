@@ -82,8 +82,9 @@ pub struct FileEntry {
     pub modified_at: String,
     /// Increases with every change. Pass it as `if_version` to make a change conditional.
     pub version: u64,
-    /// Changes whenever anything below a folder changes. Pass it as `if_change_token` to make a
-    /// deletion conditional. Only set for the folders in a folder listing, if the caller may write.
+    /// Changes when the entry is replaced, and with a file's content or anything below a folder.
+    /// Pass it as `if_change_token` to make a deletion conditional. Only set if the caller may
+    /// write, and not for the folders in events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     pub change_token: Option<u64>,

@@ -3275,8 +3275,7 @@ export interface components {
             content?: string | null;
             /**
              * Format: u-int64
-             * @description Only for `delete`: reject the change unless the folder has this `change_token`. Unlike a
-             *     version, the token covers everything below the folder.
+             * @description Only for `delete`: reject the change unless the file or folder has this `change_token`.
              */
             if_change_token?: number | null;
             /**
@@ -3320,8 +3319,9 @@ export interface components {
         FileEntry: {
             /**
              * Format: u-int64
-             * @description Changes whenever anything below a folder changes. Pass it as `if_change_token` to make a
-             *     deletion conditional. Only set for the folders in a folder listing, if the caller may write.
+             * @description Changes when the entry is replaced, and with a file's content or anything below a folder.
+             *     Pass it as `if_change_token` to make a deletion conditional. Only set if the caller may
+             *     write, and not for the folders in events.
              */
             change_token?: number | null;
             /**
@@ -3443,7 +3443,7 @@ export interface components {
         FileResult: {
             /**
              * Format: u-int64
-             * @description The change token of a folder that was created or copied.
+             * @description The change token of a new folder or a copy.
              */
             change_token?: number | null;
             /** @description The file's ID among the deleted files, which can be used to restore it. */

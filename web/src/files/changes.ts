@@ -30,14 +30,14 @@ export interface Change {
   on_conflict?: "fail" | "keep_both" | "replace";
   /** Also creates missing parent folders. */
   parents?: boolean;
-  /** For `delete`: fails if anything in the folder has changed since the token was read. */
+  /** For `delete`: fails if the file, or anything in the folder, has changed since the token was read. */
   if_change_token?: number | null;
 }
 
 type Result = Schemas["FileResult"];
 
-/** Returns the change that deletes an item, unless it is a folder with changes that the user has not seen. */
-function deletion({ path, change_token }: Entry | Result): Change {
+/** Returns the change that deletes an item, unless it has changes that the user has not seen. */
+export function deletion({ path, change_token }: Entry | Result): Change {
   return { op: "delete", path: path!, if_change_token: change_token };
 }
 

@@ -157,8 +157,11 @@ export function createFolder(params: Accessor<FolderParams>) {
   function forgetOwnTokens(events: FileEvent[]) {
     const own = events.filter((event) => event.by?.user === me()?.user);
     for (const entry of [...pages().values()].flat()) {
-      if (entry.change_token && own.some((event) => event.path?.startsWith(`${entry.path}/`)))
+      if (entry.change_token && own.some((event) => event.path?.startsWith(`${entry.path}/`))) {
         delete entry.change_token;
+        // Only a new token protects the changes that others make from now on.
+        reloadSoon();
+      }
     }
   }
 
@@ -171,7 +174,7 @@ export function createFolder(params: Accessor<FolderParams>) {
       if (index < 0) continue;
       // Keep the existing `on_devices`. Events go to all members, so they do not list this user's devices.
       const { on_devices, change_token } = items[index]!;
-      items[index] = { ...entry, on_devices, change_token };
+      items[index] = { ...entry, on_devices, change_token: entry.change_token ?? change_token };
       setPages((loadedPages) => loadedPages);
       return true;
     }

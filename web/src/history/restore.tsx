@@ -3,7 +3,7 @@
 import { api, Problem } from "../api/client";
 import type { Schemas } from "../api/types";
 import { refresh } from "../api/events";
-import { applyChanges } from "../files/changes";
+import { applyChanges, deletion } from "../files/changes";
 import { joinPath, parentOf } from "../files/paths";
 import { showHint, showToast, undoLast } from "../components/toasts";
 import { featureTexts } from "../i18n/features";
@@ -96,9 +96,9 @@ export async function copySnapshot(
     for (const path of entries) await copy(path, joinPath(to, path));
   }
   refresh();
-  showToast(
-    texts().copied(name),
-    async () => void (await applyChanges(project, [{ op: "delete", path: to }])),
-  );
+  const [created] = await lookUpCurrent(project, [to]);
+  showToast(texts().copied(name), async () => {
+    if (created) await applyChanges(project, [deletion(created)]);
+  });
   return to;
 }

@@ -16,7 +16,8 @@ use http::{Response, StatusCode, Uri};
 use larder_core::{Error, ErrorKind, Location, Node, Result, Role};
 use larder_drive::desktop_trash::should_delete;
 use larder_drive::{
-    Actor, Copier, CopyDepth, Destination, NodeSnapshot, is_within, retry_on_conflict,
+    Actor, Copier, CopyDepth, Destination, NodeSnapshot, check_overwrite, is_within,
+    retry_on_conflict,
 };
 use larder_store::catalog::{Replace, Unlink};
 use larder_store::{Durability, Expect, Op};
@@ -222,6 +223,9 @@ fn resolve_endpoints(
                 && source.entry.as_ref() == Some(&entry);
             if is_source {
                 return Err(overlap_error());
+            }
+            if to.replace != Replace::Nothing {
+                check_overwrite(&node, &entry.1)?;
             }
             (entry, true)
         }

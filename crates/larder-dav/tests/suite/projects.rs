@@ -434,3 +434,26 @@ fn a_retried_move_does_not_publish_an_outdated_copy() {
         207
     );
 }
+
+#[test]
+fn copy_and_move_do_not_replace_a_file_without_write_bits() {
+    let world = World::new(Role::Editor);
+    let mut upload = world.work.upload();
+    upload.write(b"original").expect("the content is stored");
+    let target = WriteTarget {
+        parent: NodeId::ROOT,
+        name: Name::new("original").expect("the name is valid"),
+        expect: Vec::new(),
+        mtime: None,
+        mode: 0o444,
+    };
+    upload
+        .finish(&Actor::new(Frontend::Dav, 0, 0, "ben"), target)
+        .expect("the file is created");
+
+    for (method, from) in [("COPY", "home/f"), ("COPY", "work/f"), ("MOVE", "work/f")] {
+        world.server.put(&format!("/dav/{from}"), "new");
+        assert_eq!(world.copy_or_move(method, from, "work/original", &[]), 403);
+    }
+    assert_eq!(world.text("work/original"), "original");
+}

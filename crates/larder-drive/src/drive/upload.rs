@@ -125,7 +125,7 @@ pub fn preconditions_if_disconnected(location: Location, original: Option<&Node>
     }
 }
 
-/// Checks that an upload may replace the content of `file`, which it reaches as `name`.
+/// Checks that an upload, a copy or a move may replace `file`, which it reaches as `name`.
 ///
 /// # Errors
 /// `Denied` if the file has no write bit.

@@ -3,6 +3,7 @@
 use super::delta::{FileChange, OnConflict, Operation};
 use super::planned_change::{PlannedChange, commit_all};
 use super::{actor, trash};
+use crate::values::entry::{change_token, current_change_token};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use larder_api_common::rules;
@@ -10,7 +11,8 @@ use larder_core::{
     DrivePath, Error, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing,
 };
 use larder_drive::{
-    Actor, CopyDepth, Destination, Drive, NodeSnapshot, WriteTarget, is_within, retry_on_conflict,
+    Actor, CopyDepth, Destination, Drive, NodeSnapshot, WriteTarget, check_overwrite,
+    expect_unchanged, is_within, retry_on_conflict,
 };
 use larder_rest_proto::time;
 use larder_services::{Caller, ProjectAction, ProjectHandle, Services, UploadDestination};
@@ -91,12 +93,12 @@ impl AppliedChange {
         }
     }
 
-    /// Adds the node's current version, and the change token of a folder.
+    /// Adds the node's current version and change token.
     fn with_current_version(mut self, drive: &Drive) -> Self {
         if let Some(id) = self.id
-            && drive.node(id).is_ok_and(|node| node.is_folder())
+            && let Ok(node) = drive.node(id)
         {
-            self.change_token = drive.change_tokens(&[id]).unwrap_or_default().pop();
+            self.change_token = current_change_token(drive, &node);
         }
         self.with_version(drive, |_| true)
     }
@@ -339,16 +341,22 @@ impl<'a> Change<'a> {
 
     fn plan_deletion(&self, path: DrivePath) -> Result<PlannedChange> {
         let (from, node) = self.resolve_existing(&path)?;
-        // The commit checks the token again, but blocks other commits while it does so.
-        let change_token = self.request.if_change_token;
-        if let Some(token) = change_token
-            && (!node.is_folder() || self.drive.change_tokens(&[node.id])? != [token])
-        {
-            return Err(Error::conflict(format!("something in {path} has changed"))
-                .with_hint("read it again"));
+        let mut expect = self.preconditions(&from, &node);
+
+        let mut folder_token = None;
+        if let Some(seen) = self.request.if_change_token {
+            if node.is_folder() {
+                folder_token = self.drive.change_tokens(&[node.id])?.pop();
+            } else {
+                expect.extend(expect_unchanged(from.clone(), Some(&node)));
+            }
+            if change_token(&node, folder_token) != Some(seen) {
+                return Err(
+                    Error::conflict(format!("{path} has changed")).with_hint("read it again")
+                );
+            }
         }
 
-        let expect = self.preconditions(&from, &node);
         let (parent, name) = from.clone();
         let op = Op::Unlink {
             parent,
@@ -360,7 +368,7 @@ impl<'a> Change<'a> {
             ops: vec![op],
             path,
             to: None,
-            change_token,
+            change_token: folder_token,
             from,
             node,
         })
@@ -524,8 +532,8 @@ impl<'a> Change<'a> {
     /// requested that.
     ///
     /// # Errors
-    /// `Exists` if the path is taken, `NotFound` or `NotADirectory` for its parent, and `Invalid`
-    /// for the root.
+    /// `Exists` if the path is taken, `Denied` if a read-only file would be replaced, `NotFound` or
+    /// `NotADirectory` for its parent, and `Invalid` for the root.
     fn new_location(&self, dest_project: &ProjectHandle, path: &DrivePath) -> Result<NewLocation> {
         let (folder, wanted) = split(path)?;
         if self.request.parents == Some(true) {
@@ -547,6 +555,11 @@ impl<'a> Change<'a> {
         for number in 2..=MAX_NAME_SUFFIX {
             let existing_node = existing(dest_project.drive.lookup(parent, &name))?;
             if existing_node.is_none() || self.request.on_conflict == Some(OnConflict::Replace) {
+                if let Some(old) = &existing_node
+                    && self.request.op != Operation::Mkdir
+                {
+                    check_overwrite(old, &name)?;
+                }
                 return Ok(NewLocation {
                     path: folder.join(name.clone()),
                     location: (parent, name),

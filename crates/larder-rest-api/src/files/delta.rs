@@ -64,8 +64,7 @@ pub(crate) struct FileChange {
     /// Reject the change unless the file or folder has this version. Not allowed for `add` and
     /// `mkdir`.
     pub(super) if_version: Option<u64>,
-    /// Only for `delete`: reject the change unless the folder has this `change_token`. Unlike a
-    /// version, the token covers everything below the folder.
+    /// Only for `delete`: reject the change unless the file or folder has this `change_token`.
     pub(super) if_change_token: Option<u64>,
     /// The entire content in base64, for `add` and `update`.
     pub(super) content: Option<String>,

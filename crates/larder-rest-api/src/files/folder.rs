@@ -10,7 +10,7 @@ use crate::page::{self, MAX_PAGE_TEXT_BYTES, PageRequest};
 use crate::parameters::Parameter;
 use crate::parameters::ParameterFormat::{Index, OneOf, Text, Time};
 use crate::reply::{HandlerResult, Reply};
-use crate::values::entry::FileDescriber;
+use crate::values::entry::{FileDescriber, change_token};
 use larder_api_common::Failure;
 use larder_core::{
     DrivePath, Error, ErrorCode, ErrorKind, ErrorParams, Name, NodeId, Result, Timestamp,
@@ -250,7 +250,7 @@ pub(crate) fn list_below(
     for DirEntry { name, node } in page.items {
         let mut item = describer.child_entry(&path.join(name), &node, folder_lock.as_ref())?;
         if node.is_folder() {
-            item.change_token = tokens.next();
+            item.change_token = change_token(&node, tokens.next());
         }
         items.push(item);
     }

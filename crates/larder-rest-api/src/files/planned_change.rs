@@ -16,7 +16,7 @@ pub(super) struct PlannedChange {
     /// The location that `path` resolves to. `node` is the node there.
     pub(super) from: Location,
     pub(super) node: Node,
-    /// The change token that `node` must still have.
+    /// The token from [`Drive::change_tokens`] that the folder `node` must still have.
     pub(super) change_token: Option<u64>,
 }
 

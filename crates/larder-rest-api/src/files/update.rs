@@ -62,7 +62,7 @@ pub(crate) struct FileResult {
     id: Option<String>,
     /// The file's ID among the deleted files, which can be used to restore it.
     deleted_id: Option<String>,
-    /// The change token of a folder that was created or copied.
+    /// The change token of a new folder or a copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     change_token: Option<u64>,

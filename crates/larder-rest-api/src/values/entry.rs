@@ -4,12 +4,13 @@
 
 use super::pins::DevicePins;
 use larder_core::{
-    DrivePath, Name, Node, NodeId, NodeKind, ProjectNumber, Result, Role, Timestamp,
+    DrivePath, ManifestRoot, Name, Node, NodeId, NodeKind, ProjectNumber, Result, Role, Timestamp,
 };
 use larder_drive::{AvailabilityEstimator, Drive, LocalState, Lock, MediaInfo, is_clutter};
 use larder_rest_proto::{FileEntry, FileType, HoldingDevice, MediaDetails, PinningDevice, time};
 use larder_services::{Caller, HostInfo, ProjectHandle, Services};
 use std::cell::{Cell, OnceCell};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The permissions of a caller, by role.
 const READ: &[&str] = &["read"];
@@ -120,7 +121,12 @@ impl<'a> FileDescriber<'a> {
     /// Describes the node at `path`.
     pub(crate) fn entry(&self, path: &DrivePath, node: &Node) -> Result<FileEntry> {
         let locks = self.drive.locks().covering(node.id)?;
-        self.describe(path, node, locks.first())
+        let mut entry = self.describe(path, node, locks.first())?;
+        // Events have no caller. They omit a folder's token, because reading it can delay commits.
+        if node.is_folder() && self.may_delete() && self.caller.is_some() {
+            entry.change_token = current_change_token(self.drive, node);
+        }
+        Ok(entry)
     }
 
     /// Like `entry`, but also includes the total size of the files under a folder, and reads the
@@ -205,7 +211,11 @@ impl<'a> FileDescriber<'a> {
             mime_type,
             modified_at: time::rfc3339(node.mtime),
             version: node.version,
-            change_token: None,
+            change_token: if self.may_delete() {
+                change_token(node, None)
+            } else {
+                None
+            },
             permissions: self
                 .permissions
                 .iter()
@@ -264,6 +274,35 @@ impl<'a> FileDescriber<'a> {
         self.count_budget.set(self.count_budget.get() - spent);
         Ok(count)
     }
+}
+
+/// Returns [`FileEntry::change_token`], or `None` for a folder without its `folder_token` from
+/// [`Drive::change_tokens`].
+///
+/// A version would not do, because a file that an editor saves by a rename is a new node, which
+/// often has the same version as the old one.
+pub(crate) fn change_token(node: &Node, folder_token: Option<u64>) -> Option<u64> {
+    let mut hasher = DefaultHasher::new();
+    node.id.hash(&mut hasher);
+    if node.is_folder() {
+        folder_token?.hash(&mut hasher);
+    } else {
+        node.manifest_root()
+            .map(ManifestRoot::digest)
+            .hash(&mut hasher);
+    }
+
+    // JavaScript would round a larger number.
+    Some(hasher.finish() % (1 << f64::MANTISSA_DIGITS))
+}
+
+/// Like [`change_token`], but reads a folder's token, which can fail on a full disk.
+pub(crate) fn current_change_token(drive: &Drive, node: &Node) -> Option<u64> {
+    let mut folder_token = None;
+    if node.is_folder() {
+        folder_token = drive.change_tokens(&[node.id]).ok()?.pop();
+    }
+    change_token(node, folder_token)
 }
 
 /// Returns the media type for the extension of `name`, as WebDAV does.

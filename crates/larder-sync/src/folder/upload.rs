@@ -23,7 +23,7 @@ use larder_core::{
 use larder_device_proto::{
     MAX_MISSING_QUERY_IDS, MAX_PUSH_ENTRIES, MAX_UPLOAD_BYTES, Origin, RemoteChange,
 };
-use larder_drive::Clock;
+use larder_drive::{Clock, check_overwrite};
 use larder_policy::folder_sync::path::{join, name, parent};
 use larder_policy::folder_sync::{Attributes, ChangeToken, Item, ItemContent, ItemId, TreePath};
 use parking_lot::Mutex;
@@ -763,6 +763,8 @@ impl UploadRound<'_> {
                     ));
                 }
             }
+        } else if let Some(found) = existing {
+            check_overwrite(&found.node, &at.1)?;
         }
 
         let ChangeToken { mode, mtime, .. } = stat.change_token;

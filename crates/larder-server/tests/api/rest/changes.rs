@@ -8,7 +8,7 @@ use crate::support::{World, actor, name};
 use larder_core::NodeId;
 use larder_drive::{Actor, LockRequest};
 use larder_services::{IdempotentRequest, MultiStepRequest, RequestIdentity};
-use larder_store::catalog::Unlink;
+use larder_store::catalog::{Attrs, Unlink};
 use larder_store::{Durability, Op};
 use serde_json::{Value, json};
 
@@ -424,4 +424,58 @@ fn change_token_protects_everything_below_a_folder() {
     apply(json!({ "op": "add", "path": "a/b/new", "content": "" }));
     assert_eq!(delete(&seen), [412]);
     assert_eq!(delete(&listed_token()), [204]);
+}
+
+#[test]
+fn change_token_of_a_search_result_notices_edits_and_replacements() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    let apply = |change: Value| statuses(&update(&world, &ann, &[], &json!([change])));
+    let delete =
+        |token: Value| apply(json!({ "op": "delete", "path": "plan", "if_change_token": token }));
+    let token = || read(&world, &ann, "search?q=plan")["items"][0]["change_token"].clone();
+
+    for op in ["add", "mkdir"] {
+        for path in ["plan", "new"] {
+            apply(json!({ "op": op, "path": path, "content": "" }));
+        }
+        let seen = token();
+        apply(json!({ "op": "rename", "path": "new", "to": "plan", "on_conflict": "replace" }));
+        assert_eq!(delete(seen), [412], "{op}");
+
+        let seen = token();
+        let path = if op == "add" { "plan" } else { "plan/x" };
+        apply(json!({ "op": "add", "path": path, "content": "eA==", "on_conflict": "replace" }));
+        assert_eq!(delete(seen), [412], "{op}");
+        assert_eq!(delete(token()), [204], "{op}");
+    }
+}
+
+#[test]
+fn no_change_replaces_a_file_without_write_bits() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    let apply = |change: Value| statuses(&update(&world, &ann, &[], &json!([change])));
+    for path in ["original", "new"] {
+        apply(json!({ "op": "add", "path": path, "content": "" }));
+    }
+    let node = world
+        .drive
+        .lookup(ROOT, &name("original"))
+        .expect("it exists")
+        .id;
+    let attrs = Attrs {
+        mode: Some(0o444),
+        ..Attrs::default()
+    };
+    world.commit(vec![Op::SetAttrs { node, attrs }]);
+
+    for op in ["copy", "rename"] {
+        let change = json!({ "op": op, "path": "new", "to": "original", "on_conflict": "replace" });
+        assert_eq!(apply(change), [403], "{op}");
+    }
+    assert_eq!(
+        apply(json!({ "op": "update", "path": "original", "content": "" })),
+        [403]
+    );
 }

@@ -78,6 +78,7 @@ fn file_metadata_depends_on_the_caller() {
         "mime_type": "image/jpeg",
         "modified_at": "2026-01-01T00:00:00Z",
         "version": file.version,
+        "change_token": described["change_token"].as_u64().expect("a writer gets a token"),
         "permissions": ["read", "write"],
         "locked_by": null,
         "residency": "available",

@@ -1,7 +1,8 @@
 //! Tests one-time uploads and moves of files and folders.
 
 use super::{Device, REMOTE, counter, devices, name, node, remote_root, server};
-use larder_core::{ChunkId, DrivePath, Error, ErrorKind, NodeKind};
+use larder_core::{Attrs, ChunkId, DrivePath, Error, ErrorKind, NodeKind};
+use larder_store::Op;
 use larder_sync::SharedIds;
 use larder_sync::folder::{Upload, UploadDeps, UploadEvent};
 use larder_testkit::{Random, Request};
@@ -363,4 +364,24 @@ fn move_resumes_after_a_lost_response() {
     assert_eq!(outcome.errors, [ErrorKind::Unavailable]);
     assert_eq!((outcome.versions.len(), outcome.skipped.len()), (3, 0));
     assert_eq!(download(&device).read("tree/link"), "new");
+}
+
+#[test]
+fn file_without_write_bits_is_not_replaced() {
+    let (server, [device, _]) = devices(["letter"]);
+    let before = node(&server, "letter");
+    let attrs = Attrs {
+        mode: Some(0o444),
+        ..Attrs::default()
+    };
+    server
+        .run(Op::SetAttrs {
+            node: before.id,
+            attrs,
+        })
+        .expect("the mode is set");
+
+    device.write("letter", "new");
+    assert_eq!(upload(&device, &["letter"]).skipped, ["letter"]);
+    assert_eq!(node(&server, "letter").content, before.content);
 }
