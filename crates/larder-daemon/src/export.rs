@@ -12,6 +12,7 @@ use larder_core::{
     ProjectNumber, Result, SECOND_NS, Timestamp, existing,
 };
 use larder_drive::maintenance::TaskProgress;
+use larder_drive::mount::autosaved_files;
 use larder_services::{HOME, ProjectRecord, is_split_committed};
 use larder_store::catalog::{
     CatalogOverview, CatalogRecords, PAGE_SIZE, RawTable, RecordCursor, RecordRange, RecordScan,
@@ -32,7 +33,7 @@ use std::sync::Arc;
 
 /// The folder in the target where the index is rebuilt. `/tmp` is often small, and is less private.
 const SCRATCH_FOLDER: &str = ".larder-export";
-/// The folder in a project's export for the files that have lost their place in the tree.
+/// The folder in a project's export for the files that have no place in the tree.
 const LOST_FOLDER: &str = "lost+found";
 
 /// The result of an export.
@@ -48,7 +49,7 @@ pub struct ExportReport {
     /// absent without appearing in `skipped`.
     pub is_log_incomplete: bool,
     /// Number of files that were written to a `lost+found` folder, because their place in the tree
-    /// is lost.
+    /// is lost or they were still being written.
     pub rescued: u64,
     /// True for the data directory of a device, which may know only a part of its project.
     pub is_device: bool,
@@ -237,9 +238,17 @@ impl ProjectExport<'_> {
 
     fn write_project(&mut self, path: &Path) -> Result<()> {
         self.write_folder(NodeId::ROOT, path)?;
+
+        let lost_folder = unused_path(path.join(LOST_FOLDER), 1);
         if self.report.is_log_incomplete {
-            self.write_orphans(&unused_path(path.join(LOST_FOLDER), 1))?;
+            self.write_orphans(&lost_folder)?;
         }
+        for autosave in autosaved_files(self.catalog) {
+            let written =
+                autosave.and_then(|(node, root)| self.write_autosave(&node, &root, &lost_folder));
+            self.skip_on_error(written, &lost_folder)?;
+        }
+
         if let Some(root) = existing(self.catalog.node(NodeId::ROOT))? {
             set_attributes(&root, path);
         }
@@ -317,6 +326,27 @@ impl ProjectExport<'_> {
             }
             self.skip_on_error(written, &path)?;
         }
+        Ok(())
+    }
+
+    /// Writes the unpublished content of a file that was open in a mount into `folder`.
+    fn write_autosave(&mut self, node: &Node, root: &ManifestRoot, folder: &Path) -> Result<()> {
+        let current_name = existing(self.catalog.node(node.id))?.and_then(|current| current.name);
+        let name = match current_name {
+            Some(name) => name,
+            None => Name::new(node.id.to_string())?,
+        };
+        let path = unused_path(child(folder, &name.with_label("interrupted")?), node.id.0);
+
+        // The file's hard links have the published content.
+        self.links.remove(&node.id);
+        fs::create_dir_all(folder).map_err(write_error)?;
+        self.write_file(node, root, &path)
+            .map_err(|error| error.context(&name))?;
+        set_attributes(node, &path);
+
+        self.report.files += 1;
+        self.report.rescued += 1;
         Ok(())
     }
 

@@ -20,7 +20,6 @@ pub struct UnsavedFiles {
     /// open files after its content was replaced.
     files: Mutex<BTreeMap<(NodeId, usize), String>>,
     retries: Mutex<Vec<RetryFn>>,
-    recovered: Mutex<Vec<NodeId>>,
 }
 
 impl UnsavedFiles {
@@ -55,19 +54,6 @@ impl UnsavedFiles {
         if !self.is_empty() {
             // Run each mount's retry, and forget the mounts that are gone.
             self.retries.lock().retain(|retry| retry());
-        }
-    }
-
-    /// Returns the files that this process recovered after a crash, without their last writes.
-    pub fn recovered(&self) -> Vec<NodeId> {
-        self.recovered.lock().clone()
-    }
-
-    /// Adds a file to [`UnsavedFiles::recovered`].
-    pub(crate) fn record_recovery(&self, id: NodeId) {
-        let mut recovered = self.recovered.lock();
-        if recovered.len() < MAX_FILES {
-            recovered.push(id);
         }
     }
 

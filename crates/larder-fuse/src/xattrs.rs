@@ -304,7 +304,7 @@ impl View {
                 percent.to_string()
             }
             (b"why", _) => "stored in this drive".to_owned(),
-            (b"hash", Some(root)) => root.etag(),
+            (b"hash", Some(root)) if !self.drive.has_live_content(&node) => root.etag(),
             (b"held_by", Some(_)) => {
                 let devices = self.drive.host_names(&node)?;
                 if devices.is_empty() {

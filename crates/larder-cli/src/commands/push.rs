@@ -270,8 +270,14 @@ pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
     }
     let open_files = being_written
         .iter()
-        .map(|path| format!("{path}: will be sent when the application closes it"));
+        .map(|path| format!("{path}: its latest writes are not sent"));
     fields.add_each("Still open", open_files);
+    if !being_written.is_empty() {
+        fields.add(
+            "Next",
+            "close the application, or run `sync FILE` to send an open file as it is now",
+        );
+    }
     if *conflicts > 0 {
         let conflicts = count(*conflicts, "conflict");
         let description =

@@ -97,7 +97,7 @@ pub struct StatusResponse {
     pub peers: Option<PeersStatus>,
     /// Files that could not be stored, with reasons; `None` if there are none.
     pub not_stored: Option<Vec<String>>,
-    /// The files that were open during a crash, and that this process has recovered.
+    /// The files that were open during a crash, and were recovered in the last week.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub interrupted: Vec<String>,
     /// A message that lists the log segments that are missing, if any.
@@ -379,7 +379,7 @@ impl RequestHandler {
     fn interrupted(&self) -> Vec<String> {
         let drive = self.drive();
         let mut paths = Vec::new();
-        for id in drive.unsaved().recovered() {
+        for (id, _) in drive.interrupted_files().unwrap_or_default() {
             if is_in_tree(drive.catalog(), id).unwrap_or(false)
                 && let Ok(path) = drive.path_of(id)
             {

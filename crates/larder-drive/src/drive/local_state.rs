@@ -2,7 +2,7 @@
 //! content.
 
 use crate::{Drive, LocalState};
-use larder_core::{Error, ErrorKind, Node, NodeId, Result, existing};
+use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result, existing};
 
 impl Drive {
     /// Returns true if this device's outbox contains changes to the node.
@@ -43,16 +43,29 @@ impl Drive {
         for id in self.files_in_use().unpublished() {
             // The changes to a file that was deleted locally are never published.
             let has_name = existing(self.catalog().node(id))?.is_some_and(|node| node.nlink > 0);
-            if has_name || self.is_removed_on_server(id)? {
+            if (has_name || self.is_removed_on_server(id)?) && !self.is_sqlite_index(id) {
                 files.push(id);
             }
         }
         Ok(files)
     }
 
+    /// Returns true for the `-shm` file next to an SQLite database's write-ahead log. SQLite never
+    /// syncs this file and rebuilds it from the log, so its changes are nobody's work.
+    pub(crate) fn is_sqlite_index(&self, id: NodeId) -> bool {
+        if let Ok(node) = self.catalog().node(id)
+            && let Some(name) = &node.name
+            && let Some(database) = name.as_bytes().strip_suffix(b"-shm")
+            && let Ok(log) = Name::new([database, b"-wal"].concat())
+        {
+            return self.catalog().lookup(node.parent, &log).is_ok();
+        }
+        false
+    }
+
     /// Returns true if `node` shows unpublished writes. A mount returns such a node with the live
     /// size, but without extents.
-    fn has_live_content(&self, node: &Node) -> bool {
+    pub fn has_live_content(&self, node: &Node) -> bool {
         match node.manifest_root() {
             Some(root) if root.size_bytes > 0 => root.extents.is_empty(),
             Some(_) => self.files_in_use().unpublished().contains(&node.id),

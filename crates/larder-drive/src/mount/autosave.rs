@@ -11,14 +11,18 @@ use super::Mount;
 use super::table::OpenFileTable;
 use super::working_file::WorkingFile;
 use crate::{Drive, Stoppable, Worker};
-use larder_core::{Error, LazyManifest, ManifestRoot, Node, NodeContent, NodeId, Result, existing};
+use larder_core::{
+    Error, LazyManifest, ManifestRoot, Node, NodeContent, NodeId, Result, SECOND_NS, Timestamp,
+    existing,
+};
+use larder_store::catalog::record_keys::settings::INTERRUPTED_FILES;
 use larder_store::catalog::{
-    Attrs, MAX_RECORDS_PER_PAGE, NewRecord, RecordCursor, RecordRange, RecordScan, RecordTable,
-    VersionedRecord, paginate,
+    Attrs, MAX_RECORDS_PER_PAGE, NewRecord, RawTable, RecordCursor, RecordRange, RecordScan,
+    RecordTable, VersionedRecord, paginate,
 };
 use larder_store::kv_catalog::{decode, encode};
 use larder_store::workers::WaitQueue;
-use larder_store::{Commit, Durability, Op};
+use larder_store::{Catalog, Commit, Durability, Op};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -35,6 +39,10 @@ const MIN_DELAY: Duration = Duration::from_secs(25);
 const DELAY_FACTOR: u32 = 5;
 /// The longest delay, however slow the last autosave was.
 const MAX_DELAY: Duration = Duration::from_secs(600);
+/// How long a recovered file is listed as interrupted.
+const INTERRUPTED_NOTICE_NS: i64 = 7 * 24 * 3600 * SECOND_NS;
+/// Maximum number of files that are listed as interrupted.
+const MAX_INTERRUPTED_FILES: usize = 1000;
 
 /// The stored state of an open file. The unpublished content is attached to the record.
 #[derive(Serialize, Deserialize)]
@@ -80,9 +88,24 @@ impl Drive {
     /// is for a drive that may not be mounted. Files that cannot be published are listed in
     /// [`Drive::unsaved`], and are kept for the next attempt.
     pub fn recover_open_files(self: &Arc<Self>) {
-        if autosaves(self).next().is_some() {
+        if autosaves(self.catalog()).next().is_some() {
             drop(self.mount());
         }
+    }
+
+    /// Returns the files that were recovered in the last week and may lack their last writes,
+    /// newest first, each with the time of its recovery.
+    pub fn interrupted_files(&self) -> Result<Vec<(NodeId, Timestamp)>> {
+        let Some(record) = self
+            .catalog()
+            .record(RawTable::Settings, INTERRUPTED_FILES)?
+        else {
+            return Ok(Vec::new());
+        };
+        let mut files: Vec<(NodeId, Timestamp)> = decode(&record)?;
+        let cutoff = Timestamp(self.now().0.saturating_sub(INTERRUPTED_NOTICE_NS));
+        files.retain(|(_, recovered_at)| *recovered_at > cutoff);
+        Ok(files)
     }
 }
 
@@ -121,7 +144,7 @@ impl Mount {
 
         // A mount that was unmounted lazily may still have open files.
         let still_open = self.drive.files_in_use().unpublished();
-        for record in autosaves(&self.drive) {
+        for record in autosaves(self.drive.catalog()) {
             if let Err(error) = record.and_then(|record| self.recover_file(record, &still_open)) {
                 tracing::error!(%error, "failed to recover a file that was open during a crash");
             }
@@ -129,10 +152,7 @@ impl Mount {
     }
 
     fn recover_file(&self, record: VersionedRecord, still_open: &[NodeId]) -> Result<()> {
-        let saved: Autosave = decode(&record.value)?;
-        let Some(content) = record.manifest_root else {
-            return Err(Error::corrupt("autosave without content"));
-        };
+        let (saved, content) = decode_autosave(&record)?;
         let id = saved.node.id;
         if still_open.contains(&id) {
             return Ok(());
@@ -166,21 +186,46 @@ impl Mount {
         self.table.drop_saved(id);
 
         let recovered = file.commit_target().unwrap_or(id);
-        self.drive.unsaved().record_recovery(recovered);
         if let Ok(path) = self.drive.path_of(recovered) {
             tracing::warn!(%path, "recovered a file that was open during a crash");
         }
-        Ok(())
+
+        let mut interrupted = self.drive.interrupted_files()?;
+        interrupted.retain(|(other, _)| *other != recovered);
+        interrupted.insert(0, (recovered, self.drive.now()));
+        interrupted.truncate(MAX_INTERRUPTED_FILES);
+        file.commit_record(Op::SetRecord {
+            table: RawTable::Settings,
+            key: INTERRUPTED_FILES.to_vec(),
+            value: Some(encode(&interrupted)),
+        })
     }
 }
 
-fn autosaves(drive: &Drive) -> impl Iterator<Item = Result<VersionedRecord>> {
+/// Returns the attributes and the unpublished content of each file that has an autosave, for
+/// readers that cannot recover the files because they must not change the catalog.
+pub fn autosaved_files(
+    catalog: &dyn Catalog,
+) -> impl Iterator<Item = Result<(Node, ManifestRoot)>> {
+    autosaves(catalog).map(|record| {
+        let (saved, content) = decode_autosave(&record?)?;
+        Ok((saved.node, content))
+    })
+}
+
+fn decode_autosave(record: &VersionedRecord) -> Result<(Autosave, ManifestRoot)> {
+    let Some(content) = record.manifest_root.clone() else {
+        return Err(Error::corrupt("autosave without content"));
+    };
+    Ok((decode(&record.value)?, content))
+}
+
+fn autosaves(catalog: &dyn Catalog) -> impl Iterator<Item = Result<VersionedRecord>> {
     let scan = RecordScan {
         table: RecordTable::Autosaves,
         index: None,
         range: RecordRange::All,
     };
-    let catalog = drive.catalog();
     paginate(move |last: Option<&(RecordCursor, VersionedRecord)>| {
         catalog.versioned_records_page(&scan, last.map(|(cursor, _)| cursor), MAX_RECORDS_PER_PAGE)
     })
@@ -223,6 +268,9 @@ impl WorkingFile {
         data.changed_at = None;
         drop(data);
 
+        if self.shared.drive.is_sqlite_index(self.id) {
+            return Ok(false);
+        }
         let stored = self.store_privately(|content| self.put_autosave(content));
 
         let mut data = self.data.lock();

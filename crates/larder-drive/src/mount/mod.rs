@@ -49,6 +49,7 @@ mod working_file;
 
 use crate::drive::temp_file;
 use crate::{CommitEvent, Drive, Subscription, Usage, Worker};
+pub use autosave::autosaved_files;
 pub use inodes::{Inode, InodeTarget, Inodes};
 use larder_core::{MemoryBudget, Result};
 use larder_store::CatalogChange;

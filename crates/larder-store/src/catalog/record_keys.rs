@@ -29,6 +29,10 @@ pub mod settings {
     /// bytes each, big endian.
     pub const INODE_BLOCKS: &[u8] = b"inode-blocks";
 
+    /// The files that were recovered after a crash, as a list of node ids with the time of the
+    /// recovery, in the catalog's encoding.
+    pub const INTERRUPTED_FILES: &[u8] = b"interrupted-files";
+
     /// The 32-byte key with which a server encrypts cursors.
     pub const CURSOR_KEY: &[u8] = b"seal-key";
 

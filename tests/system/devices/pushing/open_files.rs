@@ -52,8 +52,18 @@ fn a_recording_survives_a_crash() {
         .send("GET", "/dav/home/film", &[], b"");
     assert_eq!(response.expect("the server responds").status, 404);
 
+    let data = device.env.json(&["status"], 60)["data"].clone();
     device.kill();
     recorder.wait().expect("tee exits");
+    let target = device.env.path("export");
+    let mut export = device.env.command(&["export"]);
+    let output = export
+        .arg(data.as_str().expect("it is a path"))
+        .arg(&target)
+        .output();
+    let exported = std::fs::read(target.join("home/lost+found/film (interrupted)"));
+    assert!(exported.is_ok_and(|bytes| bytes == film), "{output:?}");
+
     device.mount(&world);
     device.push();
     assert!(world.get("film") == film);
@@ -80,8 +90,15 @@ fn status_and_push_name_a_file_with_unsent_writes() {
         );
     }
 
-    recorder.wait().expect("tee exits");
+    let hash = || rustix::fs::getxattr(device.path("log"), "user.larder.hash", &mut [0; 256]);
+    assert_eq!(hash(), Err(rustix::io::Errno::NODATA));
+
+    // This is the next step that the commands suggest.
+    let synced = Command::new("sync").arg(device.path("log")).status();
+    assert!(synced.expect("sync runs").success());
     device.push();
     assert_eq!(world.get("log"), b"oldnew");
+    assert!(hash().is_ok());
+    recorder.wait().expect("tee exits");
     world.shut_down(vec![device]);
 }

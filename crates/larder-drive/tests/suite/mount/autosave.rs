@@ -111,7 +111,27 @@ fn appended_data_becomes_a_new_version() -> Result<()> {
     let world = disk.crash(world)?;
     assert_eq!(world.committed("log")?, b"One two");
     assert_eq!(versions(world.drive.catalog(), id).count(), 2);
-    assert_eq!(world.drive.unsaved().recovered(), [id]);
+
+    // The notice survives a restart, and ends after a week.
+    let world = disk.crash(world)?;
+    assert_eq!(world.drive.interrupted_files()?[0].0, id);
+    world.clock.advance(8 * 24 * 120 * HALF_A_MINUTE);
+    assert_eq!(world.drive.interrupted_files()?, []);
+    Ok(())
+}
+
+#[test]
+fn the_shared_memory_of_sqlite_is_not_unsaved_work() -> Result<()> {
+    let disk = Disk::default();
+    let world = disk.start()?;
+    let [log, index, other] = ["db-wal", "db-shm", "other-shm"].map(|name| world.create(name));
+    for (_, handle) in [log, index, other] {
+        append_and_wait(&world, handle, b"data")?;
+    }
+
+    let listed = HashSet::from_iter(world.drive.unpublished_files()?);
+    assert_eq!(HashSet::from([log.0, other.0]), listed);
+    assert_eq!(names(&disk.crash(world)?)?, ["db-wal", "other-shm"]);
     Ok(())
 }
 
