@@ -9,6 +9,7 @@
 //! - `saves` recognizes the deletions that are only a step of saving a file.
 //! - `restore` restores a single state. `tree` restores the contents of a deleted folder, and
 //!   `rollback` returns a folder's contents to an earlier time. All three commit through `batches`.
+//! - `returning` gives a file that comes back its share links and stars.
 //! - `filter` searches deletions across the project, and `bulk` restores them in bulk.
 //! - `undo` takes back the changes of one user or device.
 //! - `view` opens an earlier time as a read-only drive.
@@ -26,6 +27,7 @@ mod past;
 mod path_nodes;
 mod problems;
 mod restore;
+mod returning;
 mod rollback;
 mod saves;
 mod splits;

@@ -90,6 +90,7 @@ impl History<'_> {
         let op_id = actor.op_id;
         let actor = &restore_actor(actor);
         let mut tree = TreeRestore::new(*self, actor);
+        tree.is_in_place = to.is_none();
 
         if let RestorePoint::At(time) = point
             && path.is_root()
@@ -256,6 +257,7 @@ impl History<'_> {
             to,
         };
         let mut tree = TreeRestore::new(*self, actor);
+        tree.is_in_place = to.is_none();
         let id = self.restore_to_vacant(&mut tree, &request, target)?;
         let outcome = tree.finish(op_id)?;
         self.result(id, path, outcome)

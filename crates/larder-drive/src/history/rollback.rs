@@ -201,10 +201,12 @@ impl Rollback<'_, '_> {
         } else {
             Unlink::File
         };
-        // Writing into a file with other hard links would change those paths too, so replace the
-        // name instead.
+        // Writing into a file with other hard links would change those paths too, and writing into
+        // another document would give `state` the wrong share links, so replace the name instead.
+        let history = self.restore.history;
+        let may_write = present.nlink == 1 && history.is_same_document(present, &state, &at)?;
         let change = match set_content_op(present, &state) {
-            Some(op) if present.nlink == 1 => op,
+            Some(op) if may_write => op,
             _ => Op::Unlink {
                 parent: at.0,
                 name: at.1.clone(),

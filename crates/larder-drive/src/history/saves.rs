@@ -13,7 +13,7 @@ use larder_store::catalog::{Arrival, Deleted, FormerName, paginate};
 use larder_store::kv_catalog::documents;
 use std::collections::{HashMap, HashSet};
 
-/// Maximum number of consecutive saves that a purge follows.
+/// Maximum number of consecutive saves that a purge or a restore follows.
 pub(super) const MAX_SAVES: usize = 100_000;
 /// Maximum number of former names to read per folder, which takes a few megabytes at most.
 const MAX_FORMER_NAMES: usize = 5000;
@@ -31,10 +31,10 @@ enum Meaning {
 }
 
 /// The file that took over a name in a save.
-struct Successor {
-    node: NodeId,
+pub(super) struct Successor {
+    pub(super) node: NodeId,
     /// When the successor lost the name in turn; `None` if it still has the name.
-    until: Option<Timestamp>,
+    pub(super) until: Option<Timestamp>,
 }
 
 /// Classifies deletions during one request.
@@ -249,7 +249,7 @@ impl History<'_> {
     }
 
     /// Returns the next file that had the name `lost`, if that file got the name in a save.
-    fn successor(&self, lost: &FormerName) -> Result<Option<Successor>> {
+    pub(super) fn successor(&self, lost: &FormerName) -> Result<Option<Successor>> {
         let location = (lost.parent, lost.name.clone());
         let Some(next) = self.next_with_name(&location, lost)? else {
             return Ok(None);

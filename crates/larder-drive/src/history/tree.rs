@@ -7,7 +7,6 @@ use crate::{Actor, History};
 use larder_core::{Error, Location, MINUTE_NS, Node, NodeId, OpId, Result, Timestamp, existing};
 use larder_store::Op;
 use larder_store::catalog::{Deleted, NewNode, PAGE_SIZE, XattrMode, paginate, splits};
-use larder_store::kv_catalog::documents;
 
 /// Deletions at most this many nanoseconds apart count as one operation. `rm -r` deletes children
 /// first, and a busy disk may slow it down. Restoring too much does less harm than restoring too
@@ -108,6 +107,8 @@ pub(super) struct TreeRestore<'a> {
     /// Removed hard links, each with the state to restore.
     pub(super) links: Vec<(Location, Node)>,
     pub(super) outcome: Outcome,
+    /// False if the files go to another path, where no document is offered to them.
+    pub(super) is_in_place: bool,
 }
 
 impl<'a> TreeRestore<'a> {
@@ -118,6 +119,7 @@ impl<'a> TreeRestore<'a> {
             batches,
             links: Vec::new(),
             outcome: Outcome::default(),
+            is_in_place: true,
         }
     }
 
@@ -271,6 +273,7 @@ impl<'a> TreeRestore<'a> {
     /// Undeletes the node of `state`, and gives it the content of that state.
     pub(super) fn undelete(&mut self, state: &Node, to: Location) -> Result<()> {
         let current = self.history.catalog().node(state.id)?;
+        self.offer_document(state, state.id, &to)?;
         self.batches.push(Op::Undelete { node: state.id, to })?;
         if let Some(op) = set_content_op(&current, state) {
             self.batches.push(op)?;
@@ -296,11 +299,7 @@ impl<'a> TreeRestore<'a> {
             (state.uid, state.gid)
         };
 
-        // A file that an editor has left as a backup is restored as a copy, with its links.
-        if let Some(op) = documents::restore_as_copy(catalog, state.id, id)? {
-            self.batches.push(op)?;
-        }
-
+        self.offer_document(state, id, &(parent, name.clone()))?;
         let node = NewNode {
             id,
             kind: state.kind,
@@ -327,6 +326,16 @@ impl<'a> TreeRestore<'a> {
                     mode: XattrMode::Any,
                 })?;
             }
+        }
+        Ok(())
+    }
+
+    /// Lets `file`, which is about to get the name `at`, have the links and stars of `state`.
+    fn offer_document(&mut self, state: &Node, file: NodeId, at: &Location) -> Result<()> {
+        if self.is_in_place
+            && let Some(op) = self.history.offer_document(state, file, at)?
+        {
+            self.batches.push(op)?;
         }
         Ok(())
     }

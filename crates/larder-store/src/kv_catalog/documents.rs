@@ -11,7 +11,8 @@
 //! | `a` | empty; present once any file is tracked |
 //! | `n` node:8 | `Document` |
 //! | `d` document:8 | id:8 of the current node; without this record, both have the same id |
-//! | `f` node:8 | `FormerDocument` |
+//! | `f` node:8 | the [`HeldDocument`] that the node has passed on, or has been offered |
+//! | `p` node:8 | id:8 of the file in a deleted folder from which the node took its document |
 //! | `v` parent:8 name | id:8 of the tracked node that last vacated the name |
 //!
 //! See `docs/decisions/0705-links-follow-documents.md`.
@@ -20,7 +21,7 @@ use super::keys;
 use super::txn::Txn;
 use crate::catalog::{Author, Catalog, CatalogChange, Expect, FormerName, Op, PAGE_SIZE, RawTable};
 use larder_core::{ErrorKind, Location, Name, Node, NodeId, Result, SECOND_NS, Timestamp};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// The longest time between the steps of one save.
 pub const SAVE_WINDOW_NS: i64 = 60 * SECOND_NS;
@@ -53,25 +54,56 @@ struct VacatedName {
     successor: Option<NodeId>,
 }
 
-/// The document that a node has passed on.
-#[derive(Serialize, Deserialize)]
-struct FormerDocument {
-    id: NodeId,
+/// A document that a node holds or has held.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct HeldDocument {
+    /// The id of the document.
+    pub id: NodeId,
     /// The last names under which the node held the document.
-    locations: Vec<Location>,
+    pub locations: Vec<Location>,
     /// The [`content_hash`] of the node at that time.
     content_hash: [u8; 32],
 }
 
-impl FormerDocument {
+impl HeldDocument {
     fn new(document: Document, node: &Node) -> Self {
-        let vacated = document.vacated.into_iter();
+        let vacated = document.vacated.into_iter().map(|vacated| vacated.location);
         Self {
             id: document.id,
-            locations: vacated.map(|vacated| vacated.location).collect(),
+            locations: vacated.chain(document.location).collect(),
             content_hash: content_hash(node),
         }
     }
+
+    /// Returns the document that `node` holds, or else the document that it held last.
+    pub fn of(catalog: &dyn Catalog, node: &Node) -> Result<Option<Self>> {
+        match read_intact(catalog, &node_key(node.id))? {
+            Some(document) => Ok(Some(Self::new(document, node))),
+            None => read_intact(catalog, &former_key(node.id)),
+        }
+    }
+
+    /// Returns true if `state` has the last content with which the node held the document. A backup
+    /// that has been edited since holds content that was never shared.
+    pub fn has_content_of(&self, state: &Node) -> bool {
+        content_hash(state) == self.content_hash
+    }
+}
+
+/// Returns true if any file has ever been passed to [`track`].
+pub fn is_any_tracked(catalog: &dyn Catalog) -> Result<bool> {
+    Ok(catalog.record(TABLE, ANY_TRACKED)?.is_some())
+}
+
+/// Returns the id of the document that `node` holds, if that document is tracked.
+pub fn tracked_id(catalog: &dyn Catalog, node: NodeId) -> Result<Option<NodeId>> {
+    Ok(read_intact::<Document>(catalog, &node_key(node))?.map(|document| document.id))
+}
+
+/// Reads a record. A damaged record counts as missing, so that it cannot prevent a restore.
+fn read_intact<T: DeserializeOwned>(catalog: &dyn Catalog, key: &[u8]) -> Result<Option<T>> {
+    let record = catalog.record(TABLE, key)?;
+    Ok(record.and_then(|bytes| keys::decode(&bytes).ok()))
 }
 
 /// Returns the node that currently holds a document. The node may be deleted.
@@ -134,26 +166,19 @@ pub fn track(catalog: &dyn Catalog, node: &Node) -> Result<(NodeId, Vec<Op>)> {
     Ok((id, ops))
 }
 
-/// Returns the operation that lets `copy` get back the document that `original` has passed on, or
-/// has taken into a deleted folder. The operation must be committed no later than the copy is
-/// created.
-pub fn restore_as_copy(
-    catalog: &dyn Catalog,
-    original: NodeId,
-    copy: NodeId,
-) -> Result<Option<Op>> {
-    let former = match catalog.record(TABLE, &node_key(original))? {
-        Some(bytes) => {
-            let former = FormerDocument::new(keys::decode(&bytes)?, &catalog.node(original)?);
-            Some(keys::encode(&former))
-        }
-        None => catalog.record(TABLE, &former_key(original))?,
+/// Returns the operation that offers the document `id` to `file`. The file takes the document if it
+/// gets the name `at` with the content of `state`, and the document would otherwise be deleted.
+pub fn offer_op(id: NodeId, file: NodeId, state: &Node, at: &Location) -> Op {
+    let offer = HeldDocument {
+        id,
+        locations: vec![at.clone()],
+        content_hash: content_hash(state),
     };
-    Ok(former.map(|value| Op::SetRecord {
+    Op::SetRecord {
         table: TABLE,
-        key: former_key(copy),
-        value: Some(value),
-    }))
+        key: former_key(file),
+        value: Some(keys::encode(&offer)),
+    }
 }
 
 /// Updates the documents for the names that a commit has changed.
@@ -188,9 +213,14 @@ pub(super) fn follow_changes(txn: &mut Txn<'_>) -> Result<()> {
 
     // An undo may bring the old node back before it removes the new one, so this step comes last.
     for change in &changes {
-        if let CatalogChange::Linked { parent, name, node } = change {
-            ignore_damage(take_back(txn, *node, (*parent, name.clone())))?;
-        }
+        let outcome = match change {
+            CatalogChange::Linked { parent, name, node } => {
+                take_back(txn, *node, (*parent, name.clone()))
+            }
+            CatalogChange::Unlinked { node, .. } => give_back(txn, *node),
+            _ => Ok(()),
+        };
+        ignore_damage(outcome)?;
     }
 
     txn.committed.changes = changes;
@@ -343,6 +373,14 @@ fn name_taken(
         return Ok(());
     }
 
+    // The same goes for a restored copy of another document.
+    if before.is_none()
+        && let Some(offer) = txn.record(TABLE, &former_key(id))?
+        && keys::decode::<HeldDocument>(&offer)?.id != document.id
+    {
+        return Ok(());
+    }
+
     // A new file took the name when it was created, however long it then took to write and upload.
     let is_new = before.is_none_or(|before| before.draft);
     let is_in_time = is_near(vacated.changed_at, changed_at)
@@ -387,19 +425,18 @@ fn take_back(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
     let Some(bytes) = txn.record(TABLE, &former_key(id))? else {
         return Ok(());
     };
-    let former: FormerDocument = keys::decode(&bytes)?;
+    let former: HeldDocument = keys::decode(&bytes)?;
     let has_returned =
         former.locations.contains(&location) && txn.entry(location.0, &location.1)? == Some(id);
     if !has_returned || load(txn, id)?.is_some() {
         return Ok(());
     }
 
-    // A backup that has been edited since holds content that was never shared.
     let node = match txn.node_before(id)? {
         Some(before) => before,
         None => txn.node(id)?,
     };
-    if content_hash(&node) != former.content_hash {
+    if !former.has_content_of(&node) {
         return Ok(());
     }
 
@@ -418,6 +455,20 @@ fn take_back(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
     }
 }
 
+/// Lets the file from which node `id` took its document take the document back, if this commit has
+/// restored that file's folder. No change reports a file that returns with its folder.
+fn give_back(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
+    if let Some(previous) = txn.record(TABLE, &previous_key(id))?
+        && let Some(previous) = txn.find_node(keys::decode_id(&previous)?)?
+        && let Some(name) = previous.name
+        && !txn.was_alive(previous.id)?
+        && matches!(txn.is_visible(previous.id), Ok(true))
+    {
+        return take_back(txn, previous.id, (previous.parent, name));
+    }
+    Ok(())
+}
+
 /// Passes the document `id` from the node `from` to the node `to`, which is at `location`.
 fn hand_over(
     txn: &mut Txn<'_>,
@@ -426,10 +477,21 @@ fn hand_over(
     to: NodeId,
     location: Location,
 ) -> Result<()> {
-    if let Some(document) = load(txn, from)?
+    if let Some(mut document) = load(txn, from)?
         && let Some(node) = txn.find_node(from)?
     {
-        let former = FormerDocument::new(document, &node);
+        // A node that still has a name is either a backup or in a deleted folder.
+        match &document.location {
+            Some((_, name)) if !is_backup_name(name, &location.1) => {
+                txn.set_record(
+                    TABLE,
+                    &previous_key(to),
+                    Some(from.0.to_be_bytes().to_vec()),
+                )?;
+            }
+            _ => document.location = None,
+        }
+        let former = HeldDocument::new(document, &node);
         txn.set_record(TABLE, &former_key(from), Some(keys::encode(&former)))?;
     }
 
@@ -448,8 +510,10 @@ fn hand_over(
 
 /// Removes the records of a node that is being purged.
 pub(super) fn forget(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
-    if txn.record(TABLE, &former_key(node))?.is_some() {
-        txn.set_record(TABLE, &former_key(node), None)?;
+    for key in [former_key(node), previous_key(node)] {
+        if txn.record(TABLE, &key)?.is_some() {
+            txn.set_record(TABLE, &key, None)?;
+        }
     }
     untrack(txn, node)
 }
@@ -522,6 +586,10 @@ fn node_key(node: NodeId) -> Vec<u8> {
 
 fn former_key(node: NodeId) -> Vec<u8> {
     [&b"f"[..], &node.0.to_be_bytes()].concat()
+}
+
+fn previous_key(node: NodeId) -> Vec<u8> {
+    [&b"p"[..], &node.0.to_be_bytes()].concat()
 }
 
 fn document_key(document: NodeId) -> Vec<u8> {

@@ -95,6 +95,9 @@ impl Applier<'_> {
         let node = &reversal.node;
         for (name, _) in &reversal.add {
             if self.plan.is_in_tree_after(name.0)? {
+                let offer = self.plan.history.offer_document(node, node.id, name)?;
+                self.ops.extend(offer);
+
                 // Another node may still have the name.
                 self.remove(name);
                 self.add(reversal, name.clone())?;

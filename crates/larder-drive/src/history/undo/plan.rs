@@ -44,7 +44,7 @@ struct Folder {
 
 /// The reversals of an undo.
 pub(super) struct Plan<'a> {
-    history: History<'a>,
+    pub(super) history: History<'a>,
     since: Timestamp,
     pub(super) reversals: BTreeMap<NodeId, Reversal>,
     /// The node that gets each name back.

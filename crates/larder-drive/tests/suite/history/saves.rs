@@ -5,7 +5,7 @@ use super::undo::by_ben;
 use super::{Fixture, path};
 use larder_core::{ErrorKind, NodeId};
 use larder_drive::{ChangeFilter, Destination, RestorePoint};
-use larder_store::catalog::Replace;
+use larder_store::catalog::{Replace, Unlink};
 use larder_store::{Durability, Op};
 
 /// Ways to give the file `/a.txt` the content `TEXT`.
@@ -26,6 +26,10 @@ impl Fixture {
             match step.split(' ').collect::<Vec<_>>()[..] {
                 ["put", file, text] => self.put(file, text),
                 ["rm", file] => self.rm(file),
+                ["rmtree", folder] => self.unlink(folder, Unlink::Tree),
+                ["mkdir", folder] => {
+                    self.mkdir(folder);
+                }
                 ["mv", from, to] => {
                     let to = Destination {
                         to: self.location(to),
@@ -277,6 +281,71 @@ fn undo_and_restore_bring_a_document_back() {
                 starred.or(Some("/a.txt")),
                 "{script}"
             );
+        }
+    }
+}
+
+#[test]
+fn a_rollback_gives_a_document_to_its_own_content() {
+    for (script, starred) in [
+        ("rmtree /d; mkdir /d", Some("/d/a")),
+        ("put /t 2; mv /t /d/a; rmtree /d; mkdir /d", Some("/d/a")),
+        (
+            "put /d/a 2; mkdir /e; mv /d/a /e/a; rmtree /e",
+            Some("/d/a"),
+        ),
+        ("rm /d/a; wait; mv /d/b /d/a; rmtree /d", Some("/d/a")),
+        ("mv /d/a /d/b", Some("/d/a")),
+        ("mv /d/b /d/c; mv /d/a /d/b", Some("/d/a")),
+        ("mv /d/a /d/c; mv /d/b /d/a", Some("/d/c")),
+    ] {
+        let mut f = Fixture::new();
+        f.run_script("mkdir /d; put /d/b secret; put /d/a 1; star /d/a");
+        let before = f.drive.now();
+        f.run_script(script);
+
+        for to in [Some("/copy"), None] {
+            f.restore("/d", RestorePoint::At(before), to)
+                .expect("the folder is restored");
+        }
+        assert_eq!(f.starred_path().as_deref(), starred, "{script}");
+        assert_eq!(f.tree()["/d/a"].as_deref(), Some("1"), "{script}");
+        assert_eq!(f.tree()["/d/b"].as_deref(), Some("secret"), "{script}");
+    }
+}
+
+#[test]
+fn a_document_follows_an_undo_and_its_reversal() {
+    for (script, undone, redone) in [
+        (
+            "put /t 2; mv /t /a; wait; rm /a; put /a 3; star /a",
+            Some("/a"),
+            "/a",
+        ),
+        ("mv /a /a~; put /a 2; rm /a~; star /a", Some("/a"), "/a"),
+        (
+            "star /a; rm /a; put /a 2; mkdir /d; mv /a /d/a",
+            Some("/a"),
+            "/d/a",
+        ),
+        // The first file was never a version of these documents.
+        ("rm /a; wait; put /a 2; star /a", None, "/a"),
+        ("put /b 2; star /b; mv /b /a", None, "/a"),
+        ("mv /a /b; put /a 2; star /a", None, "/a"),
+    ] {
+        let mut f = Fixture::new();
+        f.run_script(&format!("put /a 1; as ben; {script}"));
+        f.undo(&by_ben());
+        assert_eq!(f.starred_path().as_deref(), undone, "{script}");
+
+        for expected in [Some(redone), undone] {
+            let last_undo = ChangeFilter {
+                since: Some(f.drive.now()),
+                ..ChangeFilter::default()
+            };
+            f.advance_secs(1);
+            f.undo(&last_undo);
+            assert_eq!(f.starred_path().as_deref(), expected, "{script}");
         }
     }
 }
