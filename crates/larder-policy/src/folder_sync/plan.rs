@@ -7,6 +7,8 @@
 //!   [`ConflictPolicy`] says otherwise.
 //! - An item moved to a path counts as new there, even if that path had the same content before.
 //!   Its old path may be deleted in the same run, which would leave this as the only copy.
+//! - So does a file with another node on the server. That file may be someone's copy, or have its
+//!   own share links.
 
 use super::TreePath;
 use super::path::{ancestors, join, name, parent};
@@ -207,15 +209,16 @@ impl DifferingPath<'_> {
         }
     }
 
-    /// Returns how a side has changed. An item that was moved here counts as new content.
+    /// Returns how a side has changed. An unrelated item at this path counts as new content.
     fn change(&self, side: Side) -> ItemChange {
-        let was_moved_here = match self.row.state(side) {
-            SideState::Present(item) => {
-                self.is_replaced(side) && self.gone_ids[side as usize].contains(&item.id)
+        let is_unrelated = match self.row.state(side) {
+            SideState::Present(item) if self.is_replaced(side) => {
+                let is_remote_file = side == Side::Remote && !item.content.is_folder();
+                is_remote_file || self.gone_ids[side as usize].contains(&item.id)
             }
             _ => false,
         };
-        if was_moved_here {
+        if is_unrelated {
             ItemChange::Content
         } else {
             self.row.change(side)

@@ -133,11 +133,15 @@ fn moves(rows: &Rows, side: Side) -> Moves<'_> {
         }
 
         // A file with the same content may be a copy. The copy must neither stand in for an
-        // original that still exists, nor be overwritten by an edit of the original.
+        // original that still exists, nor be overwritten by an edit of the original. An original
+        // that is gone on the other side may have been moved and edited there.
         if let ItemContent::File(root) = &base.remote.content
             && root.size_bytes > 0
             && !present_ids.contains(&base.id(side))
-            && row.change(side.other()) != ItemChange::Content
+            && matches!(
+                row.change(side.other()),
+                ItemChange::Same | ItemChange::Attributes
+            )
         {
             by_content.entry(root).or_default().push_back(path);
         }

@@ -214,3 +214,33 @@ fn unsent_file_follows_a_folder_whose_name_another_device_has_reused() {
         assert_eq!(one.snapshot(), other.snapshot());
     }
 }
+
+#[test]
+fn an_edit_of_a_moved_file_does_not_overwrite_its_copy() {
+    let (_, [one, other]) = devices(["original"]);
+    other.write("copy", "original");
+    other.sync();
+    other.remove("original");
+    other.sync();
+
+    one.write("original", "edited");
+    one.rename("original", "moved");
+    one.sync_as_previewed();
+    assert_eq!(
+        [one.read("copy"), one.read("moved")],
+        ["original", "edited"]
+    );
+}
+
+#[test]
+fn an_edit_does_not_overwrite_a_copy_that_has_taken_the_name() {
+    let (_, [one, other]) = devices(["form"]);
+    other.rename("form", "filled");
+    other.write("filled", "theirs");
+    other.write("form", "form");
+    other.sync();
+
+    one.write("form", "edited");
+    assert_eq!(one.sync_as_previewed().conflicts.len(), 1);
+    assert_eq!([one.read("form"), one.read("filled")], ["form", "theirs"]);
+}
