@@ -32,14 +32,7 @@ impl Displaced {
         synced: &BTreeMap<TreePath, CommonState>,
         root: &LocalRoot,
     ) -> Self {
-        let mut arrivals: HashMap<ItemId, &TreePath> = HashMap::new();
-        for (path, row) in rows {
-            let id = row.change_token.id;
-            if is_known_id(id) && row.base.as_ref().is_none_or(|base| base.local.id != id) {
-                arrivals.insert(id, path);
-            }
-        }
-
+        let arrivals = local_arrivals(rows);
         let mut displaced = BTreeMap::new();
         for (path, row) in rows {
             let (Some(base), Some(remote)) = (&row.base, row.remote_item()) else {
@@ -230,7 +223,20 @@ fn carry_over(rows: &Rows) -> Vec<SyncAction> {
     actions
 }
 
-fn is_backup_path(path: &[u8], original: &[u8]) -> bool {
+/// Returns the paths of the local items that are new at their paths.
+pub(super) fn local_arrivals(rows: &Rows) -> HashMap<ItemId, &TreePath> {
+    let mut arrivals = HashMap::new();
+    for (path, row) in rows {
+        let id = row.change_token.id;
+        if is_known_id(id) && row.base.as_ref().is_none_or(|base| base.local.id != id) {
+            arrivals.insert(id, path);
+        }
+    }
+    arrivals
+}
+
+/// Returns true if editors use the name of `path` for a previous version of `original`.
+pub(super) fn is_backup_path(path: &[u8], original: &[u8]) -> bool {
     match (Name::new(name(path)), Name::new(name(original))) {
         (Ok(name), Ok(original)) => is_backup_name(&name, &original),
         _ => false,

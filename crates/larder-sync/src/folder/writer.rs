@@ -136,16 +136,7 @@ impl<'a> ServerWriter<'a> {
         };
         let mut times: Vec<NodeTimes> = nodes.into_iter().filter_map(times).collect();
 
-        // Report that a parked node lost its name long ago. If the node is deleted next, the server
-        // would otherwise see an editor's save, and pass its links to the new file.
-        for node in steps.iter().filter_map(parked_node) {
-            times.push(NodeTimes {
-                node,
-                base_ctime: None,
-                mtime: None,
-                ctime: Timestamp::default(),
-            });
-        }
+        times.extend(steps.iter().filter_map(parked_node).map(backdated));
         OutboxEntry {
             op_id,
             steps,
@@ -388,6 +379,17 @@ pub(super) fn unlink_file_step(at: Location, remote: &Item) -> OutboxStep {
         node: NodeId(remote.id.number),
         was,
         what: Removal::File,
+    }
+}
+
+/// Returns times that report that `node` lost its name long ago. The server then does not take the
+/// next file with that name for an editor's save, which would inherit the node's links.
+pub(super) fn backdated(node: NodeId) -> NodeTimes {
+    NodeTimes {
+        node,
+        base_ctime: None,
+        mtime: None,
+        ctime: Timestamp::default(),
     }
 }
 

@@ -8,12 +8,13 @@ mod intents;
 
 pub(super) use intents::ServerChange;
 
+use super::displaced::{is_backup_path, local_arrivals};
 use super::entry::{LocalEntry, is_known_id};
 use super::journal::{JournalRecord, PendingStep, StepKind};
 use super::root::LocalRoot;
 use super::round::Round;
 use super::summary::is_server_failure;
-use super::writer::{node_name, parked_node};
+use super::writer::{backdated, node_name, parked_node};
 use larder_core::{Error, ErrorKind, Location, NodeId, OutboxStep, Removal, Result, Timestamp};
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
@@ -314,7 +315,12 @@ impl Round<'_> {
 
     /// Deletes files and empty folders on the server.
     fn delete_remote(&self, paths: Vec<TreePath>) -> Result<()> {
+        if paths.is_empty() {
+            return Ok(());
+        }
         self.record_gone(Side::Local, &paths)?;
+
+        let arrivals = local_arrivals(self.rows);
         let mut changes = Vec::new();
         for path in paths {
             let Some(item) = self.rows[&path].remote_item() else {
@@ -330,12 +336,20 @@ impl Round<'_> {
                 ItemContent::Symlink(_) | ItemContent::Unread(_) => (None, Removal::File),
             };
             let node = NodeId(item.id.number);
-            let entry = self.writer.entry(vec![OutboxStep::Unlink {
+            let mut entry = self.writer.entry(vec![OutboxStep::Unlink {
                 at,
                 node,
                 was: expected_content,
                 what: removal,
             }]);
+
+            // A move onto another file is sent as a deletion, but does not begin a save.
+            if let Some(base) = &self.rows[&path].base
+                && let Some(moved_to) = arrivals.get(&base.local.id)
+                && !is_backup_path(moved_to, &path)
+            {
+                entry.times.push(backdated(node));
+            }
             changes.push(ServerChange {
                 entry,
                 on_success: vec![JournalRecord::Forgotten(path.clone())],

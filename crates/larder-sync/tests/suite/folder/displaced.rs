@@ -1,6 +1,7 @@
 //! Tests that a node on the server stays with its item when another item takes the local path.
 
 use super::{devices, node};
+use larder_store::kv_catalog::documents;
 use std::fs;
 use std::sync::atomic::Ordering;
 
@@ -243,4 +244,24 @@ fn an_edit_does_not_overwrite_a_copy_that_has_taken_the_name() {
     one.write("form", "edited");
     assert_eq!(one.sync_as_previewed().conflicts.len(), 1);
     assert_eq!([one.read("form"), one.read("filled")], ["form", "theirs"]);
+}
+
+#[test]
+fn move_onto_another_file_begins_a_save_only_if_that_file_is_a_backup() {
+    for (target, is_save) in [("b", false), ("a~", true)] {
+        let (server, [one, _]) = devices(["a", target]);
+        let (document, ops) = documents::track(&server.catalog, &node(&server, "a"))
+            .expect("the catalog is readable");
+        for op in ops {
+            server.run(op).expect("the file is tracked");
+        }
+
+        one.rename("a", target);
+        one.sync();
+        one.write("a", "new");
+        one.sync();
+        let current =
+            documents::current_node(&server.catalog, document).expect("the catalog is readable");
+        assert_eq!(current == node(&server, "a").id, is_save, "{target}");
+    }
 }
