@@ -19,8 +19,9 @@ use super::summary::display_path;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use larder_core::{ChunkId, DrivePath, Error, ErrorKind, Name, Node, NodeKind, Result};
 use larder_drive::is_trash_name;
+use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, is_below, join, name, rebase};
-use larder_policy::folder_sync::{SyncAction, SyncPlan, TreePath};
+use larder_policy::folder_sync::{Rows, SyncAction, SyncPlan, TreePath};
 use larder_policy::selective_sync::Rules;
 use larder_store::log::Disk;
 use rustix::fs::{self, FileType, Mode, OFlags};
@@ -225,20 +226,33 @@ impl Filter {
         affected.is_empty()
     }
 
-    /// Removes the conflict copies that [`Filter::may_move`] forbids from `plan`, and returns a
-    /// warning for each.
-    pub(super) fn hold_back(&self, root: &LocalRoot, plan: &mut SyncPlan) -> Vec<String> {
+    /// Removes the actions from `plan` that cannot make room for a file because of excluded items,
+    /// and returns a warning for each.
+    pub(super) fn hold_back(
+        &self,
+        root: &LocalRoot,
+        rows: &Rows,
+        plan: &mut SyncPlan,
+    ) -> Vec<String> {
         let mut warnings = Vec::new();
         for action in std::mem::take(&mut plan.actions) {
-            match &action {
-                SyncAction::SetAside { path, to } if !self.may_move(root, path, to) => {
-                    warnings.push(format!(
-                        "{} contains excluded items here, but is a file on the server; rename that file",
-                        display_path(path)
-                    ));
+            let path = match &action {
+                SyncAction::SetAside { path, to } if !self.may_move(root, path, to) => path,
+                SyncAction::Delete(Side::Local, path)
+                    if rows[path].is_remote_folder_replaced()
+                        && self.excludes_any_in(root, path) =>
+                {
+                    path
                 }
-                _ => plan.actions.push(action),
-            }
+                _ => {
+                    plan.actions.push(action);
+                    continue;
+                }
+            };
+            warnings.push(format!(
+                "{} contains excluded items here, but is a file on the server; rename that file",
+                display_path(path)
+            ));
         }
         warnings
     }

@@ -107,7 +107,7 @@ impl FolderSync {
                     self.settings
                         .max_delete
                         .hold_back(&rows, &mut plan, &simulation.counts())?;
-                warnings.extend(filter.hold_back(root, &mut plan));
+                warnings.extend(filter.hold_back(root, &rows, &mut plan));
                 actions = plan.actions;
             }
             actions.retain(|action| match action {

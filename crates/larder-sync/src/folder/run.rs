@@ -279,7 +279,7 @@ impl FolderSync {
                     &base_counts,
                 )?;
             }
-            warnings.extend(filter.hold_back(round.root, &mut plan));
+            warnings.extend(filter.hold_back(round.root, &comparison.rows, &mut plan));
             let kept = plan.kept_files;
             round.with_rows(&comparison.rows).execute(plan)?;
 

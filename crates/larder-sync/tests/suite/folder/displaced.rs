@@ -265,3 +265,28 @@ fn move_onto_another_file_begins_a_save_only_if_that_file_is_a_backup() {
         assert_eq!(current == node(&server, "a").id, is_save, "{target}");
     }
 }
+
+#[test]
+fn file_waits_for_a_folder_with_ignored_files() {
+    let (_, [one, other]) = devices(["app/a"]);
+    one.write(".larderignore", ".env");
+    one.write("app/.env", "secret");
+    fs::remove_dir_all(other.path("app")).expect("the folder is removed");
+    other.write("app", "file");
+    other.sync();
+
+    let summary = one.sync_as_previewed();
+    assert!(summary.needs_user());
+    assert_eq!(
+        summary.warnings,
+        ["app contains excluded items here, but is a file on the server; rename that file"]
+    );
+
+    other.rename("app", "program");
+    other.sync();
+    assert!(!one.sync().needs_user());
+    assert_eq!(
+        [one.read("app/.env"), one.read("program")],
+        ["secret", "file"]
+    );
+}
