@@ -35,6 +35,9 @@ impl MaxDelete {
     /// which may be temporary. Returns the reasons for holding deletions back. The counts refer to
     /// the last common state.
     ///
+    /// `is_replaced` tells whether a file that is deleted on a side makes room for another file,
+    /// as in a folder that was recreated. Such a file counts as changed instead of deleted.
+    ///
     /// # Errors
     /// `Conflict` if every file changed on one side. The plan must not be executed in that case.
     pub fn hold_back(
@@ -42,6 +45,7 @@ impl MaxDelete {
         rows: &Rows,
         plan: &mut SyncPlan,
         base_counts: &ItemCounts,
+        is_replaced: &dyn Fn(Side, &[u8]) -> bool,
     ) -> Result<Vec<String>> {
         let mut reasons = Vec::new();
         if self.percent == Some(100) || base_counts.items == 0 {
@@ -49,17 +53,25 @@ impl MaxDelete {
         }
 
         for side in Side::BOTH {
-            let changed = rows.values().filter(|row| is_rewritten(row, side)).count() as u64;
+            let source = side.other();
+            let mut changed = rows
+                .values()
+                .filter(|row| is_rewritten(row, source))
+                .count() as u64;
+            let mut deleted = 0;
+            for action in &plan.actions {
+                match deleted_file(action, side, rows) {
+                    Some(path) if is_replaced(side, path) => changed += 1,
+                    Some(_) => deleted += 1,
+                    None => {}
+                }
+            }
+
             if changed == base_counts.files && changed >= ALL_CHANGED_THRESHOLD {
-                let message = format!("all {changed} files were changed {}", describe_side(side));
+                let message = format!("all {changed} files were changed {}", describe_side(source));
                 return Err(Error::conflict(message).with_hint(CONFIRMATION_HINT));
             }
 
-            let deleted = plan
-                .actions
-                .iter()
-                .filter(|action| deletes_file(action, side, rows))
-                .count() as u64;
             let is_always_allowed = self.percent.is_none() && deleted <= ALWAYS_ALLOWED_FILES;
             let is_deleted_here =
                 |action: &SyncAction| matches!(action, SyncAction::Delete(on, _) if *on == side);
@@ -131,11 +143,13 @@ fn is_empty(rows: &Rows, side: Side, base_counts: &ItemCounts) -> bool {
     !rows.values().any(has_item) && lost.count() as u64 == base_counts.items
 }
 
-fn deletes_file(action: &SyncAction, side: Side, rows: &Rows) -> bool {
+/// Returns the path of the file that `action` deletes on `side`, if any.
+fn deleted_file<'a>(action: &'a SyncAction, side: Side, rows: &Rows) -> Option<&'a TreePath> {
     let SyncAction::Delete(on, path) = action else {
-        return false;
+        return None;
     };
-    *on == side && !rows[path].content(side).is_some_and(ItemContent::is_folder)
+    let is_folder = rows[path].content(side).is_some_and(ItemContent::is_folder);
+    (*on == side && !is_folder).then_some(path)
 }
 
 /// Returns true if a file's content changed on `side`. A file that has not been hashed yet counts

@@ -517,6 +517,7 @@ fn holds_back(
             items: files,
             files,
         },
+        &|_, _| false,
     )?;
     assert_eq!(reasons.is_empty(), plan.actions.len() == planned);
     Ok(!reasons.is_empty())
@@ -559,7 +560,7 @@ fn empty_folder_needs_confirmation_only_if_deletions_sync() {
     let base_counts = ItemCounts { items: 1, files: 1 };
     for sync_deletions in [true, false] {
         let mut plan = plan(&rows, &options(ConflictPolicy::KeepBoth, sync_deletions));
-        let reasons = MaxDelete::default().hold_back(&rows, &mut plan, &base_counts);
+        let reasons = MaxDelete::default().hold_back(&rows, &mut plan, &base_counts, &|_, _| false);
         assert_eq!(
             reasons.expect("few files were changed").len(),
             usize::from(sync_deletions)

@@ -11,7 +11,8 @@ use larder_core::{Name, NodeId, Result};
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, below, join, name, parent, rebase};
 use larder_policy::folder_sync::{
-    CommonState, ItemContent, ItemId, Rows, SideState, SyncAction, TreePath, detect_renames,
+    CommonState, Item, ItemContent, ItemId, Row, Rows, SideState, SyncAction, TreePath,
+    detect_renames,
 };
 use larder_store::kv_catalog::documents::is_backup_name;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -121,7 +122,12 @@ impl Displaced {
 }
 
 /// Returns the renames of a round in which nothing is left to park.
-pub(super) fn plan_renames(rows: &Rows, filter: &Filter, root: &LocalRoot) -> Vec<SyncAction> {
+pub(super) fn plan_renames(
+    rows: &Rows,
+    synced: &BTreeMap<TreePath, CommonState>,
+    filter: &Filter,
+    root: &LocalRoot,
+) -> Vec<SyncAction> {
     let carried = carry_over(rows);
     if !carried.is_empty() {
         return carried;
@@ -129,13 +135,45 @@ pub(super) fn plan_renames(rows: &Rows, filter: &Filter, root: &LocalRoot) -> Ve
 
     // If another device has parked a folder, the ignored and unsent files here keep their paths.
     detect_renames(rows, &|from, to| {
-        original_path(rows, to).is_none() && filter.may_move(root, from, to)
+        original_path(rows, synced, to).is_none() && filter.may_move(root, from, to)
     })
 }
 
-/// Returns the path that the server's item at `path` had before it was parked, if it is parked.
-fn original_path(rows: &Rows, path: &[u8]) -> Option<TreePath> {
-    let label = format!(" (replaced {:x})", rows.get(path)?.remote_item()?.id.number);
+/// Returns true if `path` is in a parked folder, and the side opposite `side` has an item at the
+/// same path in the folder's replacement.
+pub(super) fn has_replacement(
+    rows: &Rows,
+    synced: &BTreeMap<TreePath, CommonState>,
+    side: Side,
+    path: &[u8],
+) -> bool {
+    let Some(original) = original_path(rows, synced, path) else {
+        return false;
+    };
+    match rows.get(&original) {
+        Some(row) => row.exists_on(side.other()),
+        None => synced.contains_key(&original),
+    }
+}
+
+/// If the item at `path` or one of its folders is parked, returns the item's path before that.
+pub(super) fn original_path(
+    rows: &Rows,
+    synced: &BTreeMap<TreePath, CommonState>,
+    path: &[u8],
+) -> Option<TreePath> {
+    ancestors(path).chain([path]).find_map(|top| {
+        let item = match rows.get(top).and_then(Row::remote_item) {
+            Some(item) => item,
+            None => &synced.get(top)?.remote,
+        };
+        Some(rebase(path, top, &without_label(top, item)?))
+    })
+}
+
+/// Removes the label that parks the server's `item` from `path`, if the path has that label.
+fn without_label(path: &[u8], item: &Item) -> Option<TreePath> {
+    let label = format!(" (replaced {:x})", item.id.number);
     let start = path
         .windows(label.len())
         .rposition(|part| part == label.as_bytes())?;
@@ -148,7 +186,8 @@ fn carry_over(rows: &Rows) -> Vec<SyncAction> {
     let mut parked = HashMap::new();
     for (path, row) in rows {
         if row.local == SideState::Gone
-            && let Some(original) = original_path(rows, path)
+            && let Some(item) = row.remote_item()
+            && let Some(original) = without_label(path, item)
         {
             parked.insert(&path[..], original);
         }

@@ -1,7 +1,7 @@
 //! A dry run of folder sync, which plays the rounds of a run in memory.
 
 use super::conflicts::relocate_git_copies;
-use super::displaced::{Displaced, plan_renames};
+use super::displaced::{Displaced, has_replacement, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
 use super::root::LocalRoot;
 use super::run::{FolderSync, MAX_ROUNDS};
@@ -99,14 +99,17 @@ impl FolderSync {
                 continue;
             }
 
-            let mut actions = plan_renames(&rows, filter, root);
+            let synced = simulation.common_states();
+            let mut actions = plan_renames(&rows, synced, filter, root);
             if actions.is_empty() {
                 let mut plan = plan(&rows, options);
                 relocate_git_copies(root, &rows, &mut plan);
-                warnings =
-                    self.settings
-                        .max_delete
-                        .hold_back(&rows, &mut plan, &simulation.counts())?;
+                warnings = self.settings.max_delete.hold_back(
+                    &rows,
+                    &mut plan,
+                    &simulation.counts(),
+                    &|side, path| has_replacement(&rows, synced, side, path),
+                )?;
                 warnings.extend(filter.hold_back(root, &rows, &mut plan));
                 actions = plan.actions;
             }

@@ -3,7 +3,7 @@
 
 use super::conflicts::{CONFLICTS_DIR, relocate_git_copies};
 use super::content::{ComparedFile, known_chunks};
-use super::displaced::{Displaced, plan_renames};
+use super::displaced::{Displaced, has_replacement, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
 use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
 use super::pair::{FolderDeps, FolderSettings};
@@ -272,11 +272,13 @@ impl FolderSync {
             relocate_git_copies(round.root, &comparison.rows, &mut plan);
             let mut warnings = Vec::new();
             if !comparison.rows.is_empty() {
-                let base_counts = self.journal.lock().counts();
+                let rows = &comparison.rows;
+                let journal = self.journal.lock();
                 warnings = self.settings.max_delete.hold_back(
-                    &comparison.rows,
+                    rows,
                     &mut plan,
-                    &base_counts,
+                    &journal.counts(),
+                    &|side, path| has_replacement(rows, journal.common_states(), side, path),
                 )?;
             }
             warnings.extend(filter.hold_back(round.root, &comparison.rows, &mut plan));
@@ -337,7 +339,12 @@ impl FolderSync {
             }
 
             let commits_before = self.journal.lock().commit_count();
-            let actions = plan_renames(&comparison.rows, filter, round.root);
+            let actions = plan_renames(
+                &comparison.rows,
+                self.journal.lock().common_states(),
+                filter,
+                round.root,
+            );
             // The actions may also create folders to move items into. That must wait for the full
             // comparison, because the contents of a folder count as compared once it is created.
             let has_only_renames = actions

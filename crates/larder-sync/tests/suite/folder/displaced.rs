@@ -183,9 +183,10 @@ fn changes_of_others_stay_out_of_an_existing_folder_that_takes_the_name() {
 
 #[test]
 fn ignored_file_does_not_follow_a_parked_folder() {
-    let (server, [one, other]) = devices(["app/a"]);
+    let (server, [one, other]) = devices(["app/a", "app/api/b"]);
     other.write(".larderignore", ".env");
     other.write("app/.env", "secret");
+    other.write("app/api/.env", "secret");
     other.sync();
     one.rename(
         "app",
@@ -194,6 +195,7 @@ fn ignored_file_does_not_follow_a_parked_folder() {
     one.sync();
     other.sync();
     assert_eq!(other.read("app/.env"), "secret");
+    assert_eq!(other.read("app/api/.env"), "secret");
 }
 
 #[test]
@@ -289,4 +291,35 @@ fn file_waits_for_a_folder_with_ignored_files() {
         [one.read("app/.env"), one.read("program")],
         ["secret", "file"]
     );
+}
+
+#[test]
+fn safeguards_count_the_files_of_a_recreated_folder_as_changed() {
+    let (_, [mut one, mut other]) = devices(["source", "build/0"]);
+    one.settings.max_delete.percent = Some(10);
+    other.settings.max_delete.percent = Some(10);
+    let rebuild = |files: u32, text: &str| {
+        fs::remove_dir_all(one.path("build")).expect("the folder is removed");
+        for number in 0..files {
+            one.write(&format!("build/{number}"), text);
+        }
+    };
+    for text in ["first", "second"] {
+        rebuild(100, text);
+        assert!(!one.sync_as_previewed().needs_user());
+        assert!(!other.sync_as_previewed().needs_user());
+        assert_eq!(one.snapshot(), other.snapshot());
+    }
+
+    rebuild(50, "incomplete");
+    let preview = one.open().preview().expect("the folders are compared");
+    assert_eq!(
+        preview.warnings,
+        ["50 of 151 files would be deleted at the server"]
+    );
+
+    rebuild(100, "encrypted");
+    one.write("source", "encrypted");
+    let error = one.try_sync().expect_err("every file has changed");
+    assert!(error.to_string().contains("all 101 files"), "{error}");
 }
