@@ -25,6 +25,8 @@ pub struct Folder {
     /// The server's folder that each local folder was last synced with.
     ids: BTreeMap<String, Option<FolderId>>,
     was_server_restored: bool,
+    /// Whether keys are excluded in every folder, instead of only in `a`.
+    excludes_all_keys: bool,
 }
 
 /// Returns true for the files that patterns may exclude. Ordinary edits leave these files alone.
@@ -43,6 +45,7 @@ impl Folder {
             origin: server.connect(token, "home")?,
             ids: BTreeMap::new(),
             was_server_restored: false,
+            excludes_all_keys: false,
         })
     }
 
@@ -61,7 +64,7 @@ impl Folder {
     /// Returns true if the current patterns exclude `path`.
     pub fn excludes(&self, path: &str) -> bool {
         if path.ends_with(".key") {
-            return parent(path) == "home/a";
+            return self.excludes_all_keys || parent(path) == "home/a";
         }
         fs::read_to_string(self.local(IGNORE_FILE)).is_ok_and(|text| text.contains("*.env"))
     }
@@ -78,6 +81,11 @@ impl Folder {
             Err(error) if self.was_server_restored && error.kind() == ErrorKind::Conflict => {
                 self.run(true)?
             }
+            // A folder has to give up its path, but only that path excludes its keys.
+            Err(error) if error.kind() == ErrorKind::Exists => {
+                self.excludes_all_keys = true;
+                self.run(false)?
+            }
             summary => summary?,
         };
 
@@ -87,8 +95,13 @@ impl Folder {
     }
 
     fn run(&self, start_over: bool) -> Result<SyncSummary> {
+        let keys = if self.excludes_all_keys {
+            "*.key"
+        } else {
+            "/a/*.key"
+        };
         let mut settings = FolderSettings {
-            excluded: "/a/*.key".to_owned(),
+            excluded: keys.to_owned(),
             start_over,
             ..FolderSettings::default()
         };

@@ -336,7 +336,7 @@ impl DifferingPath<'_> {
 
 /// Returns the path for a conflict copy, or `None` if no valid name exists. The result depends only
 /// on the path, content and device, so an interrupted run does not create a second copy.
-fn conflict_copy_path(path: &[u8], content: &ItemContent, device: &str) -> Option<TreePath> {
+pub fn conflict_copy_path(path: &[u8], content: &ItemContent, device: &str) -> Option<TreePath> {
     let hash = match content {
         ItemContent::Folder | ItemContent::Unread(_) => String::new(),
         ItemContent::File(root) => format!(", {}", &root.etag()[..8]),

@@ -78,20 +78,6 @@ pub fn detect_renames(rows: &Rows, may_move: &dyn Fn(&[u8], &[u8]) -> bool) -> V
         actions: Vec::new(),
     };
 
-    // A folder whose path the server has reused moves in a round of its own, because any other
-    // rename into or out of that path would be ambiguous.
-    let (remote, reused): (Moves<'_>, Moves<'_>) = remote
-        .into_iter()
-        .partition(|(path, _)| rows[*path].remote == SideState::Gone);
-    for (&path, &to) in &reused {
-        if !ancestors(to).any(|folder| reused.contains_key(folder)) {
-            planner.add(Side::Local, path, [path, to], &remote);
-        }
-    }
-    if !planner.actions.is_empty() {
-        return planner.actions;
-    }
-
     for base_path in moved_paths {
         match (
             local.get(base_path).copied(),
@@ -121,8 +107,7 @@ fn moves(rows: &Rows, side: Side) -> Moves<'_> {
     // Files with the same content are paired in the order of their paths.
     let mut by_content: HashMap<&ManifestRoot, VecDeque<&TreePath>> = HashMap::new();
     for (path, row) in rows {
-        let is_reused = side == Side::Remote && row.is_remote_folder_replaced();
-        if *row.state(side) != SideState::Gone && !is_reused {
+        if *row.state(side) != SideState::Gone {
             continue;
         }
         let Some(base) = row.base.as_ref().filter(|base| !base.is_marked_gone(side)) else {

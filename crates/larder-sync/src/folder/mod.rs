@@ -5,6 +5,7 @@
 //!   that the two folders are the same ones as last time.
 //! - `scan` finds local changes, `remote` finds server changes, and `filter` applies exclude
 //!   patterns. `own_files` lists what never leaves the machine, and `displaced` finds reused paths.
+//!   `collisions` keeps different folders with the same path apart.
 //! - `round` holds the state of one comparison. `steps`, `send` and `receive` execute the plan, and
 //!   `summary` collects statistics.
 //! - `writer` modifies the server's folder, `root` and `entry` modify the local folder, and
@@ -17,6 +18,7 @@
 //!
 //! See `docs/design/folder-sync.md` and `docs/decisions/0290-folder-sync-runs-in-rounds.md`.
 
+mod collisions;
 mod conflicts;
 mod content;
 pub(crate) mod displaced;

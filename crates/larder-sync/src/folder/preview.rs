@@ -1,5 +1,6 @@
 //! A dry run of folder sync, which plays the rounds of a run in memory.
 
+use super::collisions::separate_folders;
 use super::conflicts::relocate_git_copies;
 use super::displaced::{Displaced, has_replacement, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
@@ -100,7 +101,10 @@ impl FolderSync {
             }
 
             let synced = simulation.common_states();
-            let mut actions = plan_renames(&rows, synced, filter, root);
+            let mut actions = separate_folders(&rows, synced, filter, root, &options.device)?;
+            if actions.is_empty() {
+                actions = plan_renames(&rows, synced, filter, root);
+            }
             if actions.is_empty() {
                 let mut plan = plan(&rows, options);
                 relocate_git_copies(root, &rows, &mut plan);

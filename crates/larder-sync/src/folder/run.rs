@@ -1,6 +1,7 @@
 //! The main loop of folder sync, which repeats rounds of comparing and syncing until nothing
 //! differs.
 
+use super::collisions::separate_folders;
 use super::conflicts::{CONFLICTS_DIR, relocate_git_copies};
 use super::content::{ComparedFile, known_chunks};
 use super::displaced::{Displaced, has_replacement, plan_renames};
@@ -62,6 +63,19 @@ pub(super) struct Comparison {
     remote: RemoteState,
     /// The times of local folders.
     times: Vec<(TreePath, Timestamp)>,
+}
+
+impl Comparison {
+    /// Returns true if a move on the server may have put different folders at the same path.
+    fn may_have_collisions(&self) -> bool {
+        let mut moved = self
+            .remote
+            .moved
+            .iter()
+            .filter_map(|(path, _)| self.rows.get(path));
+        moved.any(|row| row.exists_on(Side::Local))
+            || self.rows.values().any(Row::is_remote_folder_replaced)
+    }
 }
 
 impl FolderSync {
@@ -319,6 +333,12 @@ impl FolderSync {
         filter: &Filter,
         comparison: &mut Comparison,
     ) -> Result<bool> {
+        if !comparison.remote.moved.is_empty() && comparison.may_have_collisions() {
+            // The journal can only record a locally parked folder after a full comparison.
+            let folder = round.writer.folder;
+            self.compare_moved(round.root, filter, folder, comparison, round.tracker)?;
+        }
+
         loop {
             // Record the folder mtimes before the renames below can change them.
             let times = std::mem::take(&mut comparison.times);
@@ -338,13 +358,16 @@ impl FolderSync {
                 return Ok(true);
             }
 
-            let commits_before = self.journal.lock().commit_count();
-            let actions = plan_renames(
-                &comparison.rows,
-                self.journal.lock().common_states(),
-                filter,
-                round.root,
-            );
+            let journal = self.journal.lock();
+            let commits_before = journal.commit_count();
+            let (rows, synced) = (&comparison.rows, journal.common_states());
+            let mut actions =
+                separate_folders(rows, synced, filter, round.root, &round.options.device)?;
+            if actions.is_empty() {
+                actions = plan_renames(rows, synced, filter, round.root);
+            }
+            drop(journal);
+
             // The actions may also create folders to move items into. That must wait for the full
             // comparison, because the contents of a folder count as compared once it is created.
             let has_only_renames = actions

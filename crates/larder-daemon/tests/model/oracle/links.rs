@@ -47,6 +47,8 @@ pub struct Links {
     vacated: Vec<Vacated>,
     /// The names of the folders that each client has moved away since it last sent everything.
     moved_folders: BTreeSet<(Client, String)>,
+    /// The clients that have sent everything since the server was restored, if it was.
+    synced_since_restore: Option<BTreeSet<Client>>,
     /// Contents that have been in two files, and so do not identify a file.
     copied: BTreeSet<Content>,
 }
@@ -74,6 +76,7 @@ impl Links {
 
     /// Records a restore of the server from a backup that has the links with these secrets.
     pub fn server_restored(&mut self, secrets: &[String]) {
+        self.synced_since_restore = Some(BTreeSet::new());
         self.links.retain(|secret, _| secrets.contains(secret));
         for link in self.links.values_mut() {
             link.served.clear();
@@ -146,6 +149,9 @@ impl Links {
     }
 
     pub fn all_sent(&mut self, client: Client) {
+        if let Some(synced) = &mut self.synced_since_restore {
+            synced.insert(client);
+        }
         self.moved_folders.retain(|(mover, _)| *mover != client);
         for old in self.vacated.iter_mut().filter(|old| old.client == client) {
             old.at.get_or_insert(clock::elapsed());
@@ -154,25 +160,30 @@ impl Links {
 
     /// Shares what `client` shows inside shared folders.
     pub fn observe(&mut self, client: Client, view: &Tree, server: &Tree) {
+        let starts_over = matches!(client, Client::Folder(_))
+            && self
+                .synced_since_restore
+                .as_ref()
+                .is_some_and(|synced| !synced.contains(&client));
+
         for link in self.links.values_mut() {
             for (path, id) in &view.folders {
                 let is_shared =
                     |id: &Option<FolderId>| id.as_ref().is_some_and(|id| link.folders.contains(id));
 
                 // A new folder is merged with the server's folder of the same name, unless the
-                // client has moved that folder away to make room. Folder sync also merges a folder
-                // that was renamed to that path.
+                // client has moved that folder away to make room.
                 let name = file_name(path);
                 let is_new = !server.folders.values().any(|known| known == id);
-                let is_renamed = matches!(client, Client::Folder(_))
-                    && server.folders.get(path).is_some_and(is_shared);
-                let is_merged = (is_new || is_renamed)
+                let is_merged = is_new
                     && server
                         .folders
                         .iter()
                         .any(|(path, id)| file_name(path) == name && is_shared(id))
                     && !self.moved_folders.contains(&(client, name.to_owned()));
-                if !is_shared(id) && !is_merged {
+                // A user who starts over asks for all folders to be matched by path.
+                let is_matched = starts_over && server.folders.get(path).is_some_and(is_shared);
+                if !is_shared(id) && !is_merged && !is_matched {
                     continue;
                 }
 

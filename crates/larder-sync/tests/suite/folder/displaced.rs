@@ -1,6 +1,7 @@
 //! Tests that a node on the server stays with its item when another item takes the local path.
 
 use super::{devices, node};
+use larder_core::ErrorKind;
 use larder_store::kv_catalog::documents;
 use std::fs;
 use std::sync::atomic::Ordering;
@@ -322,4 +323,90 @@ fn safeguards_count_the_files_of_a_recreated_folder_as_changed() {
     one.write("source", "encrypted");
     let error = one.try_sync().expect_err("every file has changed");
     assert!(error.to_string().contains("all 101 files"), "{error}");
+}
+
+#[test]
+fn unsent_changes_follow_folders_that_another_device_has_swapped_or_rotated() {
+    for count in [2, 30] {
+        let (_, [one, other]) = devices([]);
+        for number in 0..count {
+            one.write(&format!("{number}/file"), number.to_string());
+        }
+        one.sync();
+        other.sync();
+        for number in (0..count).rev() {
+            one.rename(&number.to_string(), &(number + 1).to_string());
+        }
+        one.rename(&count.to_string(), "0");
+        one.sync();
+
+        other.write("0/late", "new");
+        other.write("0/file", "edited");
+        let summary = other.sync_as_previewed();
+        assert_eq!((summary.received, summary.needs_user()), (0, false));
+        one.sync();
+        assert_eq!([one.read("1/late"), one.read("1/file")], ["new", "edited"]);
+        assert_eq!(one.snapshot(), other.snapshot());
+    }
+}
+
+#[test]
+fn folders_with_the_same_name_are_merged_only_if_both_are_new() {
+    for is_moved in [[false, false], [false, true], [true, false], [true, true]] {
+        let (_, devices) = devices(["public/a", "private/b"]);
+        for (index, name) in ["public", "private"].into_iter().enumerate() {
+            if is_moved[index] {
+                devices[index].rename(name, "out");
+            }
+            devices[index].write(&format!("out/{name}"), name);
+            devices[index].sync_as_previewed();
+        }
+
+        let [one, other] = devices;
+        one.sync();
+        let folder = if is_moved.contains(&true) {
+            "out (conflict from laptop)"
+        } else {
+            "out"
+        };
+        assert_eq!(one.read(&format!("{folder}/private")), "private");
+        assert!(!one.path("out/b").exists());
+        assert_eq!(one.snapshot(), other.snapshot());
+    }
+}
+
+#[test]
+fn unsent_file_stays_out_of_an_existing_folder_that_takes_the_name() {
+    let (server, [one, other]) = devices(["out/a", "public/b"]);
+    let kept = format!("out (replaced {:x})", node(&server, "out").id.0);
+    fs::remove_dir_all(one.path("out")).expect("the folder is removed");
+    one.rename("public", "out");
+    one.sync();
+
+    other.write("out/private", "new");
+    assert!(other.sync_as_previewed().revived.contains(&kept));
+    one.sync();
+    assert_eq!(one.read(&format!("{kept}/private")), "new");
+    assert_eq!(one.snapshot(), other.snapshot());
+}
+
+#[test]
+fn run_stops_if_a_replaced_folder_can_neither_move_nor_merge() {
+    let (_, [one, other]) = devices(["out/a"]);
+    one.rename("out", "sent");
+    one.write("out/b", "for B");
+    one.sync();
+
+    other.write(".larderignore", "/out/key");
+    other.write("out/key", "secret");
+    other.write("out/late", "for A");
+    let error = other.try_sync().expect_err("either file would be exposed");
+    assert_eq!(error.kind(), ErrorKind::Exists);
+
+    other.rename("out/late", "late");
+    other.sync_as_previewed();
+    assert_eq!(
+        [other.read("out/key"), other.read("sent/a")],
+        ["secret", "out/a"]
+    );
 }

@@ -1,0 +1,155 @@
+//! Keeps two different folders apart when a move has given them the same path.
+//!
+//! Merging the folders would upload local files into a folder that the user never chose, and that
+//! may have a share link. The local folder therefore gives up the path. Later rounds move the
+//! folder to its node's new path, if there is one, so swaps and chains need no special handling.
+
+use super::conflicts::relocate_git_copies;
+use super::displaced::{original_path, parked_name};
+use super::entry::is_known_id;
+use super::filter::Filter;
+use super::root::LocalRoot;
+use super::summary::display_path;
+use larder_core::{Error, Name, NodeId, Result};
+use larder_policy::conflict::Side;
+use larder_policy::folder_sync::path::{ancestors, below, join, name, parent};
+use larder_policy::folder_sync::{
+    CommonState, ItemContent, Rows, SideState, SyncAction, SyncPlan, TreePath, conflict_copy_path,
+};
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+/// Returns the actions that move local folders out of the way. `device` names conflict copies.
+///
+/// # Errors
+/// `Exists` if a folder has unsent changes, but cannot move without exposing excluded items.
+pub(super) fn separate_folders(
+    rows: &Rows,
+    synced: &BTreeMap<TreePath, CommonState>,
+    filter: &Filter,
+    root: &LocalRoot,
+    device: &str,
+) -> Result<Vec<SyncAction>> {
+    let mut plan = SyncPlan::default();
+    for path in colliding_paths(rows, synced) {
+        let row = &rows[path];
+        if let (Some(base), Some(local)) = (&row.base, row.local_change_token())
+            && base.remote.content.is_folder()
+            && base.local.id == local.id
+        {
+            let parked = parked_name(&Name::new(name(path))?, NodeId(base.remote.id.number))?;
+            plan.actions.push(SyncAction::Rename {
+                on: Side::Local,
+                base_path: path.clone(),
+                from: path.clone(),
+                to: join(parent(path), parked.as_bytes()),
+            });
+        } else if let Some(to) = conflict_copy_path(path, &ItemContent::Folder, device) {
+            let path = path.clone();
+            plan.actions.push(SyncAction::SetAside { path, to });
+        }
+    }
+    relocate_git_copies(root, rows, &mut plan);
+
+    let mut actions = Vec::new();
+    for action in plan.actions {
+        let (SyncAction::Rename { from: path, to, .. } | SyncAction::SetAside { path, to }) =
+            &action
+        else {
+            continue;
+        };
+        if filter.may_move(root, path, to) {
+            actions.push(action);
+        } else if would_upload(rows, path) {
+            let message = format!(
+                "{} is a different folder on the server, and has excluded items here",
+                display_path(path)
+            );
+            return Err(Error::exists(message)
+                .with_hint("move your new and changed files out of that folder, and sync again"));
+        }
+    }
+    Ok(actions)
+}
+
+/// Returns the topmost local folders that have to give up their paths.
+fn colliding_paths<'a>(
+    rows: &'a Rows,
+    synced: &BTreeMap<TreePath, CommonState>,
+) -> Vec<&'a TreePath> {
+    let mut synced_nodes = HashSet::new();
+    let mut nodes_by_local_id = HashMap::new();
+    // The server's folders, except for parked folders, which are about to be deleted.
+    let mut live_nodes = HashSet::new();
+    for (path, row) in rows {
+        if let Some(base) = &row.base
+            && base.remote.content.is_folder()
+        {
+            synced_nodes.insert(base.remote.id.number);
+            if is_known_id(base.local.id) {
+                nodes_by_local_id.insert(base.local.id, base.remote.id.number);
+            }
+        }
+        if let SideState::Present(item) = &row.remote
+            && item.content.is_folder()
+            && original_path(rows, synced, path).is_none()
+        {
+            live_nodes.insert(item.id.number);
+        }
+    }
+
+    let mut paths = Vec::new();
+    // The contents of these folders are compared again after the folders have moved.
+    let mut moving: HashSet<&[u8]> = HashSet::new();
+    for (path, row) in rows {
+        let (Some(local), SideState::Present(remote)) = (row.local_change_token(), &row.remote)
+        else {
+            continue;
+        };
+        let node = remote.id.number;
+        if !row.content(Side::Local).is_some_and(ItemContent::is_folder)
+            || row
+                .base
+                .as_ref()
+                .is_some_and(|base| base.remote.id.number == node)
+            || ancestors(path).any(|folder| moving.contains(folder))
+        {
+            continue;
+        }
+
+        let has_remote_moved = synced_nodes.contains(&node);
+        let must_move = match (&row.base, nodes_by_local_id.get(&local.id)) {
+            // The local folder has stayed, and its node has been moved or deleted.
+            (Some(base), _) if base.local.id == local.id => {
+                live_nodes.contains(&base.remote.id.number)
+                    || (has_remote_moved && would_upload(rows, path))
+            }
+            // Both sides have made the same move.
+            (_, Some(own_node)) if *own_node == node => {
+                moving.insert(path);
+                false
+            }
+            // The local folder has been moved here.
+            (_, Some(_)) => would_upload(rows, path),
+            // The local folder is new. Two new folders are merged.
+            (_, None) => has_remote_moved && would_upload(rows, path),
+        };
+        if must_move {
+            moving.insert(path);
+            paths.push(path);
+        }
+    }
+    paths
+}
+
+/// Returns true if merging the two folders at `path` may add something to the server's folder.
+fn would_upload(rows: &Rows, path: &[u8]) -> bool {
+    let is_folder = rows[path]
+        .content(Side::Remote)
+        .is_some_and(ItemContent::is_folder);
+    is_folder
+        && rows.range(below(path)).any(|(_, row)| match &row.local {
+            SideState::Present(item) => row.content(Side::Remote) != Some(&item.content),
+            SideState::Unknown => true,
+            SideState::Same | SideState::Gone => false,
+        })
+}
