@@ -193,6 +193,17 @@ fn a_restored_version_has_its_link_and_its_star() {
         desktop.world.server_env.run(&restore, 60).ok();
         assert_eq!(desktop.download(&link, "a.txt"), "old\n200");
         assert!(desktop.api("GET", "stars").contains(&path));
+
+        // The same goes for a version that is older than the link.
+        desktop.run("echo first >b.txt");
+        desktop.run("sed -i s/first/second/ b.txt");
+        let link = desktop.share("b.txt");
+        desktop.run("rm b.txt");
+
+        let path = format!("home/{}/b.txt", desktop.folder);
+        let restore = ["restore", &path, "--version", "1"];
+        desktop.world.server_env.run(&restore, 60).ok();
+        assert_eq!(desktop.download(&link, "b.txt"), "first\n200");
     });
 }
 
