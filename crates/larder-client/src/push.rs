@@ -9,7 +9,7 @@ use http::Method;
 use larder_core::{ChunkId, Error, ErrorKind, KeepHosted, NodeId, OutboxEntry, RANGE_BITS, Result};
 use larder_device_proto::{
     CHUNK_ID_BYTES, FrameHeader, HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS,
-    MAX_PUSH_BYTES, MAX_PUSH_ENTRIES, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, PushOutcome,
+    MAX_PUSH_BYTES, MAX_REQUEST_ENTRIES, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, PushOutcome,
     PushRejection, WireHostedFiles, WireIdRange, WireOutboxEntry, WirePushResponse, WireRejection,
     parse_cursor,
 };
@@ -94,7 +94,7 @@ impl HttpOrigin {
         sources: Option<&[NodeId]>,
     ) -> Result<PushOutcome> {
         debug_assert!(
-            entries.len() <= MAX_PUSH_ENTRIES,
+            entries.len() <= MAX_REQUEST_ENTRIES,
             "the request exceeds the protocol limit"
         );
 
@@ -221,6 +221,7 @@ fn decode_rejection(wire: WireRejection) -> Result<PushRejection> {
 mod tests {
     use super::*;
     use larder_core::{OpId, OutboxStep};
+    use larder_device_proto::MAX_PUSH_ENTRIES;
 
     /// Returns `count` entries of `steps` steps, each with about `bytes` bytes.
     fn entries(count: usize, steps: usize, bytes: usize) -> Vec<OutboxEntry> {

@@ -9,20 +9,18 @@ use crate::chunk_lists::ChunkListCache;
 use crate::content_check::{ContentCheck, HostedChunks};
 use crate::describe::{RESPONSE_BUDGET_BYTES, json_bytes};
 use crate::ranges::GrantedRanges;
-use crate::shared_commit::shared_count;
+use crate::shared_commit::{shared_count, shared_ops};
 use crate::{Service, device_id};
 use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, response};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result, Role, stop};
 use larder_device_proto::{
-    MAX_PUSH_BYTES, MAX_PUSH_ENTRIES, MAX_SOURCES, WireChange, WireOutboxEntry, WirePushRequest,
+    MAX_PUSH_BYTES, MAX_REQUEST_ENTRIES, MAX_SOURCES, WireChange, WireOutboxEntry, WirePushRequest,
     WirePushResponse, WireRejection, WireStep, parse_number,
 };
 use larder_drive::{Actor, Drive, Frontend, is_in_tree};
 use larder_services::{Caller, ServerRole};
-use larder_store::catalog::{
-    HostDevice, HostedContent, Op, OutboxEntry, OutboxStep, entries_to_ops,
-};
+use larder_store::catalog::{HostDevice, HostedContent, Op, OutboxEntry, OutboxStep};
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
@@ -96,10 +94,10 @@ struct HostedSource {
 fn parse_request(body: &[u8]) -> Result<PushRequest, Failure> {
     let wire: WirePushRequest =
         serde_json::from_slice(body).map_err(|error| Failure::invalid("body", error))?;
-    if wire.entries.len() > MAX_PUSH_ENTRIES {
+    if wire.entries.len() > MAX_REQUEST_ENTRIES {
         return Err(Failure::invalid(
             "entries",
-            format_args!("expected at most {MAX_PUSH_ENTRIES}"),
+            format_args!("expected at most {MAX_REQUEST_ENTRIES}"),
         ));
     }
     if wire.sources.len() > MAX_SOURCES {
@@ -176,7 +174,7 @@ fn apply_entries(
     let mut applied = 0;
     let mut rejected = None;
     let mut rest = &entries[..];
-    let mut max_count = MAX_PUSH_ENTRIES;
+    let mut max_count = MAX_REQUEST_ENTRIES;
 
     while !rest.is_empty() {
         // Only cancel between commits, each of which is atomic.
@@ -203,7 +201,7 @@ fn apply_entries(
             max_count = count / 2;
             continue;
         }
-        max_count = (2 * max_count).min(MAX_PUSH_ENTRIES);
+        max_count = (2 * max_count).min(MAX_REQUEST_ENTRIES);
 
         // The response also describes the names and nodes of a rejected entry.
         let mut nodes: Vec<NodeId> = Vec::new();
@@ -323,7 +321,7 @@ fn commit(
     }
 
     // `commit_once` only marks the first entry as applied, so mark the others explicitly.
-    let mut ops = entries_to_ops(entries);
+    let mut ops = shared_ops(entries);
     ops.extend(
         entries[1..]
             .iter()

@@ -5,10 +5,10 @@
 //! with the files that it refers to. It also saves space, because every commit rewrites the
 //! folder's record.
 //!
-//! Two versions of one file never share a commit, because the history finds versions by time.
+//! That also holds for several versions of one file, of which other devices only see the last.
 
 use larder_core::NodeId;
-use larder_store::catalog::{OutboxEntry, OutboxStep};
+use larder_store::catalog::{Op, OutboxEntry, OutboxStep, entries_to_ops};
 use larder_store::kv_catalog::documents::is_backup_name;
 use std::collections::HashSet;
 
@@ -19,22 +19,9 @@ const MAX_SHARED_COMMIT_BYTES: u64 = 64 << 30;
 /// Returns how many leading `entries` can share a commit: at least one, and at most `max_count`.
 pub(crate) fn shared_count(entries: &[OutboxEntry], max_count: usize) -> usize {
     let mut bytes = 0_u64;
-    let mut written_files = HashSet::new();
     for (index, entry) in entries.iter().take(max_count).enumerate() {
-        let mut superseded = entry.steps.iter().filter_map(superseded_file);
-        if superseded.any(|file| written_files.contains(&file))
-            && !ends_only_version(entries, index)
-        {
-            return index;
-        }
-
-        for step in &entry.steps {
-            if let Some(root) = step.manifest_root()
-                && root.size_bytes > 0
-            {
-                bytes = bytes.saturating_add(root.size_bytes);
-                written_files.extend(step.subject());
-            }
+        for root in entry.steps.iter().filter_map(OutboxStep::manifest_root) {
+            bytes = bytes.saturating_add(root.size_bytes);
         }
         if bytes > MAX_SHARED_COMMIT_BYTES {
             return index.max(1);
@@ -43,16 +30,28 @@ pub(crate) fn shared_count(entries: &[OutboxEntry], max_count: usize) -> usize {
     entries.len().min(max_count).max(1)
 }
 
-/// Returns true if the entry at `index` deletes a file that an earlier entry creates, and no later
-/// entry reuses the name. Such a file goes straight into the history, and is never visible.
-fn ends_only_version(entries: &[OutboxEntry], index: usize) -> bool {
-    let [OutboxStep::Unlink { at, node: file, .. }] = &entries[index].steps[..] else {
-        return false;
-    };
-    let mut earlier = entries[..index].iter().flat_map(|entry| &entry.steps);
-    let mut later = entries[index + 1..].iter().flat_map(|entry| &entry.steps);
-    earlier.any(|step| matches!(step, OutboxStep::Create { node, .. } if node.node.id == *file))
-        && !later.any(|step| step.touched().names.contains(at))
+/// Returns the operations of a shared commit, which give each version of a file its own time.
+pub(crate) fn shared_ops(entries: &[OutboxEntry]) -> Vec<Op> {
+    let mut ops = Vec::new();
+    let mut start = 0;
+    let mut written_files = HashSet::new();
+    for (index, entry) in entries.iter().enumerate() {
+        let mut superseded = entry.steps.iter().filter_map(superseded_file);
+        if superseded.any(|file| written_files.contains(&file)) {
+            ops.extend(entries_to_ops(&entries[start..index]));
+            ops.push(Op::AdvanceTime);
+            start = index;
+            written_files.clear();
+        }
+
+        for step in &entry.steps {
+            if step.manifest_root().is_some_and(|root| root.size_bytes > 0) {
+                written_files.extend(step.subject());
+            }
+        }
+    }
+    ops.extend(entries_to_ops(&entries[start..]));
+    ops
 }
 
 /// Returns the file whose current version a step ends.
@@ -70,7 +69,7 @@ mod tests {
     use larder_core::{ManifestRoot, OpId, Timestamp};
 
     #[test]
-    fn very_large_files_and_further_versions_get_their_own_commits() {
+    fn only_very_large_files_get_their_own_commits() {
         let entry = |(file, size_bytes)| {
             let manifest_root = ManifestRoot {
                 size_bytes,
@@ -89,7 +88,7 @@ mod tests {
             }
         };
         let versions = [(1, 1), (2, 1), (1, 1), (2, 1)].map(entry);
-        assert_eq!(shared_count(&versions, 9), 2);
+        assert_eq!(shared_count(&versions, 9), 4);
 
         let entries = [
             (1, 1),

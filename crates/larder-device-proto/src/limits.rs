@@ -29,6 +29,8 @@ pub const MAX_UPLOAD_BYTES: usize = 8 << 20;
 /// Maximum number of chunks in one call to [`Origin::upload`](crate::Origin::upload).
 pub const MAX_UPLOAD_CHUNKS: usize = 65_536;
 /// Maximum number of entries in one call to [`Origin::push`](crate::Origin::push).
+pub const MAX_REQUEST_ENTRIES: usize = 4096;
+/// The number of entries that a device pushes at once, not counting earlier versions of files.
 pub const MAX_PUSH_ENTRIES: usize = 256;
 /// Maximum number of source files in one call to
 /// [`Origin::push_hosted`](crate::Origin::push_hosted).

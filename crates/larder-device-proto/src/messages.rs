@@ -148,7 +148,7 @@ pub struct WirePushRequest {
     /// content shares with these files may be device-hosted.
     #[serde(default)]
     pub sources: Vec<String>,
-    /// The entries, at most [`MAX_PUSH_ENTRIES`](crate::MAX_PUSH_ENTRIES).
+    /// The entries, at most [`MAX_REQUEST_ENTRIES`](crate::MAX_REQUEST_ENTRIES).
     pub entries: Vec<WireOutboxEntry>,
 }
 

@@ -302,7 +302,7 @@ pub trait Origin: Send + Sync {
         ))
     }
 
-    /// Requests that the server apply up to [`MAX_PUSH_ENTRIES`](crate::MAX_PUSH_ENTRIES) entries
+    /// Has the server apply up to [`MAX_REQUEST_ENTRIES`](crate::MAX_REQUEST_ENTRIES) entries
     /// in order. The server stops at the first entry that it rejects.
     ///
     /// # Errors

@@ -737,7 +737,7 @@ fn invalid_entry_errors_name_the_field() {
             }],
         )
     };
-    let many: Vec<OutboxEntry> = (0..257).map(attrs).collect();
+    let many: Vec<OutboxEntry> = (0..4097).map(attrs).collect();
     world
         .post(&ed, "/commits", JSON, &body(&many))
         .assert_problem(400, "invalid");

@@ -254,6 +254,9 @@ pub enum Op {
     /// Records an idempotency key in addition to [`Commit::op_id`]. Errors: `Exists` if the key has
     /// been used before.
     MarkApplied(OpId),
+    /// Records the following operations one nanosecond later. The history identifies a version by
+    /// its time, so this lets one commit hold several versions of a file.
+    AdvanceTime,
     /// Sets attributes.
     SetAttrs {
         /// The node.

@@ -59,6 +59,7 @@ pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
         | Op::Expect(_)
         | Op::SetAuthor(_)
         | Op::MarkApplied(_)
+        | Op::AdvanceTime
         | Op::Conceal { .. }
         | Op::Discard { .. }
         | Op::Expire { .. }

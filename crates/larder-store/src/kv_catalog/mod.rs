@@ -241,13 +241,16 @@ impl KvCatalog {
             expect::check(&mut txn, precondition)?;
         }
         apply(&mut txn, commit.ops)?;
+        // The remaining steps need the time at which the commit began, before any `AdvanceTime`.
+        let ended_at = std::mem::replace(&mut txn.at, commit.at);
         let Some(deletions) = deleted_files.check(&txn, &totals, quota)? else {
             // The quota cannot be checked until the caller has counted the deleted files.
             return Ok(None);
         };
 
         documents::follow_changes(&mut txn)?;
-        let times = times::apply_accepted(&mut txn)?;
+        let mut times = times::apply_accepted(&mut txn)?;
+        times.extend((commit.at.0..=ended_at.0).skip(1).map(Timestamp));
         authors::record_author(&mut txn, times)?;
         let locks = locks::lock_changes(self, &mut txn)?;
         let project = versioned_records::feed_project(&txn, self.kv.project())?;

@@ -72,6 +72,10 @@ impl Txn<'_> {
                 Ok(())
             }
             Op::MarkApplied(id) => self.mark_applied(id),
+            Op::AdvanceTime => {
+                self.at.0 = self.at.0.saturating_add(1);
+                Ok(())
+            }
             Op::PurgeHistory { before, limit, .. } => self.purge(before, limit),
         }
     }

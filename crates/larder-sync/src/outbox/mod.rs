@@ -120,6 +120,12 @@ impl MirrorStore {
         Ok(entries)
     }
 
+    /// Returns true if the content of entry `number` has been replaced, but is kept as a version.
+    pub(crate) fn is_version(&self, number: u64) -> Result<bool> {
+        let trailer = versions::parse_trailer(self.catalog.value(&keys::entry(number))?);
+        Ok(matches!(trailer.fate, versions::Fate::Kept { .. }))
+    }
+
     /// Returns the state of the outbox.
     pub fn queue_state(&self) -> Result<QueueState> {
         Ok(keys::decode_optional(self.catalog.value(keys::QUEUE_STATE)?)?.unwrap_or_default())

@@ -46,13 +46,16 @@ pub(super) enum Fate {
 /// Returns the trailer of entry `number`. The entries of 0.1.0 have none, and count as old. A
 /// damaged entry is reported when its steps are read.
 pub(super) fn trailer(txn: &Txn<'_>, number: u64) -> Result<EntryTrailer> {
-    let bytes = txn.read(&keys::entry(number))?.unwrap_or_default();
-    match decode::<(u128, Vec<OutboxStep>, EntryTrailer)>(&bytes) {
-        Ok((_, _, trailer)) => Ok(trailer),
-        Err(_) => Ok(EntryTrailer {
+    Ok(parse_trailer(txn.read(&keys::entry(number))?))
+}
+
+pub(super) fn parse_trailer(entry: Option<Vec<u8>>) -> EntryTrailer {
+    match decode::<(u128, Vec<OutboxStep>, EntryTrailer)>(&entry.unwrap_or_default()) {
+        Ok((_, _, trailer)) => trailer,
+        Err(_) => EntryTrailer {
             queued_at: Timestamp(0),
             fate: Fate::Undecided,
-        }),
+        },
     }
 }
 

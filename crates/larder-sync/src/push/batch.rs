@@ -14,7 +14,7 @@
 
 use crate::outbox::MirrorStore;
 use larder_core::{NodeId, QueuedEntry, Result, existing};
-use larder_device_proto::MAX_PUSH_ENTRIES;
+use larder_device_proto::{MAX_PUSH_ENTRIES, MAX_REQUEST_ENTRIES};
 use larder_policy::push::{Cut, DeferredEntries, PushEvent};
 use larder_policy::{PushSchedule, Tick};
 use larder_store::catalog::OutboxStep;
@@ -117,7 +117,17 @@ impl Batch {
 
     /// Returns true if more entries would not change which ones are sent next.
     fn has_enough(&self) -> bool {
-        self.entries.len() > MAX_PUSH_ENTRIES && is_addition(&self.entries[0])
+        self.entries.first().is_some_and(is_addition) && !self.fits_one_request()
+    }
+
+    /// Returns true if the entries can be sent together. Earlier versions have a higher limit, so
+    /// that keeping them does not split a cut.
+    fn fits_one_request(&self) -> bool {
+        let len = self.entries.len();
+        if len <= MAX_PUSH_ENTRIES {
+            return true;
+        }
+        len <= MAX_REQUEST_ENTRIES && len - count_superseded(&self.entries) <= MAX_PUSH_ENTRIES
     }
 
     /// Returns true if the batch replaces or removes something.
@@ -148,14 +158,15 @@ impl Batch {
             send_ahead_count += 1;
         }
 
-        let fits_one_request = self.is_last && self.entries.len() <= MAX_PUSH_ENTRIES;
+        let fits_one_request = self.is_last && self.fits_one_request();
         let needs_split = send_ahead_count < addition_count || !fits_one_request;
         if addition_count > 0 && needs_split {
             self.truncate(send_ahead_count);
-        } else if fits_one_request {
-            self.truncate(max_len);
-        } else {
+        } else if !fits_one_request {
             self.prioritize(max_len);
+        } else if max_len < MAX_PUSH_ENTRIES {
+            // The server has recently rejected an entry.
+            self.truncate(max_len);
         }
     }
 
@@ -212,6 +223,27 @@ impl Batch {
         self.truncate(max_len);
         self.skipped.sort_unstable();
     }
+}
+
+/// Counts the entries whose name or content a later entry changes again.
+fn count_superseded(entries: &[QueuedEntry]) -> usize {
+    let mut numbers = entries_with_reused_names(entries);
+    let mut later_contents = HashSet::new();
+    for entry in entries.iter().rev() {
+        for step in &entry.steps {
+            if step
+                .subject()
+                .is_some_and(|id| later_contents.contains(&id))
+            {
+                numbers.insert(entry.number);
+            }
+            if let OutboxStep::Content { node, .. } = step {
+                later_contents.insert(*node);
+            }
+            later_contents.extend(step.removed_file());
+        }
+    }
+    numbers.len()
 }
 
 /// Returns the numbers of the entries that change a name which a later entry changes again.

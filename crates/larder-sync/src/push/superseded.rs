@@ -54,6 +54,11 @@ impl Uploader {
             return Ok(false);
         }
 
+        // A version is uploaded in any case, and must not arrive ahead of the rest of its cut.
+        if self.mirror.store.is_version(entry.number)? {
+            return Ok(false);
+        }
+
         // Do not probe a very old create. The server may have applied it and forgotten that, and
         // would then reject it. A change that is coalesced into the step after that rejection would
         // be lost, because the server does not create the same file twice.

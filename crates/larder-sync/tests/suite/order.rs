@@ -1,14 +1,52 @@
 //! Tests that a device sends changes to the same name in order, even if some operations fail.
 
 use super::salvage::Device;
-use larder_core::{ChunkId, ErrorKind, Extent, ManifestRoot, Name, NodeId, NodeKind};
+use larder_core::{ChunkId, ErrorKind, Extent, MINUTE_NS, ManifestRoot, Name, NodeId, NodeKind};
 use larder_store::catalog::Replace;
 use larder_store::{Catalog, Op};
 use larder_testkit::Server;
 use larder_testkit::faulty::StoreCall;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 const ROOT: NodeId = NodeId::ROOT;
+
+#[test]
+fn offline_versions_do_not_split_a_cut() {
+    for has_failed_before in [false, true] {
+        let server = Server::new();
+        let files = ["db", "db-wal"].map(|name| server.create(ROOT, name, NodeKind::File));
+        let device = Device::new(&server, &Arc::default());
+        for size_bytes in 100_000..100_200 {
+            let extent = Extent {
+                id: ChunkId([1; 32]),
+                len_bytes: size_bytes,
+            };
+            let root = ManifestRoot {
+                size_bytes,
+                allocated_bytes: size_bytes,
+                depth: 0,
+                extents: vec![extent],
+            };
+            for file in files {
+                device.write(file, &root);
+            }
+            device.clock.advance(MINUTE_NS);
+        }
+        if has_failed_before {
+            let claimed = device.deps.mirror.claim_from(0, 999);
+            assert_eq!(claimed.expect("the entries are claimed").len(), 400);
+        }
+
+        let commits = Arc::new(AtomicUsize::new(0));
+        let counter = commits.clone();
+        *server.on_commit.lock() = Some(Box::new(move |_| {
+            counter.fetch_add(1, Ordering::Relaxed);
+        }));
+        device.push();
+        assert_eq!(commits.load(Ordering::Relaxed), 1);
+    }
+}
 
 #[test]
 fn files_do_not_overtake_renames_when_the_disk_is_full() {
