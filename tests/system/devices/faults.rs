@@ -306,9 +306,10 @@ fn changes_of_a_revoked_device_are_held_after_a_new_login() {
     let Some(world) = RemoteWorld::new() else {
         return;
     };
+    world.put("open", b"intact");
     world.put("photo", b"intact");
     let device = world.mount();
-    assert_eq!(names(&world.device.mount_point()), ["photo"]);
+    assert_eq!(names(&world.device.mount_point()), ["open", "photo"]);
     let mount = world.device.mount_point().display().to_string();
     let folder = world.device.path("synced");
     fs::create_dir(&folder).expect("the folder is created");
@@ -322,12 +323,28 @@ fn changes_of_a_revoked_device_are_held_after_a_new_login() {
     for file in [world.file("photo"), folder.join("note")] {
         fs::write(file, b"encrypted").expect("the file is written");
     }
+    // A child holds the file open, because each child of this process would flush it on exec.
+    let open = fs::File::options().append(true).open(world.file("open"));
+    let mut writer = std::process::Command::new("cat")
+        .stdin(std::process::Stdio::piped())
+        .stdout(open.expect("the file opens"))
+        .spawn()
+        .expect("cat starts");
+    let input = writer.stdin.as_mut().expect("the input is a pipe");
+    std::io::Write::write_all(input, b"encrypted").expect("the pipe is written");
+    assert!(eventually(
+        || fs::metadata(world.file("open")).is_ok_and(|file| file.len() > 6)
+    ));
+
     world.device.log_in(world.proxy.address());
+    let too_early = world.device.run(&["push", &mount, "--discard-held"], 30);
+    assert!(too_early.stderr.contains("still open"), "{too_early}");
+    writer.wait().expect("cat exits");
     fs::write(world.file("later"), b"new work").expect("the file is written");
 
     let held = world.device.run(&["push", &mount], 30);
     assert!(
-        held.code() == 1 && held.stdout.contains("1 overwritten"),
+        held.code() == 1 && held.stdout.contains("2 overwritten"),
         "{held}"
     );
     world
@@ -336,12 +353,22 @@ fn changes_of_a_revoked_device_are_held_after_a_new_login() {
         .ok();
     let get = |path| world.server().client().ok("GET", path, &[], b"").text();
     assert_eq!(
-        ["/dav/home/photo", "/dav/home/later"].map(get),
-        ["intact", "new work"]
+        ["/dav/home/open", "/dav/home/photo", "/dav/home/later"].map(get),
+        ["intact", "intact", "new work"]
     );
     assert!(eventually(|| world
         .read("photo")
         .is_ok_and(|body| body == b"intact")));
+
+    let schedule = |arguments: &[&str]| {
+        world
+            .device
+            .run(&[&["admin", "schedule"], arguments].concat(), 60)
+    };
+    schedule(&["create", &folder_text, "home/synced", "--every", "change"]).ok();
+    schedule(&["serve", "--once"]);
+    let runs = schedule(&["list", "--json"]);
+    assert!(runs.stdout.contains("1 local change held"), "{runs}");
 
     let held = world.device.run(&sync, 60);
     assert!(held.stderr.contains("1 local change held"), "{held}");

@@ -58,6 +58,8 @@ pub struct Mirror {
     pub(super) server_request_lock: Mutex<()>,
     /// Keeps the device's id from changing during a push.
     pub(super) device_lock: Mutex<()>,
+    /// True if the changes of the published folder have all been queued.
+    pub(super) is_scanned: AtomicBool,
     /// Held while subtrees are being loaded.
     pub(super) subtrees_lock: Mutex<()>,
     /// Set while the last claim of outbox entries is not yet durable. Entries are claimed, and thus
@@ -105,6 +107,7 @@ impl Mirror {
             single_flight: SingleFlight::default(),
             server_request_lock: Mutex::new(()),
             device_lock: Mutex::new(()),
+            is_scanned: AtomicBool::new(false),
             subtrees_lock: Mutex::new(()),
             is_claim_volatile: AtomicBool::new(false),
             reconcile_queue: Mutex::default(),

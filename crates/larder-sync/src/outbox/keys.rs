@@ -48,6 +48,8 @@ pub(crate) const DEVICE: &[u8] = b"device";
 /// Record key for the number below which entries belong to a previous device, in JSON. The outbox
 /// is held while this record exists.
 pub(crate) const HELD_BELOW: &[u8] = b"held-below";
+/// Record key for the ids of the files that were being written when the hold began, in JSON.
+pub(crate) const HELD_FILES: &[u8] = b"held-files";
 
 /// Returns the key of a raw record about a node.
 pub(crate) fn node_record(id: NodeId) -> Vec<u8> {

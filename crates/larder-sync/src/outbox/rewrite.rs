@@ -132,15 +132,20 @@ pub(crate) fn record_sent(txn: &mut Txn<'_>, before: u64, mut except: Vec<u64>) 
     Ok(())
 }
 
-/// Marks all entries as held. They count as sent, so that new work is not merged into them.
-pub(crate) fn hold(txn: &mut Txn<'_>) -> Result<()> {
-    let state = queue::queue_state(txn)?;
-    if state.len == 0 {
-        return Ok(());
-    }
+/// Marks all entries as held, and also all future ones if `includes_future` is set. They count as
+/// sent, so that new work is not merged into them.
+pub(crate) fn hold(txn: &mut Txn<'_>, includes_future: bool) -> Result<()> {
     record_sent(txn, u64::MAX, Vec::new())?;
-    let held_below = keys::to_json(&state.next_number);
-    txn.set_record(RawTable::PushState, keys::HELD_BELOW, Some(held_below))
+    let held_below = if includes_future {
+        u64::MAX
+    } else {
+        queue::queue_state(txn)?.next_number
+    };
+    txn.set_record(
+        RawTable::PushState,
+        keys::HELD_BELOW,
+        Some(keys::to_json(&held_below)),
+    )
 }
 
 /// Lets both queued and future changes to a file supersede its content in the open entry `number`,

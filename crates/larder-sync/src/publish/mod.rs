@@ -17,10 +17,10 @@ mod records;
 mod scan;
 mod wanted_item;
 
-use crate::SyncDeps;
 use crate::folder::OwnFiles;
 use crate::folder::tree::LocalTree;
 use crate::watcher::{ChangedFolders, FolderChanges, FolderWatcher};
+use crate::{Mirror, SyncDeps};
 use content::ChunkFinder;
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
@@ -107,6 +107,8 @@ struct PublishDeps {
     /// The server that `drive` mirrors, or `None` if this is the server, which shows the folder in
     /// place.
     origin: Option<Arc<dyn Origin>>,
+    /// The catalog of `drive`, unless this is the server.
+    mirror: Option<Arc<Mirror>>,
 }
 
 #[derive(Clone, Default)]
@@ -153,6 +155,7 @@ impl Publication {
             drive,
             actor,
             origin,
+            mirror,
             ..
         } = deps;
         let shared = PublishState::new(
@@ -160,6 +163,7 @@ impl Publication {
                 drive,
                 actor,
                 origin: Some(origin.clone()),
+                mirror: Some(mirror),
             },
             settings,
         );
@@ -255,7 +259,11 @@ impl PublishState {
 
         while !self.changes.is_stopped() {
             let outcome = tracing::debug_span!("publish").in_scope(|| {
-                let outcome = self.scan_once(&watcher, &changed_folders);
+                let scan = || self.scan_once(&watcher, &changed_folders);
+                let outcome = match &self.deps.mirror {
+                    Some(mirror) => mirror.run_scan(scan),
+                    None => scan(),
+                };
                 self.record_outcome(&outcome, changed_folders == ChangedFolders::All);
                 outcome
             });

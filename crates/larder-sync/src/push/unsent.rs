@@ -49,15 +49,9 @@ impl Mirror {
         }
 
         let mut held = HeldChanges::default();
-        let mut number = 0;
-        loop {
-            let page = self.held_entries(number)?;
-            let Some(last) = page.last() else {
-                return Ok(Some(held));
-            };
-            number = last.number + 1;
-
-            for step in page.iter().flat_map(|entry| &entry.steps) {
+        for entry in self.held_entries()? {
+            let entry = entry?;
+            for step in &entry.steps {
                 match step {
                     OutboxStep::Content { .. } | OutboxStep::Rename { over: Some(_), .. } => {
                         held.overwritten += 1
@@ -71,20 +65,20 @@ impl Mirror {
                     OutboxStep::Attrs { .. } | OutboxStep::Xattr { .. } => {}
                 }
             }
-            for entry in &page {
-                let is_about_root = entry
-                    .steps
-                    .iter()
-                    .all(|step| step.subject() == Some(NodeId::ROOT));
-                if held.paths.len() < MAX_HELD_PATHS
-                    && !is_about_root
-                    && let Some(path) = self.entry_path(entry)?
-                    && !held.paths.contains(&path)
-                {
-                    held.paths.push(path);
-                }
+
+            let is_about_root = entry
+                .steps
+                .iter()
+                .all(|step| step.subject() == Some(NodeId::ROOT));
+            if held.paths.len() < MAX_HELD_PATHS
+                && !is_about_root
+                && let Some(path) = self.entry_path(&entry)?
+                && !held.paths.contains(&path)
+            {
+                held.paths.push(path);
             }
         }
+        Ok(Some(held))
     }
 }
 

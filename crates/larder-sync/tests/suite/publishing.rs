@@ -134,6 +134,33 @@ fn possibly_unmounted_folder_withdraws_nothing() {
 }
 
 #[test]
+fn changes_that_a_scan_finds_after_a_new_login_are_held() -> larder_core::Result<()> {
+    for deleted in [None, Some("a")] {
+        let temp = tempfile::tempdir().expect("the temporary folder is created");
+        let dir = temp.path().join("footage");
+        let device = Device::new(&Server::new(), &Arc::default());
+        let mirror = &device.deps.mirror;
+        create_dir_with(&dir, &["a", "b", "c"]);
+        assert_eq!(publish(&device, &dir, None), None);
+        mirror.push(&mirror.claim_from(0, 99)?)?;
+        assert_eq!(mirror.queue_state()?.len, 0);
+
+        // After a failed scan, as after a restart, the state of the folder is unknown.
+        assert!(publish(&device, &dir.join("missing"), None).is_some());
+        if let Some(name) = deleted {
+            fs::remove_file(dir.join(name)).expect("the file is deleted");
+        }
+        mirror.set_device("new")?;
+        assert_eq!(publish(&device, &dir, None), None);
+
+        let held = mirror.held_changes()?;
+        assert_eq!(held.map(|held| held.deleted), deleted.map(|_| 1));
+        assert_eq!(mirror.discard_held().is_err(), deleted.is_some());
+    }
+    Ok(())
+}
+
+#[test]
 fn file_already_in_the_project_is_reported_once() {
     let server = Server::new();
     let node = server.create(NodeId::ROOT, "a", NodeKind::File);

@@ -55,6 +55,25 @@ fn hold_survives_a_restart_and_ends_with_the_users_decision() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn renaming_a_held_new_file_does_not_send_it() -> Result<()> {
+    for target in ["free", "photo"] {
+        let server = Server::new();
+        let device = Device::new(&server);
+        device.create_node(ROOT, "photo", Some(0))?;
+        device.settle();
+        device.create_node(ROOT, "encrypted", Some(1))?;
+
+        device.mirror.set_device("new")?;
+        device.rename((ROOT, "encrypted"), (ROOT, target))?;
+        device.mirror.discard_held()?;
+        device.settle();
+        assert_eq!(device.contents(), [1].into());
+        assert_eq!(tree(&device.mirror), tree(&server.catalog));
+    }
+    Ok(())
+}
+
 proptest! {
     #![proptest_config(property_config(256))]
     #[test]
