@@ -1,13 +1,13 @@
 //! Finds the versions of a file that a time can stand for. There are two if a device had saved the
 //! file by that time, but had not uploaded it yet.
 
-use larder_core::{MINUTE_NS, Result, Timestamp};
+use larder_core::{Result, Timestamp};
 use larder_daemon::time::{rfc3339, to_local};
 use larder_rest_proto::{FileType, FileVersion, time};
 use std::fmt;
 
-/// The longest time between the arrivals of two versions that a device uploads together.
-const MAX_REPLAY_GAP_NS: i64 = MINUTE_NS;
+/// The longest time between two versions in one commit, which takes up to a nanosecond per entry.
+const MAX_REPLAY_GAP_NS: i64 = larder_device_proto::MAX_REQUEST_ENTRIES as i64;
 
 /// The number and the times of a version.
 #[derive(Clone, Copy)]
@@ -21,8 +21,8 @@ pub struct VersionTimes {
 }
 
 impl VersionTimes {
-    /// Returns true if the version was replaced as soon as it arrived, as offline versions are. An
-    /// old modification time alone proves nothing, because `mv` and `cp -p` also produce one.
+    /// Returns true if the version was never current on the server. An old modification time alone
+    /// proves nothing, because `mv`, `cp -p` and a slow clock also produce one.
     fn is_replayed(self) -> bool {
         self.until.0.saturating_sub(self.since.0) <= MAX_REPLAY_GAP_NS
     }
@@ -93,6 +93,17 @@ mod tests {
     use super::*;
     use larder_core::HOUR_NS;
     use larder_rest_proto::ChangeAuthor;
+
+    #[test]
+    fn quick_online_saves_with_a_slow_clock_are_not_offline_saves() {
+        let version = VersionTimes {
+            number: 2,
+            modified: Timestamp(0),
+            since: Timestamp(HOUR_NS),
+            until: Timestamp(HOUR_NS + larder_core::SECOND_NS),
+        };
+        assert!(!version.is_replayed());
+    }
 
     #[test]
     fn finds_offline_saves_but_not_old_copies() {

@@ -285,6 +285,20 @@ fn offline_version_is_restored_by_the_time_of_its_save() {
     let past = format!("/dav/home@{evening}/doc");
     let then = world.server().client().ok("GET", &past, &[], b"");
     assert_eq!(then.text(), "morning", "the past never changes");
+
+    let root = device.path("").display().to_string();
+    let restore_root = ["restore", &root, "--at", &evening];
+    let restored = device.env.run(&restore_root, 60).ok();
+    assert!(restored.stderr.contains("reached the server"), "{restored}");
+    assert_eq!(world.get("doc"), b"morning");
+
+    world.disconnect();
+    let offline = device.env.run(&restore_root, 60);
+    assert!(
+        offline.stderr.contains("does not have the version"),
+        "{offline}"
+    );
+    world.reconnect();
     world.shut_down(vec![device]);
 }
 

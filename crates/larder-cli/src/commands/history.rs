@@ -326,7 +326,7 @@ impl PathHistory {
         std::ptr::eq(server, &self.server) && self.store.as_ref().is_some_and(is_mirror)
     }
 
-    /// Tells the user which version of a file the time `at` stands for. Returns the version's
+    /// Tells the user which state of the path the time `at` stands for. Returns the version's
     /// number if a device saved it offline, because the server only finds versions by the time of
     /// their arrival.
     fn choose_version(
@@ -335,10 +335,11 @@ impl PathHistory {
         api_path: &str,
         at: Timestamp,
     ) -> Result<Option<u64>> {
-        if self.path.trim_matches('/').is_empty() {
-            return Ok(None);
-        }
-        let versions = existing(self.versions(server, api_path))?.unwrap_or_default();
+        let versions: Vec<FileVersion> = if self.path.trim_matches('/').is_empty() {
+            Vec::new()
+        } else {
+            existing(self.versions(server, api_path))?.unwrap_or_default()
+        };
         let VersionsAt {
             arrived,
             late,
@@ -347,8 +348,8 @@ impl PathHistory {
 
         if self.is_fallback(server) {
             // A device records no versions for the changes of others, so newer content can appear
-            // to have been there all along.
-            if arrived.is_some_and(|arrived| arrived.modified > at) {
+            // to have been there all along. A folder has no such version to check.
+            if arrived.is_none_or(|arrived| arrived.modified > at) {
                 let error = Error::not_found("this device does not have the version of that time");
                 return Err(error.with_hint("try again when the server is reachable"));
             }
@@ -360,8 +361,12 @@ impl PathHistory {
         } else {
             (arrived, late)
         };
-        if let Some(chosen) = chosen {
-            eprintln!("larder: using {chosen}");
+        match chosen {
+            Some(chosen) if is_replayed => {
+                eprintln!("larder: using {chosen}, by the clock of the device that saved it");
+            }
+            Some(chosen) => eprintln!("larder: using {chosen}"),
+            None => eprintln!("larder: using what had reached the server by that time"),
         }
         if let Some(other) = other {
             eprintln!("larder: that time also matches {other}: select it with --version");
