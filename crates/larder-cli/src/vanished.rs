@@ -11,18 +11,68 @@ use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::StatusResponse;
 use larder_daemon::remote::credentials::RegisteredServer;
 use larder_daemon::remote::project_url::{ProjectUrl, devices_folder};
+use serde::Serialize;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Tells the user how to get the files of each vanished project, and returns the number of unsent
-/// changes in those projects. `stores` are the drives that the command's argument `path` selects.
-pub fn report(context: &CliContext, path: Option<&Path>, stores: &[StoreSettings]) -> u64 {
+/// A project that only this device still has files of.
+#[derive(Serialize)]
+pub struct VanishedProject {
+    name: String,
+    /// The data directory to pass to `larder export`.
+    data: String,
+    /// The number of unsent changes, or `None` if the data directory cannot be opened.
+    pub changes: Option<u64>,
+}
+
+impl VanishedProject {
+    /// Returns true unless all changes are known to have been sent.
+    pub fn may_have_unsent_work(&self) -> bool {
+        self.changes != Some(0)
+    }
+}
+
+/// Returns the vanished projects, and tells the user how to get their files. `stores` are the
+/// drives that the command's argument `path` selects.
+pub fn report(
+    context: &CliContext,
+    path: Option<&Path>,
+    stores: &[StoreSettings],
+) -> Vec<VanishedProject> {
+    let mut projects = Vec::new();
+    for (name, data) in find(context, path, stores) {
+        let changes = unsent_changes(context, data.clone());
+        let unsent = match changes {
+            Some(changes) => count(changes, "unsent change"),
+            None => "any unsent changes".to_owned(),
+        };
+        let data = data.display().to_string();
+        let message = format!(
+            "project {name} is no longer available on the server, but its cached files and \
+             {unsent} are kept: get them with `larder export {data} FOLDER`, then delete {data}"
+        );
+        eprintln!("larder: {}", escape::line(&message));
+        projects.push(VanishedProject {
+            name,
+            data,
+            changes,
+        });
+    }
+    projects
+}
+
+/// Returns the name and the data directory of each vanished project, without opening any.
+pub fn find(
+    context: &CliContext,
+    path: Option<&Path>,
+    stores: &[StoreSettings],
+) -> Vec<(String, PathBuf)> {
     let is_about_one_project = match path {
         Some(path) => target::projects_in(path).unwrap_or_default().is_empty(),
         None => context.options.data.is_some(),
     };
     if is_about_one_project {
-        return 0;
+        return Vec::new();
     }
 
     let parents = stores.iter().filter_map(|store| store.data.parent());
@@ -33,7 +83,7 @@ pub fn report(context: &CliContext, path: Option<&Path>, stores: &[StoreSettings
     }
 
     let mounted = target::mounted().unwrap_or_default();
-    let mut total_changes = 0;
+    let mut found = Vec::new();
     for folder in folders {
         let Some(known) = KnownProjects::load(&folder) else {
             continue;
@@ -43,23 +93,12 @@ pub fn report(context: &CliContext, path: Option<&Path>, stores: &[StoreSettings
                 continue;
             };
             // A project that is still mounted reports this itself.
-            if mounted.iter().any(|(other, _)| *other == data) {
-                continue;
+            if mounted.iter().all(|(other, _)| *other != data) {
+                found.push((project.name, data));
             }
-
-            let changes = unsent_changes(context, data.clone()).unwrap_or(0);
-            total_changes += changes;
-            let data = data.display();
-            let message = format!(
-                "project {} is no longer available on the server, but its cached files and {} are \
-                 kept: get them with `larder export {data} FOLDER`, then delete {data}",
-                project.name,
-                count(changes, "unsent change")
-            );
-            eprintln!("larder: {}", escape::line(&message));
         }
     }
-    total_changes
+    found
 }
 
 /// Returns the number of unsent changes in the unmounted mirror `data`, if it can be opened.

@@ -233,6 +233,8 @@ fn work_in_a_vanished_project_is_reported_and_can_be_exported() {
     assert!(eventually(|| run(&["status", &dir])
         .stdout
         .contains("out of the mount")));
+    let line = run(&["status", "--line", &format!("{dir}/photos")]).ok();
+    assert!(line.stdout.contains("1 unavailable project"), "{line}");
     mounted.stop();
 
     let mounted = team.mount();
@@ -241,6 +243,14 @@ fn work_in_a_vanished_project_is_reported_and_can_be_exported() {
         pushed.code() == 1 && !pushed.stdout.contains("All changes sent"),
         "{pushed}"
     );
+    for command in [&["push", "--wait"][..], &["status"]] {
+        let output = run(&[command, &[&dir, "--json"]].concat());
+        let last_line = output.stdout.lines().last().expect("there is output");
+        let json: serde_json::Value = serde_json::from_str(last_line).expect("the line is JSON");
+        assert_eq!(json["vanished"][0]["name"], "photos", "{output}");
+        assert_eq!(output.code(), 1, "{output}");
+    }
+
     let advice = run(&["status", &dir]).stderr;
     assert!(advice.contains("project photos"), "{advice}");
     let data = advice.split_whitespace().last().expect("there is a path");

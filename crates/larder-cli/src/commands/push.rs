@@ -55,8 +55,11 @@ impl PushArgs {
         let started = tick();
         let mut combined = PushResponse::default();
         let stores: Vec<StoreSettings> = drives.iter().map(|(store, _)| store.clone()).collect();
-        let stranded_changes = vanished::report(context, self.path.as_deref(), &stores);
-        combined.unsent.changes = stranded_changes;
+        let vanished = vanished::report(context, self.path.as_deref(), &stores);
+        combined.unsent.changes = vanished.iter().filter_map(|project| project.changes).sum();
+        combined.unsent.project_gone = vanished
+            .iter()
+            .any(|project| project.may_have_unsent_work());
 
         let mounts = target::mounted().unwrap_or_default();
         let has_several = drives.len() > 1;
@@ -92,14 +95,17 @@ impl PushArgs {
             Ok(())
         })?;
 
-        context.show(&json!(combined), |response: PushResponse| {
+        let mut output = json!(combined);
+        if !vanished.is_empty() {
+            output["vanished"] = json!(vanished);
+        }
+        context.show(&output, |response: PushResponse| {
             format_response(&response, context.options.verbose)
         })?;
 
         // Waiting for open files would not help, because a database or a log stays open for days.
         let has_skipped_files = self.wait && !combined.unsent.being_written.is_empty();
-        let needs_user =
-            combined.held.is_some() || combined.unsent.project_gone || stranded_changes > 0;
+        let needs_user = combined.held.is_some() || combined.unsent.project_gone;
         Ok(if needs_user || has_skipped_files {
             ExitCode::FAILURE
         } else {
@@ -264,8 +270,8 @@ pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
     if *project_gone {
         fields.add(
             "Problem",
-            "a mounted project is no longer available on the server: copy its cached and unsent \
-             files out of the mount",
+            "a project is no longer available on the server: copy its cached and unsent files \
+             out of the mount, or export them if it is not mounted",
         );
     }
     let open_files = being_written

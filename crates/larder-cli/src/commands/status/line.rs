@@ -6,9 +6,15 @@ use larder_daemon::control::status::StatusResponse;
 use larder_policy::{NetworkMode, TransferState};
 
 /// Summarizes the combined activity of the drives, such as `↓ 2.1 MiB/s 37 % · ↑ 3 waiting`, or `✓`
-/// when idle. `dead_mounts` is the number of mounts whose process has died.
-pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
+/// when idle. `dead_mounts` is the number of mounts whose process has died, and `vanished` the
+/// number of unmounted projects that the server no longer has.
+pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize, vanished: usize) -> String {
     let mut parts = Vec::new();
+    let queues = statuses.iter().flat_map(|status| &status.unsent);
+    let gone = vanished + queues.filter(|queue| queue.project_gone).count();
+    if gone > 0 {
+        parts.push(count(gone as u64, "unavailable project"));
+    }
     if dead_mounts > 0 {
         parts.push(count(dead_mounts as u64, "dead mount"));
     }
@@ -97,7 +103,7 @@ mod tests {
         let decoded = statuses
             .iter()
             .map(|status| serde_json::from_value(status.clone()).expect("the status is valid"));
-        summarize(&decoded.collect::<Vec<StatusResponse>>(), dead_mounts)
+        summarize(&decoded.collect::<Vec<StatusResponse>>(), dead_mounts, 0)
     }
 
     #[test]

@@ -48,8 +48,9 @@ pub struct StatusArgs {
 }
 
 impl StatusArgs {
-    /// Prints the status, once or every second. Exits with status 1 for a dead mount or a damaged
-    /// backup, except with `--line`, because status bars hide failing commands.
+    /// Prints the status, once or every second. Exits with status 1 for a dead mount, a damaged
+    /// backup or unsent work in a vanished project, except with `--line`, because status bars hide
+    /// failing commands.
     ///
     /// # Errors
     /// `Unavailable` with `--watch` or `--line` if no process has the drive open; errors from the
@@ -67,11 +68,10 @@ impl StatusArgs {
         }
 
         let (stores, request) = self.drives(context)?;
-        vanished::report(context, self.path.as_deref(), &stores);
+        let vanished = vanished::report(context, self.path.as_deref(), &stores);
         if stores.is_empty() {
-            return print_servers(context);
-        }
-        if self.watch {
+            print_servers(context)?;
+        } else if self.watch {
             // Drives that are not being served cannot change, so skip them.
             let is_served = |store: &&StoreSettings| client::is_running(store).unwrap_or(true);
             let running: Vec<StoreSettings> = stores.iter().filter(is_served).cloned().collect();
@@ -80,7 +80,9 @@ impl StatusArgs {
             return Ok(ExitCode::SUCCESS);
         }
 
-        let mut is_healthy = true;
+        let mut is_healthy = !vanished
+            .iter()
+            .any(|project| project.may_have_unsent_work());
         let mut separator = "";
         target::for_each_drive(stores, |store| {
             let status = FormattedStatus::request(context, &store, &request)?;
@@ -92,6 +94,10 @@ impl StatusArgs {
             }
             Ok(())
         })?;
+        if context.options.json && !vanished.is_empty() {
+            output::print(&format!("{}\n", json!({ "vanished": vanished })));
+        }
+
         Ok(if is_healthy {
             ExitCode::SUCCESS
         } else {
@@ -205,7 +211,7 @@ fn other_drives_hint(store: &StoreSettings, response: &Value) -> String {
 }
 
 /// Prints the status of known servers, for a machine with no drive and no mounts.
-fn print_servers(context: &CliContext) -> Result<ExitCode> {
+fn print_servers(context: &CliContext) -> Result<()> {
     let servers = servers::all(context);
     // Only root can read the service's data directory.
     if servers.is_empty()
@@ -228,7 +234,7 @@ fn print_servers(context: &CliContext) -> Result<ExitCode> {
         texts.join("\n").trim_end(),
         &json!({ "running": false, "servers": servers }),
     );
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// If `store` is the system service's drive, checks that the service has not failed.
@@ -356,7 +362,8 @@ fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
             },
         }
     }
-    let text = line::summarize(&statuses, dead);
+    let vanished = vanished::find(context, path, &stores).len();
+    let text = line::summarize(&statuses, dead, vanished);
     context.print(&text, &json!({ "text": text }));
     Ok(ExitCode::SUCCESS)
 }
