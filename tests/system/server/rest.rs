@@ -280,9 +280,17 @@ fn granting_and_revoking_access_works_locally_and_remotely() {
         run_json(&mut env.command(&[arguments, &["--json", "--server", &url]].concat()))
     };
     let assert_same_list = |list: &[&str]| {
-        let lists = [run_local(list), run_remote(list)].map(without_last_used);
-        assert_eq!(lists[0], lists[1], "{list:?}");
-        lists[0].to_string()
+        let [mut local, remote] = [run_local(list), run_remote(list)].map(without_last_used);
+        // A device lists share links without the password, so it must not get their secrets.
+        if list[0] == "share" {
+            for share in local.as_array_mut().expect("there is a list") {
+                let secret = share["link"].take();
+                assert!(secret.is_string(), "{share}");
+            }
+        }
+
+        assert_eq!(local, remote, "{list:?}");
+        local.to_string()
     };
     // The remote command removes what the local command created, and vice versa.
     let remove = |ids: [&str; 2], command: &[&str], list: &[&str]| {
