@@ -252,7 +252,7 @@ fn apply_name(
 
     let is_dirty = dirty::is_node_dirty(txn, id)?;
     if is_dirty {
-        if has_pending_name(txn, id)? {
+        if keeps_local_name(txn, &updated)? {
             return queue::request_reconcile(txn);
         }
         move_dirty_node(txn, &updated, (parent, name.clone()))?;
@@ -289,11 +289,14 @@ fn apply_name_removal(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId)
     drop_name(txn, parent, name, id)
 }
 
-/// Returns true if local changes refer to a folder's current name. The folder keeps that name until
-/// the server has acknowledged them, because with two names it could be moved into itself.
-fn has_pending_name(txn: &mut Txn<'_>, id: NodeId) -> Result<bool> {
+/// Returns true if a node that the server has moved keeps its local name until its changes are
+/// acknowledged, because they refer to that name. With both names, a folder could be moved into
+/// itself, and a file would look like two files of which one can safely be deleted.
+fn keeps_local_name(txn: &mut Txn<'_>, remote: &Node) -> Result<bool> {
+    let id = remote.id;
     let node = txn.node(id)?;
-    if !node.is_folder() {
+    let has_hard_links = !node.is_folder() && node.nlink.max(remote.nlink) > 1;
+    if has_hard_links {
         return Ok(false);
     }
     let Some(name) = &node.name else {

@@ -293,3 +293,21 @@ fn file_can_take_its_former_name_back_from_an_unsent_file() {
     );
     assert_eq!(tree(&device.mirror), server_tree);
 }
+
+#[test]
+fn file_that_both_sides_moved_does_not_appear_twice() -> larder_core::Result<()> {
+    let server = Server::new();
+    server.create(ROOT, "file", NodeKind::File);
+    let [one, two] = [Device::new(&server), Device::new(&server)];
+    for (device, to) in [(&one, "one"), (&two, "two")] {
+        tree(&device.mirror);
+        device.rename((ROOT, "file"), (ROOT, to))?;
+    }
+    one.settle();
+
+    follow(&two.mirror);
+    assert_eq!(Vec::from_iter(tree(&two.mirror).into_keys()), ["/two"]);
+    two.settle();
+    assert_eq!(Vec::from_iter(tree(&two.mirror).into_keys()), ["/one"]);
+    Ok(())
+}
