@@ -224,18 +224,16 @@ fn apply_entries(
         rest = remaining;
     }
 
-    // Read the cursor before calling `wait_durable`. A cursor read afterward could include commits
-    // that others made in the meantime, which may not be durable yet.
+    // The cursor must cover the described state, and must itself be durable, so the order matters.
+    let changes = touched.changes(drive)?;
     let cursor = Some(service.encode_cursor(&drive.catalog().latest_cursor()?)?);
-    if applied > 0 {
-        drive.commits().wait_durable()?;
-    }
+    drive.commits().wait_durable()?;
 
     let rejected = rejected.map(Rejection::into_wire);
     Ok(WirePushResponse {
         done: applied,
         rejected,
-        changes: touched.changes(drive)?,
+        changes,
         cursor,
     })
 }

@@ -2,8 +2,8 @@
 //!
 //! The feed cursor does not always reveal this. After a server restart, the device can push changes
 //! before it reads the feed again. If the server is then restored, the device's cursor may predate
-//! the backup and still be valid, although the pushed changes are lost. The feed position after the
-//! newest acknowledged changes is therefore recorded too, until the feed has been read up to that
+//! the backup and still be valid, although the pushed changes are lost. The feed position of the
+//! newest response to a push is therefore recorded too, until the feed has been read up to that
 //! point.
 
 use super::catalog::Mirror;
@@ -108,8 +108,8 @@ impl Mirror {
         Ok(false)
     }
 
-    /// Returns the operation that records `cursor`, the position after changes that the server has
-    /// just acknowledged.
+    /// Returns the operation that records `cursor`, the position in the response to a push, unless
+    /// that position is recorded already.
     ///
     /// Returns `None` if the server rejects the previously recorded position. That position is then
     /// kept, so that the next call to [`Mirror::follow`] can handle the cause.
@@ -118,6 +118,9 @@ impl Mirror {
     /// `Unavailable` if the server does not respond, or any error from the index.
     pub(super) fn acknowledge(&self, cursor: &Cursor) -> Result<Option<Op>> {
         if let Some(acknowledged) = self.acknowledged_cursor()? {
+            if acknowledged == *cursor {
+                return Ok(None);
+            }
             match self.check_acknowledged(&acknowledged, cursor) {
                 Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
                 // The changes were applied, so returning an error would make the device resend them

@@ -418,7 +418,8 @@ impl Mirror {
             if has_server_restarted {
                 self.check_recovered()?;
             }
-            if applied > 0 {
+            // Even a rejection brings state into the mirror that a restore could take back.
+            if applied > 0 || cursor != self.cursor()? {
                 acknowledged = self.acknowledge(&cursor)?;
             }
         }

@@ -3,8 +3,9 @@
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, name, tree};
-use larder_core::OpId;
+use larder_core::{ErrorCode, NodeKind, OpId};
 use larder_store::Catalog;
+use larder_store::catalog::CatalogFeed;
 use larder_testkit::Server;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -144,4 +145,21 @@ fn entries_coalesce_again_after_a_rejection() {
         Some(&manifest_root(4))
     );
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
+}
+
+#[test]
+fn device_notices_that_the_state_from_a_rejection_was_lost() -> larder_core::Result<()> {
+    let server = Server::new();
+    let device = Device::new(&server);
+    device.create_node(ROOT, "file", Some(1))?;
+    server.create(ROOT, "file", NodeKind::File);
+
+    *server.lost_cursor.lock() = Some(server.catalog.latest_cursor()?);
+    let pushed = device.mirror.push(&device.mirror.claim_from(0, 1)?)?;
+    assert_eq!(pushed.applied, 0);
+
+    server.create(ROOT, "after the restore", NodeKind::File);
+    let error = device.mirror.follow(99).expect_err("the state is lost");
+    assert_eq!(error.code(), ErrorCode::ServerRestored);
+    Ok(())
 }
