@@ -6,7 +6,7 @@
 
 use super::local;
 use crate::outbox::MirrorStore;
-use larder_core::{MINUTE_NS, NodeId, Result, Timestamp};
+use larder_core::{MINUTE_NS, Node, NodeId, Result, Timestamp};
 use larder_policy::conflict::Side;
 use larder_store::catalog::{Location, OutboxStep, PAGE_SIZE, entries, paginate};
 use std::collections::{BTreeMap, HashSet, VecDeque};
@@ -35,19 +35,10 @@ pub(super) fn restore_steps(
     };
     let descendants = descendants(store, folder, deleter)?;
 
-    // Go back from the folder's last local change to the start of the run of deletions.
-    let mut times: Vec<_> = descendants
-        .iter()
-        .filter_map(|found| found.deleted_at)
-        .collect();
-    times.sort_unstable();
-    let mut start = top.ctime;
-    for at in times.into_iter().rev() {
-        if start.0.saturating_sub(at.0) > SAME_DELETION_NS {
-            break;
-        }
-        start = start.min(at);
-    }
+    let start = match deleter {
+        Side::Local => deletion_start(&top, &descendants),
+        Side::Remote => move_time(store, &top)?,
+    };
 
     let mut restored = HashSet::from([folder]);
     let mut steps = Vec::new();
@@ -63,6 +54,38 @@ pub(super) fn restore_steps(
         }
     }
     Ok(steps)
+}
+
+/// Returns the start of the run of deletions that ended with the deletion of `top`.
+fn deletion_start(top: &Node, descendants: &[Descendant]) -> Timestamp {
+    let mut times: Vec<_> = descendants
+        .iter()
+        .filter_map(|found| found.deleted_at)
+        .collect();
+    times.sort_unstable();
+
+    let mut start = top.ctime;
+    for at in times.into_iter().rev() {
+        if start.0.saturating_sub(at.0) > SAME_DELETION_NS {
+            break;
+        }
+        start = start.min(at);
+    }
+    start
+}
+
+/// Returns when this device gave `folder` its name.
+fn move_time(store: &MirrorStore, folder: &Node) -> Result<Timestamp> {
+    let catalog = store.catalog();
+    let at = local::location_of(catalog, folder)?;
+    let mut time = folder.ctime;
+    for arrival in paginate(|last| catalog.arrivals(&at, last, PAGE_SIZE)) {
+        let arrival = arrival?;
+        if arrival.node == folder.id {
+            time = arrival.at;
+        }
+    }
+    Ok(time)
 }
 
 /// Returns the last node of each name below `top`, if it is present or `deleter` has deleted it.

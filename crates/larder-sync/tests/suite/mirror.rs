@@ -35,6 +35,7 @@ use larder_store::{Catalog, CatalogChange, Commit, Committed, Durability, KvCata
 use larder_sync::{Mirror, SyncDeps, outbox};
 use larder_testkit::Server;
 use parking_lot::Mutex;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,6 +49,11 @@ fn name(text: &str) -> Name {
 /// The next session number. Each time a mirror is opened, it starts a new session.
 static NEXT_SESSION: AtomicU64 = AtomicU64::new(1);
 
+thread_local! {
+    /// The time at which mirrors store the state of their server.
+    static NOW: Cell<Timestamp> = const { Cell::new(Timestamp(1)) };
+}
+
 fn new_mirror(server: &Arc<Server>) -> Mirror {
     open_mirror(MemoryKv::default(), server).0
 }
@@ -56,7 +62,7 @@ fn new_mirror(server: &Arc<Server>) -> Mirror {
 fn open_mirror(kv: impl Kv + 'static, server: &Arc<Server>) -> (Mirror, Arc<KvCatalog>) {
     let store = Arc::new(KvCatalog::open(kv, Timestamp(1), (7, 7)).expect("the catalog opens"));
     let session = NEXT_SESSION.fetch_add(1, Ordering::Relaxed);
-    let mirror = Mirror::open(store.clone(), server.clone(), || Timestamp(1), session);
+    let mirror = Mirror::open(store.clone(), server.clone(), || NOW.get(), session);
     (mirror.expect("the mirror opens"), store)
 }
 

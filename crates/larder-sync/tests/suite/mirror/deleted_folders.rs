@@ -111,7 +111,7 @@ fn check(change: impl Fn(&World), paths: &[&str]) {
             change(&world);
             delete(&world);
             if follows {
-                follow(&world.device.mirror);
+                world.device.follow();
             }
             world.expect(paths, None);
         }
@@ -311,5 +311,24 @@ fn deleted_file_that_is_moved_into_a_purged_folder_survives() -> larder_core::Re
         &["/Old", "/Old/Taxes", "/Old/Taxes/photo", "/Old/junk"],
         None,
     );
+    Ok(())
+}
+
+#[test]
+fn moved_folder_keeps_exactly_the_files_that_it_had_during_the_move() -> larder_core::Result<()> {
+    let world = World::new();
+    world.server.remove(world.taxes, "1");
+    world.device.follow();
+    world.move_out(world.old, "Taxes");
+
+    world.server.remove(world.taxes, "2");
+    world.server.remove(ROOT, "Old");
+    world.device.follow();
+    world
+        .device
+        .clock
+        .fetch_add(larder_core::HOUR_NS, Ordering::Relaxed);
+    world.device.create_node(world.taxes, "3", Some(1))?;
+    world.expect(&["/Taxes", "/Taxes/2", "/Taxes/3"], None);
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! An in-process test device, with its mirror and the actions that its user can take.
 
-use super::{follow, name, open_mirror, tree};
+use super::{NOW, follow, name, open_mirror, tree};
 use larder_core::{
     ChunkId, Extent, ManifestRoot, NodeContent, NodeId, NodeKind, QueuedEntry, Result, Timestamp,
 };
@@ -66,6 +66,14 @@ impl Device {
             policy: ConflictPolicy::KeepBoth,
             clock,
         }
+    }
+
+    /// Applies the change feed at the time of the device's clock.
+    pub fn follow(&self) {
+        let now = Timestamp(self.clock.fetch_add(1, Ordering::Relaxed));
+        let before = NOW.replace(now);
+        follow(&self.mirror);
+        NOW.set(before);
     }
 
     /// Commits an operation.
