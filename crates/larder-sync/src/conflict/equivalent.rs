@@ -4,7 +4,7 @@
 use super::local;
 use super::server_state::ServerState;
 use crate::outbox::MirrorStore;
-use larder_core::{DAY_NS, Node, NodeId, NodeWithXattrs, QueuedEntry, Result, existing};
+use larder_core::{Attrs, DAY_NS, Node, NodeId, NodeWithXattrs, QueuedEntry, Result, existing};
 use larder_store::catalog::{Location, OutboxStep, PAGE_SIZE, entries, paginate};
 
 /// A file counts as new if it was last changed within this time (one day) of its creation.
@@ -104,16 +104,17 @@ pub(super) fn is_same_file(
 /// file has any other local changes. The renamed file must be new and have no other hard links,
 /// because share links and favorites refer to a file by id, and hard links must keep referring to
 /// the same file.
+///
+/// A link counts as a rename if the old name has been removed since. Git stores objects that way.
 pub(super) fn is_rename_onto_identical(
     store: &MirrorStore,
     renamed: &OutboxStep,
     remote: &ServerState,
 ) -> Result<bool> {
-    let OutboxStep::Rename {
-        node: id, to, over, ..
-    } = renamed
-    else {
-        return Ok(false);
+    let (id, to, over) = match renamed {
+        OutboxStep::Rename { node, to, over, .. } => (node, to, over),
+        OutboxStep::Link { node, at } => (node, at, &None),
+        _ => return Ok(false),
     };
     let Some(file) = remote.node(*id) else {
         return Ok(false);
@@ -129,12 +130,27 @@ pub(super) fn is_rename_onto_identical(
     // file.
     let replaces_server_file = matches!(over, Some((replaced, _)) if *replaced == server_id);
     let allowed_steps = if replaces_server_file { 1 } else { 0 };
-    let is_new_file = local::local_node(store.catalog(), *id)?.is_some_and(|file| is_new(&file));
+    let is_new_file = local::local_node(store.catalog(), *id)?
+        .is_some_and(|file| file.nlink == 1 && is_new(&file));
     if !is_new_file || store.pending_step_count(server_id)? > allowed_steps {
         return Ok(false);
     }
 
-    let is_other_change = |step: &OutboxStep| step != renamed && step.touched().nodes.contains(id);
+    let is_other_change = |step: &OutboxStep| match step {
+        OutboxStep::Unlink { at, .. } if at != to => false,
+        // Git touches an object instead of storing it again.
+        OutboxStep::Attrs {
+            attrs:
+                Attrs {
+                    mode: None,
+                    uid: None,
+                    gid: None,
+                    ..
+                },
+            ..
+        } => false,
+        step => step != renamed && step.touched().nodes.contains(id),
+    };
     let is_changed = is_any_queued(store, TouchedItem::Node(*id), None, is_other_change)?;
     Ok(!is_changed)
 }

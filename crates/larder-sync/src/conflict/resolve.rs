@@ -445,6 +445,8 @@ impl Mirror {
             {
                 replacement.steps.push(step);
             }
+            OutboxStep::Link { .. }
+                if equivalent::is_rename_onto_identical(&self.store, &step, remote)? => {}
             OutboxStep::Link { node, at }
                 if remote.exists(node) && remote.lookup(&at) != Some(node) =>
             {

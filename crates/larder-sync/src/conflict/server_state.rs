@@ -18,7 +18,6 @@ pub(super) struct ServerState {
     pub(super) names: HashMap<Location, Option<NodeId>>,
     pub(super) nodes: HashMap<NodeId, Option<Node>>,
     pub(super) folders: HashMap<NodeId, NodeWithXattrs>,
-    /// The extended attributes of the nodes that arrived in a `RemoteChange::Name`.
     xattrs: HashMap<NodeId, Xattrs>,
 }
 
@@ -42,6 +41,7 @@ impl ServerState {
                 RemoteChange::Node(described) => {
                     let node = &described.node;
                     remote.nodes.insert(node.id, Some(node.clone()));
+                    remote.xattrs.insert(node.id, described.xattrs.clone());
                 }
                 RemoteChange::Gone(id) => {
                     remote.nodes.insert(*id, None);
@@ -72,8 +72,7 @@ impl ServerState {
         self.names.get(location).copied().flatten()
     }
 
-    /// Returns the extended attributes of the server's node, which are empty unless the node
-    /// arrived in a `RemoteChange::Name`.
+    /// Returns the extended attributes of the server's node.
     pub(super) fn xattrs_of(&self, id: NodeId) -> &[(Vec<u8>, Vec<u8>)] {
         self.xattrs.get(&id).map(Vec::as_slice).unwrap_or_default()
     }

@@ -223,3 +223,27 @@ fn identical_symlinks_with_the_same_name_merge() {
     );
     assert_eq!(tree(&devices[1].mirror), tree(&server.catalog));
 }
+
+#[test]
+fn identical_files_that_are_linked_into_place_merge() -> Result<()> {
+    for (contents, conflicts) in [([1, 1], 0), ([1, 2], 1)] {
+        let server = Server::new();
+        let devices = [Device::new(&server), Device::new(&server)];
+        for (device, content) in devices.iter().zip(contents) {
+            let parent = device.create_node(ROOT, "ab", None)?;
+            let node = device.create_node(parent, "tmp_obj", Some(content))?;
+            device.run(Op::Link {
+                node,
+                parent,
+                name: name("cdef"),
+            })?;
+            device.remove(parent, "tmp_obj")?;
+        }
+
+        devices.iter().for_each(Device::settle);
+        assert_eq!(tree(&server.catalog).len(), 2 + conflicts);
+        assert_eq!(tree(&devices[1].mirror), tree(&server.catalog));
+        assert_eq!(devices[1].mirror.conflicts()?.len(), conflicts);
+    }
+    Ok(())
+}
