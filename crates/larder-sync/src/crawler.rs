@@ -14,6 +14,7 @@ use larder_store::workers::WaitQueue;
 use parking_lot::Mutex;
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Crawls the folders of a project on a dedicated thread until stopped.
 pub(crate) struct NamespaceCrawler {
@@ -119,6 +120,9 @@ impl CrawlTask {
     /// Waits until a folder is queued. Returns false once the crawler is stopped.
     fn wait_for_work(&self) -> bool {
         let mut state = self.state.lock();
+        if state.is_idle() {
+            self.mirror.is_crawled.store(true, Ordering::Release);
+        }
         self.changed
             .wait_while(&mut state, |state| state.is_idle() && !state.stopped);
         !state.stopped
@@ -208,7 +212,6 @@ mod tests {
     use larder_store::KvCatalog;
     use larder_store::memory::MemoryKv;
     use larder_testkit::Server;
-    use std::sync::atomic::Ordering;
 
     fn new_task(server: &Arc<Server>) -> CrawlTask {
         let catalog =

@@ -66,11 +66,24 @@ impl ConflictResponse {
 ///
 /// # Errors
 /// `Invalid` if the drive is not a mirror, `NotFound` if `path` does not exist, and index errors.
+/// `Unavailable` if no conflict is known, but some folders could not be checked.
 pub fn list(opened: &OpenDrive, path: &DrivePath) -> Result<Vec<ConflictResponse>> {
-    require_session(opened)?;
+    let session = require_session(opened)?;
     // Fail on a mistyped path, which would otherwise misleadingly report no conflicts.
-    opened.drive.resolve(path)?;
+    let node = opened.drive.resolve(path)?;
+
+    // A conflict arrives with its copy, which a new device may not have listed yet.
+    let folder = if node.is_folder() {
+        node.id
+    } else {
+        node.parent
+    };
+    let loaded = session.load_tree(folder);
     let conflicts = larder_sync::conflict::conflicts_below(&opened.drive, path)?;
+    if conflicts.is_empty() {
+        loaded.map_err(|error| error.context("cannot check all folders for conflicts"))?;
+    }
+
     Ok(conflicts
         .iter()
         .map(|paths| ConflictResponse::from_paths(paths, None))

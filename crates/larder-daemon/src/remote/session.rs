@@ -8,7 +8,7 @@ use super::shared_settings::SharedSettings;
 use crate::remote::meter::BandwidthMeter;
 use crate::{actor, random};
 use larder_client::{CallCounts, CountedOrigin, HttpOrigin, PeerSocket, PeersStatus};
-use larder_core::{Error, Result, Timestamp};
+use larder_core::{Error, NodeId, Result, Timestamp};
 use larder_device_proto::{Origin, RulesRecord};
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{
@@ -276,6 +276,11 @@ impl RemoteSession {
     /// Returns true if files can be changed on this device.
     pub fn is_writable(&self) -> bool {
         self.mirror.is_writable()
+    }
+
+    /// See [`Mirror::load_tree`].
+    pub(crate) fn load_tree(&self, top: NodeId) -> Result<()> {
+        self.mirror.load_tree(top)
     }
 
     /// See [`Mirror::is_project_gone`].

@@ -75,6 +75,8 @@ pub struct Mirror {
     pub(crate) is_recovering: AtomicBool,
     /// See [`Mirror::is_project_gone`].
     pub(super) is_project_gone: AtomicBool,
+    /// Set once the crawler has listed all folders.
+    pub(crate) is_crawled: AtomicBool,
     /// Serializes storing the server's state.
     pub(super) store_lock: Mutex<()>,
     ids: Option<IdAllocator>,
@@ -115,6 +117,7 @@ impl Mirror {
             recovered_total: AtomicU64::new(0),
             is_recovering: AtomicBool::new(false),
             is_project_gone: AtomicBool::new(false),
+            is_crawled: AtomicBool::new(false),
             store_lock: Mutex::new(()),
             ids: None,
             session_id,

@@ -9,8 +9,11 @@
 use super::catalog::Mirror;
 use super::update::ServerUpdate;
 use crate::outbox::KnownEntries;
-use larder_core::{NodeId, Result, existing};
+use larder_core::{NodeId, Result, existing, stop};
 use larder_device_proto::{FolderPage, RemoteChange};
+use larder_store::catalog::{DirEntry, entries};
+use std::collections::HashSet;
+use std::sync::atomic::Ordering;
 
 impl Mirror {
     /// Returns true if `id` is a folder in the mirror whose listing has to be fetched from the
@@ -40,6 +43,31 @@ impl Mirror {
             self.store_first_page(folder, page)?;
         }
         Ok(tree.done)
+    }
+
+    /// Loads the folder `top` and its descendants, unless the first crawl has done so already.
+    ///
+    /// # Errors
+    /// `Unavailable` if a folder is unknown and the server is unreachable, or any index error.
+    pub fn load_tree(&self, top: NodeId) -> Result<()> {
+        let mut folders = vec![top];
+        // While a mirror receives changes one by one, folders may form a cycle.
+        let mut seen = HashSet::from([top]);
+        while !self.is_crawled.load(Ordering::Acquire)
+            && let Some(folder) = folders.pop()
+        {
+            stop::check()?;
+            for entry in entries(self, folder) {
+                let Some(DirEntry { node, .. }) = existing(entry)? else {
+                    break;
+                };
+                if node.is_folder() && !seen.contains(&node.id) {
+                    seen.insert(node.id);
+                    folders.push(node.id);
+                }
+            }
+        }
+        Ok(())
     }
 
     fn store_first_page(&self, folder: NodeId, page: FolderPage) -> Result<()> {

@@ -10,6 +10,7 @@ use larder_store::catalog::{Attrs, RawTable};
 use larder_store::{Catalog, Op};
 use larder_testkit::Server;
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 #[test]
 fn conflicts_are_listed_while_both_sides_exist() {
@@ -235,4 +236,22 @@ fn other_devices_do_not_learn_the_name_of_a_project() {
         .expect("the conflict is recorded");
     assert_eq!(listed(&one), [named]);
     assert_eq!(listed(&two), [moved_to(SplitProject::Hidden)]);
+}
+
+#[test]
+fn new_device_finds_conflicts_before_its_first_crawl() -> larder_core::Result<()> {
+    let server = Server::new();
+    let [one, two, new] = [(); 3].map(|()| Device::new(&server));
+    for (device, content) in [(&one, 1), (&two, 2)] {
+        let folder = device.create_node(ROOT, "folder", None)?;
+        device.create_node(folder, "file", Some(content))?;
+        device.settle();
+    }
+
+    server.is_unreachable.store(true, Ordering::Relaxed);
+    assert!(new.mirror.load_tree(ROOT).is_err());
+    server.is_unreachable.store(false, Ordering::Relaxed);
+    new.mirror.load_tree(ROOT)?;
+    assert_eq!(new.mirror.conflicts()?.len(), 1);
+    Ok(())
 }
