@@ -7,7 +7,7 @@ use crate::clock;
 use crate::files::Files;
 use crate::folder::{Folder, IGNORE_FILE, is_secret};
 use crate::laptop::Laptop;
-use crate::operation::{Client, Edit, LaptopEvent, Operation, Step, User};
+use crate::operation::{Client, Edit, LaptopEvent, Operation, SaveStyle, Step, User};
 use crate::oracle::{Checked, Invariant, Links, Work, check_agreement};
 use crate::phone::Phone;
 use crate::server::Server;
@@ -264,6 +264,9 @@ impl World {
         // A deletion that fails may have removed a part of the folder.
         if is_done || matches!(edit, Edit::Delete(_)) {
             self.work.edited(client, &before, edit, content);
+        } else if let Edit::Save(_, SaveStyle::Backup) = edit {
+            // The editor has moved the file aside and back, and a move wins over a deletion.
+            self.work.may_send(client, before.files[path]);
         }
         self.inform_phones();
 
