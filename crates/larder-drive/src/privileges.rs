@@ -30,6 +30,7 @@ use crate::conflict::CONFLICT_XATTR;
 use crate::reachability::is_in_tree;
 use crate::{Actor, Frontend};
 use larder_core::{Error, Node, NodeContent, NodeId, NodeKind, Result, existing};
+use larder_store::catalog::record_keys::REVIVED_XATTR;
 use larder_store::catalog::{Attrs, XattrMode};
 use larder_store::{Catalog, Op};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -173,7 +174,8 @@ fn check_name(op: &Op) -> Result<()> {
         .any(|namespace| name.len() > namespace.len() && name.starts_with(namespace))
         && !name.starts_with(VIRTUAL_PREFIX);
     let is_acl = (name == acl::ACCESS || name == acl::DEFAULT) && Acl::decode(value).is_ok();
-    if is_plain || is_acl || name == CONFLICT_XATTR || is_dead_property(name, value) {
+    let is_hidden = name == CONFLICT_XATTR || name == REVIVED_XATTR;
+    if is_plain || is_acl || is_hidden || is_dead_property(name, value) {
         return Ok(());
     }
     Err(Error::invalid(format!(

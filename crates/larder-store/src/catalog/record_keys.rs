@@ -2,6 +2,10 @@
 //! defined in one place to prevent collisions between features. [`RawTable`](super::RawTable)
 //! documents the keys of other tables.
 
+/// The hidden extended attribute whose value changes whenever a deleted folder comes back without
+/// its contents, unless they have moved to another project.
+pub const REVIVED_XATTR: &[u8] = b"larder.revived";
+
 /// Keys in [`RawTable::Settings`](super::RawTable::Settings).
 pub mod settings {
     /// The known time, as two timestamps: the newest clock reading that was accepted, and the

@@ -7,12 +7,14 @@
 //!   picks a name for it, and `equivalent` finds an equivalent node on the server. `server_state`
 //!   holds the state that the server returned with the rejection.
 //! - `moved_folder` keeps the contents of a folder that one side moved and the other side deleted.
+//! - `accepted` finds the conflicts that cause no rejection.
 //! - `recover` moves nodes that have no valid location into a recovery folder, and
 //!   `restored_server` finds the files that belong there because the server has lost them.
 //! - `settle` applies the user's decision to a conflict in which both sides were kept.
 //!
 //! See `docs/design/sync.md`.
 
+mod accepted;
 mod equivalent;
 mod local;
 mod moved_folder;

@@ -432,6 +432,8 @@ impl Mirror {
         let mut records = Vec::from_iter(acknowledged);
         records.extend(self.space_record(space));
 
+        let follow_up = self.follow_up(&entries[..applied], &remote_changes, (self.now)())?;
+
         let _store_guard = self.store_lock.lock();
         let update = ServerUpdate {
             changes: remote_changes.clone(),
@@ -441,7 +443,8 @@ impl Mirror {
             for entry in entries.iter().take(applied) {
                 outbox::acknowledge(txn, entry.number)?;
             }
-            times.record_accepted(txn, &remote_changes)
+            times.record_accepted(txn, &remote_changes)?;
+            follow_up.apply(txn)
         })?;
         self.set_space(space);
 

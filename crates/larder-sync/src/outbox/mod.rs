@@ -35,9 +35,10 @@ pub(crate) use known_entries::KnownEntries;
 pub(crate) use local::{apply as apply_local, start_session};
 pub use queue::QueueState;
 pub(crate) use queue::{ReconcileMarker, acknowledge, finish_reconcile};
+pub(crate) use rewrite::{FollowUp, give_up_version, hold, record_sent};
 pub use rewrite::{Redirect, Rewrite};
-pub(crate) use rewrite::{give_up_version, hold, record_sent};
 pub use server_state::apply_remote;
+pub(crate) use server_state::is_backup_of;
 pub(crate) use times::record_server_ctime;
 
 use dirty::DirtyFlag;

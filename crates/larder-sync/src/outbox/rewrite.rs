@@ -9,6 +9,7 @@ use larder_core::{
     Error, Location, ManifestRoot, Node, NodeId, NodeWithXattrs, OutboxStep, QueuedEntry, Result,
     Timestamp,
 };
+use larder_device_proto::RemoteChange;
 use larder_store::catalog::{Op, RawTable, Replace, step_to_ops};
 use larder_store::kv_catalog::{OUTBOX_PREFIX, Txn};
 use std::collections::HashSet;
@@ -93,6 +94,37 @@ impl Rewrite {
             conflicts::apply_record(txn, record, moved.as_ref())?;
         }
         Ok(())
+    }
+}
+
+/// The resolution of conflicts in entries that the server has accepted.
+#[derive(Debug, Default)]
+pub(crate) struct FollowUp {
+    /// The server's state that `steps` start from.
+    pub(crate) changes: Vec<RemoteChange>,
+    /// Steps to add to the end of the outbox, each as an entry of its own.
+    pub(crate) steps: Vec<OutboxStep>,
+    /// The operations that record the conflicts.
+    pub(crate) records: Vec<Op>,
+}
+
+impl FollowUp {
+    /// Queues the steps, and records the conflicts.
+    pub(crate) fn apply(self, txn: &mut Txn<'_>) -> Result<()> {
+        if self.steps.is_empty() {
+            return Ok(());
+        }
+
+        for change in self.changes {
+            server_state::apply_remote(txn, change)?;
+        }
+        for step in self.steps {
+            queue::append(txn, vec![step])?;
+        }
+        for record in self.records {
+            conflicts::apply_record(txn, record, None)?;
+        }
+        queue::request_reconcile(txn)
     }
 }
 

@@ -10,6 +10,7 @@ use larder_device_proto::RemoteChange;
 use larder_drive::conflict::CONFLICT_XATTR;
 use larder_store::catalog::{CatalogChange, RawTable};
 use larder_store::kv_catalog::Txn;
+use larder_store::kv_catalog::documents::is_backup_name;
 
 /// Maximum number of nodes under a restored folder that one commit marks as stale, about 10 MB.
 /// Beyond this, the whole mirror is reconciled instead.
@@ -302,7 +303,18 @@ fn keeps_local_name(txn: &mut Txn<'_>, remote: &Node) -> Result<bool> {
     let Some(name) = &node.name else {
         return Ok(false);
     };
+
+    // An unsent edit must not follow its file into an editor's backup unnoticed.
+    if is_backup_of(remote, &(node.parent, name.clone())) {
+        return Ok(true);
+    }
     Ok(txn.entry(node.parent, name)? == Some(id) && dirty::is_name_dirty(txn, node.parent, name)?)
+}
+
+/// Returns true if the only name of `file` is one that editors give to a backup of `original`.
+pub(crate) fn is_backup_of(file: &Node, (folder, original): &Location) -> bool {
+    let Some(name) = &file.name else { return false };
+    file.is_file() && file.nlink == 1 && file.parent == *folder && is_backup_name(name, original)
 }
 
 /// Gives a node with local changes the name that it has on the server, either replacing its current

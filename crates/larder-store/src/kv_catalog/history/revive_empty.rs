@@ -1,6 +1,6 @@
 //! Brings back a deleted folder without its contents, as the path to a change that arrived late.
 
-use crate::catalog::record_keys::settings;
+use crate::catalog::record_keys::{REVIVED_XATTR, settings};
 use crate::catalog::{Deleted, RawTable};
 use crate::kv_catalog::keys;
 use crate::kv_catalog::txn::Txn;
@@ -34,6 +34,9 @@ impl Txn<'_> {
                 .push(first_change..self.committed.changes.len());
 
             let now = self.at.0.to_be_bytes().to_vec();
+            let is_split = self.read(&split_key(deleted.id))?.is_some();
+            let marker = if is_split { None } else { Some(now.clone()) };
+            self.put_xattr(id, REVIVED_XATTR, marker);
             self.set_record(RawTable::Settings, &settings::revived_at(id), Some(now))?;
         }
         self.relink(id, to)

@@ -255,3 +255,33 @@ fn new_device_finds_conflicts_before_its_first_crawl() -> larder_core::Result<()
     assert_eq!(new.mirror.conflicts()?.len(), 1);
     Ok(())
 }
+
+#[test]
+fn edit_in_a_backup_that_the_editor_keeps_becomes_a_conflict_copy() -> larder_core::Result<()> {
+    for (first, follows) in [(0, false), (0, true), (1, false), (1, true)] {
+        let server = Server::new();
+        let devices = [Device::new(&server), Device::new(&server)];
+        let [editor, other] = &devices;
+        let file = editor.create_node(ROOT, "f", Some(0))?;
+        listed(editor);
+        listed(other);
+
+        other.write(file, 1)?;
+        editor.rename((ROOT, "f"), (ROOT, "f~"))?;
+        let saved = editor.create_node(ROOT, "f", Some(2))?;
+        devices[first].settle();
+        if follows {
+            devices[1 - first].follow();
+        }
+
+        for device in [&devices[1 - first], &devices[first]] {
+            let conflicts = listed(device);
+            let sides = conflicts.iter().map(|found| (found.ours, found.theirs()));
+            assert_eq!(Vec::from_iter(sides), [(file, saved)], "{first} {follows}");
+            assert_eq!(device.lookup(ROOT, "f (conflicting edit)"), file);
+            assert_eq!(device.contents(), BTreeSet::from([2, 3]));
+            assert_eq!(tree(&device.mirror), tree(&server.catalog));
+        }
+    }
+    Ok(())
+}

@@ -332,3 +332,36 @@ fn moved_folder_keeps_exactly_the_files_that_it_had_during_the_move() -> larder_
     world.expect(&["/Taxes", "/Taxes/2", "/Taxes/3"], None);
     Ok(())
 }
+
+#[test]
+fn moved_folder_stays_complete_if_another_device_brought_it_back_empty() -> larder_core::Result<()>
+{
+    for follows in [false, true] {
+        let world = World::new();
+        let other = Device::new(&world.server);
+        tree(&other.mirror);
+        world.device.rename((ROOT, "Old"), (ROOT, "New"))?;
+        other.write(other.lookup(world.taxes, "1"), 1)?;
+
+        world.server.remove(ROOT, "Old");
+        other.settle();
+        if follows {
+            world.device.follow();
+        }
+        let paths = [
+            "/New",
+            "/New/Taxes",
+            "/New/Taxes/1",
+            "/New/Taxes/2",
+            "/New/junk",
+            "/New/photo",
+        ];
+        world.expect(&paths, None);
+
+        // A later move does not take back an ordinary deletion.
+        world.device.rename((ROOT, "New"), (ROOT, "Old"))?;
+        world.server.remove(world.old, "Taxes");
+        world.expect(&["/Old", "/Old/junk", "/Old/photo"], None);
+    }
+    Ok(())
+}
