@@ -239,6 +239,17 @@ impl Work {
     /// Records that the server may have lost everything but its current files.
     pub fn purged(&mut self, server: &Tree) {
         self.erased.extend(&self.arrived - &server.contents());
+
+        // A laptop's late `rm -r` leaves the files of a moved folder among the deleted files until
+        // its next requests. Whoever purges them in between has chosen to delete them forever.
+        let mut clients = self.contested.iter().map(|(client, _)| client);
+        if clients.any(|client| matches!(client, Client::Laptop(_))) {
+            self.claims.retain(|claim| {
+                let is_sent_move =
+                    matches!(claim.reason, Reason::Moved { .. }) && !claim.known_to.is_empty();
+                !is_sent_move || server.count(claim.content) > 0
+            });
+        }
     }
 
     /// Cancels the copies and moves that refer to erased content which their client never had.
