@@ -102,3 +102,25 @@ fn removing_a_device_rule_uploads_nothing() {
     fs::rename(published.join("a.key"), published.join("b.key")).expect("the folder is renamed");
     assert!(eventually(|| exists(&server, "/dav/home/shared/b.key")));
 }
+
+#[test]
+fn unsent_file_stays_in_its_folder_when_the_server_swaps_two_folders() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    for folder in ["draft", "live"] {
+        fs::create_dir(device.path(folder)).expect("the folder is created");
+    }
+    device.sync(&[]);
+
+    for names in [["draft", "next"], ["live", "draft"], ["next", "live"]] {
+        let [from, to] = names.map(|name| format!("{DAV}/{name}"));
+        server
+            .client()
+            .ok("MOVE", &from, &[("Destination", &to)], b"");
+    }
+    device.write("draft/page", "new");
+    device.sync(&[]);
+    assert!(exists(&server, &format!("{DAV}/live/page")));
+    assert!(!exists(&server, &format!("{DAV}/draft/page")));
+}
