@@ -180,8 +180,10 @@ impl<'a> PublishScan<'a> {
         for (item, previous) in replaced {
             if displaced.contains(&previous.change_token.id) {
                 self.park(item.folder, &previous)?;
-            } else if displaced.contains(&item.entry.change_token.id) {
-                // A parked file was renamed over this file, and needs the name.
+            } else if displaced.contains(&item.entry.change_token.id) || self.is_moved(&item.entry)
+            {
+                // Another published file was renamed over this file, and needs the name. If that
+                // file were withdrawn, the next file with its old name would inherit its links.
                 self.shared.withdraw(item.folder, &previous)?;
             } else {
                 saved_files.push((item, previous));
@@ -190,6 +192,17 @@ impl<'a> PublishScan<'a> {
             self.new_files.push(item);
         }
         Ok(saved_files)
+    }
+
+    /// Returns true if `entry` is a missing file that was moved, other than to a backup name. An
+    /// edited file does not count, because its old content must not appear at the new path.
+    fn is_moved(&self, entry: &PublishedEntry) -> bool {
+        let Some((_, old)) = self.missing.get(&entry.change_token.id) else {
+            return false;
+        };
+        old.change_token.size_bytes == entry.change_token.size_bytes
+            && old.change_token.mtime == entry.change_token.mtime
+            && !is_backup_name(&entry.name, &old.name)
     }
 
     /// Moves the node of `item` to a temporary name, and treats the item as missing.

@@ -8,8 +8,9 @@ use larder_core::{
 };
 use larder_device_proto::HostedFile;
 use larder_policy::folder_sync::MaxDelete;
-use larder_store::Op;
 use larder_store::catalog::Replace;
+use larder_store::kv_catalog::documents;
+use larder_store::{Catalog, Op};
 use larder_sync::{Publication, PublishSettings, PublishStatus};
 use larder_testkit::Server;
 use larder_testkit::faulty::StoreCall;
@@ -309,4 +310,39 @@ fn new_mode_is_published_along_with_new_content() {
         assert_eq!(node.size_bytes(), content.len() as u64);
         assert_eq!(u32::from(node.mode), mode);
     }
+}
+
+#[test]
+fn move_onto_another_file_begins_a_save_only_if_that_file_is_a_backup() -> larder_core::Result<()> {
+    for (target, shared, served) in [("b", "a", "b"), ("b", "b", "b"), ("a~", "a", "a")] {
+        let temp = tempfile::tempdir().expect("the temporary folder is created");
+        let dir = temp.path().join("footage");
+        let server = Server::new();
+        let device = Device::new(&server, &Arc::default());
+        let mirror = &device.deps.mirror;
+        let find = |name: &str| server.catalog.lookup(NodeId::ROOT, &Name::new(name)?);
+        let scan_and_push = || {
+            assert_eq!(publish(&device, &dir, None), None);
+            mirror.push(&mirror.claim_from(0, 99)?)
+        };
+
+        create_dir_with(&dir, &["a", target]);
+        scan_and_push()?;
+        let (document, ops) = documents::track(&server.catalog, &find(shared)?)?;
+        for op in ops {
+            server.run(op)?;
+        }
+
+        fs::rename(dir.join("a"), dir.join(target)).expect("the file is renamed");
+        scan_and_push()?;
+        fs::write(dir.join("a"), "new").expect("the file is written");
+        scan_and_push()?;
+        let current = documents::current_node(&server.catalog, document)?;
+        assert_eq!(
+            current,
+            find(served)?.id,
+            "{shared} after a move to {target}"
+        );
+    }
+    Ok(())
 }
