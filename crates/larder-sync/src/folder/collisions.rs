@@ -17,6 +17,7 @@ use larder_policy::folder_sync::{
     CommonState, ItemContent, Rows, SideState, SyncAction, SyncPlan, TreePath, conflict_copy_path,
 };
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::io::ErrorKind::NotFound;
 
 /// Returns the actions that move local folders out of the way. `device` names conflict copies.
 ///
@@ -69,6 +70,29 @@ pub(super) fn separate_folders(
         }
     }
     Ok(actions)
+}
+
+/// Checks the outcome of the `actions` that [`separate_folders`] has returned.
+///
+/// # Errors
+/// `Exists` if a folder with unsent changes may still be at its path.
+pub(super) fn check_separated(rows: &Rows, actions: &[SyncAction], root: &LocalRoot) -> Result<()> {
+    for action in actions {
+        let (SyncAction::Rename { from: path, .. } | SyncAction::SetAside { path, .. }) = action
+        else {
+            continue;
+        };
+        let found = root.entry(path).and_then(|entry| entry.stat());
+        let has_moved = found.is_err_and(|error| error.kind() == NotFound);
+        if !has_moved && would_upload(rows, path) {
+            let message = format!(
+                "{} is a different folder on the server, and cannot be renamed here",
+                display_path(path)
+            );
+            return Err(Error::exists(message).with_hint("rename that folder, and sync again"));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the topmost local folders that have to give up their paths.

@@ -1,7 +1,7 @@
 //! The main loop of folder sync, which repeats rounds of comparing and syncing until nothing
 //! differs.
 
-use super::collisions::separate_folders;
+use super::collisions::{check_separated, separate_folders};
 use super::conflicts::{CONFLICTS_DIR, relocate_git_copies};
 use super::content::{ComparedFile, known_chunks};
 use super::displaced::{Displaced, has_replacement, plan_renames};
@@ -361,11 +361,13 @@ impl FolderSync {
             let journal = self.journal.lock();
             let commits_before = journal.commit_count();
             let (rows, synced) = (&comparison.rows, journal.common_states());
-            let mut actions =
+            let separations =
                 separate_folders(rows, synced, filter, round.root, &round.options.device)?;
-            if actions.is_empty() {
-                actions = plan_renames(rows, synced, filter, round.root);
-            }
+            let actions = if separations.is_empty() {
+                plan_renames(rows, synced, filter, round.root)
+            } else {
+                separations.clone()
+            };
             drop(journal);
 
             // The actions may also create folders to move items into. That must wait for the full
@@ -379,6 +381,7 @@ impl FolderSync {
                     ..SyncPlan::default()
                 };
                 round.with_rows(&comparison.rows).execute(plan)?;
+                check_separated(&comparison.rows, &separations, round.root)?;
                 if self.journal.lock().commit_count() > commits_before {
                     return Ok(true);
                 }

@@ -410,3 +410,28 @@ fn run_stops_if_a_replaced_folder_can_neither_move_nor_merge() {
         ["secret", "out/a"]
     );
 }
+
+#[test]
+fn run_stops_if_a_replaced_folder_cannot_be_renamed() {
+    let (server, [one, other]) = devices(["out/a"]);
+    let parked = format!("out (replaced {:x})", node(&server, "out").id.0);
+    one.rename("out", "sent");
+    one.write("out/b", "for B");
+    one.sync();
+
+    other.write(&parked, "in the way");
+    other.write("out/late", "for A");
+    for _ in 0..2 {
+        let error = other.try_sync().expect_err("the folders would be merged");
+        assert_eq!(error.kind(), ErrorKind::Exists);
+    }
+
+    other.rename("out", "mine");
+    other.sync();
+    one.sync();
+    assert!(!one.path("out/late").exists());
+    assert_eq!(
+        [one.read("mine/late"), one.read("out/b")],
+        ["for A", "for B"]
+    );
+}
