@@ -152,6 +152,8 @@ fn colliding_paths<'a>(
                 moving.insert(path);
                 false
             }
+            // An earlier round has begun to merge the folders, because that uploaded nothing.
+            (None, _) if has_only_synced_items(rows, path) => false,
             // The local folder has been moved here.
             (_, Some(_)) => would_upload(rows, path),
             // The local folder is new. Two new folders are merged.
@@ -163,6 +165,24 @@ fn colliding_paths<'a>(
         }
     }
     paths
+}
+
+/// Returns true if all local items in the folder at `path` have their nodes in the server's folder.
+fn has_only_synced_items(rows: &Rows, path: &[u8]) -> bool {
+    let mut children = rows
+        .range(below(path))
+        .filter(|(child, _)| parent(child) == path);
+    children.all(|(_, row)| match (&row.local, &row.base) {
+        (SideState::Same, None) | (SideState::Gone, _) => true,
+        (SideState::Same | SideState::Present(_), Some(base)) => {
+            row.local_change_token()
+                .is_some_and(|local| local.id == base.local.id)
+                && row
+                    .remote_item()
+                    .is_some_and(|remote| remote.id == base.remote.id)
+        }
+        _ => false,
+    })
 }
 
 /// Returns true if merging the two folders at `path` may add something to the server's folder.

@@ -435,3 +435,21 @@ fn run_stops_if_a_replaced_folder_cannot_be_renamed() {
         ["for A", "for B"]
     );
 }
+
+#[test]
+fn unsent_changes_follow_a_folder_that_is_moved_onto_an_empty_folder() {
+    let (_, [one, other]) = devices(["old/a", "old/sub/b"]);
+    one.rename("old", "new");
+    one.sync();
+
+    fs::create_dir(other.path("new")).expect("the folder is created");
+    other.write("old/a", "edited");
+    other.write("old/sub/late", "new");
+    assert!(!other.sync_as_previewed().needs_user());
+    one.sync();
+    assert_eq!(
+        [one.read("new/a"), one.read("new/sub/late")],
+        ["edited", "new"]
+    );
+    assert_eq!(one.snapshot(), other.snapshot());
+}
