@@ -65,7 +65,7 @@ pub enum OutboxStep {
         at: Location,
         /// The node that the name must refer to.
         node: NodeId,
-        /// The expected content of the file, if this is its last name.
+        /// The expected content of the file, if this may be its last name.
         was: Option<ManifestRoot>,
         /// Which kinds of node may be removed.
         what: Removal,
@@ -172,7 +172,8 @@ impl OutboxStep {
         }
     }
 
-    /// Returns the file whose last name the step removes.
+    /// Returns the file whose last name the step may remove. If the file has earlier steps in the
+    /// outbox, the name is its last one on this device.
     pub fn removed_file(&self) -> Option<NodeId> {
         match self {
             OutboxStep::Unlink {

@@ -182,7 +182,7 @@ fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
             OutboxStep::Unlink {
                 at: (*parent, name.clone()),
                 node: node.id,
-                was: content_if_last_link(&node),
+                was: content_to_check(txn, &node)?,
                 what: (*mode).into(),
             }
         }
@@ -198,12 +198,15 @@ fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
             }
 
             // The server does not have drafts, so the name is free there.
-            let replaced = target.filter(|target| !target.draft);
+            let over = match target {
+                Some(target) if !target.draft => Some((target.id, content_to_check(txn, &target)?)),
+                _ => None,
+            };
             OutboxStep::Rename {
                 node: node.id,
                 from: from.clone(),
                 to: to.clone(),
-                over: replaced.map(|replaced| (replaced.id, content_if_last_link(&replaced))),
+                over,
             }
         }
         Op::Exchange { a, b } => {
@@ -236,12 +239,15 @@ fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
     Ok(Some(vec![step]))
 }
 
-/// Returns the content that disappears when one of a node's names is removed.
-fn content_if_last_link(node: &Node) -> Option<ManifestRoot> {
-    if node.nlink == 1 {
-        node.manifest_root().cloned()
+/// Returns the content that the server must have when one of a node's names is removed.
+///
+/// One of several hard links is checked too, because another client may have removed the others.
+/// The exception is a file with queued changes, which a checked removal would cancel.
+fn content_to_check(txn: &Txn<'_>, node: &Node) -> Result<Option<ManifestRoot>> {
+    if node.nlink == 1 || dirty::node_flag(txn, node.id)?.is_none() {
+        Ok(node.manifest_root().cloned())
     } else {
-        None
+        Ok(None)
     }
 }
 

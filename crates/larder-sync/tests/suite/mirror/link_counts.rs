@@ -311,3 +311,28 @@ fn file_that_both_sides_moved_does_not_appear_twice() -> larder_core::Result<()>
     assert_eq!(Vec::from_iter(tree(&two.mirror).into_keys()), ["/one"]);
     Ok(())
 }
+
+#[test]
+fn removing_a_hard_link_spares_an_unseen_edit() -> larder_core::Result<()> {
+    for is_replaced in [false, true] {
+        let server = Server::new();
+        let (device, folder, file) = linked_file(&server);
+        let other = Device::new(&server);
+        tree(&other.mirror);
+        if is_replaced {
+            device.create_node(folder, "new", Some(2))?;
+            device.rename((folder, "new"), (folder, "a"))?;
+        } else {
+            device.remove(folder, "a")?;
+        }
+
+        other.remove(folder, "b")?;
+        other.write(file, 1)?;
+        other.settle();
+        device.settle();
+        assert_eq!(device.lookup(folder, "a"), file);
+        assert_eq!(device.contents().len(), 1 + usize::from(is_replaced));
+        assert_eq!(tree(&device.mirror), tree(&server.catalog));
+    }
+    Ok(())
+}
