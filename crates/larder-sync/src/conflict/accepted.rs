@@ -5,7 +5,7 @@
 //! - An editor such as Emacs saves by renaming `file` to `file~`, and keeps that backup. A
 //!   concurrent edit ends up in the backup, where the next save would overwrite it.
 //! - A folder that this device has moved may have been deleted, and have come back empty as the
-//!   path to another device's change.
+//!   path to another device's change. Such a change may also have kept the emptied folder alive.
 
 use super::server_state::ServerState;
 use super::{local, moved_folder};

@@ -15,7 +15,7 @@
 use super::server_state::ServerState;
 use super::{equivalent, local, moved_folder};
 use crate::mirror::Mirror;
-use crate::outbox::{MirrorStore, Redirect, Rewrite};
+use crate::outbox::{self, MirrorStore, Redirect, Rewrite};
 use larder_core::{
     Error, ErrorKind, ManifestRoot, Node, NodeContent, NodeId, NodeWithXattrs, QueuedEntry, Result,
     Timestamp,
@@ -483,6 +483,15 @@ impl Mirror {
                 let steps = moved_folder::restore_steps(&self.store, node, Side::Local)?;
                 replacement.appended.extend(steps);
                 replacement.kept.push(node);
+            }
+            // Another client's change keeps the folder alive.
+            OutboxStep::Unlink {
+                node,
+                what: Removal::Folder,
+                ..
+            } if remote.exists(node) => {
+                let step = outbox::mark_revived_step(node, replacement.options.at);
+                replacement.steps.push(step);
             }
             OutboxStep::Undelete { node, to } if !remote.exists(node) => {
                 let is_folder =

@@ -5,11 +5,12 @@
 //! records.
 
 use super::{keys, queue};
-use larder_core::{Location, NodeId, OutboxStep, Result};
+use larder_core::{Location, NodeId, OutboxStep, Result, Timestamp};
 use larder_device_proto::SplitProject;
 use larder_drive::conflict::{CONFLICT_XATTR, Conflict, ConflictKind, SharedConflict};
 use larder_store::Op;
 use larder_store::catalog::RawTable;
+use larder_store::catalog::record_keys::REVIVED_XATTR;
 use larder_store::kv_catalog::Txn;
 
 /// Applies an operation on a record. If it records or resolves a conflict, it is also queued.
@@ -114,4 +115,14 @@ pub(super) fn forget(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
         txn.set_record(RawTable::Conflicts, &key, None)?;
     }
     Ok(())
+}
+
+/// Returns the step that marks a folder which has outlived its deletion. The server sees only the
+/// deletions of the contents, so a device that has moved the folder needs the mark to restore them.
+pub(crate) fn mark_revived_step(folder: NodeId, at: Timestamp) -> OutboxStep {
+    OutboxStep::Xattr {
+        node: folder,
+        name: REVIVED_XATTR.to_vec(),
+        value: Some(at.0.to_be_bytes().to_vec()),
+    }
 }

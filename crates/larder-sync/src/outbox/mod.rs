@@ -29,7 +29,7 @@ mod server_state;
 mod times;
 mod versions;
 
-pub(crate) use conflicts::redacted;
+pub(crate) use conflicts::{mark_revived_step, redacted};
 pub(crate) use dirty::mark_stale;
 pub(crate) use known_entries::KnownEntries;
 pub(crate) use local::{apply as apply_local, start_session};

@@ -15,9 +15,10 @@ use super::root::LocalRoot;
 use super::round::Round;
 use super::summary::is_server_failure;
 use super::writer::{backdated, node_name, parked_node};
+use crate::outbox::mark_revived_step;
 use larder_core::{Error, ErrorKind, Location, NodeId, OutboxStep, Removal, Result, Timestamp};
 use larder_policy::conflict::Side;
-use larder_policy::folder_sync::path::parent;
+use larder_policy::folder_sync::path::{ancestors, parent};
 use larder_policy::folder_sync::{
     Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, SideState, SyncAction,
     SyncPlan, TreePath,
@@ -58,6 +59,7 @@ impl Round<'_> {
         }
 
         self.record(records)?;
+        self.mark_revived(&creates_and_renames, &deletions[Side::Remote as usize])?;
         self.create_and_rename(creates_and_renames)?;
 
         for side in Side::BOTH {
@@ -101,6 +103,31 @@ impl Round<'_> {
         let local = row.local_change_token()?;
         let remote = row.remote_item()?.clone();
         Some(JournalRecord::Synced(path, CommonState { local, remote }))
+    }
+
+    /// Marks the locally deleted folders that lose contents on the server, but that come back
+    /// because another client has changed something inside.
+    fn mark_revived(&self, actions: &[SyncAction], remote_deletions: &[TreePath]) -> Result<()> {
+        let emptied: HashSet<&[u8]> = remote_deletions
+            .iter()
+            .flat_map(|path| ancestors(path))
+            .collect();
+        let mut entries = Vec::new();
+        for action in actions {
+            if let SyncAction::MakeFolder(Side::Local, path) = action
+                && emptied.contains(&path[..])
+                && let Some(folder) = self.rows[path].remote_item()
+            {
+                let step = mark_revived_step(NodeId(folder.id.number), (self.now)());
+                entries.push(self.writer.entry(vec![step]));
+            }
+        }
+
+        match self.writer.commit(&entries) {
+            Err(error) if is_server_failure(&error) => Err(error),
+            // The deletions report other errors, such as a missing permission.
+            _ => Ok(()),
+        }
     }
 
     /// Creates folders and renames items, preserving the order of `actions` on each side.

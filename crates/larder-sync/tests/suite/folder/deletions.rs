@@ -4,6 +4,7 @@
 use super::{Device, REMOTE, devices, name, remote_root, server};
 use larder_core::{ErrorCode, ErrorKind, NodeId, Result, Timestamp};
 use larder_device_proto::SplitProject;
+use larder_store::catalog::record_keys::REVIVED_XATTR;
 use larder_sync::folder::{FolderConflictKind, SyncSummary, folder_conflicts};
 
 /// Syncs a device that is expected to hold back deletions, and returns the warnings that explain
@@ -167,4 +168,26 @@ fn synced_folder_that_became_a_project_says_so() {
     let error = one.try_sync().expect_err("the folder is gone");
     assert_eq!(error.code(), ErrorCode::MovedToProject);
     assert_eq!(one.read("a"), "a");
+}
+
+#[test]
+fn folder_that_outlives_its_deletion_is_marked_as_revived() -> Result<()> {
+    let (server, [one, other]) = devices(["deleted/old", "kept/old"]);
+    other.write("deleted/new", "new");
+    other.write("kept/new", "new");
+    other.sync();
+    std::fs::remove_dir_all(one.path("deleted")).expect("the folder is removed");
+    one.remove("kept/old");
+    one.write("unrelated", "new");
+    assert_eq!(one.sync().deleted, 2);
+
+    for (text, is_marked) in [("deleted", true), ("kept", false)] {
+        let folder = server.lookup(remote_root(&server), &name(text))?;
+        let xattrs = folder.expect("the folder exists").xattrs;
+        assert_eq!(
+            xattrs.iter().any(|(name, _)| name == REVIVED_XATTR),
+            is_marked
+        );
+    }
+    Ok(())
 }

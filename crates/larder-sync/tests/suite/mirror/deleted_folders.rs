@@ -365,3 +365,28 @@ fn moved_folder_stays_complete_if_another_device_brought_it_back_empty() -> lard
     }
     Ok(())
 }
+
+#[test]
+fn moved_folder_stays_complete_if_a_new_file_kept_it_from_deletion() -> larder_core::Result<()> {
+    for follows in [false, true] {
+        let world = World::new();
+        let deleter = Device::new(&world.server);
+        tree(&deleter.mirror);
+        world.move_out(world.old, "Taxes");
+        for op in world.rm_r() {
+            deleter.run(op)?;
+        }
+
+        world.server.create(world.taxes, "3", NodeKind::File);
+        deleter.settle();
+        assert_eq!(tree(&deleter.mirror), tree(&world.server.catalog));
+        if follows {
+            world.device.follow();
+        }
+        world.expect(
+            &["/Old", "/Taxes", "/Taxes/1", "/Taxes/2", "/Taxes/3"],
+            None,
+        );
+    }
+    Ok(())
+}
