@@ -8,8 +8,8 @@ use super::server_state::ServerState;
 use crate::mirror::Mirror;
 use crate::outbox::{Redirect, Rewrite};
 use larder_core::{
-    ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, QueuedEntry, Result,
-    Timestamp, name,
+    ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, QueuedEntry,
+    RANGE_BITS, Result, Timestamp, name,
 };
 use larder_drive::acl::{self, Acl};
 use larder_drive::conflict::{Conflict, ConflictKind};
@@ -60,24 +60,31 @@ impl Mirror {
         options: &ResolveOptions<'_>,
     ) -> Result<Option<Rewrite>> {
         // If the server uses a new node's id for a different node, the new node needs a fresh id
-        // wherever it is located.
-        let is_id_taken = |node: &Node| remote.exists(node.id) && !remote.is_same_node(node);
-        let has_taken_ids = entry
-            .steps
-            .iter()
-            .any(|step| matches!(step, OutboxStep::Create { node, .. } if is_id_taken(&node.node)));
+        // wherever it is located. So does a missing node whose id the server assigned, because a
+        // restored server rejects or reuses the ids that it assigned after its backup.
+        let may_be_forgotten = |id: NodeId| !remote.exists(id) && id.0 >> RANGE_BITS == 0;
+        let needs_new_id = |node: &Node| {
+            may_be_forgotten(node.id) || (remote.exists(node.id) && !remote.is_same_node(node))
+        };
+        let needs_new_ids = entry.steps.iter().any(|step| match step {
+            OutboxStep::Create { node, .. } => needs_new_id(&node.node),
+            OutboxStep::Undelete { node, .. } | OutboxStep::UndeleteEmpty { node, .. } => {
+                may_be_forgotten(*node)
+            }
+            _ => false,
+        });
 
         for step in &entry.steps {
             match step {
                 // The node is already in the recovery folder, and can keep its id.
                 OutboxStep::Create { at, node }
-                    if !is_id_taken(&node.node)
+                    if !needs_new_id(&node.node)
                         && (node.node.is_folder() || !recovery.is_incomplete)
                         && self.is_below(at, &recovery.recovery_folder, &entry.steps)? =>
                 {
                     // The entry has been recovered before. Recovering it again only helps if
                     // another of its nodes needs a fresh id, or a name that says it is incomplete.
-                    if !has_taken_ids && !recovery.is_incomplete {
+                    if !needs_new_ids && !recovery.is_incomplete {
                         return Ok(None);
                     }
                     let at = recovery.remap_location(at);
@@ -87,7 +94,7 @@ impl Mirror {
                         node: node.clone(),
                     });
                 }
-                // The folder is already in the recovery folder, but its id is taken.
+                // The folder is already in the recovery folder, but cannot keep its id.
                 OutboxStep::Create { at, node }
                     if node.node.is_folder()
                         && self.is_below(at, &recovery.recovery_folder, &entry.steps)? =>
@@ -132,7 +139,12 @@ impl Mirror {
                         continue;
                     };
                     let original = local::with_xattrs(self.local(), original)?;
-                    if original.node.is_folder() {
+                    if original.node.is_folder()
+                        && may_be_forgotten(*node)
+                        && self.is_below(to, &recovery.recovery_folder, &entry.steps)?
+                    {
+                        self.renumber_folder(&original.node, to, options, &mut recovery)?;
+                    } else if original.node.is_folder() {
                         self.recover_folder(original, to, remote, &mut recovery)?;
                     } else if !entry.has_content() {
                         // The file was only moved or linked, so no other step recovers it.
@@ -336,9 +348,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Recreates a folder next to the old one under a new id, because the server uses the old id
-    /// for a different node. The folder's contents move to the new folder, both locally and in
-    /// later entries.
+    /// Recreates a folder next to the old one under a new id, because the server rejects the old
+    /// id. The folder's contents move to the new folder, both locally and in later entries.
     fn renumber_folder(
         &self,
         created: &Node,

@@ -3,10 +3,11 @@
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, commit, follow, name, tree};
-use larder_core::{Node, NodeContent, NodeId, NodeKind, NodeWithXattrs};
+use larder_core::{Error, Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, Timestamp};
 use larder_drive::conflict::ConflictKind;
 use larder_store::catalog::{Attrs, NewNode, Replace, Unlink};
 use larder_store::{Catalog, Op};
+use larder_sync::{ResolveOptions, RetryStage};
 use larder_testkit::Server;
 use std::sync::Arc;
 
@@ -620,4 +621,40 @@ fn nodes_recreated_in_place_show_their_new_state() {
     recreate(&server, (subfolder, "file"), file, Some(1));
     follow(&device.mirror);
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
+}
+
+#[test]
+fn recovery_folder_gets_a_new_id_if_a_restored_server_rejects_its_own() -> larder_core::Result<()> {
+    for rejections in [1, 2] {
+        let server = Server::new();
+        let device = Device::new(&server);
+        let top = folders(&server, &device, &["Recovered"])[0];
+        device.create_node(top, "file", Some(1))?;
+        server.remove(ROOT, "Recovered");
+        server.purge(9);
+
+        // The entry first tries to undelete the folder, and then to recreate it under its old id.
+        for _ in 0..rejections {
+            device.push(1);
+        }
+        let entry = device.mirror.claim_from(0, 1)?.remove(0);
+        let options = ResolveOptions {
+            label: "conflict",
+            recovery_folder: "Recovered",
+            policy: device.policy,
+            stage: RetryStage::Recover,
+            at: Timestamp(1),
+        };
+        let error = Error::invalid("its id was not granted to a device");
+        let rewrite = device.mirror.resolve(&entry, &error, &[], &options)?;
+        device
+            .mirror
+            .rewrite(rewrite.expect("the entry is rewritten"), Vec::new())?;
+
+        device.settle();
+        assert!(!server.created.lock().contains(&top));
+        assert_eq!(device.contents(), [2].into());
+        assert_eq!(tree(&device.mirror), tree(&server.catalog));
+    }
+    Ok(())
 }
