@@ -360,10 +360,19 @@ impl Work {
         server: &Tree,
         open: Option<Content>,
     ) -> Checked {
+        // Another laptop's late `rm -r` empties a moved folder until that laptop's next requests.
+        // The claim stays, and is checked again later.
+        let mut clients = self.contested.iter().map(|(other, _)| *other);
+        let may_be_restored =
+            clients.any(|other| other != client && matches!(other, Client::Laptop(_)));
+
         for Claim {
             content, reason, ..
         } in self.claims.iter().filter(|claim| claim.client == client)
         {
+            if may_be_restored && matches!(reason, Reason::Moved { .. }) {
+                continue;
+            }
             if server.count(*content) == 0 && Some(*content) != open {
                 return Invariant::AllSentIsTrue.violated(format!(
                     "{client} has sent everything, but the server lacks {content:?} ({reason:?})"

@@ -222,7 +222,12 @@ impl World {
     fn look_at(&mut self, client: Client) -> Result<()> {
         let mut view = match client {
             Client::Phone(_) => self.server.tree()?,
-            Client::Laptop(user) => self.laptops[&user].tree()?,
+            Client::Laptop(user) => {
+                // The first listing of a folder can reveal that a file has moved there from a
+                // folder that the walk has already passed.
+                self.laptops[&user].tree()?;
+                self.laptops[&user].tree()?
+            }
             Client::Folder(user) => self.folders[&user].tree(),
         };
         view.files.retain(|path, _| !is_secret(path));
