@@ -209,8 +209,12 @@ impl Journal {
                 self.by_id = None;
             }
             JournalRecord::Moved { from, to } => {
+                let moved = self
+                    .below(&from)
+                    .map(|path| rebase(path, &from, &to))
+                    .collect();
                 rename(&mut self.synced, &from, &to);
-                self.rename_unsynced_changes(&from, &to);
+                self.rename_unsynced_changes(&from, &to, moved);
                 self.aliases.write().rename(&from, &to);
                 self.by_id = None;
             }
@@ -229,7 +233,8 @@ impl Journal {
     }
 
     /// Applies a rename to the server-side changes that have not been synced yet.
-    fn rename_unsynced_changes(&mut self, from: &[u8], to: &[u8]) {
+    /// `descendants` are the new paths of the items that have moved along.
+    fn rename_unsynced_changes(&mut self, from: &[u8], to: &[u8], descendants: Vec<TreePath>) {
         let changes = &mut self.position.unsynced_changes;
         match (changes.get(from), self.synced.get(to)) {
             (Some(SideState::Gone), _) => {
@@ -249,14 +254,9 @@ impl Journal {
         }
 
         // The rename happened on the server, so `changes` already lists what the server has at and
-        // below `to`. Any other synced path there has been deleted.
-        for path in self
-            .synced
-            .range(below(to))
-            .map(|(path, _)| &path[..])
-            .chain([to])
-        {
-            changes.entry(path.to_vec()).or_insert(SideState::Gone);
+        // below `to`. Any other item that has moved along has been deleted.
+        for path in descendants.into_iter().chain([to.to_vec()]) {
+            changes.entry(path).or_insert(SideState::Gone);
         }
     }
 

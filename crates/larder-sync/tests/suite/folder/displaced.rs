@@ -453,3 +453,17 @@ fn unsent_changes_follow_a_folder_that_is_moved_onto_an_empty_folder() {
     );
     assert_eq!(one.snapshot(), other.snapshot());
 }
+
+#[test]
+fn folder_follows_a_move_into_a_subfolder_that_both_sides_have_moved_out() {
+    let (_, [one, other]) = devices(["a/x", "a/b/z"]);
+    other.rename("a/b", "c");
+    one.rename("a/b", "c");
+    one.sync();
+    one.rename("a", "c/a");
+    one.sync();
+
+    other.sync();
+    assert_eq!(other.read("c/a/x"), "a/x");
+    assert_eq!(one.snapshot(), other.snapshot());
+}
