@@ -84,6 +84,8 @@ pub struct Tree {
     pub files: BTreeMap<String, Content>,
     /// A folder on a local disk has no id until it is synced.
     pub folders: BTreeMap<String, Option<FolderId>>,
+    /// The folders that could not be listed without the server.
+    pub unavailable: BTreeSet<FolderId>,
 }
 
 impl Tree {
@@ -97,10 +99,14 @@ impl Tree {
         }
 
         let id = (project(path).to_owned(), node.id);
-        self.folders.insert(path.into(), Some(id));
+        self.folders.insert(path.into(), Some(id.clone()));
         let entries = match catalog.list(node.id, None, 1000) {
             // A device has heard of this folder, but the server has deleted it since.
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            Err(error) if error.kind() == ErrorKind::Unavailable => {
+                self.unavailable.insert(id);
+                Vec::new()
+            }
             entries => entries?,
         };
         for entry in entries {
@@ -142,6 +148,10 @@ impl Tree {
 
     pub fn has_path(&self, path: &str) -> bool {
         self.files.contains_key(path) || self.folders.contains_key(path)
+    }
+
+    pub fn has_folder(&self, id: &FolderId) -> bool {
+        self.folders.values().flatten().any(|own| own == id)
     }
 
     /// Returns the files at or below `root`.

@@ -2,7 +2,7 @@
 //!
 //! A link to a file may serve the versions of its *document*: the contents that users have saved
 //! over each other. A link to a folder may serve the documents that a user has seen in that folder
-//! before the link served them.
+//! before the link served them, including those that a laptop has put there but not sent yet.
 
 use super::{Checked, Invariant};
 use crate::clock;
@@ -47,6 +47,9 @@ pub struct Links {
     vacated: Vec<Vacated>,
     /// The names of the folders that each client has moved away since it last sent everything.
     moved_folders: BTreeSet<(Client, String)>,
+    /// The files that each laptop has put into or below a folder, and may not have sent yet. They
+    /// arrive there even if the laptop no longer shows them.
+    unsent: BTreeSet<(Client, FolderId, Content)>,
     /// The clients that have sent everything since the server was restored, if it was.
     synced_since_restore: Option<BTreeSet<Client>>,
     /// Contents that have been in two files, and so do not identify a file.
@@ -59,7 +62,7 @@ impl Links {
     }
 
     pub fn created(&mut self, secret: String, path: &str, server: &Tree) {
-        let link = Link {
+        let mut link = Link {
             path: path.to_owned(),
             contents: server.files_in(path).map(|(_, content)| content).collect(),
             folders: server
@@ -71,6 +74,12 @@ impl Links {
                 .collect(),
             served: BTreeSet::new(),
         };
+
+        for (_, folder, content) in &self.unsent {
+            if link.folders.contains(folder) {
+                link.contents.insert(*content);
+            }
+        }
         self.links.insert(secret, link);
     }
 
@@ -136,6 +145,16 @@ impl Links {
             self.replaced(old, new);
         }
 
+        if let Client::Laptop(_) = client
+            && let Edit::Save(to, _) | Edit::Move(_, to) | Edit::Copy(_, to) = edit
+            && let Some(content) = after.files.get(to)
+        {
+            let above = after.folders.iter().filter(|(path, _)| is_within(to, path));
+            for folder in above.filter_map(|(_, id)| id.clone()) {
+                self.unsent.insert((client, folder, *content));
+            }
+        }
+
         match edit {
             Edit::Move(from, _) if before.folders.contains_key(from) => {
                 self.moved_folders
@@ -148,7 +167,17 @@ impl Links {
         }
     }
 
-    pub fn all_sent(&mut self, client: Client) {
+    /// Returns true if `client` may still send a file into or below `folder`.
+    pub fn has_unsent_file(&self, client: Client, folder: &FolderId) -> bool {
+        self.unsent
+            .iter()
+            .any(|(owner, id, _)| *owner == client && id == folder)
+    }
+
+    /// Records that `client` has sent everything but the file that it has `open`.
+    pub fn all_sent(&mut self, client: Client, open: Option<Content>) {
+        self.unsent
+            .retain(|(owner, _, content)| *owner != client || Some(*content) == open);
         if let Some(synced) = &mut self.synced_since_restore {
             synced.insert(client);
         }

@@ -164,6 +164,10 @@ impl World {
     /// Returns true if the server has changed.
     fn check_reverted(&mut self, before: &Tree) -> Checked<bool> {
         for (path, id) in &self.tree.folders {
+            // The path to a late change is an ordinary folder, without the project's files.
+            if self.revived_folders.contains(id) && self.tree.files_in(path).next().is_none() {
+                self.split_folders.remove(id);
+            }
             if self.split_folders.contains(id) {
                 return Invariant::SplitsAreFinal.violated(format!("{path} is back"));
             }
@@ -191,6 +195,7 @@ impl World {
         let backup = self.backup.take().expect("there is a backup");
         self.was_restored = true;
         self.split_folders.clear();
+        self.revived_folders.clear();
         self.server.stop()?;
         self.server = Server::start(backup.data, &self.socket)?;
         self.look_at(ADMIN)?;

@@ -72,6 +72,8 @@ pub struct World {
     pub held: BTreeMap<User, Held>,
     /// The folders that have become projects, unless a late change has brought back their path.
     split_folders: BTreeSet<Option<FolderId>>,
+    /// The split folders that a single sync may have brought back and deleted again.
+    revived_folders: BTreeSet<Option<FolderId>>,
     has_had_quota: bool,
     was_restored: bool,
     has_purged: bool,
@@ -114,6 +116,7 @@ impl World {
             secrets: BTreeMap::new(),
             held: BTreeMap::new(),
             split_folders: BTreeSet::new(),
+            revived_folders: BTreeSet::new(),
             has_had_quota: false,
             was_restored: false,
             has_purged: false,
@@ -231,6 +234,12 @@ impl World {
             Client::Folder(user) => self.folders[&user].tree(),
         };
         view.files.retain(|path, _| !is_secret(path));
+        for id in &view.unavailable {
+            if !self.may_be_unavailable(client, id) {
+                let message = format!("{client} cannot list the folder {id:?}");
+                return Err(Error::new(ErrorKind::Unavailable, message));
+            }
+        }
 
         if let Client::Phone(_) = client {
             self.work.observe_server(&view);
@@ -239,6 +248,27 @@ impl World {
             self.views.insert(client, view);
         }
         Ok(())
+    }
+
+    /// Returns true if a rule has hidden `folder` from a laptop until the laptop was offline.
+    fn may_be_unavailable(&self, client: Client, folder: &FolderId) -> bool {
+        let (Client::Laptop(user), Some(view)) = (client, self.view(client)) else {
+            return false;
+        };
+        let laptop = &self.laptops[&user];
+        let was_listed = view.has_folder(folder) && !view.unavailable.contains(folder);
+        laptop.has_rules && !laptop.is_online() && !was_listed
+    }
+
+    /// Returns true if a laptop deletes a folder that the server has deleted already.
+    fn is_second_deletion(&self, client: Client, edit: &Edit) -> bool {
+        let (Client::Laptop(_), Edit::Delete(path)) = (client, edit) else {
+            return false;
+        };
+        let Some(Some(id)) = self.views[&client].folders.get(path) else {
+            return false;
+        };
+        !self.tree.has_folder(id) && self.past.values().any(|(_, past)| past.has_folder(id))
     }
 
     fn edit(&mut self, client: Client, edit: &Edit, content: Content) -> Checked<bool> {
@@ -262,8 +292,13 @@ impl World {
                 self.secrets.remove(&content);
             }
         }
-        let is_done =
-            self.change_files(client, path, |files| edit.apply(files, &before, content))?;
+        let may_be_gone = self.is_second_deletion(client, edit);
+        let is_done = self.change_files(client, path, |files| {
+            match edit.apply(files, &before, content) {
+                Err(error) if may_be_gone && error.kind() == ErrorKind::NotFound => Ok(()),
+                outcome => outcome,
+            }
+        })?;
 
         self.inform_phones();
         // A deletion that fails may have removed a part of the folder.
@@ -371,7 +406,7 @@ impl World {
             self.drop_dangling_claims();
             self.work
                 .check_all_sent(client, &self.tree, self.open_content(client))?;
-            self.links.all_sent(client);
+            self.links.all_sent(client, self.open_content(client));
         }
         Ok(stall)
     }
@@ -385,6 +420,11 @@ impl World {
         self.work.contacted_server(client);
         for id in self.tree.folders.values() {
             self.split_folders.remove(id);
+        }
+        for id in self.split_folders.iter().flatten() {
+            if self.links.has_unsent_file(client, id) {
+                self.revived_folders.insert(Some(id.clone()));
+            }
         }
         if self.has_had_quota {
             self.work.may_skip_versions(client);
