@@ -241,12 +241,14 @@ pub(super) fn ignore_damage(outcome: Result<()>) -> Result<()> {
 /// Records that `node` lost a name when its folder was deleted, which is never a step of a save.
 fn deleted_with_folder(txn: &mut Txn<'_>, node: NodeId, location: Location) -> Result<()> {
     if let Some(mut document) = load(txn, node)?
-        && document.location == Some(location)
+        && document.location.as_ref() == Some(&location)
     {
         document.location = None;
         for vacated in &document.vacated {
             release_name(txn, node, &vacated.location)?;
         }
+        // A restore needs the name to tell that the file was shared under it.
+        remember_name(txn, node, &mut document, location, txn.at)?;
         store(txn, node, &document)?;
     }
     Ok(())
@@ -283,6 +285,13 @@ fn name_lost(
             _ => None,
         });
 
+    // All steps of a save have the same author, so this change ends the saves that others began.
+    for vacated in &document.vacated {
+        if vacated.author != txn.author {
+            release_name(txn, node, &vacated.location)?;
+        }
+    }
+
     // An editor may move the old file to any name, write the new file, and then delete the old
     // file. That deletion completes the save.
     let is_deleted = document.location.is_none();
@@ -309,6 +318,19 @@ fn name_lost(
         return store(txn, node, &document);
     }
 
+    txn.write(name_key(&location), Some(node.0.to_be_bytes().to_vec()));
+    remember_name(txn, node, &mut document, location, changed_at)?;
+    store(txn, node, &document)
+}
+
+/// Adds `location` to the names that `node` has lost, and forgets the oldest if there are too many.
+fn remember_name(
+    txn: &mut Txn<'_>,
+    node: NodeId,
+    document: &mut Document,
+    location: Location,
+    changed_at: Timestamp,
+) -> Result<()> {
     document
         .vacated
         .retain(|vacated| vacated.location != location);
@@ -318,7 +340,6 @@ fn name_lost(
         release_name(txn, node, &oldest.location)?;
     }
 
-    txn.write(name_key(&location), Some(node.0.to_be_bytes().to_vec()));
     let vacated = VacatedName {
         location,
         author: txn.author.clone(),
@@ -327,7 +348,7 @@ fn name_lost(
         successor: None,
     };
     document.vacated.insert(0, vacated);
-    store(txn, node, &document)
+    Ok(())
 }
 
 /// Records that node `id` got a name, and gives it the document that had the name if this completes

@@ -245,10 +245,20 @@ fn a_file_by_another_author_does_not_inherit() {
 fn a_deletion_by_another_author_does_not_complete_a_save() {
     let (world, document) = World::new(true);
     world.run("mv a.txt b.txt; new a.txt");
+    delete_as_ben(&world, "b.txt");
+    assert_eq!(world.name_of(document), None);
 
+    let (world, document) = World::new(true);
+    world.run("mv a.txt b.txt");
+    delete_as_ben(&world, "b.txt");
+    world.run("new a.txt");
+    assert_eq!(world.name_of(document), None);
+}
+
+fn delete_as_ben(world: &World, file: &str) {
     let unlink = Op::Unlink {
         parent: ROOT,
-        name: name("b.txt"),
+        name: name(file),
         mode: Unlink::File,
     };
     let author = Op::SetAuthor(Box::new(Author {
@@ -262,7 +272,6 @@ fn a_deletion_by_another_author_does_not_complete_a_save() {
         .catalog
         .commit(commit)
         .expect("the change is committed");
-    assert_eq!(world.name_of(document), None);
 }
 
 #[test]
@@ -293,6 +302,31 @@ fn the_deletion_of_a_folder_does_not_complete_a_save() -> Result<()> {
 
     world.device.create_node(folder, "a.txt", Some(2))?;
     assert_eq!(world.name_of(document), None);
+    Ok(())
+}
+
+#[test]
+fn a_file_that_outlives_its_folder_remembers_its_shared_name() -> Result<()> {
+    let (world, document) = World::new(true);
+    let folder = world.device.create_node(ROOT, "folder", None)?;
+    world
+        .device
+        .rename((ROOT, "a.txt"), (folder, "shared.txt"))?;
+    world.device.settle();
+    world.server.remove(ROOT, "folder");
+
+    world.device.create_node(folder, "late.txt", Some(2))?;
+    world.device.settle();
+    let file = world.node_of(document);
+    world.server.run(Op::Undelete {
+        node: file,
+        to: (folder, name("moved.txt")),
+    })?;
+
+    let catalog = &world.server.catalog;
+    let held = documents::HeldDocument::of(catalog, &catalog.node(file)?)?;
+    let locations = held.expect("the file is a document").locations;
+    assert!(locations.contains(&(folder, name("shared.txt"))));
     Ok(())
 }
 
