@@ -90,7 +90,7 @@ impl<'a> Saves<'a> {
 
     /// Follows successors to the first node that is not superseded, which may be `id` itself.
     /// Returns `None` if there are too many.
-    fn newest_version(&mut self, id: NodeId) -> Result<Option<NodeId>> {
+    pub(super) fn newest_version(&mut self, id: NodeId) -> Result<Option<NodeId>> {
         let mut superseded = HashSet::new();
         let mut current = id;
         let newest = loop {

@@ -417,6 +417,30 @@ fn no_undo_or_restore_reaches_behind_a_split() -> Result<()> {
 }
 
 #[test]
+fn version_that_a_save_replaced_does_not_return_after_a_split() -> Result<()> {
+    let (services, store, day) = filled_home()?;
+    let old = services.home();
+    let before_save = old.now();
+    store.clock.advance(SECOND_NS);
+    save_photo(old, day, 7)?;
+    store.clock.advance(SECOND_NS);
+    split(&services, &Caller::operator("ann"), HOME)?;
+
+    let trip = old.make_folder(&actor(), NodeId::ROOT, name("trip"), 0o755)?;
+    old.make_folder(&actor(), trip.id, name("day"), 0o755)?;
+    let photo = DrivePath::parse("trip/day/photo")?;
+    let restored = old
+        .history()
+        .restore(&actor(), &photo, RestorePoint::At(before_save), None);
+    assert_eq!(
+        restored.err().map(|error| error.code()),
+        Some(ErrorCode::MovedToProject)
+    );
+    assert_eq!(node(old, "trip/day/photo"), None);
+    Ok(())
+}
+
+#[test]
 fn old_address_leads_only_members_to_the_new_project() -> Result<()> {
     let (services, _, _) = filled_home()?;
     let request = ProjectSplit {

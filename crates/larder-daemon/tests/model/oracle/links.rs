@@ -230,6 +230,8 @@ impl Links {
     /// Records that `folder` has become the project `project`, in which its folders have new ids.
     pub fn split(&mut self, folder: &str, project: &str, before: &Tree, after: &Tree) {
         for link in self.links.values_mut() {
+            // The link has moved too, so a file that turns up at its old path is not its file.
+            link.served.retain(|(path, _)| !is_within(path, folder));
             for (path, id) in &before.folders {
                 if id.as_ref().is_some_and(|id| link.folders.contains(id)) {
                     link.folders
