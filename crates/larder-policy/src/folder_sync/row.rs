@@ -46,7 +46,8 @@ pub struct ItemId {
     /// The node id or inode number. 0 if the item cannot be identified because the file system does
     /// not record birth times.
     pub number: u64,
-    /// The birth time of a local item, or of a folder on the server.
+    /// The birth time of a local item. For a folder on the server, a value that changes whenever
+    /// the folder comes back without its contents.
     #[serde(rename = "born")]
     pub birth_time: Timestamp,
 }

@@ -12,6 +12,7 @@ use larder_device_proto::{FeedPage, FolderPage, MAX_TREE_FOLDERS, Origin, Remote
 use larder_drive::conflict::CONFLICT_XATTR;
 use larder_policy::folder_sync::path::{ancestors, below, join};
 use larder_policy::folder_sync::{Attributes, Item, ItemContent, ItemId, SideState, TreePath};
+use larder_store::catalog::record_keys::REVIVED_XATTR;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The path and node id of a subfolder.
@@ -519,10 +520,13 @@ pub(super) fn remote_item(node_with_xattrs: &NodeWithXattrs, with_xattrs: bool) 
         xattrs,
     };
 
-    // A folder's id includes its creation time. The server advances that time when a folder
-    // reappears after a purge, so such a folder counts as a different one.
+    // A folder that has come back without its contents counts as a different one, so that a local
+    // move of the old folder keeps those contents. After a purge, the server advances the folder's
+    // creation time. After a deletion, it marks the folder as revived.
     let birth_time = if node.is_folder() {
-        node.btime
+        // The two times come from different clocks, so mix them instead of taking the later one.
+        let revived_at = revival_time(node_with_xattrs).unwrap_or_default();
+        Timestamp(node.btime.0 ^ revived_at.0)
     } else {
         Timestamp::default()
     };
@@ -536,4 +540,14 @@ pub(super) fn remote_item(node_with_xattrs: &NodeWithXattrs, with_xattrs: bool) 
         attributes,
         has_hard_links: node.is_file() && node.nlink > 1,
     })
+}
+
+/// Returns when a folder last outlived its deletion, if it ever has.
+fn revival_time(folder: &NodeWithXattrs) -> Option<Timestamp> {
+    let (_, value) = folder
+        .xattrs
+        .iter()
+        .find(|(name, _)| name == REVIVED_XATTR)?;
+    let bytes = value[..].try_into().ok()?;
+    Some(Timestamp(i64::from_be_bytes(bytes)))
 }

@@ -1,10 +1,11 @@
 //! Tests that apparent deletions are not propagated, because a disk may be unmounted or the server
 //! may be a different one.
 
-use super::{Device, REMOTE, devices, name, remote_root, server};
-use larder_core::{ErrorCode, ErrorKind, NodeId, Result, Timestamp};
+use super::{Device, REMOTE, devices, name, node, remote_root, server};
+use larder_core::{ErrorCode, ErrorKind, NodeId, NodeKind, Result, Timestamp};
 use larder_device_proto::SplitProject;
 use larder_store::catalog::record_keys::REVIVED_XATTR;
+use larder_store::{Catalog, Op};
 use larder_sync::folder::{FolderConflictKind, SyncSummary, folder_conflicts};
 
 /// Syncs a device that is expected to hold back deletions, and returns the warnings that explain
@@ -189,5 +190,30 @@ fn folder_that_outlives_its_deletion_is_marked_as_revived() -> Result<()> {
             is_marked
         );
     }
+    Ok(())
+}
+
+#[test]
+fn moved_folder_keeps_its_files_although_it_came_back_empty_on_the_server() -> Result<()> {
+    let (server, [one, other]) = devices(["trip/days/plan", "trip/days/photo", "other"]);
+    let trip = node(&server, "trip").id;
+    let days = server.catalog.lookup(trip, &name("days"))?.id;
+    let root = remote_root(&server);
+
+    // A mount's late change brings back the path to it, and nothing else.
+    server.remove(root, "trip");
+    for (node, to) in [(trip, (root, name("trip"))), (days, (trip, name("days")))] {
+        server.run(Op::ReviveEmpty { node, to })?;
+    }
+    server.create(days, "plan", NodeKind::File);
+
+    one.rename("trip/days", "days");
+    one.sync_as_previewed();
+    assert_eq!(one.read("days/plan"), "trip/days/plan");
+    assert_eq!(one.read("days/photo"), "trip/days/photo");
+    assert_eq!(one.read("trip/days/plan"), "");
+
+    other.sync();
+    assert_eq!(one.snapshot(), other.snapshot());
     Ok(())
 }
