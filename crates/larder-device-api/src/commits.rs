@@ -20,7 +20,9 @@ use larder_device_proto::{
 };
 use larder_drive::{Actor, Drive, Frontend, is_in_tree};
 use larder_services::{Caller, ServerRole};
-use larder_store::catalog::{HostDevice, HostedContent, Op, OutboxEntry, OutboxStep};
+use larder_store::catalog::{
+    HostDevice, HostedContent, Op, OutboxEntry, OutboxStep, backup_preconditions,
+};
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
@@ -195,7 +197,7 @@ fn apply_entries(
             continue;
         }
 
-        let outcome = commit(drive, actor, allowed, batch);
+        let outcome = commit(drive, actor, allowed, batch, remaining);
         if count > 1 && outcome.is_err() {
             // Smaller batches will find the rejected entry, and apply the ones before it.
             max_count = count / 2;
@@ -276,12 +278,13 @@ impl Rejection {
 }
 
 /// Validates `entries` and applies them in one commit. A batch that was already applied in part is
-/// rejected, which makes the caller split it.
+/// rejected, which makes the caller split it. `later` holds the remaining entries of the request.
 fn commit(
     drive: &Drive,
     actor: &Actor,
     allowed: &AllowedReferences<'_>,
     entries: &[OutboxEntry],
+    later: &[OutboxEntry],
 ) -> Result<(), Rejection> {
     let mut applied = 0;
     for entry in entries {
@@ -325,9 +328,10 @@ fn commit(
             .iter()
             .map(|entry| Op::MarkApplied(entry.op_id)),
     );
+    let preconditions = backup_preconditions(entries, later);
     let committed = drive
         .commits()
-        .commit_once(actor, entries[0].op_id, Vec::new(), ops)?;
+        .commit_once(actor, entries[0].op_id, preconditions, ops)?;
 
     // A device that gets no response retries while its original request may still be running. If
     // the other request has applied the first entry in the meantime, this commit was a no-op, and

@@ -23,7 +23,7 @@ mod versioned_records;
 
 pub use change::{CatalogChange, CatalogFeed, Committed};
 pub use commit::{Commit, Durability, Expect, MAX_OPS, NewNode, Op};
-pub use entry_ops::{entries_to_ops, step_to_ops};
+pub use entry_ops::{backup_preconditions, entries_to_ops, step_to_ops};
 pub use history::{
     Arrival, Author, CatalogHistory, Deleted, FormerName, OldVersion, PastChange, PastChangeKind,
     PastChangeVisitor, RemovedNamesPage,

@@ -621,6 +621,30 @@ fn a_concurrent_edit_is_not_left_in_an_editors_backup() -> larder_core::Result<(
 }
 
 #[test]
+fn a_rejected_save_never_moves_a_concurrent_edit_to_the_backup_name() -> larder_core::Result<()> {
+    let server = Server::new();
+    let [editor, other] = [Device::new(&server), Device::new(&server)];
+    let file = editor.create_node(ROOT, "f", Some(0))?;
+    editor.settle();
+    other.settle();
+    other.write(other.lookup(ROOT, "f"), 9)?;
+    other.settle();
+
+    editor.rename((ROOT, "f"), (ROOT, "f~"))?;
+    editor.create_node(ROOT, "f", Some(1))?;
+    editor.remove(ROOT, "f~")?;
+
+    // Between two requests, any other editor could overwrite the backup.
+    while editor.push(3) {
+        assert_eq!(server.catalog.lookup(ROOT, &name("f"))?.id, file);
+    }
+    editor.settle();
+    assert_eq!(editor.contents(), BTreeSet::from([2, 10]));
+    assert_eq!(tree(&editor.mirror), tree(&server.catalog));
+    Ok(())
+}
+
+#[test]
 fn the_servers_file_does_not_appear_in_the_middle_of_a_save() -> larder_core::Result<()> {
     let server = Server::new();
     let device = Device::new(&server);
