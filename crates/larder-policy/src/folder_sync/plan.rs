@@ -52,7 +52,7 @@ pub enum SyncAction {
         /// The name of the conflict copy.
         to: TreePath,
     },
-    /// Renames an item as the other side did.
+    /// Renames an item as the other side did. On the server, this may replace an unchanged file.
     Rename {
         /// The side that changes.
         on: Side,

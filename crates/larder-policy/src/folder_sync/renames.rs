@@ -4,6 +4,9 @@
 //! Items are matched by id, and files also by content. A renamed folder takes its descendants with
 //! it. Moves that cannot be replayed, such as two folders moved into each other, fall back to
 //! [`plan`](super::plan()), which copies and deletes.
+//!
+//! A local file that was moved onto another file is renamed too. If the server saw an edit and a
+//! deletion instead, an undo could take back the edit although the deleted file is gone for good.
 
 use super::path::{ancestors, is_below};
 use super::row::{Item, ItemChange, ItemContent, ItemId, Row, Rows, SideState};
@@ -61,7 +64,11 @@ pub fn files_to_read(rows: &Rows) -> Vec<TreePath> {
 /// `may_move` tells whether a local folder can move as a whole from one path to another. If not,
 /// its synced contents move individually.
 pub fn detect_renames(rows: &Rows, may_move: &dyn Fn(&[u8], &[u8]) -> bool) -> Vec<SyncAction> {
-    let local = moves(rows, Side::Local);
+    let mut local = moves(rows, Side::Local);
+    for (base_path, to) in replacing_moves(rows) {
+        local.entry(base_path).or_insert(to);
+    }
+
     let mut remote = moves(rows, Side::Remote);
     remote.retain(|base_path, to| {
         let is_folder = rows[*to]
@@ -94,14 +101,7 @@ pub fn detect_renames(rows: &Rows, may_move: &dyn Fn(&[u8], &[u8]) -> bool) -> V
 
 /// Finds the items whose path on `side` differs from the common state.
 fn moves(rows: &Rows, side: Side) -> Moves<'_> {
-    let mut present_ids = HashSet::new();
-    for row in rows.values() {
-        if let SideState::Present(item) = row.state(side)
-            && item.id.is_known()
-        {
-            present_ids.insert(item.id);
-        }
-    }
+    let present_ids = present_ids(rows, side);
 
     let mut by_id: HashMap<ItemId, (&TreePath, &ItemContent)> = HashMap::new();
     // Files with the same content are paired in the order of their paths.
@@ -154,6 +154,50 @@ fn moves(rows: &Rows, side: Side) -> Moves<'_> {
     moves
 }
 
+/// Finds the local files that were moved onto another synced file. The server must still have the
+/// moved file at its old path, and the replaced file unchanged.
+fn replacing_moves(rows: &Rows) -> Moves<'_> {
+    let mut sources = HashMap::new();
+    for (path, row) in rows {
+        if let (Some(base), Some(remote)) = (&row.base, row.remote_item())
+            && row.local == SideState::Gone
+            && !base.is_marked_gone(Side::Local)
+            && base.local.id.is_known()
+            && remote.id == base.remote.id
+            && matches!(remote.content, ItemContent::File(_))
+        {
+            sources.insert(base.local.id, path);
+        }
+    }
+
+    // A replaced file that lives on, for example as an editor's backup, must keep its node.
+    let present_ids = present_ids(rows, Side::Local);
+    let mut moves = Moves::new();
+    for (path, row) in rows {
+        if let (Some(base), SideState::Present(item)) = (&row.base, &row.local)
+            && row.replaced_file().is_some()
+            && !present_ids.contains(&base.local.id)
+            && let Some(source) = sources.remove(&item.id)
+        {
+            moves.insert(source, path);
+        }
+    }
+    moves
+}
+
+/// Returns the ids of the items on `side` that differ from the common state of their paths.
+fn present_ids(rows: &Rows, side: Side) -> HashSet<ItemId> {
+    let mut ids = HashSet::new();
+    for row in rows.values() {
+        if let SideState::Present(item) = row.state(side)
+            && item.id.is_known()
+        {
+            ids.insert(item.id);
+        }
+    }
+    ids
+}
+
 fn is_same_kind(one: &ItemContent, other: &ItemContent) -> bool {
     let is_symlink = |content: &ItemContent| matches!(content, ItemContent::Symlink(_));
     one.is_folder() == other.is_folder() && is_symlink(one) == is_symlink(other)
@@ -191,7 +235,9 @@ impl<'a> RenamePlanner<'a> {
         if is_source_replaced {
             return;
         }
-        let is_target_taken = from != to && self.rows[to].exists_on(on);
+        let target = &self.rows[to];
+        let replaces_file = on == Side::Remote && target.replaced_file().is_some();
+        let is_target_taken = from != to && target.exists_on(on) && !replaces_file;
         if is_target_taken {
             return;
         }

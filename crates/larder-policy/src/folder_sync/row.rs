@@ -256,6 +256,23 @@ impl Row {
         base.remote.content.is_folder() && item.id.number != base.remote.id.number
     }
 
+    /// Returns the id and content of the server's file, if that file is unchanged, and another
+    /// local file has taken its path.
+    pub fn replaced_file(&self) -> Option<(ItemId, &ManifestRoot)> {
+        let (Some(base), SideState::Present(item), SideState::Same) =
+            (&self.base, &self.local, &self.remote)
+        else {
+            return None;
+        };
+        let ItemContent::File(content) = &base.remote.content else {
+            return None;
+        };
+
+        let is_file = matches!(item.content, ItemContent::File(_) | ItemContent::Unread(_));
+        let is_replaced = is_file && item.id != base.local.id;
+        is_replaced.then_some((base.remote.id, content))
+    }
+
     /// Marks the path as unknown on a side where it exists, so that neither side is modified.
     pub fn skip(&mut self) {
         if self.exists_on(Side::Local) {

@@ -20,7 +20,7 @@ use larder_core::{Error, ErrorKind, Location, NodeId, OutboxStep, Removal, Resul
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, parent};
 use larder_policy::folder_sync::{
-    Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, SideState, SyncAction,
+    Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, Row, SideState, SyncAction,
     SyncPlan, TreePath,
 };
 use std::collections::{HashMap, HashSet};
@@ -323,11 +323,13 @@ impl Round<'_> {
         if item.content.is_folder() {
             created.insert(to.clone(), node);
         }
+
+        let over = self.rows.get(to).and_then(Row::replaced_file);
         let entry = self.writer.entry(vec![OutboxStep::Rename {
             node,
             from,
             to: at,
-            over: None,
+            over: over.map(|(id, content)| (NodeId(id.number), Some(content.clone()))),
         }]);
         let on_success = vec![JournalRecord::Moved {
             from: base_path.clone(),
@@ -370,7 +372,7 @@ impl Round<'_> {
                 what: removal,
             }]);
 
-            // A move onto another file is sent as a deletion, but does not begin a save.
+            // A move that could not be sent as a rename ends in a deletion, but begins no save.
             if let Some(base) = &self.rows[&path].base
                 && let Some(moved_to) = arrivals.get(&base.local.id)
                 && !is_backup_path(moved_to, &path)

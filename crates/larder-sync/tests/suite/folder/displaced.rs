@@ -467,3 +467,29 @@ fn folder_follows_a_move_into_a_subfolder_that_both_sides_have_moved_out() {
     assert_eq!(other.read("c/a/x"), "a/x");
     assert_eq!(one.snapshot(), other.snapshot());
 }
+
+#[test]
+fn move_onto_another_file_is_sent_as_a_rename() {
+    let (server, [one, other]) = devices(["a", "b"]);
+    let id = node(&server, "a").id;
+
+    one.rename("a", "b");
+    let summary = one.sync_as_previewed();
+    assert_eq!(node(&server, "b").id, id);
+    assert_eq!((summary.renamed, summary.sent, summary.deleted), (1, 0, 0));
+
+    other.sync_as_previewed();
+    assert_eq!(other.read("b"), "a");
+    assert_eq!(one.snapshot(), other.snapshot());
+}
+
+#[test]
+fn move_onto_another_file_does_not_replace_a_concurrent_edit() {
+    let (_, [one, other]) = devices(["a", "b"]);
+    other.write("b", "edited");
+    other.sync();
+
+    one.rename("a", "b");
+    assert_eq!(one.sync_as_previewed().conflicts.len(), 1);
+    assert_eq!(one.read("b"), "edited");
+}
