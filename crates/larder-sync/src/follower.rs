@@ -90,6 +90,11 @@ impl FeedFollower {
     pub fn retry_now(&self) {
         *self.shared.last_error.lock() = None;
         *self.shared.last_id_error.lock() = None;
+        self.skip_backoff();
+    }
+
+    /// Retries immediately if the last attempt failed. Its error stays until an attempt succeeds.
+    pub fn skip_backoff(&self) {
         self.shared.wake.notify_all();
     }
 

@@ -16,6 +16,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 const TIMEOUT_SECS: u64 = 300;
 
@@ -300,6 +301,33 @@ fn offline_version_is_restored_by_the_time_of_its_save() {
     );
     world.reconnect();
     world.shut_down(vec![device]);
+}
+
+#[test]
+fn restored_file_appears_in_a_mount_that_has_just_been_offline() {
+    let Some(world) = RemoteWorld::with_clock(&[]) else {
+        return;
+    };
+    world.put("doc", b"text");
+    world.send("DELETE", "doc", &[]);
+    let device = world.mount();
+    assert!(!world.file("doc").exists());
+
+    // Let the delay between the device's attempts grow to its maximum.
+    world.proxy.redirect(None);
+    for _ in 0..10 {
+        world.wait_until_idle();
+        world.clock().advance(Duration::from_secs(60));
+    }
+    world.wait_until_idle();
+
+    world.clock().slow_motion(|| {
+        world.proxy.redirect(Some(world.server().address()));
+        let doc = world.file("doc").display().to_string();
+        world.device.run(&["restore", &doc], 60).ok();
+        assert!(eventually(|| world.file("doc").exists()));
+    });
+    world.shut_down(device);
 }
 
 #[test]

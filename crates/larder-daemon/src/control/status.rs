@@ -447,6 +447,9 @@ impl RequestHandler {
     pub fn push(&self, wait: Duration) -> Result<PushResponse> {
         let session = self.mirror_session()?;
         let held = session.held_changes()?;
+        // The user expects the server to be back. Commands such as `larder restore` push first, and
+        // the mount has to show what they then change on the server.
+        session.reconnect_now();
 
         if wait.is_zero() {
             // Send changes now, even changes that would normally be delayed. This is what

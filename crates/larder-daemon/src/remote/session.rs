@@ -352,6 +352,11 @@ impl RemoteSession {
         self.pusher.retry_now();
     }
 
+    /// Asks the server for its changes now, if the mirror is waiting to reconnect.
+    pub fn reconnect_now(&self) {
+        self.follower.skip_backoff();
+    }
+
     /// Returns the unfiltered local catalog of the project, including entries hidden by rules.
     pub fn unfiltered_catalog(&self) -> &dyn Catalog {
         self.mirror.local()
