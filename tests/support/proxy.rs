@@ -37,6 +37,7 @@ struct Shared {
     bytes_to_server: AtomicU64,
     requests: AtomicU64,
     closed_connections: AtomicU64,
+    rejected_connections: AtomicU64,
     /// Total numbers of bytes that may go to the server and to devices; `None` means no limit.
     limits: Mutex<[Option<u64>; 2]>,
     changed: Condvar,
@@ -122,6 +123,11 @@ impl Proxy {
         self.shared.closed_connections.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of connections that were rejected because there was no server.
+    pub fn rejected_connections(&self) -> u64 {
+        self.shared.rejected_connections.load(Ordering::Relaxed)
+    }
+
     /// Pauses traffic to devices once about `limit` bytes have been sent to them in total. `None`
     /// removes the limit.
     pub fn pause_at(&self, limit: Option<u64>) {
@@ -195,7 +201,10 @@ impl Shared {
         let target = self.target.lock();
         let server =
             target.and_then(|target| TcpStream::connect_timeout(&target, CONNECT_TIMEOUT).ok());
-        let Some(server) = server else { return };
+        let Some(server) = server else {
+            self.rejected_connections.fetch_add(1, Ordering::Relaxed);
+            return;
+        };
         let ends = [Arc::new(device), Arc::new(server)];
         self.streams.lock().extend(ends.clone());
         drop(target);

@@ -315,13 +315,14 @@ fn restored_file_appears_in_a_mount_that_has_just_been_offline() {
 
     // Let the delay between the device's attempts grow to its maximum.
     world.proxy.redirect(None);
-    for _ in 0..10 {
-        world.wait_until_idle();
-        world.clock().advance(Duration::from_secs(60));
-    }
-    world.wait_until_idle();
-
+    world.expire_deadlines_until(|| world.proxy.rejected_connections() > 20);
     world.clock().slow_motion(|| {
+        // Let the attempt that is due by now fail too.
+        let rejected = world.proxy.rejected_connections();
+        world.clock().advance(Duration::from_secs(60));
+        assert!(eventually(|| world.proxy.rejected_connections() > rejected));
+        world.wait_until_idle();
+
         world.proxy.redirect(Some(world.server().address()));
         let doc = world.file("doc").display().to_string();
         world.device.run(&["restore", &doc], 60).ok();
