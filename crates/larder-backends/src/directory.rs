@@ -13,9 +13,11 @@
 
 use bytes::Bytes;
 use larder_core::{Error, Result, hex, stop};
-use larder_store::log::backup::ObjectStore;
+use larder_store::log::backup::{ObjectStore, StoreSpace};
 use parking_lot::Mutex;
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, fsync, mkdirat, openat, renameat, statat, unlinkat};
+use rustix::fs::{
+    AtFlags, CWD, Mode, OFlags, fstatvfs, fsync, mkdirat, openat, renameat, statat, unlinkat,
+};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -30,6 +32,13 @@ use std::time::{Duration, Instant};
 
 /// The start of a marker's name.
 const MARKER_PREFIX: &str = "larder-backup-";
+/// The only object outside [`OBJECT_FOLDERS`]. Without it, a server checks all other objects.
+const CHECK_OBJECT: &str = "checked";
+/// The folders of a backup, from `docs/format/backup.md`. The epoch markers are last, so that a
+/// directory that is being erased does not look empty before it is.
+const OBJECT_FOLDERS: [&str; 9] = [
+    "log", "head", "file", "state", "newest", "last", "asked", "taken", "owner",
+];
 /// How long a call may take. This is generous, because the progress of `fsync` cannot be observed.
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// How often a waiting call checks whether it has been canceled.
@@ -107,6 +116,25 @@ impl Directory {
             }
         }
         Ok(None)
+    }
+
+    /// Deletes all objects, including those that no manifest lists. Other files in the directory
+    /// stay, and so does the marker.
+    ///
+    /// # Errors
+    /// Same as [`ObjectStore::delete`].
+    pub fn erase(&self) -> Result<()> {
+        self.delete(CHECK_OBJECT)?;
+        for folder in OBJECT_FOLDERS {
+            // This can take longer than a call may, so it runs on the caller's thread.
+            stop::check()?;
+            let path = self.root.path.join(folder);
+            self.root.run("delete", folder, |root, _| {
+                if_exists(std::fs::remove_dir_all(path))?;
+                sync_folder(root)
+            })?;
+        }
+        Ok(())
     }
 
     /// Runs `work` on its own thread, because system calls on an NFS mount block until its server
@@ -192,6 +220,19 @@ impl ObjectStore for Directory {
             if_exists(delete_object(root, name)).map(drop)
         })
     }
+
+    fn space(&self) -> Option<StoreSpace> {
+        let measured = self.call("measure", &self.root.marker, |root, _| Ok(fstatvfs(root)?));
+        let stat = measured.ok()?;
+        // Some network file systems report no size at all.
+        if stat.f_blocks == 0 {
+            return None;
+        }
+        Some(StoreSpace {
+            free_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
+            size_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
+        })
+    }
 }
 
 impl Root {
@@ -224,7 +265,8 @@ impl Root {
             return store_error(format!("cannot open {path}"), errno.into());
         }
         Error::unavailable(format!("the backup is not at {path}")).with_hint(format!(
-            "connect and mount the disk that has the file {} there",
+            "connect and mount the disk that has the file {} there; to use another disk instead, \
+             run `larder backup restart`",
             self.marker
         ))
     }
@@ -356,6 +398,12 @@ fn store_error(message: String, error: io::Error) -> Error {
             Error::unavailable(message).with_source(error).with_hint(
                 "mount the disk read-write; a sandboxed service also needs it in \
                  ReadWritePaths=",
+            )
+        }
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            Error::unavailable(message).with_source(error).with_hint(
+                "free up space on that disk; for the drive's own backup, `larder backup restart` \
+                 starts afresh without deleted data, there or on a larger disk",
             )
         }
         _ => Error::unavailable(message).with_source(error),

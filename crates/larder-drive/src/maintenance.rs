@@ -256,8 +256,22 @@ impl Maintenance {
         progress: &dyn Fn(TaskProgress),
         heal: &dyn Fn(ProjectNumber, &ChunkId),
     ) -> Result<ScrubReport> {
+        self.scrub_from(log::ScrubStart::BEGINNING, rate, progress, heal)
+    }
+
+    /// Like [`Maintenance::scrub`], but can resume an earlier scrub.
+    pub fn scrub_from(
+        &self,
+        start: log::ScrubStart<'_>,
+        rate: Option<Rate>,
+        progress: &dyn Fn(TaskProgress),
+        heal: &dyn Fn(ProjectNumber, &ChunkId),
+    ) -> Result<ScrubReport> {
         let mut pacer = self.pacer("Scrubbing", rate, progress)?;
-        let mut stats = self.store.scrub(&mut |bytes| pacer.step(bytes))?;
+        let mut stats = self
+            .store
+            .scrub_from(start, &mut |bytes| pacer.step(bytes))?;
+        self.find_absent_chunks(&mut stats)?;
         let mut nodes = self.nodes_using(&stats.damaged)?;
 
         let projects: BTreeSet<_> = nodes.iter().map(|(project, _)| *project).collect();
@@ -303,6 +317,22 @@ impl Maintenance {
             damaged,
             recounted,
         })
+    }
+
+    /// Adds the chunks that files need, but whose records are gone from both the log and the index,
+    /// to the damaged chunks of a scrub.
+    fn find_absent_chunks(&self, stats: &mut log::ScrubStats) -> Result<()> {
+        let _guard = self.lock.acquire();
+        match self.projects.absent_chunks() {
+            Ok(absent) => self.store.quarantine_absent(&absent)?,
+            Err(error) => {
+                stop::check()?;
+                tracing::warn!(%error, "cannot check that all files have their chunks");
+                stats.unreadable += 1;
+            }
+        }
+        stats.damaged = self.store.quarantined()?;
+        Ok(())
     }
 
     /// Returns the files that use chunks which are already known to be damaged. Verifies nothing.

@@ -30,6 +30,11 @@ impl KvCatalog {
         Ok(())
     }
 
+    /// Returns true if this catalog mirrors a server's project.
+    pub(crate) fn is_mirror(&self) -> Result<bool> {
+        is_mirror(&*self.kv)
+    }
+
     /// Calls `mark_live` for every chunk referenced by a record, a node or an old version,
     /// including manifest pages. On a server, the catalog of `home` covers all projects.
     ///
@@ -60,7 +65,7 @@ impl KvCatalog {
         mut mark_live: impl FnMut(ProjectNumber, &ChunkId, bool),
     ) -> Result<u64> {
         // A mirror does not have the pages that it never fetched.
-        let is_partial = is_mirror(&*self.kv)?;
+        let is_partial = self.is_mirror()?;
         let mut markers: BTreeMap<(ProjectNumber, ChunkRetention), PageMarker<'_>> =
             BTreeMap::new();
         let mut mark = |project, root: &ManifestRoot, retention| {

@@ -6,6 +6,7 @@
 
 use parking_lot::Mutex;
 use std::io;
+use std::ops::Range;
 
 /// One file operation. Names are relative to the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +51,8 @@ struct TraceState {
     recording: bool,
     events: Vec<IoEvent>,
     faults: Vec<Fault>,
+    /// The file name and offsets of each range that cannot be read.
+    bad_blocks: Vec<(String, Range<u64>)>,
 }
 
 #[derive(Debug)]
@@ -80,9 +83,17 @@ impl IoTrace {
         });
     }
 
+    /// Makes reads of the bytes `range` of the file `name` fail with `EIO`. Like a disk that remaps
+    /// a sector, this ends when one write replaces the whole range.
+    pub fn add_bad_block(&self, name: &str, range: Range<u64>) {
+        self.0.lock().bad_blocks.push((name.to_owned(), range));
+    }
+
     /// Removes all faults.
     pub fn clear_faults(&self) {
-        self.0.lock().faults.clear();
+        let mut state = self.0.lock();
+        state.faults.clear();
+        state.bad_blocks.clear();
     }
 
     /// Adds a mark to the recording, such as "commit 7 was acknowledged".
@@ -100,6 +111,30 @@ impl IoTrace {
         if state.recording {
             state.events.push(event());
         }
+    }
+
+    pub(super) fn has_bad_block(&self, name: &str, range: Range<u64>) -> bool {
+        if range.is_empty() {
+            return false;
+        }
+        let state = self.0.lock();
+        let mut blocks = state.bad_blocks.iter();
+        blocks.any(|(file, bad)| file == name && bad.start < range.end && range.start < bad.end)
+    }
+
+    pub(super) fn remap_blocks(&self, name: &str, written: Range<u64>) {
+        let is_replaced = |bad: &Range<u64>| written.start <= bad.start && bad.end <= written.end;
+        let mut state = self.0.lock();
+        state
+            .bad_blocks
+            .retain(|(file, bad)| file != name || !is_replaced(bad));
+    }
+
+    pub(super) fn check_read(&self, name: &str, range: Range<u64>) -> io::Result<()> {
+        if self.has_bad_block(name, range) {
+            return Err(io::Error::from_raw_os_error(libc::EIO));
+        }
+        self.check(IoOperation::Read)
     }
 
     pub(super) fn check(&self, operation: IoOperation) -> io::Result<()> {

@@ -35,6 +35,7 @@ mod maintenance;
 mod memtable;
 mod record_reader;
 mod recover;
+mod repair;
 mod reserve;
 mod segments;
 mod settings;
@@ -58,6 +59,7 @@ pub use io_trace::{IoEvent, IoOperation, IoTrace};
 pub use maintenance::access::Throttle;
 pub use maintenance::evict::{EvictionStats, EvictionTarget};
 pub use maintenance::gc::MarkFn;
+pub use maintenance::scrub::ScrubStart;
 pub use settings::{LogDeps, LogSettings};
 pub use stats::{GcStats, ScrubStats, SegmentStats, StoreStats};
 
@@ -69,7 +71,6 @@ use backup_format::RemoteLog;
 use bytes::Bytes;
 use disk::DataDirLock;
 use engine::Engine;
-use format::superblock::Version;
 use larder_core::{ChunkId, Error, ErrorKind, Result, Timestamp};
 use maintenance::access::Maintenance;
 use maintenance::evict::EvictionScope;
@@ -108,12 +109,7 @@ impl LogStore {
     /// them; disk errors.
     pub fn open(folder: &Path, settings: LogSettings, deps: &LogDeps) -> Result<Arc<Self>> {
         Self::open_with(Disk::new(folder.to_owned(), deps.trace.clone()), |disk| {
-            // Only a store with a backup has format version 4.
-            if backup::has_backup(folder)
-                || disk
-                    .superblock()?
-                    .is_some_and(|found| found.version == Version::Four)
-            {
+            if backup::has_backup(folder) {
                 return Err(Error::invalid(
                     "this drive has a backup and cannot be opened without it",
                 )
@@ -275,6 +271,20 @@ impl LogStore {
         write()
     }
 
+    /// Finds out whether the disk or the backup is to blame for a chunk that cannot be read.
+    fn handle_damaged_chunk(&self, id: &ChunkId, error: &Error) {
+        // A quarantined chunk has no location, and has been accounted for already.
+        if let Ok(Some(location)) = self.engine.location(id)
+            && !self.is_offloaded(id)
+        {
+            tracing::warn!(chunk = %id, at = %location.position, %error, "chunk damaged");
+            self.engine.disk.record_error();
+        }
+        if let Some(backup) = &self.backup {
+            backup.quarantine_lost_with(id);
+        }
+    }
+
     /// Returns how many more bytes of chunks fit. The limit is the drive's capacity if it can
     /// offload, and the free disk space otherwise.
     fn free_bytes(&self) -> Result<u64> {
@@ -365,18 +375,40 @@ impl LogStore {
         self.engine.check_complete()
     }
 
-    /// Reads and verifies every record. A damaged chunk is quarantined: reading it returns
-    /// `Corrupt`, and putting it again repairs it. The metadata in damaged records is recovered
-    /// from the index and appended again.
+    /// Reads and verifies every record, and repairs damage from the backup. A chunk that remains
+    /// damaged is quarantined: reading it returns `Corrupt`, and putting it again repairs it. The
+    /// metadata in damaged records is recovered from the index and appended again.
     ///
     /// # Errors
-    /// Index errors. Disk read errors are counted as damage instead.
+    /// Index errors; `Unavailable` if this thread's work is canceled. Disk read errors are counted
+    /// as damage instead.
     pub fn scrub(&self, throttle: Throttle<'_>) -> Result<ScrubStats> {
-        let stats = scrub::scrub(&mut Maintenance::begin(&self.engine), throttle)?;
-        Ok(ScrubStats {
-            offloaded_bytes: self.offloaded_bytes()?,
-            ..stats
-        })
+        self.scrub_from(ScrubStart::BEGINNING, throttle)
+    }
+
+    /// Like [`LogStore::scrub`], but can resume an earlier scrub.
+    pub fn scrub_from(&self, start: ScrubStart<'_>, throttle: Throttle<'_>) -> Result<ScrubStats> {
+        // In a drive that does not offload, holes stand for a lost segment or an unfinished restore.
+        // Whatever cannot be fetched now is counted as offloaded.
+        if let Some(backup) = &self.backup
+            && let Err(error) = backup.fetch_back()
+        {
+            tracing::warn!(%error, "cannot fetch data back from the backup");
+        }
+        scrub::scrub(&mut Maintenance::begin(&self.engine), start, throttle)
+    }
+
+    /// Quarantines those of the chunks `ids` that the store lacks, although files need them. This
+    /// happens if an index was built without their records.
+    pub fn quarantine_absent(&self, ids: &[ChunkId]) -> Result<()> {
+        let log = Maintenance::for_quarantine(&self.engine);
+        ids.iter().try_for_each(|id| log.quarantine_absent(id))
+    }
+
+    /// Returns how often the disk has failed a request or returned damaged data since the last call,
+    /// whether or not the damage could be repaired.
+    pub fn take_disk_errors(&self) -> u64 {
+        self.engine.disk.take_errors()
     }
 
     /// Builds a new index from the log, with the same content as the old one. Reads and writes
@@ -505,10 +537,10 @@ impl ChunkStore for LogStore {
         }
 
         let body = self.engine.get_chunk(id);
-        if let (Err(error), Some(backup)) = (&body, &self.backup)
+        if let Err(error) = &body
             && error.kind() == ErrorKind::Corrupt
         {
-            backup.quarantine_lost_with(id);
+            self.handle_damaged_chunk(id, error);
         }
         body
     }

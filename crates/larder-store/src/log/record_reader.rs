@@ -1,7 +1,7 @@
 //! Reads the records of a segment in order. Used by recovery, rebuild, compaction, scrub and the
 //! change feed.
 
-use super::disk::DiskFile;
+use super::disk::{self, DiskFile};
 use super::format::position::LogPosition;
 use super::format::record::{Format, HEADER_BYTES, Header, RecordKind};
 use super::segments::Segments;
@@ -13,9 +13,8 @@ use std::sync::Arc;
 const MAX_WINDOW_BYTES: usize = 256 << 10;
 /// The read-ahead after a chunk body was skipped, because another body is likely to follow.
 const MIN_WINDOW_BYTES: usize = 4 << 10;
-/// The size of a disk block. Disks lose whole blocks, so after an unreadable block, reading resumes
-/// at the next one.
-const BLOCK_BYTES: usize = 4 << 10;
+/// After an unreadable block, reading resumes at the next one.
+const BLOCK_BYTES: usize = disk::BLOCK_BYTES as usize;
 /// The maximum length of an unreadable range. If more cannot be read, the whole disk is failing.
 const MAX_UNREADABLE_BYTES: usize = 256 << 10;
 
@@ -28,6 +27,24 @@ pub(crate) struct RecordReader {
     window_offset: u64,
     window: Vec<u8>,
     read_ahead_bytes: usize,
+}
+
+/// The result of [`RecordReader::check_next`]. Unreadable data counts as damaged.
+pub(crate) enum CheckedRecord {
+    Intact(Header),
+    BadPayload(Header),
+    NoHeader(Range<LogPosition>),
+}
+
+impl CheckedRecord {
+    /// Returns the damaged range of the log, if any.
+    pub(crate) fn damage(&self) -> Option<Range<LogPosition>> {
+        match self {
+            Self::Intact(_) => None,
+            Self::BadPayload(header) => Some(header.position..header.end()),
+            Self::NoHeader(range) => Some(range.clone()),
+        }
+    }
 }
 
 impl RecordReader {
@@ -106,24 +123,46 @@ impl RecordReader {
     }
 
     /// Returns true if all remaining records have valid headers, and the records selected by
-    /// `needs_payload` also have valid payloads. Unreadable data counts as damaged. With
-    /// `end_offset`, the records must extend to that offset, and later records are ignored.
-    pub(crate) fn is_intact(
-        &mut self,
-        end_offset: Option<u32>,
-        needs_payload: impl Fn(&Header) -> bool,
-    ) -> bool {
-        let end = end_offset.map_or(self.len, u64::from);
-        while u64::from(self.position.offset()) < end {
-            let Ok(Some(header)) = self.header() else {
-                return false;
-            };
-            if needs_payload(&header) && !matches!(self.payload(&header), Ok(Some(_))) {
+    /// `needs_payload` also have valid payloads. Unreadable data counts as damaged.
+    pub(crate) fn is_intact(&mut self, needs_payload: impl Fn(&Header) -> bool) -> bool {
+        while !self.at_end() {
+            if self.check_next(&needs_payload).damage().is_some() {
                 return false;
             }
-            self.skip(&header);
         }
         true
+    }
+
+    /// Moves past the current record if it is intact, and returns its header. Otherwise moves to the
+    /// next valid header, and returns the range in between. The payload is checked only if
+    /// `needs_payload` returns true.
+    pub(crate) fn check_next(&mut self, needs_payload: impl Fn(&Header) -> bool) -> CheckedRecord {
+        let start = self.position;
+        let Ok(Some(header)) = self.header() else {
+            if self.resync().is_err() {
+                self.skip_to_end();
+            }
+            return CheckedRecord::NoHeader(start..self.position);
+        };
+
+        let is_intact = !needs_payload(&header) || matches!(self.payload(&header), Ok(Some(_)));
+        self.skip(&header);
+        if is_intact {
+            CheckedRecord::Intact(header)
+        } else {
+            CheckedRecord::BadPayload(header)
+        }
+    }
+
+    /// Forgets the buffered bytes and reads the length of the segment again, after a repair. `end`
+    /// is the end of the log.
+    pub(crate) fn reload(&mut self, end: LogPosition) -> Result<()> {
+        self.window.clear();
+        self.len = self.file.len()?;
+        if end.segment() == self.position.segment() {
+            self.len = self.len.min(end.offset().into());
+        }
+        Ok(())
     }
 
     /// Moves to the position after the record of `header`.
@@ -194,7 +233,7 @@ impl RecordReader {
     }
 
     /// Moves to the end of the segment.
-    pub(crate) fn skip_to_end(&mut self) {
+    fn skip_to_end(&mut self) {
         self.position = LogPosition::new(self.position.segment(), self.len as u32);
     }
 

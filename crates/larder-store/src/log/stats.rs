@@ -69,15 +69,21 @@ impl GcStats {
     }
 }
 
-/// The result of a scrub.
+/// The result of a scrub. Every byte of the log counts as checked, repaired, offloaded or damaged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScrubStats {
     /// Number of intact chunks.
     pub chunks: u64,
-    /// Number of bytes read.
-    pub bytes: u64,
+    /// The length that the log should have, in bytes.
+    pub log_bytes: u64,
+    /// Number of bytes that were intact on the disk.
+    pub checked_bytes: u64,
+    /// Number of bytes that were damaged, and have been replaced from the backup.
+    pub repaired_bytes: u64,
     /// Number of bytes skipped, because they are only in the backup.
     pub offloaded_bytes: u64,
+    /// Number of bytes that are damaged or missing. They may belong to records that nothing needs.
+    pub damaged_bytes: u64,
     /// Chunks that are damaged or unreadable, including those found by earlier scrubs. A chunk is
     /// repaired by putting it again, or by a later scrub that can read it.
     pub damaged: Vec<ChunkId>,
@@ -96,6 +102,22 @@ pub struct ScrubStats {
     /// A description of the missing segments, or `None` if nothing was lost with them. Their chunks
     /// count as damaged, and their metadata is treated like the metadata of damaged records.
     pub missing_segments: Option<String>,
+    /// A description of the damaged ranges whose records the index lacks, if any. Files may then be
+    /// missing or outdated.
+    pub index_gaps: Option<String>,
+}
+
+impl ScrubStats {
+    /// Returns true if the scrub has accounted for every byte, and no metadata is lost. The
+    /// [damaged chunks](ScrubStats::damaged) are then the only data that cannot be read.
+    pub fn is_complete(&self) -> bool {
+        let accounted_bytes =
+            self.checked_bytes + self.repaired_bytes + self.offloaded_bytes + self.damaged_bytes;
+        accounted_bytes == self.log_bytes
+            && self.lost == 0
+            && self.unreadable == 0
+            && self.index_gaps.is_none()
+    }
 }
 
 /// Counts the contents of the store. Reads the whole index.

@@ -128,6 +128,33 @@ impl<C: ChunkStore + 'static> Projects<C> {
         Ok(unreadable)
     }
 
+    /// Returns the chunks that a project references and should possess, but that the store lacks.
+    /// No garbage collection may run meanwhile. A mirror lacks no chunks, because it can fetch them.
+    ///
+    /// # Errors
+    /// Same as [`KvCatalog::mark`].
+    pub fn absent_chunks(&self) -> Result<Vec<ChunkId>> {
+        if self.home.is_mirror()? {
+            return Ok(Vec::new());
+        }
+
+        let is_new = |key: &HostedKey| self.home.is_hosted(key);
+        let mut hosted = self.home.hosted_marks(&is_new)?;
+        let chunks = self.possession.chunks();
+        let mut absent = BTreeSet::new();
+        let mut outcome = Ok(());
+        self.home
+            .mark_by_project(chunks, &mut hosted, |_, id, is_possessed| {
+                if is_possessed {
+                    match chunks.missing(&[*id]) {
+                        Ok(missing) => absent.extend(missing),
+                        Err(error) => outcome = Err(error),
+                    }
+                }
+            })?;
+        outcome.map(|()| absent.into_iter().collect())
+    }
+
     /// Deletes the records of the device-hosted contents in `unreferenced` that were also
     /// unreferenced in the previous collection. Two collections are required because a device
     /// reports content before committing it. A commit made after the catalog was scanned is

@@ -1,6 +1,7 @@
 //! Tests for the backup of the log in an object store, and for the WAL tail in a database.
 
 mod bad_blocks;
+mod copies;
 mod costs;
 mod damage;
 mod fixture;

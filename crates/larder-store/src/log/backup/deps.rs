@@ -1,7 +1,9 @@
 //! The configuration and status of a backup.
 
 use crate::log::backup_format::local::{self, LocalState};
-use crate::log::backup_format::{EncryptedObjects, ObjectStore, RemoteLog, TrafficStats};
+use crate::log::backup_format::{
+    EncryptedObjects, ObjectStore, RemoteLog, StoreSpace, TrafficStats,
+};
 use crate::log::disk::Disk;
 use crate::log::format::superblock::Version;
 use crate::log::settings::LogDeps;
@@ -153,6 +155,8 @@ pub struct BackupStatus {
     pub retained_bytes: u64,
     /// Bytes that the log occupies on the disk.
     pub local_bytes: u64,
+    /// The room in the object store when it was last reached, if it has a limit.
+    pub space: Option<StoreSpace>,
     /// The time of the oldest restore point.
     pub oldest_restore_point: Option<Timestamp>,
     /// The error from the last upload attempt, if it failed.

@@ -4,6 +4,7 @@
 //! An object is added to the manifest only once it is stored, and an object removed from the
 //! manifest is recorded as pending deletion. The work can therefore resume after any error.
 
+use super::damage::Damage;
 use crate::log::backup_format::manifest::{
     self, BackedUpFile, BackedUpIndex, BackupManifest, SegmentMetadata, SegmentPart,
 };
@@ -34,6 +35,8 @@ pub(super) struct ManifestDraft {
     pub obsolete: Vec<(String, u64)>,
     /// The epoch used in the names of new objects, or 0 until this server has claimed an epoch.
     pub epoch: u32,
+    /// The damage in the part of the log that is being uploaded.
+    pub damage: Damage,
     /// The number of file object names allocated in this epoch.
     file_count: u32,
     /// Index files that were uploaded by a failed attempt and do not need to be uploaded again.
@@ -162,16 +165,30 @@ impl ManifestDraft {
     /// deltas, because the local data may have been corrupted since.
     fn log_bytes(&self, segments: &Segments, number: u32, range: &Range<u32>) -> Result<Vec<u8>> {
         let start = LogPosition::new(number, range.start);
-        let mut bytes = segments.read_exact(start, range.len())?;
+        let end = LogPosition::new(number, range.end);
         let delta_bytes = &self.manifest.delta_bytes;
         // `delta_bytes` holds the bytes just before `manifest.end`.
-        let deltas_start_here = start.0 + delta_bytes.len() as u64 == self.manifest.end.position.0;
-        if deltas_start_here {
-            for (byte, sent) in bytes.iter_mut().zip(delta_bytes) {
-                *byte = *sent;
-            }
+        let deltas_end = self.manifest.end.position;
+        if delta_bytes.is_empty() || start.0 + delta_bytes.len() as u64 != deltas_end.0 {
+            return self.damage.read(segments, start..end);
         }
+
+        let mut bytes = delta_bytes.clone();
+        bytes.extend(
+            self.damage
+                .read(segments, deltas_end..end.max(deltas_end))?,
+        );
+        bytes.truncate(range.len());
         Ok(bytes)
+    }
+
+    /// Returns the names of the objects that have been uploaded, but that no manifest lists.
+    pub(super) fn unlisted_names(&self) -> Vec<String> {
+        let mut names: Vec<String> = self.uploaded_parts.lock().iter().cloned().collect();
+        names.extend(self.obsolete.iter().map(|(name, _)| name.clone()));
+        let index_files = self.uploaded_index_files.iter();
+        names.extend(index_files.map(|file| file.object.clone()));
+        names
     }
 
     /// Uploads `range` as one part, merging in any preceding parts that are no larger.
@@ -397,7 +414,7 @@ pub(super) fn encode_segment_meta(segments: &Segments, number: u32) -> Result<Op
 fn is_meta_intact(segments: &Segments, number: u32) -> Result<bool> {
     let mut records =
         RecordReader::open(segments, LogPosition::first_in(number)..LogPosition::MAX)?;
-    Ok(records.is_intact(None, |header| {
+    Ok(records.is_intact(|header| {
         let is_large = header.kind == RecordKind::Chunk && header.stored_len >= LARGE_PAYLOAD_BYTES;
         !is_large && header.kind != RecordKind::Commit
     }))

@@ -4,8 +4,8 @@
 //! is trusted only if no other server has been primary since.
 
 use super::deps::BackupDeps;
-use super::end_marks;
 use super::restore::{self, has_drive, require_complete};
+use crate::log::backup_format::end_marks;
 use crate::log::backup_format::manifest::BackupManifest;
 use crate::log::backup_format::primaries::{self, EpochMarker, NO_EPOCH, NO_LOOKAHEAD, Newest};
 use crate::log::backup_format::{RemoteLog, TailStore, row_name};

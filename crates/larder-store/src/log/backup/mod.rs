@@ -13,38 +13,45 @@
 
 mod bypass;
 mod claims;
+mod copy;
+mod damage;
 mod deps;
 mod draft;
-mod end_marks;
 mod failover;
 mod fetcher;
 mod offloader;
+mod restart;
 mod restore;
 mod uploader;
 mod verify;
 
-pub use super::backup_format::{ObjectStore, PendingRow, TailRow, TailStore, TrafficStats};
+pub use super::backup_format::{
+    ObjectStore, PendingRow, StoreSpace, TailRow, TailStore, TrafficStats, UnusableStore,
+};
 pub use claims::{CurrentPrimary, current_primary};
+pub use copy::CopyReport;
 pub use deps::{
     AcceptedLoss, BackupDeps, BackupRole, BackupSettings, BackupStatus, BypassSettings, TrustedTime,
 };
 pub use failover::Standby;
+pub use restart::Restart;
 pub use restore::{RestoreMode, RestoreReport, restore, salvage};
 pub use verify::VerifyReport;
 
-use super::backup_format::{CheckDepth, local, primaries};
+use super::backup_format::local::{self, LocalState};
+use super::backup_format::{CheckDepth, EncryptedObjects, RemoteLog, primaries};
 use super::disk::Disk;
 use super::engine::Engine;
 use super::format::superblock::Version;
 use super::maintenance::access::Throttle;
 use super::settings::{LogDeps, LogSettings};
-use super::slot;
+use super::{segments, slot};
 use crate::chunks::FetchCallback;
 use bypass::Bypass;
 use fetcher::Fetcher;
 use larder_core::{ChunkId, DAY_NS, Error, ErrorKind, Result, Timestamp};
 use offloader::Offloader;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -84,6 +91,8 @@ pub struct LogBackup {
     /// Held while a failed read quarantines chunks, so that concurrent readers do not repeat the
     /// work.
     quarantine_lock: Mutex<()>,
+    /// Held by a copy or a restart of the backup.
+    exclusive_lock: Mutex<()>,
 }
 
 /// The state of the check that runs weekly, and after a loss.
@@ -97,7 +106,30 @@ enum AutomaticCheck {
 /// Returns true if the data directory `folder` is attached to a backup. It can then only be opened
 /// with that backup.
 pub fn has_backup(folder: &Path) -> bool {
+    // Only a store with a backup has format version 4.
+    let superblock = || Disk::new(folder.to_owned(), None).superblock();
     folder.join(local::FILE_NAME).exists()
+        || matches!(superblock(), Ok(Some(found)) if found.version == Version::Four)
+}
+
+/// Returns a stand-in for the backup of a data directory that has lost its state file, or `None` if
+/// that file is needed to find offloaded data.
+fn without_state(disk: &Disk, deps: &LogDeps, cause: &Error) -> Result<Option<RemoteLog>> {
+    // The last segment is never offloaded, but its padding may be a hole.
+    for number in segments::numbers(disk)?.into_iter().rev().skip(1) {
+        if disk.open(&segments::name(number))?.has_holes()? {
+            return Ok(None);
+        }
+    }
+
+    tracing::warn!(%cause, "opening the drive without its backup");
+    let store = UnusableStore {
+        reason: format!("{} is missing or damaged", local::FILE_NAME),
+        hint: "run `larder backup restart` to start the backup afresh".to_owned(),
+    };
+    let objects = EncryptedObjects::new(Arc::new(store), &[0; 32], deps.random);
+    let local = LocalState::new(deps.random);
+    Ok(Some(RemoteLog::new(objects, disk.clone(), local)))
 }
 
 /// Opens the store in `disk`, which the caller has locked.
@@ -108,7 +140,13 @@ pub(super) fn open(
     backup: BackupDeps,
     tail: Option<Arc<dyn TailStore>>,
 ) -> Result<(Arc<Engine>, LogBackup)> {
-    let remote = Arc::new(backup.remote_log(disk, deps)?);
+    let remote = match backup.remote_log(disk, deps) {
+        Err(error) if error.kind() == ErrorKind::Corrupt && tail.is_none() => {
+            without_state(disk, deps, &error)?.ok_or(error)?
+        }
+        loaded => loaded?,
+    };
+    let remote = Arc::new(remote);
     let restored = match tail.as_deref() {
         Some(tail) => Some(failover::prepare_failover(&remote, deps, &backup, tail)?),
         None => None,
@@ -163,6 +201,7 @@ pub(super) fn open(
             bytes_until_check: AtomicU64::new(0),
             automatic_check: Mutex::new(AutomaticCheck::Unknown),
             quarantine_lock: Mutex::default(),
+            exclusive_lock: Mutex::default(),
         },
     ))
 }
@@ -384,7 +423,7 @@ impl LogBackup {
     /// `Invalid` if offloading is off; `Unsupported` if the file system does not support holes;
     /// other disk errors.
     pub fn offload_all(&self) -> Result<u64> {
-        if !self.context.backup.settings.offloads {
+        if !self.context.offloads() {
             return Err(Error::invalid("offloading is off for this backup")
                 .with_hint("to turn it on, start the server with --backup-local-size SIZE"));
         }
@@ -401,7 +440,7 @@ impl LogBackup {
     /// Returns true if offloading is off, but some data is still only in the backup, as it is after
     /// a restore.
     pub fn needs_fetch_back(&self) -> bool {
-        !self.context.backup.settings.offloads
+        !self.context.offloads()
             && self.has_offloaded()
             && self.context.role() != BackupRole::Detached
     }
@@ -451,7 +490,30 @@ impl LogBackup {
             ));
         }
 
+        let _exclusive = self.lock_exclusive()?;
         let _pause = self.offloader.pause();
+        let lost = self.fetch_everything(loss, throttle)?;
+
+        let mut uploader = self.uploader.lock();
+        // Switch to version 3, the format without a backup, before removing the state file. After
+        // a crash in between, the store is simply still attached.
+        self.context.engine.change_format(|_| Version::Three)?;
+        uploader.detach();
+        self.context.remote.disk.remove(local::FILE_NAME)?;
+        self.context.remote.disk.sync_root()?;
+        Ok(lost)
+    }
+
+    fn lock_exclusive(&self) -> Result<MutexGuard<'_, ()>> {
+        self.exclusive_lock.try_lock().ok_or_else(|| {
+            Error::conflict("the backup is being copied, restarted or stopped")
+                .with_hint("wait for that command to finish")
+        })
+    }
+
+    /// Makes the drive independent of its backup, and returns the names of the objects that were
+    /// given up. The caller must have paused offloading.
+    fn fetch_everything(&self, loss: AcceptedLoss, throttle: Throttle<'_>) -> Result<Vec<String>> {
         let abandons_store = loss == AcceptedLoss::AllOffloaded;
         let is_abandoned = &self.context.remote.objects.is_abandoned;
         // While `is_abandoned` is set, every object reads as missing. Block the uploader during
@@ -466,10 +528,16 @@ impl LogBackup {
         is_abandoned.store(false, Ordering::Relaxed);
         drop(uploader);
 
-        let lost = lost?;
+        let lost = lost.map_err(|error| match error.kind() {
+            ErrorKind::Unavailable => error.context("some data is only in the backup").with_hint(
+                "connect the backup; if it is gone for good, pass --force --no-download to give \
+                 that data up",
+            ),
+            _ => error,
+        })?;
         if !lost.is_empty() && loss == AcceptedLoss::Nothing {
             self.context.report_loss(&lost);
-            let hint = "upload the damaged files again, or pass --force to stop without them";
+            let hint = "upload the damaged files again, or pass --force to go on without them";
             return Err(primaries::lost_error(&lost).with_hint(hint));
         }
 
@@ -479,14 +547,6 @@ impl LogBackup {
             self.context.engine.checkpoint()?;
             self.context.engine.checkpoint()?;
         }
-
-        let mut uploader = self.uploader.lock();
-        // Switch to version 3, the format without a backup, before removing the state file. After
-        // a crash in between, the store is simply still attached.
-        self.context.engine.change_format(|_| Version::Three)?;
-        uploader.detach();
-        self.context.remote.disk.remove(local::FILE_NAME)?;
-        self.context.remote.disk.sync_root()?;
         Ok(lost)
     }
 
@@ -497,10 +557,7 @@ impl LogBackup {
             self.context.role(),
             BackupRole::Detached | BackupRole::Replaced { .. }
         );
-        if is_limited_by_disk
-            || !self.context.backup.settings.offloads
-            || !self.offloader.supports_holes()
-        {
+        if is_limited_by_disk || !self.context.offloads() || !self.offloader.supports_holes() {
             return Ok(None);
         }
         Ok(Some(

@@ -7,7 +7,7 @@
 use super::draft::large_payloads;
 use super::uploader::BackupContext;
 use crate::log::backup_format::{CheckDepth, in_parallel};
-use crate::log::segments::BLOCK_BYTES;
+use crate::log::disk::BLOCK_BYTES;
 use larder_core::{Error, ErrorKind, Result, existing, stop};
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
@@ -101,7 +101,7 @@ impl Offloader {
     /// Offloads if the disk is nearly full or the log exceeds its local size limit. Errors are only
     /// logged, and writers may then run out of space.
     pub(super) fn make_room(&self) {
-        if !self.context.backup.settings.offloads {
+        if !self.context.offloads() {
             return;
         }
         let guard = self.offload_lock.lock();

@@ -5,7 +5,7 @@
 //! keeps a standby up to date. The directory cannot be opened until the restore is finished.
 
 use super::deps::BackupDeps;
-use super::end_marks;
+use crate::log::backup_format::end_marks;
 use crate::log::backup_format::manifest::{
     self, BackedUpFile, BackedUpIndex, BackedUpSegment, BackupEntry, BackupManifest,
 };
@@ -53,6 +53,11 @@ pub struct RestoreReport {
     /// True if the backup has lost a part of the index, which is therefore rebuilt when the drive
     /// is opened.
     pub is_index_lost: bool,
+    /// The period in which the changes were made that [`salvage`] may have lost with parts of the
+    /// log. It has no start if it begins before the oldest restore point.
+    pub lost_period: Option<(Option<Timestamp>, Timestamp)>,
+    /// True if the backup had changes after `as_of`, which [`salvage`] has lost with their entries.
+    pub has_lost_later_changes: bool,
 }
 
 /// The lost objects that a restore has come across.
@@ -164,6 +169,12 @@ fn restore_with(
     // repair it.
     let mut is_index_lost = download_with(&remote, &target, &losses)?;
 
+    let has_lost_later_changes = !predates_lost_entries && !newest.lost.is_empty();
+    let lost_period = match lost_span(&target, &losses.names.lock(), is_index_lost) {
+        Some(span) => Some(primaries::period_of(objects, &target, span)?),
+        None => None,
+    };
+
     let as_of = if mode == RestoreMode::TakeOver {
         let marker = EpochMarker {
             token: remote.local().token,
@@ -213,7 +224,34 @@ fn restore_with(
         received_bytes: objects.traffic().received_bytes,
         lost,
         is_index_lost,
+        lost_period,
+        has_lost_later_changes,
     })
+}
+
+/// Returns the span from the first to the last of the `lost` parts whose changes the restored index
+/// lacks.
+fn lost_span(
+    target: &BackupManifest,
+    lost: &BTreeSet<String>,
+    is_index_lost: bool,
+) -> Option<Range<LogPosition>> {
+    let replayed_from = match &target.index {
+        Some(index) if !is_index_lost => index.complete_to,
+        _ => LogPosition(0),
+    };
+
+    let mut span: Option<Range<LogPosition>> = None;
+    for (number, segment) in &target.segments {
+        for (name, range) in segment.named_parts(*number) {
+            let end = LogPosition::new(*number, range.end);
+            if lost.contains(&name) && end > replayed_from {
+                let start = LogPosition::new(*number, range.start).max(replayed_from);
+                span.get_or_insert(start..end).end = end;
+            }
+        }
+    }
+    span
 }
 
 /// Ends a salvaged log with a segment that holds an empty batch. Otherwise recovery would take a

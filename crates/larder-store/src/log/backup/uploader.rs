@@ -5,21 +5,26 @@
 //! is retried unchanged. An object name therefore never refers to two different contents.
 
 use super::claims;
+use super::damage::Damage;
 use super::deps::{BackupDeps, BackupRole, BackupStatus, TrustedTime};
 use super::draft::{IndexSnapshot, ManifestDraft};
-use super::end_marks;
 use crate::log::appender::Replica;
+use crate::log::backup_format::end_marks;
 use crate::log::backup_format::manifest::{
-    self, BackupEntry, BackupManifest, EndMark, EntryRange, PendingDeletion,
+    self, BackedUpSegment, BackupEntry, BackupManifest, EndMark, EntryRange, PendingDeletion,
 };
-use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS, NO_EPOCH, NO_LOOKAHEAD};
-use crate::log::backup_format::{RemoteLog, TailStore, ensure_segment_header, in_parallel};
+use crate::log::backup_format::primaries::{
+    self, EpochMarker, LAST_CHECK, MAX_DELTAS, NO_EPOCH, NO_LOOKAHEAD,
+};
+use crate::log::backup_format::{Deltas, RemoteLog, TailStore, ensure_segment_header, in_parallel};
 use crate::log::engine::Engine;
 use crate::log::format::position::LogPosition;
+use crate::log::repair::repair_segment;
 use larder_core::{DAY_NS, Error, HOUR_NS, Result, SECOND_NS, Timestamp, stop};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// The portion of the backup interval reserved for noticing a change and uploading it.
@@ -32,9 +37,12 @@ const MAX_PART_BYTES: u32 = 16 << 20;
 /// The maximum part size with a WAL tail. Writers then request an upload about every 32 MiB, which
 /// must split into enough parts to keep all four concurrent requests busy.
 const MAX_TAIL_PART_BYTES: u32 = 9 << 20;
-/// The primary looks for its own epoch marker once per this many backup intervals, to notice an
-/// emptied bucket.
+/// An idle primary looks for its own epoch marker and its last entry once per this many backup
+/// intervals, to notice a backup that was emptied or has gone back in time.
 const INTERVALS_PER_MARKER_CHECK: i64 = 5;
+/// The number of uploads that fail on an unreadable block before the backup goes on without it. A
+/// loose cable can cause read errors too.
+const MAX_READ_FAILURES: u32 = 2;
 /// Restore points older than this are thinned out to one per hour.
 const THINNING_AGE_NS: i64 = DAY_NS;
 /// The minimum number of restore points to thin out that justifies a pruning round. Each round
@@ -60,6 +68,8 @@ pub(super) struct BackupContext {
     pub remote: Arc<RemoteLog>,
     pub backup: BackupDeps,
     pub tail: Option<Arc<dyn TailStore>>,
+    /// See [`BackupContext::offloads`].
+    pub offloads: AtomicBool,
     /// Can be read while an upload is running.
     pub progress: Mutex<Progress>,
     /// See [`super::LogBackup::set_trusted_clock`].
@@ -105,6 +115,12 @@ pub(super) struct Uploader {
     /// has yet to delete.
     left_to_prune: usize,
     is_index_wanted: bool,
+    /// The name of the last entry that is known to have been stored.
+    last_entry: Option<String>,
+    /// The number of consecutive uploads that have failed on an unreadable block.
+    read_failures: u32,
+    /// True while the backup is being restarted.
+    is_suspended: bool,
 }
 
 impl BackupContext {
@@ -117,6 +133,7 @@ impl BackupContext {
         let context = Self {
             engine,
             remote,
+            offloads: AtomicBool::new(backup.settings.offloads),
             backup,
             tail,
             progress: Mutex::default(),
@@ -132,6 +149,25 @@ impl BackupContext {
 
     pub(super) fn role(&self) -> BackupRole {
         self.progress.lock().status.role.clone()
+    }
+
+    /// Returns [`super::BackupSettings::offloads`], which changes if the backup is restarted.
+    pub(super) fn offloads(&self) -> bool {
+        self.offloads.load(Ordering::Relaxed)
+    }
+
+    /// Records in the object store when all objects were last found intact. Without a time, the next
+    /// start checks them again.
+    pub(super) fn record_check(&self, time: Option<Timestamp>) -> Result<()> {
+        let record = manifest::encode(&(self.remote.local().token, time));
+        self.remote.objects.put(LAST_CHECK, &record)
+    }
+
+    /// Records that the object `name` is gone, although it was among the last to be stored. The
+    /// backup has then gone back in time, and lacks any number of other objects.
+    fn report_rollback(&self, name: String) -> Result<()> {
+        self.report_loss(&[name]);
+        self.record_check(None)
     }
 
     /// Records that the objects in `names` are missing or damaged, and requests a check of all
@@ -155,7 +191,7 @@ impl BackupContext {
             .with_hint(
                 "to get them back, save any newer files from here and restore into an empty \
              folder with `larder up --restore-from`; to continue without them, run `larder \
-             backup stop` and start a new backup",
+             backup restart`",
             )
     }
 
@@ -216,6 +252,21 @@ impl BackupContext {
         self.progress.lock().status.role = role;
     }
 
+    /// Returns true if the local log has the bytes that `mark` covers. If they differ, they may
+    /// only be damaged, so this tries to repair them first.
+    fn has_end(&self, mark: EndMark) -> Result<bool> {
+        let position = mark.position;
+        if self.end_mark(position)? == Some(mark) {
+            return Ok(true);
+        }
+        let log_end = self.engine.appender.end();
+        if position > log_end || !self.engine.segments.contains(position.segment()) {
+            return Ok(false);
+        }
+        repair_segment(&self.engine.segments, position.segment(), log_end);
+        Ok(self.end_mark(position)? == Some(mark))
+    }
+
     /// Returns the end mark of the local log at `position`, or `None` if the log is shorter than
     /// that.
     fn end_mark(&self, position: LogPosition) -> Result<Option<EndMark>> {
@@ -241,7 +292,67 @@ impl Uploader {
             last_marker_check: Timestamp(0),
             recorded_entries: EntryRange::default(),
             left_to_prune: 0,
+            last_entry: None,
+            read_failures: 0,
+            is_suspended: false,
         }
+    }
+
+    /// Stops all work, and lets compaction delete segments that are not backed up.
+    pub(super) fn suspend(&mut self) {
+        self.is_suspended = true;
+        self.reset_progress(u32::MAX);
+    }
+
+    /// Forgets everything that this process knows about the object store, as if it had just started.
+    pub(super) fn reset(&mut self) {
+        *self = Self::new(self.context.clone());
+        self.reset_progress(0);
+        self.context
+            .update_status(&self.context.remote.local().manifest);
+    }
+
+    fn reset_progress(&self, removable_before: u32) {
+        let BackupContext {
+            engine,
+            remote,
+            progress,
+            ..
+        } = &*self.context;
+        remote
+            .removable_before
+            .store(removable_before, Ordering::Release);
+        engine.is_behind_backup.store(false, Ordering::Relaxed);
+        *progress.lock() = Progress::default();
+    }
+
+    /// Deletes every object of the backup that this process knows of.
+    pub(super) fn erase(&self) -> Result<()> {
+        let remote = &self.context.remote;
+        let local = remote.local();
+        let last_epoch = primaries::last_epoch(&remote.objects, local.manifest.entries.epoch)?;
+        let newest = primaries::find_newest(&remote.objects, last_epoch, None, MAX_DELTAS)?;
+        let delete_all =
+            |names: Vec<String>| in_parallel(&names, |name| remote.objects.delete(name)).map(drop);
+
+        // If this is interrupted, the next start checks what is left.
+        remote.objects.delete(LAST_CHECK)?;
+        let mut names = BTreeSet::from_iter(self.draft.unlisted_names());
+        names.extend(newest.lost);
+        for manifest in [&local.manifest, &self.draft.manifest] {
+            names.extend(manifest.all_names());
+        }
+        names.extend(newest.manifest.iter().flat_map(BackupManifest::all_names));
+        for epoch in 1..=last_epoch {
+            names.extend([primaries::hint_name(epoch), primaries::last_name(epoch)]);
+        }
+        delete_all(names.into_iter().collect())?;
+
+        // The markers go last, so that the store does not look empty before it is.
+        for epoch in (1..=last_epoch).rev() {
+            delete_all(primaries::claim_names(epoch).into())?;
+        }
+        Ok(())
     }
 
     /// Continues from `newest` under the WAL tail's epoch, which must already be claimed. Uploads
@@ -271,16 +382,16 @@ impl Uploader {
 
     /// Stops uploading, because the store has detached from its backup.
     pub(super) fn detach(&mut self) {
-        let BackupContext { engine, remote, .. } = &*self.context;
-        remote.removable_before.store(u32::MAX, Ordering::Release);
-        engine.is_behind_backup.store(false, Ordering::Relaxed);
-        *self.context.progress.lock() = Progress::default();
+        self.reset_progress(u32::MAX);
         self.context.progress.lock().status.role = BackupRole::Detached;
     }
 
     /// Checks the epoch markers and the current entries, which lead a restore to all other objects,
     /// and replaces the lost ones. Returns the number of repairs.
     pub(super) fn repair_entries(&mut self) -> Result<u64> {
+        if self.is_suspended {
+            return Ok(0);
+        }
         self.check_own_marker()?;
         self.check_not_fenced()?;
         let objects = &self.context.clone().remote.objects;
@@ -291,6 +402,10 @@ impl Uploader {
         let entries = self.draft.manifest.entries;
         let is_lost = entries.epoch > 0 && !primaries::are_entries_intact(objects, entries)?;
         self.needs_full_manifest |= is_lost;
+        if is_lost {
+            // The running check covers whatever else is gone.
+            self.last_entry = None;
+        }
         // Make the next upload call `store_last` again, which is as cheap as checking its object.
         self.recorded_entries = EntryRange::default();
         self.upload_next(Urgency::Now)?;
@@ -305,7 +420,22 @@ impl Uploader {
         self.needs_full_manifest |= !self.draft.has_epoch();
         self.upload_next(Urgency::Now)?;
         self.is_index_wanted |= !self.compacted_segments().is_empty();
-        let BackupManifest { index, files, .. } = &mut self.draft.manifest;
+        let BackupManifest {
+            segments,
+            index,
+            files,
+            ..
+        } = &mut self.draft.manifest;
+        for (number, segment) in segments {
+            // Without its own object, the metadata is read from the parts.
+            if let Some((epoch, _)) = segment.meta
+                && lost.contains(&manifest::meta_name(epoch, *number))
+            {
+                segment.meta = None;
+                self.needs_full_manifest = true;
+            }
+        }
+
         let all_files = index
             .iter_mut()
             .flat_map(|index| &mut index.files)
@@ -322,6 +452,7 @@ impl Uploader {
     /// to its end, or only the next segment if many are outstanding.
     pub(super) fn upload_next(&mut self, urgency: Urgency) -> Result<bool> {
         match self.context.role() {
+            _ if self.is_suspended => return Ok(false),
             BackupRole::Detached => return Ok(false),
             BackupRole::Replaced { host } => return Err(replaced_error(&host)),
             BackupRole::Unknown | BackupRole::Primary => stop::check()?,
@@ -347,6 +478,9 @@ impl Uploader {
     fn record_outcome<T>(&self, outcome: Result<T>) -> Result<T> {
         // A canceled upload says nothing about the health of the object store.
         if stop::check().is_ok() {
+            if outcome.is_err() {
+                self.measure_space();
+            }
             let mut progress = self.context.progress.lock();
             progress.status.error = outcome.as_ref().err().map(|error| match error.hint() {
                 Some(hint) => format!("{error}; {hint}"),
@@ -355,6 +489,11 @@ impl Uploader {
             progress.is_unreachable = outcome.as_ref().is_err_and(|error| !error.kind().is_full());
         }
         outcome
+    }
+
+    fn measure_space(&self) {
+        let space = self.context.remote.objects.space();
+        self.context.progress.lock().status.space = space;
     }
 
     fn try_upload_next(&mut self, urgency: Urgency) -> Result<bool> {
@@ -410,6 +549,7 @@ impl Uploader {
         let marker_interval_ns = INTERVALS_PER_MARKER_CHECK * interval_ns;
         if urgency == Urgency::Now || has_elapsed(self.last_marker_check, marker_interval_ns, now) {
             self.check_own_marker()?;
+            self.check_not_rolled_back(self.last_entry.clone())?;
         }
 
         if is_due {
@@ -470,8 +610,6 @@ impl Uploader {
             NO_LOOKAHEAD,
         )?;
 
-        // If the store is behind our own manifest, it was either emptied or is the wrong store.
-        // Assume that it was emptied only if this process has already been its primary.
         let was_confirmed = context.role() == BackupRole::Primary;
         let local = context.remote.local();
         let own = if was_confirmed {
@@ -481,7 +619,21 @@ impl Uploader {
         };
         let number = |manifest: &BackupManifest| (manifest.entries.epoch, manifest.entries.last);
         let is_older = newest.manifest.as_ref().map_or((0, 0), number) < number(own);
-        let was_emptied = was_confirmed && is_older && self.last_epoch >= own.entries.epoch;
+        let own_entry = manifest::entry_name(own.entries.epoch, own.entries.last);
+
+        // If the store is behind our own manifest, it has lost objects or is the wrong store. Refill
+        // it if this process has already been its primary, or if it is an earlier state of this
+        // backup and the disk has everything. Offloaded data may still be in the right store.
+        let is_earlier_state = newest
+            .manifest
+            .as_ref()
+            .is_some_and(|found| found.store_id == own.store_id);
+        if is_older && is_earlier_state && !local.has_holes {
+            self.last_epoch = self.last_epoch.max(own.entries.epoch);
+        }
+        let was_emptied = is_older
+            && (was_confirmed || (is_earlier_state && !local.has_holes))
+            && self.last_epoch >= own.entries.epoch;
         if newest.lost.is_empty() && !was_emptied {
             return self.adopt(newest.manifest, epoch);
         }
@@ -490,7 +642,7 @@ impl Uploader {
         // the local log must have that data.
         if let Some(end) = newest.end
             && end.position > own.end.position
-            && context.end_mark(end.position)? != Some(end)
+            && !context.has_end(end)?
         {
             return Err(context.report_stale_directory());
         }
@@ -503,6 +655,11 @@ impl Uploader {
         self.adopt(manifest, epoch)?;
         self.needs_full_manifest = true;
         context.report_loss(&newest.lost);
+        self.last_entry = None;
+        if is_older {
+            self.check_own_marker()?;
+            context.report_rollback(own_entry)?;
+        }
         Ok(())
     }
 
@@ -575,22 +732,32 @@ impl Uploader {
             let message = "the backup is missing data that was uploaded to it";
             return Err(Error::conflict(message).with_hint(
                 "use the bucket and prefix that this drive was backed up to, with all of their \
-                 objects; if they are gone, run `larder backup stop --force` and start a new \
-                 backup",
+                 objects; if they are gone, run `larder backup restart`",
             ));
         }
-        if !is_empty && context.end_mark(current.end.position)? != Some(current.end) {
+        if !is_empty && !context.has_end(current.end)? {
             return Err(context.report_stale_directory());
         }
 
         if current.id() != local.manifest.id() {
+            // In an empty store, epochs count from 1 again. A new token tells the new backup from
+            // copies of the old one.
+            let token = if self.last_epoch == NO_EPOCH {
+                context.remote.objects.random_token()
+            } else {
+                local.token
+            };
             context.engine.reserve.with_reserve(|| {
-                context
-                    .remote
-                    .update(|local| local.manifest = current.clone())
+                context.remote.update(|local| {
+                    local.token = token;
+                    local.manifest = current.clone();
+                })
             })?;
         }
 
+        context.remote.set_deltas(Deltas::of(&current));
+        self.last_entry = current.last_entry_name();
+        self.measure_space();
         context.update_status(&current);
         context.confirm(BackupRole::Primary);
         self.last_primary_check = (context.backup.now)();
@@ -608,6 +775,63 @@ impl Uploader {
             None => {}
         }
         self.last_primary_check = (self.context.backup.now)();
+        self.measure_space();
+        Ok(())
+    }
+
+    /// Checks that the store still has the object `name`, which it has recently acknowledged. If
+    /// not, a snapshot was rolled back or the disk was swapped for a clone, and all objects need a
+    /// check.
+    fn check_not_rolled_back(&mut self, name: Option<String>) -> Result<()> {
+        let Some(name) = name else {
+            return Ok(());
+        };
+        if self.context.remote.objects.exists(&name)? {
+            return Ok(());
+        }
+
+        // Write nothing to a store that now belongs to another drive.
+        self.check_own_marker()?;
+        self.context.report_rollback(name)?;
+        self.last_entry = None;
+        self.needs_full_manifest = true;
+        Ok(())
+    }
+
+    /// Returns the name of the first segment part that the draft adds to the last stored manifest.
+    fn first_new_part(&self) -> Option<String> {
+        let stored = &self.context.remote.local().manifest.segments;
+        let first_number = stored.keys().last().copied().unwrap_or(0);
+        for (number, segment) in self.draft.manifest.segments.range(first_number..) {
+            let stored_len = stored.get(number).map_or(0, BackedUpSegment::len);
+            let mut parts = segment.named_parts(*number);
+            if let Some((name, _)) = parts.find(|(_, range)| range.end > stored_len) {
+                return Some(name);
+            }
+        }
+        None
+    }
+
+    /// Checks the records in `span`, so that the backup does not rely on damaged ones.
+    fn set_damage_aside(&mut self, span: Range<LogPosition>) -> Result<()> {
+        let engine = &self.context.engine;
+        let mut damage = Damage::find(engine, span)?;
+        match damage.read_error.take() {
+            Some(error) if self.read_failures < MAX_READ_FAILURES => {
+                self.read_failures += 1;
+                return Err(error);
+            }
+            Some(_) => {}
+            None => self.read_failures = 0,
+        }
+
+        if damage.is_new {
+            tracing::error!("damaged records cannot be backed up");
+            engine.disk.record_error();
+            self.is_index_wanted = true;
+            damage.evacuate_chunks(engine)?;
+        }
+        self.draft.damage = damage;
         Ok(())
     }
 
@@ -689,6 +913,14 @@ impl Uploader {
             _ => None,
         };
 
+        // The next end mark may cover bytes that are in the backup already, so repair them first.
+        let stored_end = self.draft.manifest.end;
+        if stored_end.position > LogPosition(0) {
+            context.has_end(stored_end)?;
+        }
+        let unchecked_start = stored_end.position.max(self.draft.uploaded_end());
+        self.set_damage_aside(unchecked_start..limit.unwrap_or_else(|| self.uploadable_end()))?;
+
         let mut snapshot = None;
         if limit.is_none() && self.is_index_due(now) {
             match IndexSnapshot::take(engine, self.compacted_segments()) {
@@ -705,8 +937,8 @@ impl Uploader {
             engine.appender.wait_on_disk(position)?;
         }
 
-        // If damage has zeroed a segment's header, rewrite the header before uploading it. A zeroed
-        // header means that the segment is offloaded, so scrubs would skip the segment.
+        // If a segment's header is damaged, rewrite the header before uploading it. In a restored
+        // drive, a zeroed header would mean that the segment is offloaded.
         let span = self.draft.uploaded_end()..position;
         for (number, range) in engine.segments.ranges(span)? {
             if range.start == 0 {
@@ -718,7 +950,7 @@ impl Uploader {
             .end_mark(position)?
             .ok_or_else(|| Error::corrupt("the end of the log is missing"))?;
 
-        let current = &mut self.draft.manifest;
+        let current = &self.draft.manifest;
         let len = (position.0 - current.end.position.0) as usize;
         self.needs_full_manifest |= snapshot.is_some()
             || !files.is_empty()
@@ -727,8 +959,9 @@ impl Uploader {
             || len > MAX_DELTA_BYTES.saturating_sub(current.delta_bytes.len());
 
         if !self.needs_full_manifest {
-            let bytes = engine.segments.read_exact(current.end.position, len)?;
-            current.apply_delta(now, end_mark, &bytes);
+            let span = current.end.position..position;
+            let bytes = self.draft.damage.read(&engine.segments, span)?;
+            self.draft.manifest.apply_delta(now, end_mark, &bytes);
             self.pending_entry = Some(manifest::encode(&BackupEntry::Delta {
                 time: now,
                 end: end_mark,
@@ -773,8 +1006,11 @@ impl Uploader {
             self.draft.manifest.entries.first == self.draft.manifest.entries.last;
         if is_full_manifest {
             self.check_own_marker()?;
+            self.check_not_rolled_back(self.first_new_part())?;
         }
         self.check_not_fenced()?;
+        // Once the new entry exists, nothing would show that the entries before it are gone.
+        self.check_not_rolled_back(self.last_entry.clone())?;
 
         let BackupContext {
             engine,
@@ -795,6 +1031,8 @@ impl Uploader {
         }
 
         self.pending_entry = None;
+        self.last_entry = current.last_entry_name();
+        remote.set_deltas(Deltas::of(current));
         self.context.update_status(current);
         // Report the new end before `confirm` allows offloading. Otherwise a sync could still copy
         // these bytes to the WAL tail after they have become a hole.

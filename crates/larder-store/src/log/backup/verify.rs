@@ -6,20 +6,21 @@ use super::draft::encode_segment_meta;
 use super::offloader::Offloader;
 use super::uploader::{BackupContext, Uploader};
 use crate::log::backup_format::manifest::{self, BackedUpSegment};
-use crate::log::backup_format::{CheckDepth, Loss, finish_salvage, in_parallel, primaries};
+use crate::log::backup_format::primaries::LAST_CHECK;
+use crate::log::backup_format::{
+    CheckDepth, Loss, ensure_segment_header, finish_salvage, in_parallel, primaries,
+};
 use crate::log::format::position::LogPosition;
 use crate::log::format::record::{Header, RecordKind};
 use crate::log::maintenance::access::{Maintenance, Throttle};
+use crate::log::maintenance::scrub::is_data_error;
 use crate::log::record_reader::RecordReader;
 use crate::log::slot::{CHUNK, RecordLocation, Slot};
+use crate::log::stats::ScrubStats;
 use larder_core::{ChunkId, ErrorKind, Result, Timestamp, existing};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-
-/// The object that records the last check. It is not a local file, because an idle server must not
-/// touch its disk.
-const LAST_CHECK: &str = "checked";
 
 /// The result of [`super::LogBackup::verify`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -145,7 +146,11 @@ impl Check {
         uploader: &Mutex<Uploader>,
     ) -> Result<VerifyReport> {
         let remote = &context.remote;
+        let is_primary = context.role() == BackupRole::Primary;
         quarantine(context, &self.lost_parts)?;
+        if is_primary {
+            self.recover_metadata(context)?;
+        }
 
         let files = remote
             .local()
@@ -157,7 +162,6 @@ impl Check {
         let mut report = self.report.clone();
         report.damaged.extend(lost_files.into_keys());
 
-        let is_primary = context.role() == BackupRole::Primary;
         if is_primary && !report.damaged.is_empty() {
             uploader.lock().replace_objects(&report.damaged)?;
             let needed: BTreeSet<String> = remote
@@ -179,9 +183,7 @@ impl Check {
             } else {
                 None
             };
-            remote
-                .objects
-                .put(LAST_CHECK, &manifest::encode(&(remote.local().token, time)))?;
+            context.record_check(time)?;
         }
 
         report.damaged.sort();
@@ -189,6 +191,35 @@ impl Check {
         lost_objects.retain(|name| !self.suspects.contains(name));
         lost_objects.extend(report.damaged.iter().cloned());
         Ok(report)
+    }
+
+    /// Appends the metadata that only the lost parts had to the log again, from the index. Then
+    /// replaces the parts that nothing needs any longer.
+    fn recover_metadata(&mut self, context: &BackupContext) -> Result<()> {
+        let engine = &context.engine;
+        let mut is_metadata_lost = false;
+        for part in &self.lost_parts {
+            is_metadata_lost |= existing(has_unknown_hole(context, &part.span))? == Some(true);
+        }
+        if !is_metadata_lost {
+            return Ok(());
+        }
+
+        let recovered = Maintenance::begin(engine).reappend_lost(&mut ScrubStats::default());
+        if let Err(error) = recovered {
+            tracing::warn!(%error, "cannot recover the metadata of lost objects");
+            return Ok(());
+        }
+
+        for LostPart { name, span, .. } in &self.lost_parts {
+            let number = span.start.segment();
+            let range = span.start.offset()..span.end.offset();
+            if existing(upload_if_intact(context, number, name, &range))? == Some(true) {
+                self.report.damaged.retain(|damaged| damaged != name);
+                self.report.repaired += 1;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the lost ones among `objects`, which are given by name and length.
@@ -344,7 +375,14 @@ fn repair(
     }
     let has_meta = remote.salvage_meta(number, &file)?;
     if !has_meta {
-        return Ok(repaired);
+        if !remote.has_space(segment.len().into()) {
+            return Ok(repaired);
+        }
+        // Keep whatever is left. The rest becomes a damaged range, like any other on the disk.
+        for part in segment.named_parts(number) {
+            remote.salvage_part(number, &file, &part)?;
+        }
+        finish_salvage(segments.format(), number, &file)?;
     }
 
     for part in segment.named_parts(number) {
@@ -362,9 +400,7 @@ fn repair(
             remote.salvage_part(number, &file, &part)?;
         }
 
-        if is_intact(context, number, range)? {
-            let bytes = segments.read_exact(LogPosition::new(number, range.start), range.len())?;
-            remote.objects.put(name, &bytes)?;
+        if upload_if_intact(context, number, name, range)? {
             repaired.push(name.clone());
         }
     }
@@ -380,6 +416,36 @@ fn repair(
         repaired.push(name);
     }
     Ok(repaired)
+}
+
+/// Uploads `range` of segment `number` as the object `name`, if the disk has everything in it that
+/// the drive still needs. Returns true if it did.
+fn upload_if_intact(
+    context: &BackupContext,
+    number: u32,
+    name: &str,
+    range: &Range<u32>,
+) -> Result<bool> {
+    if !is_intact(context, number, range)? {
+        return Ok(false);
+    }
+    let segments = &context.engine.segments;
+    ensure_segment_header(segments.format(), number, &*segments.file(number)?)?;
+
+    let start = LogPosition::new(number, range.start);
+    let bytes = match segments.read_exact(start, range.len()) {
+        Ok(bytes) => bytes,
+        // The unreadable or missing bytes are among those that nothing needs.
+        Err(error) if is_data_error(&error) => {
+            let file = segments.file(number)?;
+            let mut bytes = file.read_around_bad_blocks(range.start.into(), range.len())?;
+            bytes.resize(range.len(), 0);
+            bytes
+        }
+        Err(error) => return Err(error),
+    };
+    context.remote.objects.put(name, &bytes)?;
+    Ok(true)
 }
 
 /// Fetches every segment part that is not intact on disk, and makes it durable. Returns the lost
@@ -425,7 +491,8 @@ pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Resu
 }
 
 /// Returns true if the records of segment `number` that overlap `range` are intact on disk, apart
-/// from the payloads of chunks that have been deleted or stored again.
+/// from those that nothing needs: chunks that have been deleted or stored again, and metadata that
+/// has been recovered.
 fn is_intact(context: &BackupContext, number: u32, range: &Range<u32>) -> Result<bool> {
     let engine = &context.engine;
     let is_needed = |header: &Header| {
@@ -438,11 +505,56 @@ fn is_intact(context: &BackupContext, number: u32, range: &Range<u32>) -> Result
             Err(_) => true,
         }
     };
+
+    let span = LogPosition::new(number, range.start)..LogPosition::new(number, range.end);
+    for hole in damaged_ranges(context, &span, is_needed)? {
+        if !engine.is_disposable(&hole)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns true if `span` has damaged metadata that has not been recovered yet.
+fn has_unknown_hole(context: &BackupContext, span: &Range<LogPosition>) -> Result<bool> {
+    if context
+        .engine
+        .segments
+        .is_meta_missing(span.start.segment())
+    {
+        return Ok(false);
+    }
+    for hole in damaged_ranges(context, span, |header| header.kind == RecordKind::Meta)? {
+        if !context.engine.is_known_hole(&hole)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the damaged ranges on the disk that overlap `span`, which lies within one segment. A
+/// payload is checked only if `needs_payload` returns true.
+fn damaged_ranges(
+    context: &BackupContext,
+    span: &Range<LogPosition>,
+    needs_payload: impl Fn(&Header) -> bool,
+) -> Result<Vec<Range<LogPosition>>> {
+    let engine = &context.engine;
+    let number = span.start.segment();
     let mut records = RecordReader::open(
         &engine.segments,
         LogPosition::first_in(number)..engine.appender.end(),
     )?;
-    Ok(records.is_intact(Some(range.end), |header| {
-        header.end().offset() > range.start && is_needed(header)
-    }))
+
+    let mut ranges = Vec::new();
+    while records.position() < span.end {
+        if records.at_end() {
+            ranges.push(records.position()..LogPosition::first_in(number + 1));
+            break;
+        }
+        let record =
+            records.check_next(|header| header.end() > span.start && needs_payload(header));
+        ranges.extend(record.damage().filter(|range| range.end > span.start));
+    }
+    Ok(ranges)
 }

@@ -2,7 +2,7 @@
 //! `larder-backends`, because this crate does not use the network.
 
 use bytes::Bytes;
-use larder_core::Result;
+use larder_core::{Error, Result};
 use std::ops::Range;
 
 /// An object store, such as a prefix in an S3 bucket. Calls block and may run concurrently.
@@ -23,6 +23,49 @@ pub trait ObjectStore: Send + Sync {
 
     /// Deletes an object if it exists.
     fn delete(&self, name: &str) -> Result<()>;
+
+    /// Returns how much room the store has, or `None` if it has no limit or cannot tell.
+    fn space(&self) -> Option<StoreSpace> {
+        None
+    }
+}
+
+/// The room in an object store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoreSpace {
+    /// The number of bytes that can still be stored.
+    pub free_bytes: u64,
+    /// The capacity in bytes, including the space that others use.
+    pub size_bytes: u64,
+}
+
+/// Stands in for a backup that cannot be used, for example because its key is missing. Every call
+/// fails with `Unavailable`, so the drive works as it does while its backup is unreachable.
+pub struct UnusableStore {
+    /// Why the backup cannot be used.
+    pub reason: String,
+    /// What the operator can do about it.
+    pub hint: String,
+}
+
+impl UnusableStore {
+    fn error(&self) -> Error {
+        Error::unavailable(self.reason.clone()).with_hint(self.hint.clone())
+    }
+}
+
+impl ObjectStore for UnusableStore {
+    fn put(&self, _: &str, _: Bytes) -> Result<()> {
+        Err(self.error())
+    }
+
+    fn get(&self, _: &str, _: Option<Range<u64>>) -> Result<Option<Bytes>> {
+        Err(self.error())
+    }
+
+    fn delete(&self, _: &str) -> Result<()> {
+        Err(self.error())
+    }
 }
 
 /// One row of the WAL tail.

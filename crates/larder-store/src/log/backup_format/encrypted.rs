@@ -5,9 +5,9 @@
 //! length and the frame number, so the object store cannot modify, truncate or swap objects
 //! undetected.
 
-use super::backends::ObjectStore;
+use super::backends::{ObjectStore, StoreSpace};
 use larder_core::{Error, ErrorKind, PartCipher, Result};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,8 +49,9 @@ pub(crate) enum CheckDepth {
 
 /// An object store whose objects are encrypted.
 pub(crate) struct EncryptedObjects {
-    objects: Arc<dyn ObjectStore>,
-    cipher: PartCipher,
+    objects: RwLock<Arc<dyn ObjectStore>>,
+    /// The key of the [`PartCipher`], which is derived from the backup key.
+    cipher_key: RwLock<[u8; 32]>,
     random: fn(&mut [u8]),
     traffic: Mutex<TrafficStats>,
     /// True if the store is given up for good, so that every object counts as missing.
@@ -63,14 +64,45 @@ impl EncryptedObjects {
         key: &[u8; 32],
         random: fn(&mut [u8]),
     ) -> Self {
-        let cipher = PartCipher(blake3::derive_key("larder 2026 copy of the log", key));
+        Self::with_cipher_key(objects, derive_cipher_key(key), random)
+    }
+
+    fn with_cipher_key(
+        objects: Arc<dyn ObjectStore>,
+        cipher_key: [u8; 32],
+        random: fn(&mut [u8]),
+    ) -> Self {
         Self {
-            objects,
-            cipher,
+            objects: RwLock::new(objects),
+            cipher_key: RwLock::new(cipher_key),
             random,
             traffic: Mutex::default(),
             is_abandoned: AtomicBool::new(false),
         }
+    }
+
+    /// Returns a client for another store that uses the same key.
+    pub(crate) fn with_store(&self, objects: Arc<dyn ObjectStore>) -> Self {
+        Self::with_cipher_key(objects, *self.cipher_key.read(), self.random)
+    }
+
+    /// Switches to another store and key. No upload may be running.
+    pub(crate) fn switch_to(&self, objects: Arc<dyn ObjectStore>, key: &[u8; 32]) {
+        *self.objects.write() = objects;
+        *self.cipher_key.write() = derive_cipher_key(key);
+    }
+
+    fn store(&self) -> Arc<dyn ObjectStore> {
+        self.objects.read().clone()
+    }
+
+    fn cipher(&self) -> PartCipher {
+        PartCipher(*self.cipher_key.read())
+    }
+
+    /// See [`ObjectStore::space`].
+    pub(crate) fn space(&self) -> Option<StoreSpace> {
+        self.store().space()
     }
 
     pub(crate) fn traffic(&self) -> TrafficStats {
@@ -84,10 +116,17 @@ impl EncryptedObjects {
         bytes
     }
 
+    /// Returns a new token for a data directory.
+    pub(crate) fn random_token(&self) -> [u8; 16] {
+        let mut token = [0; 16];
+        (self.random)(&mut token);
+        token
+    }
+
     pub(crate) fn put(&self, name: &str, plaintext: &[u8]) -> Result<()> {
         let ciphertext = self.encrypt(name, plaintext);
         let len = ciphertext.len() as u64;
-        let put = self.objects.put(name, ciphertext.into());
+        let put = self.store().put(name, ciphertext.into());
 
         let mut traffic = self.traffic.lock();
         traffic.puts += 1;
@@ -99,7 +138,7 @@ impl EncryptedObjects {
     }
 
     pub(crate) fn delete(&self, name: &str) -> Result<()> {
-        let deleted = self.objects.delete(name);
+        let deleted = self.store().delete(name);
 
         let mut traffic = self.traffic.lock();
         traffic.deletes += 1;
@@ -116,6 +155,12 @@ impl EncryptedObjects {
     /// [`ObjectStore`].
     pub(crate) fn find(&self, name: &str) -> Result<Option<Vec<u8>>> {
         self.get_with_retry(name, None, |ciphertext| self.decrypt(name, ciphertext))
+    }
+
+    /// Returns true if an object exists. Reads one byte, and does not authenticate it.
+    pub(crate) fn exists(&self, name: &str) -> Result<bool> {
+        let first_byte = self.get_with_retry(name, Some(0..1), Ok)?;
+        Ok(first_byte.is_some_and(|bytes| !bytes.is_empty()))
     }
 
     /// Returns an object that must exist.
@@ -213,7 +258,7 @@ impl EncryptedObjects {
             ciphertext.extend_from_slice(&salt);
             ciphertext.extend_from_slice(body);
             ciphertext.resize(start + body.len() + PartCipher::OVERHEAD_BYTES, 0);
-            self.cipher.encrypt(
+            self.cipher().encrypt(
                 &context(name, plaintext.len(), frame),
                 &mut ciphertext[start..],
             );
@@ -243,7 +288,7 @@ impl EncryptedObjects {
     ) -> Result<Vec<u8>> {
         let mut plaintext = Vec::with_capacity(ciphertext.len());
         for (frame, bytes) in (first_frame..).zip(ciphertext.chunks_mut(ENCRYPTED_FRAME_BYTES)) {
-            let body = self.cipher.decrypt(&context(name, len, frame), bytes);
+            let body = self.cipher().decrypt(&context(name, len, frame), bytes);
             plaintext.extend_from_slice(body.ok_or_else(|| damaged_error(name))?);
         }
         Ok(plaintext)
@@ -262,7 +307,7 @@ impl EncryptedObjects {
         }
 
         let attempt = || {
-            let found = self.objects.get(name, range.clone());
+            let found = self.store().get(name, range.clone());
             let mut traffic = self.traffic.lock();
             traffic.gets += 1;
             if found.is_err() {
@@ -281,6 +326,10 @@ impl EncryptedObjects {
             outcome => outcome,
         }
     }
+}
+
+fn derive_cipher_key(key: &[u8; 32]) -> [u8; 32] {
+    blake3::derive_key("larder 2026 copy of the log", key)
 }
 
 fn context(name: &str, len: usize, frame: usize) -> String {

@@ -133,6 +133,12 @@ impl BackupManifest {
         (self.entries.epoch, self.entries.first)
     }
 
+    /// Returns the name of the last entry, or `None` if there is no manifest yet.
+    pub(crate) fn last_entry_name(&self) -> Option<String> {
+        let EntryRange { epoch, last, .. } = self.entries;
+        (epoch > 0).then(|| entry_name(epoch, last))
+    }
+
     /// Returns the number of the first segment that is not finished. Earlier segments may have been
     /// offloaded, and so may have holes on disk.
     pub(crate) fn first_unfinished_segment(&self) -> u32 {
@@ -155,6 +161,20 @@ impl BackupManifest {
             self.all_files()
                 .map(|file| (file.object.clone(), file.bytes)),
         )
+    }
+
+    /// Returns the names of all entries and objects that this manifest or an earlier restore point
+    /// needs. An entry comes before the objects that it references.
+    pub(crate) fn all_names(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        for deletion in &self.pending_deletions {
+            names.extend(deletion.names());
+        }
+        if self.entries.epoch > 0 {
+            names.extend(self.entries.names());
+        }
+        names.extend(self.objects().map(|(name, _)| name));
+        names
     }
 
     /// Returns the total length of [`BackupManifest::objects`].
@@ -249,6 +269,15 @@ impl BackupManifest {
     }
 }
 
+impl EntryRange {
+    /// Returns the names of the entries, oldest first.
+    pub(crate) fn names(&self) -> Vec<String> {
+        (self.first..=self.last)
+            .map(|number| entry_name(self.epoch, number))
+            .collect()
+    }
+}
+
 impl BackedUpSegment {
     /// Returns the total length of the segment's parts in bytes.
     pub(crate) fn len(&self) -> u32 {
@@ -287,11 +316,7 @@ impl PendingDeletion {
     /// Returns the names of its objects.
     pub(crate) fn names(&self) -> Vec<String> {
         match &self.objects {
-            PendingObjects::EntryRange(EntryRange {
-                epoch, first, last, ..
-            }) => (*first..=*last)
-                .map(|number| entry_name(*epoch, number))
-                .collect(),
+            PendingObjects::EntryRange(entries) => entries.names(),
             PendingObjects::Object(name) => vec![name.clone()],
         }
     }

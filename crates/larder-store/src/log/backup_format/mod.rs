@@ -6,12 +6,13 @@
 
 mod backends;
 mod encrypted;
+pub(crate) mod end_marks;
 pub(crate) mod local;
 pub(crate) mod manifest;
 pub(crate) mod primaries;
 mod upload_signal;
 
-pub use backends::{ObjectStore, PendingRow, TailRow, TailStore};
+pub use backends::{ObjectStore, PendingRow, StoreSpace, TailRow, TailStore, UnusableStore};
 pub use encrypted::TrafficStats;
 pub(crate) use encrypted::{CheckDepth, EncryptedObjects, Loss};
 
@@ -20,8 +21,9 @@ use super::format::position::LogPosition;
 use super::format::record::{Format, HEADER_BYTES, UNKNOWN_PREDECESSOR};
 use larder_core::{Error, ErrorKind, Result, Stop, stop};
 use local::LocalState;
-use manifest::SegmentMetadata;
+use manifest::{BackupManifest, SegmentMetadata};
 use parking_lot::{Mutex, RwLock};
+use primaries::NO_LOOKAHEAD;
 use std::collections::{HashMap, VecDeque};
 use std::io::IoSlice;
 use std::ops::Range;
@@ -66,6 +68,8 @@ pub(crate) struct RemoteLog {
     pub disk: Disk,
     pub uploads: UploadSignal,
     local: RwLock<Arc<LocalState>>,
+    /// The deltas after the local manifest, once the object store has been asked for them.
+    deltas: RwLock<Option<Deltas>>,
     /// Held while the local state is changed.
     save_lock: Mutex<()>,
     /// Held while segment metadata is fetched, so that concurrent readers fetch it only once.
@@ -80,6 +84,33 @@ pub(crate) struct RemoteLog {
     pub fetched_records: AtomicU64,
     /// The number of records fetched because they were damaged.
     pub repaired_records: AtomicU64,
+}
+
+/// The newest bytes of the log that the backup has, which follow the segment parts.
+#[derive(Clone)]
+pub(crate) struct Deltas {
+    /// The position of the first byte, which is that of a record.
+    pub start: LogPosition,
+    pub bytes: Arc<[u8]>,
+}
+
+impl Deltas {
+    pub(crate) fn of(manifest: &BackupManifest) -> Self {
+        Self {
+            start: LogPosition(manifest.end.position.0 - manifest.delta_bytes.len() as u64),
+            bytes: manifest.delta_bytes.as_slice().into(),
+        }
+    }
+
+    pub(crate) fn end(&self) -> LogPosition {
+        LogPosition(self.start.0 + self.bytes.len() as u64)
+    }
+
+    /// Returns the `len` bytes at `start`, if the deltas have all of them.
+    pub(crate) fn get(&self, start: LogPosition, len: u32) -> Option<&[u8]> {
+        let offset = usize::try_from(start.0.checked_sub(self.start.0)?).ok()?;
+        self.bytes.get(offset..offset.checked_add(len as usize)?)
+    }
 }
 
 /// Per-segment bookkeeping for offloading. It is not persisted, because the holes on disk show what
@@ -100,6 +131,7 @@ impl RemoteLog {
             disk,
             uploads: UploadSignal::default(),
             local: RwLock::new(Arc::new(local)),
+            deltas: RwLock::default(),
             save_lock: Mutex::default(),
             meta_fetch_lock: Mutex::default(),
             missed_regions: Mutex::default(),
@@ -122,6 +154,29 @@ impl RemoteLog {
         next.save(&self.disk)?;
         *self.local.write() = Arc::new(next);
         Ok(())
+    }
+
+    /// Returns the deltas after the local manifest, or `None` if they are not known yet.
+    pub(crate) fn deltas(&self) -> Option<Deltas> {
+        self.deltas.read().clone()
+    }
+
+    /// Makes `deltas` available for repairs. They must belong to the local log.
+    pub(crate) fn set_deltas(&self, deltas: Deltas) {
+        *self.deltas.write() = Some(deltas);
+    }
+
+    /// Reads the deltas after the local manifest from the object store. Returns `None` if the
+    /// backup has moved on to another manifest.
+    pub(crate) fn download_deltas(&self) -> Result<Option<Deltas>> {
+        let own = self.local().manifest.clone();
+        let id = own.id();
+        let epoch = own.entries.epoch;
+        let newest = primaries::find_newest(&self.objects, epoch, Some(own), NO_LOOKAHEAD)?;
+        match newest.manifest {
+            Some(manifest) if manifest.id() == id => Ok(Some(Deltas::of(&manifest))),
+            _ => Ok(None),
+        }
     }
 
     /// Records that some bytes may exist only in the backup. Must be called before the first hole
@@ -152,12 +207,18 @@ impl RemoteLog {
         usage.last_used.insert(number, now);
     }
 
-    /// Reads `len` log bytes at `start` from the backup. Returns `None` if the segment parts do not
-    /// cover the whole range.
+    /// Reads `len` log bytes at `start` from the backup. Returns `None` if neither the segment
+    /// parts nor the known deltas cover the whole range.
     ///
     /// # Errors
     /// `Corrupt` if an object is missing or damaged; any error from [`ObjectStore`].
     pub(crate) fn read(&self, start: LogPosition, len: u32) -> Result<Option<Vec<u8>>> {
+        if let Some(deltas) = self.deltas()
+            && let Some(bytes) = deltas.get(start, len)
+        {
+            return Ok(Some(bytes.to_vec()));
+        }
+
         let local = self.local();
         let wanted = start.offset()..start.offset().saturating_add(len);
         let segment = match local.manifest.segments.get(&start.segment()) {
@@ -268,10 +329,15 @@ impl RemoteLog {
         written
     }
 
-    /// Returns true if `file` is a finished segment whose metadata is not on disk, which shows as a
-    /// zeroed header.
+    /// Returns true if segment `number` may have holes in place of offloaded data.
+    pub(crate) fn may_be_offloaded(&self, number: u32) -> bool {
+        self.local().has_holes && self.finished_len(number).is_some()
+    }
+
+    /// Returns true if the metadata of segment `number` is offloaded, which shows as a zeroed header
+    /// in `file`. In a drive that has not offloaded anything, such a header is damaged instead.
     pub(crate) fn is_meta_missing(&self, number: u32, file: &DiskFile) -> bool {
-        self.finished_len(number).is_some()
+        self.may_be_offloaded(number)
             && file
                 .read_at(0, HEADER_BYTES)
                 .is_ok_and(|bytes| bytes == [0; HEADER_BYTES])
@@ -353,18 +419,14 @@ impl RemoteLog {
             self.write_back(file, start, &bytes[skip..])
         };
 
-        let downloaded = segment
-            .meta
-            .map(|(epoch, _)| self.download_meta(epoch, number));
-        match downloaded {
-            Some(Ok(meta)) => {
+        match self.read_meta(number)? {
+            Some(meta) => {
                 for (offset, bytes) in &meta {
                     write(*offset, bytes)?;
                 }
             }
-            Some(Err(error)) if error.kind() != ErrorKind::Corrupt => return Err(error),
             // Without an intact metadata object, download the whole segment.
-            _ => {
+            None => {
                 let parts: Vec<_> = segment.named_parts(number).collect();
                 in_parallel(&parts, |(name, range)| {
                     write(range.start, &self.objects.get(name)?)
@@ -377,9 +439,16 @@ impl RemoteLog {
         Ok(true)
     }
 
-    fn download_meta(&self, epoch: u32, number: u32) -> Result<SegmentMetadata> {
+    /// Reads the metadata object of segment `number`. Returns `None` if the segment has no such
+    /// object, or if the backup has lost it.
+    pub(crate) fn read_meta(&self, number: u32) -> Result<Option<SegmentMetadata>> {
+        let local = self.local();
+        let segment = local.manifest.segments.get(&number);
+        let Some((epoch, _)) = segment.and_then(|segment| segment.meta) else {
+            return Ok(None);
+        };
         let name = manifest::meta_name(epoch, number);
-        manifest::decode(&name, &self.objects.get(&name)?)
+        Ok(primaries::look_up(&self.objects, &name)?.ok())
     }
 
     /// Counts a fetched record, and logs a warning if the local record was damaged.
@@ -388,6 +457,7 @@ impl RemoteLog {
             self.fetched_records.fetch_add(1, Ordering::Relaxed);
         } else {
             self.repaired_records.fetch_add(1, Ordering::Relaxed);
+            self.disk.record_error();
             tracing::warn!(%at, "damaged record read from the backup");
         }
     }
@@ -400,9 +470,18 @@ pub(crate) fn finish_salvage(format: Format, number: u32, file: &DiskFile) -> Re
     ensure_segment_header(format, number, file)
 }
 
-/// Replaces a zeroed header of segment `number`, which would make the segment look fully offloaded.
+/// Replaces the header of segment `number` if it is damaged. A zeroed header would make the segment
+/// look fully offloaded.
 pub(crate) fn ensure_segment_header(format: Format, number: u32, file: &DiskFile) -> Result<()> {
-    if file.read_at(0, HEADER_BYTES)?.iter().all(|byte| *byte == 0) {
+    let bytes = match file.read_at(0, HEADER_BYTES) {
+        // Rewriting a part of an unreadable block would fail too.
+        Err(error) if error.errno() == Some(libc::EIO) => return Ok(()),
+        read => read?,
+    };
+    let found = bytes
+        .as_array()
+        .and_then(|bytes| Format::decode_segment(bytes, number));
+    if found.is_none() {
         let header = format.encode_segment(number, UNKNOWN_PREDECESSOR);
         file.write_at(&mut [IoSlice::new(&header)], 0)?;
         file.sync()?;

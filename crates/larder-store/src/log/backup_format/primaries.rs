@@ -14,9 +14,15 @@
 use super::encrypted::{EncryptedObjects, Loss};
 use super::in_parallel;
 use super::manifest::{self, BackupEntry, BackupManifest, EndMark, EntryRange, entry_name};
+use crate::log::format::position::LogPosition;
 use larder_core::{Error, ErrorKind, Result, Timestamp};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
+/// The object that records the last check of all objects. It is not a local file, because an idle
+/// server must not touch its disk.
+pub(crate) const LAST_CHECK: &str = "checked";
 
 /// Precedes the first epoch, which is 1.
 pub(crate) const NO_EPOCH: u32 = 0;
@@ -173,8 +179,7 @@ pub(crate) fn lost_markers(objects: &EncryptedObjects, last: u32) -> Result<Vec<
 pub(crate) fn unique_epoch(objects: &EncryptedObjects, last: u32) -> Result<u32> {
     let nonce = objects.random_bytes();
     for epoch in last + 1..=last + MAX_CLAIM_ATTEMPTS {
-        let asked = format!("asked/{epoch:08x}");
-        let taken = format!("taken/{epoch:08x}");
+        let [asked, taken, _] = claim_names(epoch);
         objects.put(&asked, &nonce)?;
         if objects.find(&taken)?.is_none() {
             objects.put(&taken, &[])?;
@@ -319,13 +324,8 @@ fn readable_manifest_before(objects: &EncryptedObjects, epoch: u32, first: u32) 
 
 /// Returns true if `entries` and the objects that point to them are all intact.
 pub(crate) fn are_entries_intact(objects: &EncryptedObjects, entries: EntryRange) -> Result<bool> {
-    let EntryRange {
-        epoch, first, last, ..
-    } = entries;
-    let names: Vec<String> = (first..=last)
-        .map(|number| entry_name(epoch, number))
-        .chain([hint_name(epoch)])
-        .collect();
+    let mut names = entries.names();
+    names.push(hint_name(entries.epoch));
     let intact = in_parallel(&names, |name| Ok(look_up_bytes(objects, name)?.is_ok()))?;
     Ok(!intact.contains(&false))
 }
@@ -356,6 +356,33 @@ pub(crate) fn manifest_at(
     Ok(found)
 }
 
+/// Returns the period in which the log bytes `span` were written, as closely as the retained
+/// manifests tell. The start is `None` if no manifest is that old.
+pub(crate) fn period_of(
+    objects: &EncryptedObjects,
+    newest: &BackupManifest,
+    span: Range<LogPosition>,
+) -> Result<(Option<Timestamp>, Timestamp)> {
+    let mut entry_ranges: Vec<_> = newest.retained_manifests().collect();
+    entry_ranges.push(newest.entries);
+    entry_ranges.sort_by_key(|entries| (entries.epoch, entries.first));
+
+    let mut end = newest.time;
+    for entries in entry_ranges.iter().rev() {
+        let name = entry_name(entries.epoch, entries.first);
+        let Ok(BackupEntry::Manifest(manifest)) = look_up(objects, &name)? else {
+            continue;
+        };
+        if manifest.end.position <= span.start {
+            return Ok((Some(manifest.time), end));
+        }
+        if manifest.end.position >= span.end {
+            end = manifest.time;
+        }
+    }
+    Ok((None, end))
+}
+
 /// Stores the encoded `entry`, which is the last entry of `current`.
 pub(crate) fn store_entry(
     objects: &EncryptedObjects,
@@ -368,9 +395,15 @@ pub(crate) fn store_entry(
     objects.put(&entry_name(epoch, last), entry)?;
     let is_full_manifest = first == last;
     if is_full_manifest {
-        objects.put(&hint_name(epoch), &manifest::encode(&(first, current)))?;
+        store_hint(objects, current)?;
     }
     Ok(())
+}
+
+/// Stores the hint that leads to `current`, a manifest without deltas.
+pub(crate) fn store_hint(objects: &EncryptedObjects, current: &BackupManifest) -> Result<()> {
+    let EntryRange { epoch, first, .. } = current.entries;
+    objects.put(&hint_name(epoch), &manifest::encode(&(first, current)))
 }
 
 /// Records how far the entries of `current` go. Otherwise nothing would reveal the loss of the last
@@ -409,7 +442,8 @@ pub(crate) fn look_up<T: DeserializeOwned>(
     }
 }
 
-fn look_up_bytes(objects: &EncryptedObjects, name: &str) -> Result<Lookup<Vec<u8>>> {
+/// Reads an object that may be lost.
+pub(crate) fn look_up_bytes(objects: &EncryptedObjects, name: &str) -> Result<Lookup<Vec<u8>>> {
     match objects.find(name) {
         Err(error) if error.kind() == ErrorKind::Corrupt => Ok(Err(Loss::Damaged)),
         found => Ok(found?.ok_or(Loss::Missing)),
@@ -448,15 +482,26 @@ fn apply_entry(previous: Option<BackupManifest>, entry: BackupEntry) -> Result<B
     }
 }
 
+/// Returns the names of the objects that claiming `epoch` writes, in that order.
+pub(crate) fn claim_names(epoch: u32) -> [String; 3] {
+    [
+        format!("asked/{epoch:08x}"),
+        format!("taken/{epoch:08x}"),
+        marker_name(epoch),
+    ]
+}
+
 /// Returns the name of the marker of `epoch`.
 pub(crate) fn marker_name(epoch: u32) -> String {
     format!("owner/{epoch:08x}")
 }
 
-fn last_name(epoch: u32) -> String {
+/// Returns the name of the last record of `epoch`.
+pub(crate) fn last_name(epoch: u32) -> String {
     format!("last/{epoch:08x}")
 }
 
-fn hint_name(epoch: u32) -> String {
+/// Returns the name of the hint of `epoch`.
+pub(crate) fn hint_name(epoch: u32) -> String {
     format!("newest/{epoch:08x}")
 }

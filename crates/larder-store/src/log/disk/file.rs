@@ -9,6 +9,10 @@ use std::io::{self, IoSlice};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The size of a file system block. Holes consist of whole blocks, and disks lose whole blocks.
+pub(crate) const BLOCK_BYTES: u32 = 4 << 10;
 
 /// An open file in a data directory.
 #[derive(Debug)]
@@ -18,6 +22,7 @@ pub(crate) struct DiskFile {
     pub(super) name: String,
     pub(super) path: PathBuf,
     pub(super) trace: Option<Arc<IoTrace>>,
+    pub(super) errors: Arc<AtomicU64>,
 }
 
 impl DiskFile {
@@ -31,7 +36,8 @@ impl DiskFile {
             trace
                 .check(IoOperation::Write)
                 .map_err(|e| self.io_error("write", e))?;
-            let bytes = parts.iter().flat_map(|part| part.iter().copied()).collect();
+            let bytes: Vec<u8> = parts.iter().flat_map(|part| part.iter().copied()).collect();
+            trace.remap_blocks(&self.name, offset..offset + bytes.len() as u64);
             trace.record(|| IoEvent::Write(self.name.clone(), offset, bytes));
         }
         // Skip leading empty parts. Otherwise pwritev(2) could return 0, which counts as an error
@@ -55,7 +61,7 @@ impl DiskFile {
     pub(crate) fn read_at(&self, offset: u64, len: usize) -> Result<Vec<u8>> {
         if let Some(trace) = &self.trace {
             trace
-                .check(IoOperation::Read)
+                .check_read(&self.name, offset..offset + len as u64)
                 .map_err(|e| self.io_error("read", e))?;
         }
         let mut bytes = Vec::with_capacity(len);
@@ -77,9 +83,39 @@ impl DiskFile {
         Ok(bytes)
     }
 
+    /// Like [`DiskFile::read_at`], but returns zeros in place of the blocks that the disk cannot
+    /// read.
+    pub(crate) fn read_around_bad_blocks(&self, offset: u64, len: usize) -> Result<Vec<u8>> {
+        match self.read_at(offset, len) {
+            Err(error) if error.errno() == Some(libc::EIO) => {}
+            read => return read,
+        }
+
+        let end = self.len()?.min(offset + len as u64);
+        let mut bytes = Vec::new();
+        let mut start = offset;
+        while start < end {
+            let block_end = end.min((start + 1).next_multiple_of(BLOCK_BYTES.into()));
+            match self.read_at(start, (block_end - start) as usize) {
+                Ok(block) => bytes.extend_from_slice(&block),
+                Err(error) if error.errno() == Some(libc::EIO) => {}
+                Err(error) => return Err(error),
+            }
+            bytes.resize((block_end - offset) as usize, 0);
+            start = block_end;
+        }
+        Ok(bytes)
+    }
+
     /// Returns `len` bytes at `offset` if they are all in the page cache. Source: preadv2(2),
     /// RWF_NOWAIT.
     pub(crate) fn read_cached(&self, offset: u64, len: usize) -> Option<Vec<u8>> {
+        if let Some(trace) = &self.trace
+            && trace.has_bad_block(&self.name, offset..offset + len as u64)
+        {
+            return None;
+        }
+
         let mut bytes: Vec<u8> = Vec::with_capacity(len);
         let part = libc::iovec {
             iov_base: bytes.as_mut_ptr().cast(),
@@ -211,6 +247,16 @@ impl DiskFile {
         }
     }
 
+    /// Returns true if the file has a hole anywhere. Source: SEEK_HOLE in lseek(2).
+    pub(crate) fn has_holes(&self) -> Result<bool> {
+        match fs::seek(&self.file, fs::SeekFrom::Hole(0)) {
+            Ok(first_hole) => Ok(first_hole < self.len()?),
+            // The file is empty.
+            Err(Errno::NXIO) => Ok(false),
+            Err(e) => Err(self.io_error("seek in", e.into())),
+        }
+    }
+
     /// Asks the kernel to drop the file's clean pages from the page cache. This is only a hint, so
     /// errors are ignored.
     pub(crate) fn drop_cached(&self) {
@@ -242,6 +288,7 @@ impl DiskFile {
     fn io_error(&self, action: &str, e: io::Error) -> Error {
         let error = Error::io(format!("{action} {}", self.name), e);
         if error.errno() == Some(libc::EIO) {
+            self.errors.fetch_add(1, Ordering::Relaxed);
             return error.with_hint(
                 "the data directory's disk may be failing: check `dmesg`, and clone the disk \
                  with `ddrescue`",

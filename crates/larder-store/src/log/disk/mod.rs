@@ -4,7 +4,7 @@
 
 mod file;
 
-pub(crate) use file::DiskFile;
+pub(crate) use file::{BLOCK_BYTES, DiskFile};
 
 use super::format::superblock::{self, DecodedSuperblock, Superblock};
 use super::io_trace::{IoEvent, IoOperation, IoTrace};
@@ -16,6 +16,7 @@ use std::io::{self, IoSlice};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The name of the data directory, relative to itself.
 const ROOT: &str = "";
@@ -27,6 +28,8 @@ pub struct Disk {
     /// A directory that supplies the files that `root` lacks, and is never written to.
     base: Option<PathBuf>,
     trace: Option<Arc<IoTrace>>,
+    /// See [`Disk::take_errors`]. Clones and open files share the count.
+    errors: Arc<AtomicU64>,
 }
 
 /// Returns the free bytes that this process may use, and the size of the file system of `path` in
@@ -54,6 +57,7 @@ impl Disk {
             root,
             base: None,
             trace,
+            errors: Arc::default(),
         }
     }
 
@@ -64,7 +68,19 @@ impl Disk {
             root: scratch,
             base: Some(base),
             trace: None,
+            errors: Arc::default(),
         }
+    }
+
+    /// Records that the disk has returned something other than what was written to it.
+    pub(crate) fn record_error(&self) {
+        self.errors.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of I/O errors and [recorded](Disk::record_error) errors since the last
+    /// call.
+    pub(crate) fn take_errors(&self) -> u64 {
+        self.errors.swap(0, Ordering::Relaxed)
     }
 
     /// Returns true for a handle from [`Disk::overlay`].
@@ -152,6 +168,7 @@ impl Disk {
                 name: name.to_owned(),
                 path,
                 trace: None,
+                errors: self.errors.clone(),
             }),
             None => self.open_with(name, OFlags::RDWR),
         };
@@ -307,6 +324,7 @@ impl Disk {
             name: name.to_owned(),
             path,
             trace: self.trace.clone(),
+            errors: self.errors.clone(),
         })
     }
 

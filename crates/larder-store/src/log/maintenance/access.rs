@@ -6,6 +6,7 @@
 
 use crate::chunks::Leases;
 use crate::kv::{KeyValue, WriteBatch};
+use crate::log::appender::LogEndGuard;
 use crate::log::codec::Codec;
 use crate::log::engine::Engine;
 use crate::log::format::edits::{self, Edit};
@@ -33,7 +34,7 @@ const DELETES_PER_BATCH: usize = 64;
 const EARLY_ROLL_DIVISOR: u32 = 16;
 /// The approximate size of a batch of moved edits. Each batch is moved under one lock.
 pub(crate) const MOVE_BATCH_BYTES: usize = 64 << 10;
-/// A placeholder location for values that are stored inline in the index.
+/// A placeholder location for values that are stored inline in the index, and for lost chunks.
 const NO_LOCATION: RecordLocation = RecordLocation {
     position: LogPosition(0),
     stored_len: 0,
@@ -151,6 +152,45 @@ impl<'a> Maintenance<'a> {
         })
     }
 
+    /// Calls `visit` for each key in the index, with its undecoded slot.
+    pub(crate) fn for_each_slot(
+        &self,
+        visit: impl FnMut(Vec<u8>, Vec<u8>) -> Result<()>,
+    ) -> Result<()> {
+        self.engine.for_each_slot(&[], visit)
+    }
+
+    /// Checks that the log has not been deleted or moved while in use.
+    pub(crate) fn check_in_place(&self) -> Result<()> {
+        self.engine.appender.check_in_place()
+    }
+
+    /// Describes the damaged ranges whose records the index lacks, if any.
+    pub(crate) fn index_gaps(&self) -> Option<String> {
+        self.engine.checkpointer.lock().log_gaps.clone()
+    }
+
+    /// See [`Engine::is_known_hole`].
+    pub(crate) fn is_known_hole(&self, hole: &Hole) -> Result<bool> {
+        self.engine.is_known_hole(hole)
+    }
+
+    /// See [`Engine::is_disposable`].
+    pub(crate) fn is_disposable(&self, hole: &Hole) -> Result<bool> {
+        self.engine.is_disposable(hole)
+    }
+
+    /// Verifies chunk `id` at `location` without the help of the backup.
+    pub(crate) fn check_on_disk(&self, id: &ChunkId, location: RecordLocation) -> Result<()> {
+        let start = LogPosition(location.position.0 + HEADER_BYTES as u64);
+        let stored = self
+            .segments
+            .read_exact(start, location.stored_len as usize)?;
+        self.codec
+            .decode_chunk(id, location.flags, location.raw_len, stored)
+            .map(drop)
+    }
+
     /// See [`Engine::read_chunk`].
     pub(crate) fn read_chunk(&self, id: &ChunkId, location: RecordLocation) -> Result<Bytes> {
         self.engine.read_chunk(id, location)
@@ -210,6 +250,12 @@ impl<'a> Maintenance<'a> {
             Err(error) if error.kind().is_full() => Ok(()),
             result => result,
         }
+    }
+
+    /// Rolls to a new segment, so that the current one can be compacted too.
+    pub(crate) fn roll(&self) -> Result<()> {
+        let mut log = self.engine.appender.lock()?;
+        self.reserve.with_reserve(|| log.roll())
     }
 
     /// Checkpoints past segment `number`, so that startup never has to replay it. It must not be
@@ -415,20 +461,30 @@ impl<'a> Maintenance<'a> {
         location: RecordLocation,
         cause: &Error,
     ) -> Result<bool> {
-        let key = slot::chunk_key(id);
-        let quarantine_key = slot::quarantine_key(id);
-        let slot_bytes = location.chunk_slot();
-
         // If the data directory was moved, reads fail because its path is gone or belongs to
         // another store, not because of damage.
-        self.engine.appender.check_in_place()?;
+        self.check_in_place()?;
         self.engine.wait_for_memtable()?;
-        let mut log = self.engine.appender.lock()?;
-        if self.slot(&key)?.as_ref() != Some(&slot_bytes) {
+        let log = self.engine.appender.lock()?;
+        if self.slot(&slot::chunk_key(id))? != Some(location.chunk_slot()) {
             return Ok(false);
         }
 
         tracing::error!(chunk = %id, at = %location.position, error = %cause, "chunk damaged");
+        self.append_quarantine(log, id, location)?;
+        Ok(true)
+    }
+
+    fn append_quarantine(
+        &self,
+        mut log: LogEndGuard<'_>,
+        id: &ChunkId,
+        location: RecordLocation,
+    ) -> Result<()> {
+        let key = slot::chunk_key(id);
+        let quarantine_key = slot::quarantine_key(id);
+        let slot_bytes = location.chunk_slot();
+
         self.engine.has_quarantined.store(true, Ordering::Release);
         let edits = vec![
             (key.clone(), None),
@@ -446,7 +502,19 @@ impl<'a> Maintenance<'a> {
         drop(tables);
         let is_memtable_full = false;
         self.engine.after_append(log, is_memtable_full);
-        Ok(true)
+        Ok(())
+    }
+
+    /// Quarantines chunk `id` if the index does not have it, although a file needs it. The chunk is
+    /// then listed as damaged until it is stored again.
+    pub(crate) fn quarantine_absent(&self, id: &ChunkId) -> Result<()> {
+        self.engine.wait_for_memtable()?;
+        let log = self.engine.appender.lock()?;
+        if self.slot(&slot::chunk_key(id))?.is_some() || self.quarantined_at(id)?.is_some() {
+            return Ok(());
+        }
+        tracing::error!(chunk = %id, "chunk lost");
+        self.append_quarantine(log, id, NO_LOCATION)
     }
 
     /// Reads the quarantined chunk `id` at `location` again, and stores it again if it is intact.
@@ -500,18 +568,12 @@ impl<'a> Maintenance<'a> {
     pub(crate) fn reappend_lost(&self, stats: &mut ScrubStats) -> Result<()> {
         self.engine.check_complete()?;
         self.engine.check_index()?;
-        let is_complete = self.segments.missing().is_empty();
         let span = self.segments.first_record()..self.engine.appender.end();
         let rebuilt = self.engine.create_index()?;
         let outcome = self
             .engine
             .fill_index(&rebuilt, span, DamagePolicy::Skip)
-            .and_then(|holes| {
-                if is_complete && holes.is_empty() {
-                    return Ok(());
-                }
-                self.reappend_difference(&rebuilt, &holes, stats)
-            });
+            .and_then(|holes| self.reappend_difference(&rebuilt, &holes, stats));
         rebuilt.discard();
         outcome
     }

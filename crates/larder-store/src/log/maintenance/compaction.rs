@@ -9,7 +9,7 @@ use super::access::{MOVE_BATCH_BYTES, Maintenance, OwnedEdit, Throttle};
 use crate::log::format::edits;
 use crate::log::format::position::LogPosition;
 use crate::log::format::record::{Header, RecordKind};
-use crate::log::record_reader::RecordReader;
+use crate::log::record_reader::{CheckedRecord, RecordReader};
 use crate::log::slot::RecordLocation;
 use crate::log::stats::GcStats;
 use larder_core::{ErrorKind, Result, chunker};
@@ -272,8 +272,8 @@ fn move_live(
 }
 
 /// Calls `visit` for each record until it returns false, with the plain payload of META records.
-/// Returns true if the segment is intact and was read to its end. A segment that cannot be read now
-/// may still be intact.
+/// Returns true if the segment was read to its end, and has no damaged range that is still needed. A
+/// segment that cannot be read now may still be intact.
 fn for_each_record(
     log: &Maintenance<'_>,
     number: u32,
@@ -281,10 +281,18 @@ fn for_each_record(
     mut visit: impl FnMut(&Header, &[u8]) -> Result<bool>,
 ) -> Result<bool> {
     let begin = LogPosition::first_in(number);
-    let mut records = RecordReader::open(log.segments, begin..LogPosition::MAX)?;
+    let mut records = match RecordReader::open(log.segments, begin..LogPosition::MAX) {
+        // The backup has lost the offloaded metadata.
+        Err(error) if error.kind() == ErrorKind::Corrupt => return Ok(false),
+        opened => opened?,
+    };
+
     while !records.at_end() {
-        let Ok(Some(header)) = records.header() else {
-            return Ok(false);
+        let record = records.check_next(|header| header.kind == RecordKind::Meta);
+        let header = match (&record, record.damage()) {
+            (CheckedRecord::Intact(header), _) => *header,
+            (_, Some(hole)) if log.is_disposable(&hole)? => continue,
+            _ => return Ok(false),
         };
         let mut plain = Vec::new();
         if header.kind == RecordKind::Meta {
@@ -300,9 +308,16 @@ fn for_each_record(
             return Ok(false);
         }
         throttle(header.record_bytes().into());
-        records.skip(&header);
     }
-    Ok(true)
+
+    // The index may point to records that a truncation has removed without a trace.
+    let reached = records.position();
+    match log.segments.expected_len(number) {
+        Some(len) if len > reached.offset() => {
+            log.is_disposable(&(reached..LogPosition::first_in(number + 1)))
+        }
+        _ => Ok(true),
+    }
 }
 
 /// Returns the live edits of a META record, and their uncompressed size in bytes.

@@ -15,6 +15,7 @@
 use super::replay::Hole;
 use crate::kv::WriteBatch;
 use crate::log::engine::Engine;
+use crate::log::slot::{self, QUARANTINED};
 use larder_core::{Error, Result};
 
 /// The first byte of the keys of holes.
@@ -72,9 +73,12 @@ impl Engine {
         };
         Err(Error::corrupt(format!(
             "the log is damaged ({holes}) and the index is missing the damaged records: \
-             nothing is deleted until they can be read at a restart, or you discard them with \
-             `larder admin rebuild --accept-loss`"
-        )))
+             files may be missing, and nothing is deleted"
+        ))
+        .with_hint(
+            "connect the backup, if there is one, and run `larder admin scrub`; to give up those \
+             records, run `larder admin rebuild --accept-loss`",
+        ))
     }
 
     /// Checks that the index has not failed since it was built.
@@ -88,6 +92,26 @@ impl Engine {
         } else {
             Ok(())
         }
+    }
+
+    /// Returns true if `hole` has been recorded as harmless.
+    pub(crate) fn is_known_hole(&self, hole: &Hole) -> Result<bool> {
+        Ok(self.slot(&key(hole))?.is_some())
+    }
+
+    /// Returns true if nothing needs the damaged range `hole` any longer: its metadata has been
+    /// appended again, and no quarantined chunk is waiting for the range to become readable.
+    pub(crate) fn is_disposable(&self, hole: &Hole) -> Result<bool> {
+        if !self.is_known_hole(hole)? {
+            return Ok(false);
+        }
+        for key in self.keys(&[QUARANTINED], None, usize::MAX)? {
+            let location = self.quarantined_at(&slot::parse_chunk_key(&key)?)?;
+            if location.is_some_and(|location| hole.contains(&location.position)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Records in the log that `holes` caused no data loss.

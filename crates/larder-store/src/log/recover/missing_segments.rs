@@ -61,7 +61,10 @@ pub(super) fn check(
 
 /// If the log ends before the checkpoint, describes where it ends. This means that segments are
 /// missing, perhaps because a file system is not mounted.
-fn describe_early_end(segments: &Segments, superblock: &Superblock) -> Result<Option<String>> {
+pub(super) fn describe_early_end(
+    segments: &Segments,
+    superblock: &Superblock,
+) -> Result<Option<String>> {
     let checkpoint = superblock.checkpoint;
     Ok(match segments.numbers().last() {
         Some(last) => {

@@ -10,8 +10,8 @@ pub(crate) mod replay;
 mod scan;
 
 use super::appender::Appender;
-use super::backup_format::RemoteLog;
 use super::backup_format::local::LocalState;
+use super::backup_format::{RemoteLog, end_marks};
 use super::codec::{Codec, NO_KEY};
 use super::disk::Disk;
 use super::engine::{CheckpointerState, Engine};
@@ -21,6 +21,7 @@ use super::format::record::{Format, HEADER_BYTES};
 use super::format::superblock::{self, IndexState, Superblock, Version};
 use super::index::{self, Index};
 use super::memtable::Memtables;
+use super::repair;
 use super::reserve::Reserve;
 use super::segments::{self, Segments};
 use super::settings::{LogDeps, LogSettings};
@@ -58,7 +59,8 @@ pub(crate) fn recover(
     disk.create_folder("staging")?;
     let disk = Arc::new(disk);
     let codec = Codec::new(deps.key.as_ref());
-    let (mut superblock, same_boot) = load_superblock(&disk, deps, &codec, settings.is_cache)?;
+    let (mut superblock, same_boot) =
+        load_superblock(&disk, deps, &codec, backup.as_deref(), settings.is_cache)?;
     let settings = settings.for_file_system(disk.size_bytes()?);
     let reserve = Reserve::open(disk.clone(), &settings)?;
 
@@ -75,6 +77,7 @@ pub(crate) fn recover(
 
     let opened = usable_index(&disk, &settings, &mut superblock)?;
     let checkpoint = superblock.checkpoint;
+    repair_end(&segments, &superblock)?;
     let lost_segments = missing_segments::check(&disk, &segments, &superblock, settings.is_cache)?;
     let has_sync_failed = after_failed_sync(&segments, checkpoint)?;
     let has_all_writes = same_boot && !has_sync_failed;
@@ -191,6 +194,36 @@ fn backed_up_end(disk: &Disk, backup: Option<&RemoteLog>) -> LogPosition {
     }
 }
 
+/// Repairs the end of the log from the backup if the log is shorter than it is known to have been,
+/// or if its last bytes that were backed up have changed.
+fn repair_end(segments: &Segments, superblock: &Superblock) -> Result<()> {
+    let Some(backup) = segments.backup() else {
+        return Ok(());
+    };
+    let local = backup.local();
+    let backed_up = local.manifest.end;
+    if local.manifest.segments.is_empty() {
+        return Ok(());
+    }
+
+    // After a crash, nothing says how much of a missing last segment the backup lacks. Leave the
+    // segment missing, so that the operator learns of the loss.
+    let is_end_missing = segments.missing().last() > segments.numbers().last();
+    if superblock.closed_cleanly || !is_end_missing {
+        repair::recreate_last_segment(segments)?;
+    }
+    let number = backed_up.position.segment();
+    let is_intact = end_marks::end_mark(&backup.disk, backed_up.position)? == Some(backed_up)
+        && missing_segments::describe_early_end(segments, superblock)
+            .is_ok_and(|early_end| early_end.is_none());
+    // A rebuild cannot tell from the checkpoint where the log should end.
+    let is_end_unknown = superblock.checkpoint == LOG_START;
+    if (!is_intact || is_end_unknown) && segments.contains(number) {
+        repair::repair_segment(segments, number, LogPosition::MAX);
+    }
+    Ok(())
+}
+
 fn empty_index(disk: &Disk, settings: &LogSettings) -> Result<Index> {
     Index::create_empty(&disk.path(index::FOLDER), settings.index_cache_bytes)
 }
@@ -258,6 +291,7 @@ fn load_superblock(
     disk: &Disk,
     deps: &LogDeps,
     codec: &Codec,
+    backup: Option<&RemoteLog>,
     is_cache: bool,
 ) -> Result<(Superblock, bool)> {
     let boot_id = boot_hash(&deps.boot_id);
@@ -295,6 +329,9 @@ fn load_superblock(
         Some(superblock::DecodedSuperblock::Damaged) | None => match segments::detect_format(disk)?
         {
             Some(format) => {
+                if is_damaged {
+                    disk.record_error();
+                }
                 let store = disk.base().unwrap_or(disk.root()).display();
                 tracing::warn!(%store, "superblock missing or damaged; rebuilding the index");
                 // Deleting the superblock is how a user gives up on missing segments, so keep the
@@ -324,7 +361,13 @@ fn load_superblock(
             }
             None => {
                 let mut store_id = [0; 16];
-                (deps.random)(&mut store_id);
+                match backup.map(RemoteLog::local) {
+                    // The whole log is gone, and the backup is all that is left of this store.
+                    Some(local) if !local.manifest.segments.is_empty() => {
+                        store_id = local.manifest.store_id;
+                    }
+                    _ => (deps.random)(&mut store_id),
+                }
                 let superblock = new_superblock(store_id);
                 disk.replace(superblock::FILE_NAME, &superblock.encode())?;
                 (superblock, true)
@@ -378,8 +421,9 @@ fn usable_index(
 
     let root = disk.path(index::FOLDER);
     // The newest index may belong to an unfinished rebuild.
-    for folder in index::existing_indexes(&root) {
-        match open_complete(&folder, settings, superblock.checkpoint) {
+    let folders = index::existing_indexes(&root);
+    for folder in &folders {
+        match open_complete(folder, settings, superblock.checkpoint) {
             Ok(usable) => {
                 usable.index.remove_others(&root);
                 superblock.closed_cleanly &= superblock.checkpoint == usable.complete_to;
@@ -393,6 +437,10 @@ fn usable_index(
         }
     }
 
+    // Deleting the index is a way to ask for a rebuild, and says nothing about the disk.
+    if !folders.is_empty() {
+        disk.record_error();
+    }
     superblock.index = IndexState::Lost;
     Ok(None)
 }

@@ -156,6 +156,7 @@ impl Engine {
         checkpointer.index_lost = true;
         if !checkpointer.rebuild_requested {
             tracing::error!(%error, "index failed; rebuilding it");
+            self.disk.record_error();
             checkpointer.rebuild_requested = true;
             checkpointer.checkpoint_requested = true;
             self.checkpointer_changed.notify_all();

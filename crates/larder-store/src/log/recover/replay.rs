@@ -9,9 +9,10 @@ use crate::log::format::superblock::Version;
 use crate::log::index::Index;
 use crate::log::memtable::Memtable;
 use crate::log::record_reader::RecordReader;
+use crate::log::repair::repair_segment;
 use crate::log::segments::Segments;
 use crate::log::slot::{self, RecordLocation};
-use larder_core::{Error, Result};
+use larder_core::{Error, ErrorKind, Result};
 use std::ops::Range;
 
 /// How replay handles a damaged record.
@@ -61,6 +62,7 @@ pub(crate) struct ReplayOutcome {
 }
 
 struct Replay<'a, F> {
+    segments: &'a Segments,
     codec: &'a Codec,
     sink: F,
     scan: Scan<'a>,
@@ -120,6 +122,7 @@ impl LogRange<'_> {
         };
         let is_salvage = segments.is_overlay();
         let mut replay = Replay {
+            segments,
             codec,
             sink,
             scan,
@@ -138,9 +141,6 @@ impl LogRange<'_> {
                 continue;
             }
             let begin = LogPosition::first_in(number);
-            if is_salvage && is_cut_short(segments, number, reached) {
-                replay.record_hole(reached..begin);
-            }
 
             let has_ended = number > from.segment()
                 && match ends_before(segments, number, reached, &policy_at) {
@@ -157,7 +157,8 @@ impl LogRange<'_> {
             }
 
             let mut records = match RecordReader::open(segments, from.max(begin)..span_end) {
-                Err(error) if is_salvage => {
+                // `Corrupt` means that the backup has lost the offloaded metadata.
+                Err(error) if is_salvage || error.kind() == ErrorKind::Corrupt => {
                     replay.handle_read_error(error, DamagePolicy::Skip, begin)?;
                     reached = LogPosition::new(number, u32::MAX);
                     replay.record_hole(begin..reached);
@@ -176,18 +177,21 @@ impl LogRange<'_> {
             if is_last {
                 break;
             }
+
             reached = records.position();
+            let is_cut_short = number < span_end.segment()
+                && segments
+                    .expected_len(number)
+                    .is_some_and(|len| len > reached.offset());
+            let may_be_torn = policy_at(reached) == DamagePolicy::Truncate && !is_salvage;
+            if is_cut_short && !may_be_torn {
+                replay.record_hole(reached..LogPosition::first_in(number + 1));
+            }
         }
 
         replay.scan.advance(span_end)?;
         Ok(replay.outcome)
     }
-}
-
-/// Returns true if the segment before `number`, which ends at `reached`, used to be longer.
-fn is_cut_short(segments: &Segments, number: u32, reached: LogPosition) -> bool {
-    reached.segment() + 1 == number
-        && matches!(segments.predecessor_bytes(number), Ok(Some(len)) if len > reached.offset())
 }
 
 /// Returns true if the log, read up to `reached`, ends before segment `number`. A power loss can
@@ -225,19 +229,26 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
         // A batch never spans two segments.
         self.pending.clear();
 
-        while !records.at_end() && records.position() < self.span_end {
+        let mut may_repair = self.segments.backup().is_some();
+        while records.position() < self.span_end {
             let at = records.position();
-            self.scan.advance(at)?;
             let policy = policy_at(at);
+            if may_repair && self.is_damaged(records, policy) {
+                // One repair covers the whole segment.
+                may_repair = false;
+                repair_segment(self.segments, at.segment(), self.span_end);
+                records.reload(self.span_end)?;
+            }
+            if records.at_end() {
+                break;
+            }
+
+            self.scan.advance(at)?;
             let mut header = self.skip_read_error(records.header(), policy, at)?;
 
-            // A chunk's payload is verified only where a write may have been torn: after a power
-            // loss, or in the last record of the log.
             let mut payload = Vec::new();
             if let Some(found) = &header
-                && (found.kind == RecordKind::Meta
-                    || policy == DamagePolicy::Truncate
-                    || (at >= self.earliest_end && records.only_zeros_follow(found.end())))
+                && self.needs_payload(records, found, policy)
             {
                 match self.skip_read_error(records.payload(found), policy, at)? {
                     Some(bytes) => payload = bytes,
@@ -273,6 +284,36 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
             }
         }
         Ok(false)
+    }
+
+    /// Returns true if the payload of a record has to be read. A chunk's payload is verified only
+    /// where a write may have been torn: after a power loss, or in the last record of the log.
+    fn needs_payload(
+        &self,
+        records: &mut RecordReader,
+        header: &Header,
+        policy: DamagePolicy,
+    ) -> bool {
+        header.kind == RecordKind::Meta
+            || policy == DamagePolicy::Truncate
+            || (header.position >= self.earliest_end && records.only_zeros_follow(header.end()))
+    }
+
+    /// Returns true if the record at the reader's position is damaged or cut off.
+    fn is_damaged(&self, records: &mut RecordReader, policy: DamagePolicy) -> bool {
+        let at = records.position();
+        if records.at_end() {
+            let expected_len = self.segments.expected_len(at.segment());
+            return expected_len.is_some_and(|len| len > at.offset());
+        }
+
+        match records.header() {
+            Ok(Some(header)) => {
+                self.needs_payload(records, &header, policy)
+                    && !matches!(records.payload(&header), Ok(Some(_)))
+            }
+            _ => at < self.earliest_end || !records.only_zeros_follow(at),
+        }
     }
 
     /// Moves to the next valid header, and records the skipped range as a hole.

@@ -6,9 +6,9 @@ mod list;
 pub(crate) use list::fuzz_check as fuzz_segment_list;
 
 use super::backup_format::RemoteLog;
-use super::disk::{Disk, DiskFile};
+use super::disk::{BLOCK_BYTES, Disk, DiskFile};
 use super::format::position::LogPosition;
-use super::format::record::{Format, HEADER_BYTES, payload_crc};
+use super::format::record::{Format, HEADER_BYTES, UNKNOWN_PREDECESSOR, payload_crc};
 use larder_core::{Error, ErrorKind, Result};
 use list::SegmentList;
 use parking_lot::Mutex;
@@ -24,8 +24,8 @@ pub(crate) const FOLDER: &str = "segments";
 pub(crate) const SYNC_FAILED: &str = "sync-failed";
 /// The maximum number of open segment files. At 256 MiB each, they cover 64 GiB.
 const MAX_OPEN_FILES: usize = 256;
-/// Holes consist of whole file system blocks of this size.
-pub(crate) const BLOCK_BYTES: u32 = 4 << 10;
+/// The number of bytes that are read at once when a segment is copied.
+const COPY_BYTES: usize = 1 << 20;
 
 /// The segments of a store.
 ///
@@ -79,6 +79,9 @@ impl Segments {
 
         for number in missing {
             if backup.finished_len(number).is_some() {
+                if has_list {
+                    segments.disk.record_error();
+                }
                 backup.allow_holes()?;
                 segments.numbers.lock().insert(number);
                 segments.replace_with_hole(number)?;
@@ -90,6 +93,16 @@ impl Segments {
     /// Returns true if the segments are only read, through a [`Disk::overlay`].
     pub(crate) fn is_overlay(&self) -> bool {
         self.disk.is_overlay()
+    }
+
+    /// Returns the backup from which offloaded or damaged bytes are fetched, if there is one.
+    pub(crate) fn backup(&self) -> Option<&RemoteLog> {
+        self.backup.as_deref()
+    }
+
+    /// See [`Disk::record_error`].
+    pub(crate) fn record_disk_error(&self) {
+        self.disk.record_error();
     }
 
     /// Returns the format of the headers.
@@ -449,11 +462,10 @@ impl Segments {
     }
 
     fn has_hole(&self, start: LogPosition, len: u32) -> bool {
-        let is_backed_up = self
-            .backup
-            .as_ref()
-            .is_some_and(|backup| backup.finished_len(start.segment()).is_some());
-        if !is_backed_up {
+        let may_be_offloaded = self
+            .backup()
+            .is_some_and(|backup| backup.may_be_offloaded(start.segment()));
+        if !may_be_offloaded {
             return false;
         }
         let Ok(file) = self.file(start.segment()) else {
@@ -483,22 +495,15 @@ impl Segments {
         })
     }
 
-    /// Rewrites the headers and small records of segment `number` from the backup. Returns false if
-    /// the segment is not in a backup, or the backup has lost it.
-    pub(crate) fn repair(&self, number: u32) -> Result<bool> {
-        let Some(backup) = &self.backup else {
-            return Ok(false);
+    /// Returns the length that segment `number` had when the next one was created, if that is known.
+    pub(crate) fn expected_len(&self, number: u32) -> Option<u32> {
+        let backed_up_len = self.backup().and_then(|backup| backup.finished_len(number));
+        let written_len = match self.predecessor_bytes(number + 1) {
+            Ok(Some(len)) if len != UNKNOWN_PREDECESSOR => Some(len),
+            _ => None,
         };
-        let file = self.file(number)?;
-        // If the file was truncated, extend it with a hole.
-        if let Some(len) = backup.finished_len(number) {
-            backup.allow_holes()?;
-            file.truncate(len.into())?;
-        }
-        match backup.write_meta(number, &file) {
-            Err(error) if error.kind() == ErrorKind::Corrupt => Ok(false),
-            written => written,
-        }
+        // The segment may have been cut short before it was backed up.
+        backed_up_len.max(written_len)
     }
 
     /// Returns the first segment that must not be deleted because it may not be backed up yet, or
@@ -529,9 +534,37 @@ impl Segments {
             return Ok(());
         }
 
+        self.replace_file(number, |file| file.truncate(len.into()))
+    }
+
+    /// Writes finished segment `number` to the disk again if its file was deleted or replaced while
+    /// this process had it open. Its content would otherwise be lost at the next start.
+    pub(crate) fn restore_if_deleted(&self, number: u32) -> Result<()> {
+        let _list = self.list.lock();
+        let Some(old) = self.open.lock().get(&number).cloned() else {
+            return Ok(());
+        };
+        if old.check_in_place().is_ok() {
+            return Ok(());
+        }
+
+        tracing::warn!(segment = number, "segment deleted while in use");
+        self.disk.record_error();
+        self.replace_file(number, |file| {
+            for offset in (0..old.len()?).step_by(COPY_BYTES) {
+                let bytes = old.read_at(offset, COPY_BYTES)?;
+                file.write_at(&mut [std::io::IoSlice::new(&bytes)], offset)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Atomically replaces the file of segment `number` with one that `fill` writes. The caller must
+    /// hold the list lock.
+    fn replace_file(&self, number: u32, fill: impl FnOnce(&DiskFile) -> Result<()>) -> Result<()> {
         let temp_name = format!("{FOLDER}/hole");
         let file = self.disk.create(&temp_name)?;
-        file.truncate(len.into())?;
+        fill(&file)?;
         file.sync()?;
         self.disk.rename(&temp_name, &name(number))?;
 

@@ -3,9 +3,8 @@
 
 use super::fixture::{Files, Machine, backup, body, files, fill, flush, id, list_files, try_write};
 use crate::log::fixture::flip_bit;
-use larder_core::ErrorKind;
 use larder_store::ChunkStore;
-use larder_store::log::LogStore;
+use larder_store::log::{IoTrace, LogStore};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -60,7 +59,6 @@ fn scrub_and_repair(store: &Arc<LogStore>, drive: &Files) {
 #[test]
 fn drive_recovers_from_each_zeroed_block() {
     let (intact, _) = half_backed_up_drive();
-    let mut conflicts = 0;
     for (segment, path) in intact.segments().iter().enumerate() {
         let len = path.metadata().expect("the segment exists").len();
         for offset in (0..len).step_by(BLOCK_BYTES as usize) {
@@ -77,11 +75,7 @@ fn drive_recovers_from_each_zeroed_block() {
             // A server uploads as soon as it starts, so the damage reaches the backup before any
             // scrub.
             let store = machine.open();
-            if let Err(error) = backup(&store).flush() {
-                assert_eq!(error.kind(), ErrorKind::Conflict, "{error}");
-                assert_eq!(machine.backed_up_files().len() as u64, BACKED_UP_FILES);
-                conflicts += 1;
-            }
+            flush(&store);
             scrub_and_repair(&store, &drive);
             flush(&store);
             assert_eq!(files(&store), drive);
@@ -90,18 +84,13 @@ fn drive_recovers_from_each_zeroed_block() {
             assert_eq!(files(&restored), drive);
         }
     }
-    assert_eq!(
-        conflicts, 2,
-        "only the blocks with the last 4 KiB that was backed up look like a rollback"
-    );
 }
 
 #[test]
-fn damage_that_looks_like_a_rollback_is_not_blamed_on_the_backup() {
+fn damage_to_the_newest_bytes_is_repaired_from_the_deltas() {
     let machine = Machine::new();
     let store = machine.open();
     flush(&store);
-    // A small file is uploaded as a delta, which repairs do not read.
     let drive = fill(&store, 8..9);
     flush(&store);
     store.close().expect("the store closes");
@@ -109,17 +98,35 @@ fn damage_that_looks_like_a_rollback_is_not_blamed_on_the_backup() {
     flip_bit(&machine.folder, &body(8)[..32], 2000);
 
     let store = machine.open();
-    assert_eq!(
-        backup(&store).flush().expect_err("the log differs").kind(),
-        ErrorKind::Conflict
-    );
-    assert_eq!(
-        store
-            .scrub(&mut |_| ())
-            .expect("the store is scrubbed")
-            .damaged,
-        [id(8)]
-    );
-    assert!(!backup(&store).status().has_lost_chunks);
+    flush(&store);
+    machine.objects.set_unreachable(true);
+    assert_eq!(files(&store), drive);
+}
+
+#[test]
+fn unreadable_block_does_not_stop_the_backup_of_everything_else() {
+    let mut machine = Machine::new();
+    let trace = Arc::new(IoTrace::default());
+    machine.deps.trace = Some(trace.clone());
+    let store = machine.open();
+    let drive = fill(&store, 3..9);
+    trace.add_bad_block("segments/00000001", 8192..8192 + BLOCK_BYTES);
+
+    // A loose cable gets two chances.
+    for _ in 0..2 {
+        backup(&store).flush().expect_err("a block is unreadable");
+        assert!(!store.has_quarantined().expect("the index is read"));
+    }
+    flush(&store);
+    assert!(backup(&store).status().has_lost_chunks);
+    let restored = machine.other_machine_with(machine.objects.snapshot());
+    let restored = restored.restore();
+    for seed in drive.values() {
+        assert_eq!(restored.get(&id(*seed)).is_ok(), *seed != 3);
+    }
+
+    trace.clear_faults();
+    store.scrub(&mut |_| ()).expect("the store is scrubbed");
+    flush(&store);
     assert_eq!(machine.backed_up_files(), drive);
 }

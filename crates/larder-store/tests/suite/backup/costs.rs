@@ -70,9 +70,9 @@ fn typical_household_costs_cents_per_month() {
 
 #[test]
 fn constant_small_changes_cost_one_upload_per_interval() {
-    // The dollar limits include the primary's ownership checks, and account for a change being
-    // uploaded three seconds before the backup interval ends.
-    for (interval_ns, hours, max_dollars) in [(MINUTE, 3, 0.28), (10 * SECOND, 1, 1.9)] {
+    // The dollar limits include the primary's checks for a takeover and for a rollback, and account
+    // for a change being uploaded three seconds before the backup interval ends.
+    for (interval_ns, hours, max_dollars) in [(MINUTE, 3, 0.30), (10 * SECOND, 1, 2.05)] {
         let (machine, store) = server(interval_ns, 256);
         for second in 0..hours * 3600 {
             set(

@@ -8,6 +8,8 @@ use larder_store::ChunkStore;
 use larder_store::log::LogStore;
 use larder_store::log::backup::RestoreMode;
 use larder_testkit::{Random, mutate};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 /// Returns a drive with several segments, fully checkpointed and backed up.
@@ -66,15 +68,49 @@ fn a_damaged_log_without_its_index_is_repaired() {
     damage_records(&machine);
     std::fs::remove_dir_all(machine.folder.join("index")).expect("the index is deleted");
     let store = machine.open();
+    store.check_complete().expect("the rebuild repairs the log");
+    assert!(store.take_disk_errors() > 0);
+    assert_intact(&store, &drive);
+}
+
+#[test]
+fn gaps_in_the_index_fail_a_scrub_until_the_backup_is_back() {
+    let (machine, store, drive) = backed_up_drive();
+    drop(store);
+    damage_records(&machine);
+    std::fs::remove_dir_all(machine.folder.join("index")).expect("the index is deleted");
+    machine.objects.set_unreachable(true);
+    let store = machine.open();
+    let scrubbed = store.scrub(&mut |_| ()).expect("the store is scrubbed");
+    assert!(scrubbed.index_gaps.is_some() && !scrubbed.is_complete());
     assert!(
         try_collect(&store).is_err(),
         "the index lacks the damaged records"
     );
+
+    machine.objects.set_unreachable(false);
     machine.expire(&store).expect("the backup continues");
     assert_eq!(machine.backed_up_files(), drive);
-    store.scrub(&mut |_| ()).expect("the store is scrubbed");
-    store.rebuild().expect("the log is intact");
     assert_intact(&store, &drive);
+}
+
+#[test]
+fn zeroed_first_block_does_not_hide_a_segment_from_a_scrub() {
+    let (machine, store, drive) = backed_up_drive();
+    let file = File::options().write(true).open(&machine.segments()[1]);
+    file.and_then(|file| file.write_all_at(&[0; 4096], 0))
+        .expect("the block is written");
+
+    let scrubbed = store.scrub(&mut |_| ()).expect("the store is scrubbed");
+    assert!(scrubbed.is_complete() && scrubbed.repaired_bytes >= 4096);
+    assert_eq!(
+        scrubbed.checked_bytes + scrubbed.repaired_bytes,
+        store.log_bytes().expect("the log has a length")
+    );
+    assert!(store.take_disk_errors() > 0);
+    machine.objects.set_unreachable(true);
+    assert_intact(&store, &drive);
+    assert_eq!(store.take_disk_errors(), 0);
 }
 
 #[test]
@@ -92,14 +128,7 @@ fn deleted_or_truncated_segments_are_restored() {
             std::fs::write(path, &bytes[..99])
         };
         damaged.expect("the segment is damaged");
-        let Ok(store) = machine.try_open() else {
-            assert!(
-                is_last,
-                "a restore is needed only if the last segment is damaged"
-            );
-            assert_eq!(machine.backed_up_files(), drive);
-            continue;
-        };
+        let store = machine.open();
         drive.extend(fill(&store, 20..21));
         flush(&store);
         collect(&store);
@@ -108,6 +137,54 @@ fn deleted_or_truncated_segments_are_restored() {
         assert_eq!(machine.backed_up_files(), drive);
         assert_intact(&store, &drive);
     }
+}
+
+#[test]
+fn last_segment_lost_while_in_use_is_restored_only_once_the_loss_is_accepted() {
+    let (machine, store, drive) = backed_up_drive();
+    let last = machine.segments().pop().expect("the log has segments");
+    std::fs::remove_file(last).expect("the segment is deleted");
+    store.close().expect_err("the log is gone");
+    drop(store);
+
+    let error = machine.try_open().err().expect("writes may be lost");
+    assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
+
+    std::fs::remove_file(machine.folder.join("superblock")).expect("the superblock is deleted");
+    assert_intact(&machine.open(), &drive);
+}
+
+#[test]
+fn backing_up_a_segment_that_was_cut_short_does_not_hide_the_loss() {
+    let (machine, store, _) = backed_up_drive();
+    let partly_backed_up = machine.segments().pop().expect("the log has segments");
+    fill(&store, 24..34);
+    drop(store);
+    std::fs::remove_file(partly_backed_up).expect("the segment is deleted");
+    std::fs::remove_dir_all(machine.folder.join("index")).expect("the index is deleted");
+
+    let store = machine.open();
+    flush(&store);
+
+    let scrubbed = store.scrub(&mut |_| ()).expect("the store is scrubbed");
+    assert!(scrubbed.index_gaps.is_some(), "{scrubbed:?}");
+}
+
+#[test]
+fn whole_log_is_restored_once_its_loss_is_accepted() {
+    let (machine, store, mut drive) = backed_up_drive();
+    drop(store);
+    for path in machine.segments() {
+        std::fs::remove_file(path).expect("the segment is deleted");
+    }
+    std::fs::remove_file(machine.folder.join("superblock")).expect("the superblock is deleted");
+
+    let store = machine.open();
+    drive.extend(fill(&store, 20..21));
+    flush(&store);
+
+    assert_intact(&store, &drive);
+    assert_eq!(machine.backed_up_files(), drive);
 }
 
 #[test]
@@ -139,7 +216,10 @@ fn scrub_skips_offloaded_chunks() {
     machine.objects.set_unreachable(true);
     let scrubbed = store.scrub(&mut |_| ()).expect("the store is scrubbed");
     assert_eq!((scrubbed.damaged.len(), scrubbed.unreadable), (0, 0));
-    assert!(scrubbed.offloaded_bytes > scrubbed.bytes, "{scrubbed:?}");
+    assert!(
+        scrubbed.offloaded_bytes > scrubbed.checked_bytes,
+        "{scrubbed:?}"
+    );
     assert_eq!(
         store
             .get(&id(3))

@@ -132,6 +132,67 @@ fn idle_server_refills_an_emptied_bucket() {
 }
 
 #[test]
+fn backup_that_went_back_in_time_is_refilled() {
+    for (is_restarted, is_busy) in [(false, false), (false, true), (true, false)] {
+        let machine = Machine::new();
+        let (mut store, mut drive) = checked_drive(&machine);
+        let snapshot = machine.objects.snapshot();
+        drive.extend(fill(&store, 20..26));
+        flush(&store);
+
+        lose(&machine, "");
+        for name in snapshot.names("") {
+            let body = snapshot.body(&name).expect("the object exists");
+            machine.objects.insert(&name, body);
+        }
+        if is_restarted {
+            drop(store);
+            store = machine.open();
+        }
+        if is_busy {
+            drive.extend(fill(&store, 32..33));
+            tick(&machine, &store, 0);
+            tick(&machine, &store, 60 * SECOND);
+        } else {
+            tick(&machine, &store, 300 * SECOND);
+        }
+
+        assert!(!is_damaged(&store));
+        assert_eq!(machine.backed_up_files(), drive);
+    }
+}
+
+#[test]
+fn segments_that_were_lost_with_their_metadata_can_be_given_up() {
+    let machine = Machine::new();
+    let (store, drive) = checked_drive(&machine);
+    drop(store);
+    // A restore leaves whole segments in the backup.
+    let machine = machine.other_machine();
+    let store = machine.restore();
+    tick(&machine, &store, 0);
+    lose(&machine, "");
+    let verify = || backup(&store).verify_quickly(&mut |_| ());
+    assert!(!verify().expect("the backup is verified").damaged.is_empty());
+    collect_ignoring_files(&store);
+
+    fill(&store, 0..14);
+    let verified = verify().expect("the backup is verified");
+    assert!(verified.damaged.is_empty() && !is_damaged(&store));
+    flush(&store);
+    assert!(collect(&store).segments > 0);
+    assert_eq!(machine.backed_up_files(), drive);
+}
+
+/// Runs a garbage collection that keeps all chunks, without reading the list of files.
+fn collect_ignoring_files(store: &LogStore) {
+    let unreadable_pages = 1;
+    store
+        .collect(|_| Ok(unreadable_pages), &mut |_| ())
+        .expect("lost segments are skipped");
+}
+
+#[test]
 fn emptied_bucket_is_left_to_a_drive_that_has_moved_in() {
     let machine = Machine::new();
     drop(checked_drive(&machine));

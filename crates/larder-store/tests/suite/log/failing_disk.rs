@@ -10,6 +10,10 @@ use std::sync::Arc;
 
 const ENOSPC: i32 = 28;
 const EIO: i32 = 5;
+/// A scrub reads the header of a segment and of its first record before the first chunk body.
+const READS_BEFORE_FIRST_BODY: u64 = 2;
+/// A block within the body of a store's first chunk, if that chunk has 9000 bytes.
+const IN_FIRST_BODY: std::ops::Range<u64> = 4096..8192;
 
 fn batch(i: u64) -> WriteBatch {
     WriteBatch {
@@ -343,8 +347,7 @@ fn temporarily_unreadable_body_is_not_lost() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let (store, trace) = open_with_trace(folder.path());
     let ids: Vec<ChunkId> = (0..300).map(|i| put(&store, &noise(i, 9000))).collect();
-    // The second read of a scrub is the first chunk body.
-    trace.fail(IoOperation::Read, 1, 1, EIO);
+    trace.add_bad_block("segments/00000001", IN_FIRST_BODY);
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
     assert_eq!(
         (
@@ -354,6 +357,7 @@ fn temporarily_unreadable_body_is_not_lost() {
         ),
         (&ids[..1], 0, 299)
     );
+    trace.clear_faults();
     assert_eq!(store.missing(&ids).expect("store is readable"), &ids[..1]);
     assert_eq!(
         store.get(&ids[0]).expect("the chunk is readable again"),
@@ -386,7 +390,7 @@ fn scrub_restores_quarantined_chunks_that_are_readable_again() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let (store, trace) = open_with_trace(folder.path());
     let id = put(&store, &noise(1, 9000));
-    trace.fail(IoOperation::Read, 1, 1, EIO);
+    trace.add_bad_block("segments/00000001", IN_FIRST_BODY);
     assert_eq!(
         store
             .scrub(&mut |_| ())
@@ -394,6 +398,7 @@ fn scrub_restores_quarantined_chunks_that_are_readable_again() {
             .damaged,
         [id]
     );
+    trace.clear_faults();
     assert_eq!(
         store
             .scrub(&mut |_| ())
@@ -411,7 +416,7 @@ fn running_out_of_file_descriptors_quarantines_nothing() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let (store, trace) = open_with_trace(folder.path());
     let id = put(&store, &noise(1, 9000));
-    trace.fail(IoOperation::Read, 1, 1, EMFILE);
+    trace.fail(IoOperation::Read, READS_BEFORE_FIRST_BODY, 1, EMFILE);
     let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
     assert_eq!((scrubbed.damaged.len(), scrubbed.unreadable), (0, 1));
     assert_eq!(store.missing(&[id]).expect("store is readable"), []);

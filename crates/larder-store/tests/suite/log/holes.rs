@@ -2,7 +2,7 @@
 //! deleted until it has.
 
 use super::fixture::*;
-use larder_core::{ChunkId, ErrorKind};
+use larder_core::{ChunkId, Error, ErrorKind};
 use larder_store::ChunkStore;
 use larder_store::kv::Kv;
 use larder_store::log::{IoOperation, IoTrace, LogDeps, LogSettings, LogStore};
@@ -166,6 +166,15 @@ fn hole_that_grows_counts_as_a_new_hole() {
     assert_intact(&store);
 }
 
+#[track_caller]
+fn assert_offers_to_accept_loss(error: &Error) {
+    let hint = error.hint().unwrap_or_default();
+    assert!(
+        hint.contains("larder admin rebuild --accept-loss"),
+        "{error:?}"
+    );
+}
+
 #[test]
 fn incomplete_index_deletes_nothing_and_every_start_rebuilds_it() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
@@ -181,12 +190,7 @@ fn incomplete_index_deletes_nothing_and_every_start_rebuilds_it() {
         assert_eq!(value(&store, KEY), None);
         let rejected = collect(&store).expect_err("chunks of a lost file are not marked");
         assert_eq!(rejected.kind(), ErrorKind::Corrupt);
-        assert!(
-            rejected
-                .to_string()
-                .contains("larder admin rebuild --accept-loss"),
-            "{rejected}"
-        );
+        assert_offers_to_accept_loss(&rejected);
         let incomplete = store
             .kv()
             .check_complete()
@@ -195,12 +199,7 @@ fn incomplete_index_deletes_nothing_and_every_start_rebuilds_it() {
         let rejected = store
             .rebuild()
             .expect_err("the record is still missing from the log");
-        assert!(
-            rejected
-                .to_string()
-                .contains("larder admin rebuild --accept-loss"),
-            "{rejected}"
-        );
+        assert_offers_to_accept_loss(&rejected);
         let scrubbed = store.scrub(&mut |_| ()).expect("the store can be scrubbed");
         assert!(scrubbed.recovered == 0 && scrubbed.lost > 0, "{scrubbed:?}");
         store.checkpoint().expect("the index is written");

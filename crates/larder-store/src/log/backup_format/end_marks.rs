@@ -1,7 +1,7 @@
 //! Reads the bytes just before a position in the local log, to check that the log matches a backup
 //! or a WAL tail. The store does not need to be open.
 
-use crate::log::backup_format::manifest::EndMark;
+use super::manifest::EndMark;
 use crate::log::disk::Disk;
 use crate::log::format::position::LogPosition;
 use crate::log::segments;
@@ -12,7 +12,7 @@ const MARKED_BYTES: u32 = 4 << 10;
 
 /// Returns an end mark for `position`, which holds a hash of the log bytes just before that
 /// position. Returns `None` if that segment is not on disk.
-pub(super) fn end_mark(disk: &Disk, position: LogPosition) -> Result<Option<EndMark>> {
+pub(crate) fn end_mark(disk: &Disk, position: LogPosition) -> Result<Option<EndMark>> {
     let bytes = bytes_before(disk, position, position.offset().min(MARKED_BYTES))?;
     Ok(bytes.map(|bytes| EndMark {
         position,
@@ -21,7 +21,7 @@ pub(super) fn end_mark(disk: &Disk, position: LogPosition) -> Result<Option<EndM
 }
 
 /// Returns true if `bytes` is non-empty and matches the log bytes that end at `end`.
-pub(super) fn ends_with(disk: &Disk, end: LogPosition, bytes: &[u8]) -> Result<bool> {
+pub(crate) fn ends_with(disk: &Disk, end: LogPosition, bytes: &[u8]) -> Result<bool> {
     Ok(!bytes.is_empty()
         && bytes_before(disk, end, bytes.len() as u32)?.is_some_and(|found| found == bytes))
 }
@@ -31,5 +31,6 @@ fn bytes_before(disk: &Disk, end: LogPosition, len: u32) -> Result<Option<Vec<u8
         return Ok(None);
     };
     let start = end.offset() - len;
-    file.read_at(start.into(), len as usize).map(Some)
+    file.read_around_bad_blocks(start.into(), len as usize)
+        .map(Some)
 }

@@ -1,0 +1,110 @@
+//! Starts a backup afresh while the store stays open, in the same object store or in another one.
+//!
+//! The log is uploaded in order, garbage included, and compaction waits for the upload. A backup
+//! that has run out of room can therefore never catch up by itself. A restart breaks that cycle: it
+//! makes the drive independent of the old backup, so that garbage can be collected before anything
+//! is uploaded again.
+
+use super::deps::{AcceptedLoss, BackupDeps, BackupRole};
+use super::offloader::PauseGuard;
+use super::uploader::Urgency;
+use super::{AutomaticCheck, LogBackup};
+use crate::log::backup_format::Deltas;
+use crate::log::backup_format::local::LocalState;
+use crate::log::maintenance::access::{Maintenance, Throttle};
+use larder_core::{Error, Result};
+use parking_lot::MutexGuard;
+use std::sync::atomic::Ordering;
+
+/// A restart in progress. Nothing is uploaded or offloaded meanwhile, and garbage collection ignores
+/// the backup. If this is dropped without [`Restart::finish`], the old backup continues.
+pub struct Restart<'a> {
+    backup: &'a LogBackup,
+    _pause: PauseGuard<'a>,
+    _exclusive: MutexGuard<'a, ()>,
+}
+
+impl LogBackup {
+    /// Fetches all offloaded data, and suspends the backup.
+    ///
+    /// # Errors
+    /// Same as [`LogBackup::detach`]; `Unsupported` for a point-in-time view; `Conflict` if a copy
+    /// or another restart is running.
+    pub fn begin_restart(&self, loss: AcceptedLoss, throttle: Throttle<'_>) -> Result<Restart<'_>> {
+        let context = &self.context;
+        if context.tail.is_some() || context.role() == BackupRole::Detached {
+            return Err(Error::unsupported(
+                "a view or a server in a cluster cannot restart a backup",
+            ));
+        }
+        let exclusive = self.lock_exclusive()?;
+
+        let pause = self.offloader.pause();
+        self.fetch_everything(loss, throttle)?;
+        let mut uploader = self.uploader.lock();
+        if self.has_offloaded() {
+            context.remote.update(|local| local.has_holes = false)?;
+        }
+        uploader.suspend();
+        drop(uploader);
+        *self.automatic_check.lock() = AutomaticCheck::Unknown;
+
+        Ok(Restart {
+            backup: self,
+            _pause: pause,
+            _exclusive: exclusive,
+        })
+    }
+
+    /// Compares the backup with this data directory, and uploads whatever is due.
+    pub fn connect(&self) -> Result<()> {
+        self.uploader.lock().upload_next(Urgency::Now).map(drop)
+    }
+
+    /// Returns true if the backup has changes that this data directory lacks.
+    pub fn is_ahead(&self) -> bool {
+        self.context.engine.is_behind_backup.load(Ordering::Relaxed)
+    }
+}
+
+impl Restart<'_> {
+    /// Deletes the objects of the old backup, as far as its manifests list them.
+    pub fn erase_old_backup(&self) -> Result<()> {
+        self.backup.uploader.lock().erase()
+    }
+
+    /// Ends the current segment, so that the next garbage collection can compact it too.
+    pub fn finish_segment(&self) -> Result<()> {
+        Maintenance::begin(&self.backup.context.engine).roll()
+    }
+
+    /// Starts a new backup in the object store of `deps`, which must be empty. Of the settings, only
+    /// `offloads` takes effect before the store is opened again.
+    pub fn finish(self, deps: &BackupDeps) -> Result<()> {
+        let context = &self.backup.context;
+        let remote = &context.remote;
+        remote.objects.switch_to(deps.objects.clone(), &deps.key);
+        context
+            .offloads
+            .store(deps.settings.offloads, Ordering::Relaxed);
+
+        let fresh = LocalState {
+            token: remote.objects.random_token(),
+            ..LocalState::default()
+        };
+        remote.set_deltas(Deltas::of(&fresh.manifest));
+        remote.usage.lock().offloaded.clear();
+        context
+            .engine
+            .reserve
+            .with_reserve(|| remote.update(|local| *local = fresh.clone()))
+    }
+}
+
+impl Drop for Restart<'_> {
+    fn drop(&mut self) {
+        *self.backup.automatic_check.lock() = AutomaticCheck::Unknown;
+        self.backup.uploader.lock().reset();
+        self.backup.wake();
+    }
+}

@@ -1,0 +1,144 @@
+//! A copy of the backup can be restored at any moment, and receives only what it lacks.
+
+use super::fixture::*;
+use larder_core::{Error, ErrorKind, Result};
+use larder_store::log::LogStore;
+use larder_store::log::backup::{AcceptedLoss, CopyReport, RestoreMode};
+use larder_testkit::objects::{MemoryObjects, Method};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+fn copy(store: &LogStore, to: &MemoryObjects) -> Result<CopyReport> {
+    backup(store).copy_to(Arc::new(to.clone()), &mut |_| ())
+}
+
+#[track_caller]
+fn copied_files(machine: &Machine, copy: &MemoryObjects) -> Files {
+    files(&machine.other_machine_with(copy.snapshot()).restore())
+}
+
+#[test]
+fn copy_has_offloaded_data_and_restore_points_and_gets_only_what_it_lacks() -> Result<()> {
+    let machine = Machine::new();
+    let store = machine.open();
+    let earlier = fill(&store, 0..7);
+    flush(&store);
+    let then = machine.now();
+    machine.advance(HOUR);
+    fill(&store, 7..14);
+    offload(&store);
+
+    let target = MemoryObjects::new();
+    assert!(copy(&store, &target)?.sent_bytes > 500_000);
+    assert_eq!(copied_files(&machine, &target), files(&store));
+    let view = machine.other_machine_with(target.snapshot());
+    let view = view.try_restore(RestoreMode::Inspect { at: Some(then) })?;
+    assert_eq!(files(&view), earlier);
+
+    assert!(copy(&store, &target)?.sent_bytes < 5000);
+    target.remove(&target.names("log/")[1]);
+    copy(&store, &target)?;
+    assert_eq!(copied_files(&machine, &target), files(&store));
+    Ok(())
+}
+
+#[test]
+fn interrupted_copy_is_restorable_and_expired_objects_are_deleted() -> Result<()> {
+    let machine = Machine::without_retention();
+    let store = machine.open();
+    let before = fill(&store, 0..8);
+    let original = MemoryObjects::new();
+    copy(&store, &original)?;
+
+    for name in 0..8 {
+        try_write(&store, name, name + 100)?;
+    }
+    flush(&store);
+    collect(&store);
+    machine.advance(2 * HOUR);
+    machine.expire(&store)?;
+    machine.expire(&store)?;
+    let after = files(&store);
+
+    for allowed_changes in 0.. {
+        let target = original.snapshot();
+        let changes = AtomicU64::new(0);
+        target.set_hook(move |method, _| {
+            if method != Method::Get && changes.fetch_add(1, Ordering::Relaxed) >= allowed_changes {
+                return Err(Error::unavailable("the disk is unplugged"));
+            }
+            Ok(())
+        });
+        let copied = copy(&store, &target);
+        target.clear_hook();
+
+        let found = copied_files(&machine, &target);
+        if let Ok(report) = copied {
+            assert_eq!(found, after);
+            assert!(report.deleted_objects > 0);
+            assert_eq!(target.names("log/"), machine.objects.names("log/"));
+            break;
+        }
+        assert!(found == before || found == after, "{allowed_changes}");
+    }
+    Ok(())
+}
+
+#[test]
+fn copy_is_complete_although_the_server_prunes_meanwhile() -> Result<()> {
+    let machine = Machine::without_retention();
+    let store = machine.open();
+    fill(&store, 0..8);
+    flush(&store);
+
+    let target = MemoryObjects::new();
+    let has_pruned = AtomicBool::new(false);
+    let (pruning_machine, pruning_store) = (machine.clone(), store.clone());
+    target.set_hook(move |method, _| {
+        if method == Method::Put && !has_pruned.swap(true, Ordering::Relaxed) {
+            for name in 0..8 {
+                try_write(&pruning_store, name, name + 100)?;
+            }
+            flush(&pruning_store);
+            collect(&pruning_store);
+            pruning_machine.advance(2 * HOUR);
+            pruning_machine.expire(&pruning_store)?;
+            pruning_machine.expire(&pruning_store)?;
+        }
+        Ok(())
+    });
+
+    copy(&store, &target)?;
+    target.clear_hook();
+    assert_eq!(copied_files(&machine, &target), files(&store));
+    Ok(())
+}
+
+#[test]
+fn copy_never_overwrites_another_backup() -> Result<()> {
+    let machine = Machine::new();
+    let store = machine.open();
+    fill(&store, 0..2);
+    let outdated = MemoryObjects::new();
+    copy(&store, &outdated)?;
+
+    let taken_over = outdated.snapshot();
+    drop(machine.other_machine_with(taken_over.clone()).restore());
+    let mut stranger = Machine::new();
+    stranger.key = [9; 32];
+    flush(&stranger.open());
+
+    let mut deps = machine.backup_deps();
+    deps.objects = Arc::new(MemoryObjects::new());
+    backup(&store)
+        .begin_restart(AcceptedLoss::Nothing, &mut |_| ())?
+        .finish(&deps)?;
+
+    for target in [outdated, taken_over, stranger.objects] {
+        let puts = target.counts().puts;
+        let error = copy(&store, &target).expect_err("it is another backup");
+        assert_eq!(error.kind(), ErrorKind::Exists, "{error}");
+        assert_eq!(target.counts().puts, puts);
+    }
+    Ok(())
+}
