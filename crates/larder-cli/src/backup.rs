@@ -4,28 +4,32 @@ use crate::context::CliContext;
 use crate::output::{Fields, count, duration, number, size};
 use crate::{progress, prompt};
 use clap::Subcommand;
-use larder_core::{Error, Result};
+use larder_core::{Error, Result, Timestamp};
+use larder_daemon::backup::copy::{BackupCopy, CopyResponse};
 use larder_daemon::backup::drill::DrillResponse;
 use larder_daemon::backup::status::{
     BackupResponse, Role, USD_PER_GIB_MONTH, USD_PER_THOUSAND_PUTS,
 };
 use larder_daemon::config::StoreSettings;
+use larder_daemon::config::backup::Destination;
 use larder_daemon::config::backup_record::as_directory;
-use larder_daemon::control::backup::{BackupChangeResponse, VerifyResponse, find_damage};
+use larder_daemon::control::backup::{
+    BackupChangeResponse, RestartResponse, VerifyResponse, find_damage,
+};
 use larder_daemon::control::client::decode;
 use larder_daemon::control::protocol::{BackupRequest, ControlRequest};
-use larder_daemon::time::{rfc3339, to_local};
+use larder_daemon::time::{self, rfc3339, to_local};
 use larder_drive::Clock;
 use larder_store::log::backup::RestoreReport;
 use std::process::ExitCode;
 
 /// Subcommands of `larder backup`.
-#[derive(Subcommand, Clone, Copy, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum BackupCommand {
     /// Show the state, size and estimated cost of the backup
     ///
-    /// Exits with status 1 if uploads are failing or overdue, if the backup has lost data, or if
-    /// another server has taken over the backup.
+    /// Exits with status 1 if uploads are failing or overdue, if the backup has lost data or its
+    /// disk is nearly full, or if another server has taken over the backup.
     Status,
     /// Upload all pending changes now
     Run,
@@ -58,6 +62,31 @@ pub enum BackupCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Update a second copy of the backup, on another disk or in a bucket
+    ///
+    /// Only what the copy lacks is sent. The copy is restored like the backup, with the same key.
+    /// For a bucket, the credentials come from the AWS_* environment variables.
+    Copy {
+        /// An absolute path, or s3://BUCKET/PREFIX
+        destination: String,
+    },
+    /// Start the backup afresh, because its disk is full or has failed, or its key is lost
+    ///
+    /// Offloaded data is downloaded first, and deleted data is left out. At the same place, the old
+    /// backup and its restore points are erased. Anywhere else, the old backup is left as it is.
+    Restart {
+        /// An absolute path, or s3://BUCKET/PREFIX [default: the current location]
+        destination: Option<String>,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        /// Go on even if data that only the old backup has is lost, and list the damaged files
+        #[arg(long)]
+        force: bool,
+        /// With --force, give up all offloaded data, because the old backup is gone for good
+        #[arg(long, requires = "force")]
+        no_download: bool,
+    },
     /// Download all offloaded data, and stop backing up
     Stop {
         /// Do not ask for confirmation
@@ -76,9 +105,10 @@ impl BackupCommand {
     /// Runs the command. `status` exits with status 1 if the backup needs an admin's attention.
     ///
     /// # Errors
-    /// `Corrupt` if `verify` or `stop` leaves damage behind; errors from the request.
+    /// `Corrupt` if `verify`, `restart` or `stop` leaves damage behind; `Unavailable` if a copy is
+    /// out of date; errors from the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let request = match self {
+        let request = match self.clone() {
             Self::Status => BackupRequest::Status,
             Self::Run => BackupRequest::Run,
             Self::Verify { quick } => BackupRequest::Verify { quick },
@@ -90,6 +120,25 @@ impl BackupCommand {
                     confirm_reclaim()?;
                 }
                 BackupRequest::Reclaim
+            }
+            Self::Copy { destination } => BackupRequest::Copy {
+                destination: Destination::parse(&destination)?,
+            },
+            Self::Restart {
+                destination,
+                yes,
+                force,
+                no_download,
+            } => {
+                let destination = destination.as_deref().map(Destination::parse).transpose()?;
+                if !yes {
+                    confirm_restart(context, destination.as_ref())?;
+                }
+                BackupRequest::Restart {
+                    destination,
+                    force,
+                    no_download,
+                }
             }
             Self::Stop {
                 yes,
@@ -123,6 +172,10 @@ impl BackupCommand {
             Self::Prune { .. } => show_change(|change| {
                 format!("Deleted  {}\n", count(change.deleted_objects, "object"))
             }),
+            Self::Copy { .. } => context.show(&response, |copied| format_copied(&copied)),
+            Self::Restart { .. } => {
+                context.show(&response, |restarted| format_restarted(&restarted))
+            }
             Self::Stop { .. } => show_change(format_stopped),
         }?;
 
@@ -136,17 +189,54 @@ impl BackupCommand {
                             `larder admin scrub`; then verify again";
                 Err(Error::corrupt("the backup is damaged").with_hint(hint))
             }
-            Self::Stop { .. }
-                if !decode::<BackupChangeResponse>(&response)?
-                    .damaged_files
-                    .is_empty() =>
-            {
-                Err(Error::corrupt("some files are damaged")
-                    .with_hint("upload them again, or delete them"))
+            Self::Copy { .. } => match decode::<CopyResponse>(&response)?.backup_error {
+                Some(error) => Err(Error::unavailable(format!(
+                    "the copy lacks recent changes, because the backup is failing: {error}"
+                ))
+                .with_hint("run `larder backup status`")),
+                None => Ok(ExitCode::SUCCESS),
+            },
+            Self::Restart { .. } => {
+                fail_if_damaged(&decode::<RestartResponse>(&response)?.damaged_files)
+            }
+            Self::Stop { .. } => {
+                fail_if_damaged(&decode::<BackupChangeResponse>(&response)?.damaged_files)
             }
             _ => Ok(ExitCode::SUCCESS),
         }
     }
+}
+
+fn fail_if_damaged(files: &[String]) -> Result<ExitCode> {
+    if files.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    Err(Error::corrupt("some files are damaged").with_hint("upload them again, or delete them"))
+}
+
+fn request_status(context: &CliContext) -> Result<BackupResponse> {
+    let request = BackupRequest::Status;
+    decode(&progress::send_request(
+        &context.store()?,
+        ControlRequest::Backup { request },
+    )?)
+}
+
+/// Asks for confirmation before a restart erases the backup. A restart elsewhere loses nothing.
+fn confirm_restart(context: &CliContext, destination: Option<&Destination>) -> Result<()> {
+    let url = request_status(context)?.url;
+    if url.is_empty() || destination.is_some_and(|destination| destination.url != url) {
+        return Ok(());
+    }
+
+    let consequence = format!(
+        "this erases the backup in {url} with its restore points, and the drive has no backup \
+         until it has been uploaded again"
+    );
+    if prompt::confirm(&format!("Start afresh? Note that {consequence}. [y/N] "))? {
+        return Ok(());
+    }
+    Err(Error::invalid(consequence).with_hint("pass `--yes`, or name another destination"))
 }
 
 fn confirm_reclaim() -> Result<()> {
@@ -162,10 +252,7 @@ fn confirm_reclaim() -> Result<()> {
 /// view of an earlier restore point, because such a drive has no backup to lose.
 fn confirm_stop(context: &CliContext, no_download: bool) -> Result<()> {
     let store = context.store()?;
-    let request = BackupRequest::Status;
-    let response = progress::send_request(&store, ControlRequest::Backup { request })?;
-    let backup: BackupResponse = decode(&response)?;
-    if backup.role == Role::View {
+    if request_status(context)?.role == Role::View {
         return Ok(());
     }
 
@@ -192,12 +279,7 @@ pub fn report_restore(
     restored: &RestoreReport,
     is_salvaged: bool,
 ) -> Result<()> {
-    let now = Clock::system().now();
-    let age = duration(now.secs().saturating_sub(restored.as_of.secs()).max(0) as u64);
-    eprintln!(
-        "Restored the drive as of {} ({age} ago)",
-        to_local(&rfc3339(restored.as_of))
-    );
+    eprintln!("Restored the drive as of {}", with_age(restored.as_of));
     if restored.is_index_lost {
         eprintln!("Rebuilding the index, because the backup has lost a part of it");
     }
@@ -207,6 +289,22 @@ pub fn report_restore(
 
     let mut fields = Fields::default();
     fields.add_each("Lost", &restored.lost);
+    if let Some((start, end)) = restored.lost_period {
+        let end = to_local(&rfc3339(end));
+        let period = match start {
+            Some(start) => format!("between {} and {end}", to_local(&rfc3339(start))),
+            None => format!("before {end}"),
+        };
+        fields.add(
+            "Changes",
+            format!("files that were added or changed {period} may be missing or outdated"),
+        );
+    }
+    if restored.has_lost_later_changes {
+        let as_of = to_local(&rfc3339(restored.as_of));
+        fields.add("Changes", format!("everything after {as_of} is lost"));
+    }
+
     let damage =
         larder_daemon::startup::with_progress("Checking the restored files", || find_damage(store));
     if let Ok((lost, scrubbed)) = &damage {
@@ -215,7 +313,7 @@ pub fn report_restore(
             lost.iter().filter(|name| !restored.lost.contains(name)),
         );
         fields.add_each("Damaged", &scrubbed.damaged);
-        if scrubbed.lost > 0 {
+        if scrubbed.lost > 0 || scrubbed.index_gaps.is_some() {
             fields.add(
                 "Next",
                 "some changes to files and folders are lost: run \
@@ -225,6 +323,13 @@ pub fn report_restore(
     }
     eprint!("{fields}");
     damage.map(drop)
+}
+
+/// Formats a time in the past, together with how long ago it was.
+fn with_age(time: Timestamp) -> String {
+    let age_s = Clock::system().now().secs().saturating_sub(time.secs());
+    let age = duration(age_s.max(0) as u64);
+    format!("{} ({age} ago)", to_local(&rfc3339(time)))
 }
 
 /// Summarizes in one line how up to date the backup is.
@@ -255,7 +360,7 @@ pub fn summary(backup: &BackupResponse) -> String {
         }
         _ if !backup.is_complete => format!("cannot be restored yet: {unsent} not uploaded"),
         _ if backup.unsent_bytes == 0 && backup.error.is_some() => "failing".to_owned(),
-        Role::Primary if backup.unsent_bytes == 0 => "up to date".to_owned(),
+        _ if backup.is_up_to_date() => "up to date".to_owned(),
         Role::Unknown if backup.unsent_bytes == 0 => {
             "not checked against the backup yet".to_owned()
         }
@@ -293,7 +398,10 @@ pub fn size_and_cost(backup: &BackupResponse) -> String {
 
 fn format_status(backup: &BackupResponse) -> String {
     let mut fields = Fields::default();
-    fields.add("Backup", &backup.url);
+    match backup.url.as_str() {
+        "" => fields.add("Backup", "unknown"),
+        url => fields.add("Backup", url),
+    }
     fields.add("State", summary(backup));
     if backup.role == Role::View {
         return fields.to_string();
@@ -314,8 +422,20 @@ fn format_status(backup: &BackupResponse) -> String {
         label,
         format!("{current}, plus {kept} for older restore points"),
     );
+    if let Some(free) = backup.free_bytes.map(size) {
+        if backup.is_low_on_space() {
+            let advice = "free up space there, or run `larder backup restart`";
+            fields.add(
+                "Free",
+                format!("only {free} on the backup's disk: {advice}"),
+            );
+        } else {
+            fields.add("Free", format!("{free} on the backup's disk"));
+        }
+    }
     fields.add("Disk", size(backup.local_bytes));
     fields.add_each("Oldest", backup.oldest.as_deref().map(to_local));
+    fields.add_each("Copies", backup.copies.iter().map(describe_copy));
 
     if let (Some(storage_usd), Some(requests_usd)) = (backup.storage_usd, backup.requests_usd) {
         let costs = [
@@ -337,6 +457,55 @@ fn format_status(backup: &BackupResponse) -> String {
             backup.key_file
         ),
     );
+    fields.to_string()
+}
+
+fn describe_copy(copy: &BackupCopy) -> String {
+    let as_of = match time::parse(&copy.as_of, Clock::system().now()) {
+        Ok(time) => with_age(time),
+        Err(_) => copy.as_of.clone(),
+    };
+    match &copy.disk {
+        Some(disk) => format!("{} ({disk}), as of {as_of}", copy.url),
+        None => format!("{}, as of {as_of}", copy.url),
+    }
+}
+
+fn format_copied(response: &CopyResponse) -> String {
+    let mut fields = Fields::default();
+    fields.add("Copy", describe_copy(&response.copy));
+    fields.add("Sent", size(response.sent_bytes));
+    if response.deleted_objects > 0 {
+        fields.add("Deleted", count(response.deleted_objects, "expired object"));
+    }
+    fields.to_string()
+}
+
+fn format_restarted(response: &RestartResponse) -> String {
+    let backup = &response.backup;
+    let mut fields = Fields::default();
+    fields.add("Backup", &backup.url);
+    fields.add("State", summary(backup));
+    fields.add("Size", size(backup.current_bytes));
+    fields.add_each("Damaged", &response.damaged_files);
+
+    if response.has_new_key {
+        fields.add(
+            "Key",
+            format!(
+                "{} has a new key; keep a copy somewhere safe",
+                backup.key_file
+            ),
+        );
+    }
+    if let Some(url) = &response.former_url {
+        fields.add(
+            "Next",
+            format!(
+                "replace {url} if your settings name it; the old backup stays until you delete it"
+            ),
+        );
+    }
     fields.to_string()
 }
 

@@ -265,6 +265,14 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
     ("Delete expired restore points now", "larder backup prune"),
     (
+        "Update the copy on a second disk",
+        "larder backup copy /mnt/usb2/larder",
+    ),
+    (
+        "Move the backup to a larger disk",
+        "larder backup restart /mnt/large/larder",
+    ),
+    (
         "Resume backing up after a trial restore on another machine",
         "larder backup reclaim",
     ),

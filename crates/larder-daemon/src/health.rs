@@ -257,7 +257,7 @@ pub fn record_scrub(drive: &Drive, scrubbed: &ScrubReport) -> Result<()> {
     let ScrubReport { stats, damaged, .. } = scrubbed;
     let summary = ScrubSummary {
         ended: drive.now(),
-        checked_bytes: stats.bytes,
+        checked_bytes: stats.checked_bytes,
         is_complete: stats.lost == 0 && stats.unreadable == 0,
         damaged_files: damaged.len(),
         damaged: damaged

@@ -226,7 +226,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     // Start after creating the certificate and the first user, so that the first restore point
     // includes them.
     opened.start_backup()?;
-    ready.backup = opened.backup().map(|(_, backup)| backup.clone());
+    ready.backup = opened.backup().map(|(_, backup)| (*backup).clone());
 
     let is_server = http_server.is_some();
     let control_socket = server::listen(&data)?;

@@ -1,12 +1,15 @@
 //! Tests backups to a directory.
 
-use super::{KEY, TIMEOUT_SECS, backup, backup_status, get, put, warnings};
-use crate::support::disk::text;
-use crate::support::eventually;
+use super::{
+    KEY, TIMEOUT_SECS, backup, backup_env, backup_status, bucket_in_memory, get, put, warnings,
+};
+use crate::support::disk::{SmallDisk, text};
 use crate::support::server::TestEnv;
 use crate::support::world::MIB;
+use crate::support::{eventually, is_root, process, skip};
 use larder_testkit::Random;
 use std::fs;
+use std::path::Path;
 
 fn env_with_key(arguments: &[&str]) -> TestEnv {
     TestEnv::new()
@@ -53,6 +56,165 @@ fn backup_catches_up_when_its_disk_returns() {
     let server = replacement.start();
     assert_eq!(get(&mut server.client(), "first"), b"with the disk");
     assert_eq!(get(&mut server.client(), "second"), b"without the disk");
+}
+
+/// Restores the backup in `disk` on another machine, and returns the content of the file `name`.
+fn restored(disk: &Path, name: &str) -> Vec<u8> {
+    let elsewhere = env_with_key(&["--restore-from", text(disk), "--at", "0s"]);
+    get(&mut elsewhere.start().client(), name)
+}
+
+#[test]
+pub(super) fn full_backup_disk_is_announced_and_starts_afresh() {
+    if !is_root() {
+        return skip("mounting a small disk needs root");
+    }
+    let media = TestEnv::new();
+    let _small = SmallDisk::with_size(media.path("usb"), 20);
+    let disk = media.path("usb/larder");
+    let home = env_with_key(&["--backup", text(&disk)]);
+    let mut random = Random::seeded();
+    let server = home.start();
+    let is_low = || warnings(&mut server.client()).contains(&"backup_low_space".into());
+    let photo = random.bytes(MIB);
+    put(&mut server.client(), "photo", &photo);
+    backup(&home, "run");
+    assert!(!is_low());
+
+    put(&mut server.client(), "film", &random.bytes(35 * MIB / 2));
+    backup(&home, "run");
+    assert!(is_low(), "the warning comes while uploads still work");
+
+    put(&mut server.client(), "mistake", &random.bytes(8 * MIB));
+    let failed = home.run(&["backup", "run"], TIMEOUT_SECS);
+    assert!(failed.stderr.contains("larder backup restart"), "{failed}");
+
+    for path in ["/dav/home/film", "/dav/home/mistake"] {
+        server.client().ok("DELETE", path, &[], b"");
+    }
+    home.run(&["deleted", "--purge"], TIMEOUT_SECS).ok();
+    let unconfirmed = home.run(&["backup", "restart"], TIMEOUT_SECS);
+    assert!(unconfirmed.stderr.contains("--yes"), "{unconfirmed}");
+    home.run(&["backup", "restart", "--yes"], TIMEOUT_SECS).ok();
+
+    assert!(!is_low());
+    home.run(&["backup", "status"], TIMEOUT_SECS).ok();
+    assert!(restored(&disk, "photo") == photo);
+}
+
+#[test]
+pub(super) fn dead_backup_disk_is_replaced() {
+    let media = TestEnv::new();
+    let [disk, dead, other] = ["usb", "dead", "other"].map(|name| media.path(name));
+    let home = env_with_key(&["--backup", text(&disk)]);
+    let server = home.start();
+    put(&mut server.client(), "letter", b"first");
+    backup(&home, "run");
+
+    fs::rename(&disk, &dead)
+        .and_then(|()| fs::create_dir(&disk))
+        .expect("a blank disk is mounted");
+    let failed = home.run(&["backup", "run"], TIMEOUT_SECS);
+    assert!(failed.stderr.contains("larder backup restart"), "{failed}");
+    home.run(&["backup", "restart", "--yes"], TIMEOUT_SECS).ok();
+    assert_eq!(restored(&disk, "letter"), b"first");
+
+    let occupied = home.run(&["backup", "restart", text(&dead)], TIMEOUT_SECS);
+    assert!(occupied.stderr.contains("already contains"), "{occupied}");
+
+    // The server's arguments still name the old place.
+    home.run(&["backup", "restart", text(&other)], TIMEOUT_SECS)
+        .ok();
+    server.stop();
+    let server = home.start();
+    put(&mut server.client(), "letter", b"second");
+    backup(&home, "run");
+    assert_eq!(restored(&other, "letter"), b"second");
+    assert_eq!(restored(&disk, "letter"), b"first");
+}
+
+#[test]
+pub(super) fn older_clone_of_the_backup_is_refilled() {
+    let media = TestEnv::new();
+    let [disk, clone, newer] = ["usb", "clone", "newer"].map(|name| media.path(name));
+    let home = env_with_key(&["--backup", text(&disk)]);
+    let photo = Random::seeded().bytes(2 * MIB);
+    let server = home.start();
+    backup(&home, "run");
+    home.with_worker_held("larder-backup", || {
+        process::ok("cp", &["-a", text(&disk), text(&clone)], TIMEOUT_SECS);
+    });
+    put(&mut server.client(), "photo", &photo);
+    backup(&home, "run");
+
+    home.with_worker_held("larder-backup", || {
+        fs::rename(&disk, &newer)
+            .and_then(|()| fs::rename(&clone, &disk))
+            .expect("the disks are swapped");
+    });
+    put(&mut server.client(), "letter", b"after the swap");
+    backup(&home, "run");
+    assert!(restored(&disk, "photo") == photo);
+}
+
+#[test]
+fn drive_opens_without_the_files_of_its_backup() {
+    for lost in ["copy-key", "copy-state", "copy.json"] {
+        let media = TestEnv::new();
+        let disk = media.path("usb");
+        let home = TestEnv::new().with_config(&format!("backup = {:?}", text(&disk)));
+        let server = home.start();
+        put(&mut server.client(), "letter", b"text");
+        server.stop();
+        fs::write(home.data_dir().join(lost), "").expect("the file is emptied");
+
+        let home = home.with_config("");
+        let server = home.start();
+        assert_eq!(get(&mut server.client(), "letter"), b"text");
+        let failed = home.run(&["backup", "run"], TIMEOUT_SECS);
+        assert!(
+            failed.stderr.contains(lost) && failed.stderr.contains("larder backup restart"),
+            "{failed}"
+        );
+
+        let fresh = media.path("fresh");
+        home.run(&["backup", "restart", text(&fresh)], TIMEOUT_SECS)
+            .ok();
+        backup(&home, "drill");
+    }
+}
+
+#[test]
+fn copies_on_two_disks_and_in_a_bucket_can_each_be_restored() {
+    let media = TestEnv::new();
+    let [disk, offsite, first] = ["usb", "offsite", "first"].map(|name| media.path(name));
+    let (bucket, _) = bucket_in_memory();
+    let home = backup_env(&["--backup", text(&disk)]);
+    let copy = |destination: &str| home.json(&["backup", "copy", destination], TIMEOUT_SECS);
+    let server = home.start();
+    let photo = Random::seeded().bytes(2 * MIB);
+    put(&mut server.client(), "photo", &photo);
+    put(&mut server.client(), "letter", b"January");
+    assert!(copy(text(&offsite))["sent_bytes"].as_u64() > Some(2 << 20));
+
+    fs::rename(&offsite, &first).expect("the disks are swapped");
+    copy(text(&offsite));
+    put(&mut server.client(), "letter", b"February");
+    assert!(copy(text(&offsite))["sent_bytes"].as_u64() < Some(1 << 20));
+    let url = bucket.url("offsite");
+    copy(&url);
+
+    let status = home.run(&["backup", "status"], TIMEOUT_SECS).ok().stdout;
+    assert_eq!(status.matches(" ago)").count(), 3, "{status}");
+    let same = home.run(&["backup", "copy", text(&disk)], TIMEOUT_SECS);
+    assert!(same.stderr.contains("the backup itself"), "{same}");
+    server.kill();
+    fs::remove_dir_all(&disk).expect("the backup is gone");
+
+    assert_eq!(restored(&first, "letter"), b"January");
+    assert_eq!(restored(&offsite, "letter"), b"February");
+    let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
+    assert!(get(&mut replacement.start().client(), "photo") == photo);
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Follows the advice in each row of the guide's disaster table.
 
 use super::{
-    TIMEOUT_SECS, backup, backup_env, bucket_in_memory, env_with_credentials, faults, get, put,
-    restore,
+    TIMEOUT_SECS, backup, backup_env, bucket_in_memory, directory, env_with_credentials, faults,
+    get, put, restore,
 };
 use crate::support::disk::text;
 use crate::support::world::MIB;
@@ -14,7 +14,7 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 
 /// The first cell of each row, and the test that covers the row.
-const ROWS: [(&str, fn()); 11] = [
+const ROWS: [(&str, fn()); 14] = [
     (
         "The machine or disk fails",
         restore::restore_keeps_users_links_and_devices,
@@ -24,8 +24,20 @@ const ROWS: [(&str, fn()); 11] = [
         faults::disk_corruption_is_repaired_from_the_backup,
     ),
     (
-        "The disk cannot read a block that is not backed up yet",
+        "The data disk is failing",
         backup_continues_on_a_clone_of_a_failing_disk,
+    ),
+    (
+        "The backup's disk is full",
+        directory::full_backup_disk_is_announced_and_starts_afresh,
+    ),
+    (
+        "The backup's disk is dead",
+        directory::dead_backup_disk_is_replaced,
+    ),
+    (
+        "The backup's disk is swapped for an older clone",
+        directory::older_clone_of_the_backup_is_refilled,
     ),
     (
         "The bucket is unreachable",
@@ -123,6 +135,33 @@ fn backup_continues_on_a_clone_of_a_failing_disk() {
 }
 
 #[test]
+fn restart_in_the_same_bucket_leaves_only_the_new_backup() {
+    let (bucket, objects) = bucket_in_memory();
+    let url = bucket.url("home");
+    let home = backup_env(&["--backup", &url]);
+    let server = home.start();
+    put(
+        &mut server.client(),
+        "mistake",
+        &Random::seeded().bytes(4 * MIB),
+    );
+    server.stop();
+    let server = home.start();
+    put(&mut server.client(), "letter", b"kept");
+    server.client().ok("DELETE", "/dav/home/mistake", &[], b"");
+    home.run(&["deleted", "--purge"], TIMEOUT_SECS).ok();
+
+    home.run(&["backup", "restart", "--yes"], TIMEOUT_SECS).ok();
+    assert!(objects.stored_bytes() < MIB as u64);
+    let names = objects.names("");
+    assert!(!names.iter().any(|name| name.contains("owner/00000002")));
+    server.kill();
+
+    let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
+    assert_eq!(get(&mut replacement.start().client(), "letter"), b"kept");
+}
+
+#[test]
 fn drive_moves_on_from_a_lost_bucket() {
     let (bucket, _) = bucket_in_memory();
     let home = backup_env(&[]).with_config(&format!(
@@ -137,18 +176,21 @@ fn drive_moves_on_from_a_lost_bucket() {
     put(&mut server.client(), "letter", b"on the disk");
     bucket.kill();
 
-    let stopped = home.run(
-        &["backup", "stop", "--yes", "--force", "--no-download"],
+    let (new_bucket, _) = bucket_in_memory();
+    let url = new_bucket.url("home");
+    let refused = home.run(&["backup", "restart", &url], TIMEOUT_SECS);
+    assert!(refused.stderr.contains("--no-download"), "{refused}");
+    let restarted = home.run(
+        &["backup", "restart", &url, "--force", "--no-download"],
         TIMEOUT_SECS,
     );
     assert!(
-        stopped.stdout.contains("/film") && !stopped.stdout.contains("/letter"),
-        "{stopped}"
+        restarted.stdout.contains("/film") && !restarted.stdout.contains("/letter"),
+        "{restarted}"
     );
+
+    // The configuration file still names the old bucket.
     server.stop();
-    let (new_bucket, _) = bucket_in_memory();
-    let url = new_bucket.url("home");
-    let home = home.with_config(&format!("backup = {url:?}"));
     let server = home.start();
     put(&mut server.client(), "film", &film);
     backup(&home, "run");

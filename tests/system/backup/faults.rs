@@ -381,6 +381,7 @@ fn salvage_film(mut random: Random) -> String {
     assert_eq!(get(&mut server.client(), "letter"), b"before the damage");
     let log = replacement.log();
     assert!(log.contains("Restored the drive as of"), "{log}");
+    assert!(log.contains("added or changed between"), "{log}");
     assert!(
         log.lines()
             .any(|line| line.starts_with("Lost ") && line.contains(" log/")),

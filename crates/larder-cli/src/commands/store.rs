@@ -167,6 +167,8 @@ fn format_scrub(response: &ScrubResponse, verbose: bool) -> String {
     let mut fields = Fields::default();
     let result = if !response.damaged.is_empty() {
         format!("{} damaged", count(response.damaged.len() as u64, "file"))
+    } else if response.index_gaps.is_some() || response.missing_segments.is_some() {
+        "a part of the log is lost, so files may be missing".to_owned()
     } else if response.lost > 0 {
         format!(
             "damaged metadata could not be repaired: {} lost",
@@ -177,19 +179,39 @@ fn format_scrub(response: &ScrubResponse, verbose: bool) -> String {
             "no damage found, but {} could not be read",
             count(response.unreadable_chunks, "chunk")
         )
+    } else if !response.is_complete {
+        "no damage found, but a part of the log could not be checked".to_owned()
+    } else if response.offloaded_bytes > 0 {
+        "all data on this disk is intact".to_owned()
     } else if response.damaged_chunks > 0 {
         format!(
             "all files are intact: the {} damaged chunks are not in use",
             response.damaged_chunks
         )
-    } else if response.offloaded_bytes > 0 {
-        "all data on this disk is intact".to_owned()
     } else {
         "all files are intact".to_owned()
     };
     fields.add("Result", result);
 
     fields.add("Checked", size(response.checked_bytes));
+    if response.repaired_bytes > 0 {
+        let repaired = size(response.repaired_bytes);
+        fields.add(
+            "Repaired",
+            format!("{repaired} from the backup; this disk may be failing"),
+        );
+    }
+    if response.damaged_bytes > 0 {
+        let damaged = size(response.damaged_bytes);
+        if response.problem().is_none() {
+            fields.add(
+                "Unused",
+                format!("{damaged} of damaged data that no file needs"),
+            );
+        } else {
+            fields.add("Lost", damaged);
+        }
+    }
     if response.offloaded_bytes > 0 {
         let offloaded = size(response.offloaded_bytes);
         fields.add(
@@ -318,7 +340,11 @@ mod tests {
 
     #[test]
     fn scrub_output_starts_with_the_result() {
+        let unproven = format_scrub(&ScrubResponse::default(), false);
+        assert!(unproven.contains("could not be checked"), "{unproven}");
+
         let intact = ScrubResponse {
+            is_complete: true,
             checked_bytes: 1 << 20,
             ..ScrubResponse::default()
         };

@@ -32,8 +32,10 @@ pub(super) fn attach(
     if !path.join(MANIFEST_FOLDER).is_dir() {
         if !may_create {
             return Err(
-                Error::unavailable(format!("no backup found in {}", path.display()))
-                    .with_hint("check the path, and that its disk is mounted"),
+                Error::unavailable(format!("no backup found in {}", path.display())).with_hint(
+                    "check the path, and that its disk is mounted; to move a drive's backup to \
+                         a new disk, run `larder backup restart DESTINATION`",
+                ),
             );
         }
         check_mounted(path)?;

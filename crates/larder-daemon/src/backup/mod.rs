@@ -6,8 +6,11 @@
 //! - `directory` checks a directory before it is used for the first time.
 //! - `status` reports the backup's progress and estimated cost.
 //! - `drill` tests a restore.
+//! - `restart` starts a backup afresh, and `copy` keeps further copies of it.
 
+pub mod copy;
 mod directory;
 pub mod drill;
+pub mod restart;
 pub mod start;
 pub mod status;

@@ -5,11 +5,11 @@
 
 use super::directory;
 use crate::config::StoreSettings;
-use crate::config::backup::BackupConfig;
+use crate::config::backup::{BackupConfig, Destination};
 use crate::config::backup_record::{
     BackupRecord, DriveBackup, KEY_FILE, PointInTimeView, as_directory, missing_credentials_error,
+    read_saved_key,
 };
-use crate::config::key_file::read_key;
 use crate::drive::open_drive::{log_deps, prepare_directory};
 use crate::{startup, time};
 use larder_core::{Error, ErrorKind, Result, hex};
@@ -30,19 +30,24 @@ use std::path::Path;
 pub fn prepare(store: &StoreSettings, config: &BackupConfig) -> Result<Option<DriveBackup>> {
     let data = &store.data;
     let saved = BackupRecord::read(data)?;
-    let Some(url) = url(config, saved.as_ref()) else {
-        return Ok(None);
+    let saved_settings = BackupRecord::read_without_key(data)?;
+    let Some(url) = url(config, saved_settings.as_ref()) else {
+        return DriveBackup::load(data);
     };
 
     let existing_key = existing_key(data, config, saved.as_ref())?;
     if existing_key.is_none() && has_backup(data) {
+        // A server in a cluster cannot run without its backup.
+        if !config.is_shared {
+            return DriveBackup::load(data);
+        }
         return Err(Error::invalid("the backup key for this drive is missing")
             .with_hint("provide it with --backup-key"));
     }
     let key = existing_key.unwrap_or_else(crate::random::array);
 
     let may_create = !has_backup(data);
-    let mut record = build_record(url, data, config, saved.as_ref(), may_create)?;
+    let mut record = build_record(url, data, config, saved_settings.as_ref(), may_create)?;
     record.key = key;
     // A key that the operator did not provide must be shown once: when the backup is new, or when
     // an earlier start generated the key and then failed before showing it.
@@ -219,6 +224,14 @@ fn url(config: &BackupConfig, saved: Option<&BackupRecord>) -> Option<String> {
         (Some(configured), Some(saved)) if saved.url.starts_with(&format!("{configured}?")) => {
             Some(saved.url.clone())
         }
+        (Some(configured), Some(saved)) if saved.former_urls.contains(configured) => {
+            tracing::warn!(
+                configured,
+                current = saved.url,
+                "the backup was restarted elsewhere; update or remove the `backup` setting"
+            );
+            Some(saved.url.clone())
+        }
         (Some(configured), _) => Some(configured.clone()),
         (None, _) => saved.map(|saved| saved.url.clone()),
     }
@@ -240,8 +253,7 @@ fn existing_key(
             )
         }
         (Some(key), _) => Ok(Some(key)),
-        (None, _) if file.exists() => read_key(&file, "the backup key").map(Some),
-        (None, _) => Ok(None),
+        (None, _) => read_saved_key(data),
     }
 }
 
@@ -276,12 +288,43 @@ fn build_record(
     let view = saved.and_then(|saved| saved.view.clone());
     Ok(BackupRecord {
         url,
+        former_urls: saved
+            .map(|saved| saved.former_urls.clone())
+            .unwrap_or_default(),
         credentials,
         marker,
         numbers: tuning,
         view,
         has_new_key: false,
         key: [0; 32],
+    })
+}
+
+/// Returns the record for using `destination` with the key and settings of `current`. A directory is
+/// created if necessary.
+pub(super) fn record_for(
+    destination: Destination,
+    data: &Path,
+    current: &BackupRecord,
+) -> Result<BackupRecord> {
+    let Destination { url, credentials } = destination;
+    let (credentials, marker) = match as_directory(&url) {
+        Some(path) => {
+            let may_create = true;
+            (None, Some(directory::attach(path, data, None, may_create)?))
+        }
+        None => {
+            let credentials = credentials
+                .or_else(|| current.credentials.clone())
+                .ok_or_else(|| missing_credentials_error(&url))?;
+            (Some(credentials), None)
+        }
+    };
+    Ok(BackupRecord {
+        url,
+        credentials,
+        marker,
+        ..current.clone()
     })
 }
 
@@ -317,8 +360,8 @@ fn check_location(store: &StoreSettings, backup: &DriveBackup, is_shared: bool) 
         return Err(Error::exists(format!("{url} already contains a drive")).with_hint(hint));
     }
     if !has_drive && has_backup(&store.data) {
-        let hint = "move the backup's objects there first, or run `larder backup stop` to start a \
-                    new backup";
+        let hint = "move the backup's objects there first, or start without --backup and run \
+                    `larder backup restart DESTINATION`";
         return Err(
             Error::invalid(format!("this drive has a backup, but not at {url}")).with_hint(hint),
         );
@@ -327,7 +370,7 @@ fn check_location(store: &StoreSettings, backup: &DriveBackup, is_shared: bool) 
 }
 
 /// Checks that an object can be stored, read and deleted.
-fn probe(objects: &dyn ObjectStore) -> Result<()> {
+pub(super) fn probe(objects: &dyn ObjectStore) -> Result<()> {
     let name = format!("probe-{}", hex::encode(&crate::random::array::<8>()));
     objects.put(&name, name.clone().into())?;
     let read_back = objects.get(&name, None)?;

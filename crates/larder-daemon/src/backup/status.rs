@@ -1,7 +1,8 @@
 //! The status of a backup, for `larder backup status`, `doctor` and the server's health check. It
 //! contains no secrets.
 
-use crate::config::backup_record::{DriveBackup, KEY_FILE, as_directory};
+use super::copy::BackupCopy;
+use crate::config::backup_record::{DriveBackup, KEY_FILE};
 use crate::drive::open_drive::OpenDrive;
 use crate::time::rfc3339;
 use larder_core::SECOND_NS;
@@ -18,12 +19,16 @@ pub const USD_PER_GIB_MONTH: f64 = 0.023;
 /// [`USD_PER_GIB_MONTH`].
 pub const USD_PER_THOUSAND_PUTS: f64 = 0.005;
 /// The request cost of one backup interval, expressed as a number of PUTs. Backing up a small
-/// change takes one PUT and two reads, and a read costs a twelfth as much as a PUT. Some changes
+/// change takes one PUT and three reads, and a read costs a twelfth as much as a PUT. Some changes
 /// also upload a full backup manifest.
-const PUTS_PER_INTERVAL: f64 = 1.2;
+const PUTS_PER_INTERVAL: f64 = 1.3;
 /// Offloading keeps more than this many bytes free. On a small disk, it keeps more than a tenth of
 /// the disk free instead.
 const MIN_FREE_BYTES: u64 = 512 << 20;
+/// A backup needs room to grow by its size divided by this.
+const GROWTH_DIVISOR: u64 = 10;
+/// A small backup needs at least this much room, or a tenth of a small disk.
+const MIN_BACKUP_ROOM_BYTES: u64 = 1 << 30;
 /// Seconds in a month.
 const MONTH_S: f64 = 30.0 * 86_400.0;
 
@@ -60,6 +65,12 @@ pub struct BackupResponse {
     pub kept_bytes: u64,
     /// Bytes that the log occupies on the local disk.
     pub local_bytes: u64,
+    /// Bytes that were free on the backup's disk when it was last reached. `None` for a bucket.
+    pub free_bytes: Option<u64>,
+    /// The size of the backup's disk in bytes. `None` for a bucket.
+    pub disk_bytes: Option<u64>,
+    /// The copies of the backup. Only `larder backup status` lists them.
+    pub copies: Vec<BackupCopy>,
     /// The oldest restore point available to `--at`.
     pub oldest: Option<String>,
     /// The error from the last backup attempt, if it failed.
@@ -93,7 +104,8 @@ pub enum Role {
 impl BackupResponse {
     /// Returns the status of a drive's backup, if it has one. Does not access the network.
     pub fn read(opened: &OpenDrive) -> Option<Self> {
-        let (backup, DriveBackup { record, deps, .. }) = opened.backup()?;
+        let (backup, drive_backup) = opened.backup()?;
+        let DriveBackup { record, deps, .. } = &*drive_backup;
         let status = backup.status();
         let interval_s = (deps.settings.interval_ns / SECOND_NS).max(1) as u64;
         let (role, replaced_by) = match status.role {
@@ -105,7 +117,7 @@ impl BackupResponse {
 
         let stored_gib = (status.current_bytes + status.retained_bytes) as f64 / f64::from(1 << 30);
         let puts_per_month = MONTH_S / interval_s as f64 * PUTS_PER_INTERVAL;
-        let is_billed = as_directory(&record.url).is_none();
+        let is_billed = record.credentials.is_some();
 
         Some(Self {
             url: record.url.clone(),
@@ -122,6 +134,9 @@ impl BackupResponse {
             current_bytes: status.current_bytes,
             kept_bytes: status.retained_bytes,
             local_bytes: status.local_bytes,
+            free_bytes: status.space.map(|space| space.free_bytes),
+            disk_bytes: status.space.map(|space| space.size_bytes),
+            copies: Vec::new(),
             oldest: status.oldest_restore_point.map(rfc3339),
             error: status.error,
             lost_objects: status.lost_objects.len() as u64,
@@ -147,9 +162,31 @@ impl BackupResponse {
         self.lost_objects > 0 || self.has_damaged_files
     }
 
+    /// Returns true if the backup's disk is full, or will be once the backup has grown a little.
+    pub fn is_low_on_space(&self) -> bool {
+        let (Some(free_bytes), Some(disk_bytes)) = (self.free_bytes, self.disk_bytes) else {
+            return false;
+        };
+        let growth_bytes = (self.current_bytes / GROWTH_DIVISOR)
+            .max(MIN_BACKUP_ROOM_BYTES.min(disk_bytes / GROWTH_DIVISOR));
+        free_bytes < self.unsent_bytes + growth_bytes
+    }
+
+    /// Returns true if the backup has every change, and no sign that it could not be restored.
+    pub fn is_up_to_date(&self) -> bool {
+        self.role == Role::Primary
+            && self.is_complete
+            && self.unsent_bytes == 0
+            && self.error.is_none()
+            && !self.is_damaged()
+    }
+
     /// Returns true if the backup is healthy and needs no attention from an admin.
     pub fn is_healthy(&self) -> bool {
-        self.role != Role::Replaced && !self.is_behind() && !self.is_damaged()
+        self.role != Role::Replaced
+            && !self.is_behind()
+            && !self.is_damaged()
+            && !self.is_low_on_space()
     }
 }
 

@@ -10,6 +10,7 @@ use larder_backends::s3::S3Url;
 use larder_core::{Error, Result, SECOND_NS};
 use larder_policy::parse_size;
 use larder_policy::point_in_time::duration_ns;
+use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
@@ -41,6 +42,28 @@ pub struct BackupConfig {
     pub mount_point: Option<PathBuf>,
     /// True if a restore may do without objects that the backup has lost.
     pub should_salvage: bool,
+}
+
+/// A directory or bucket that a command names.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Destination {
+    /// An S3 URL or an absolute path.
+    pub url: String,
+    /// The S3 credentials, if the command's environment has any.
+    pub credentials: Option<Credentials>,
+}
+
+impl Destination {
+    /// Parses a location, and completes it from the `AWS_*` environment variables.
+    ///
+    /// # Errors
+    /// `Invalid` if `text` is neither an absolute path nor an S3 URL.
+    pub fn parse(text: &str) -> Result<Self> {
+        Ok(Self {
+            url: parse_url(text)?,
+            credentials: credentials(),
+        })
+    }
 }
 
 impl Config {

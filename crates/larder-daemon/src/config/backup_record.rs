@@ -4,7 +4,7 @@
 //! These files contain secrets. Only their owner can read them, and their contents never appear in
 //! the backup or in a message.
 
-use super::key_file::read_key;
+use super::key_file::{parse_key, read_key};
 use crate::actor::host_name;
 use larder_backends::directory::Directory;
 use larder_backends::postgres::PrimaryLease;
@@ -13,7 +13,9 @@ use larder_core::{Error, Result, hex};
 use larder_drive::Clock;
 use larder_server::tls::{acme, self_signed};
 use larder_store::log::Disk;
-use larder_store::log::backup::{BackupDeps, BackupSettings, ObjectStore, has_backup};
+use larder_store::log::backup::{
+    BackupDeps, BackupSettings, ObjectStore, UnusableStore, has_backup,
+};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::ErrorKind;
@@ -40,10 +42,13 @@ pub fn as_directory(url: &str) -> Option<&Path> {
 }
 
 /// The saved location and settings of a backup.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRecord {
     /// The S3 URL or absolute path of the backup.
     pub url: String,
+    /// The locations that `larder backup restart` has given up. The settings may still name one.
+    #[serde(default)]
+    pub former_urls: Vec<String>,
     /// The credentials, for a backup in a bucket.
     pub credentials: Option<Credentials>,
     /// The name of the file that identifies the disk, for a backup in a directory.
@@ -101,6 +106,8 @@ pub struct DriveBackup {
     pub record: BackupRecord,
     /// The object store, key and settings in the form that the store needs.
     pub deps: BackupDeps,
+    /// False if the key file is lost, so that the key in `record` and `deps` is meaningless.
+    pub has_key: bool,
     /// The primary's lease, which also stores the WAL tail. Set only if this server has just become
     /// the primary of a cluster.
     pub primary_lease: Option<Arc<PrimaryLease>>,
@@ -108,31 +115,25 @@ pub struct DriveBackup {
 
 impl BackupRecord {
     /// Reads the saved backup configuration. Returns `None` if `data` does not contain a drive with
-    /// a backup, or if the record or key file is missing.
+    /// a backup, or if the record or key file is missing or damaged.
     ///
     /// # Errors
-    /// `Invalid` if the record or the key cannot be read.
+    /// Errors from reading the files; `Invalid` if other users can read the key.
     pub fn read(data: &Path) -> Result<Option<Self>> {
+        let Some(record) = Self::read_without_key(data)? else {
+            return Ok(None);
+        };
+        Ok(read_saved_key(data)?.map(|key| Self { key, ..record }))
+    }
+
+    /// Like [`BackupRecord::read`], but does not read the key, which is left as zeros.
+    pub fn read_without_key(data: &Path) -> Result<Option<Self>> {
         if !has_backup(data) {
             return Ok(None);
         }
-        let path = data.join(RECORD_FILE);
-        let bytes = match std::fs::read(&path) {
-            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|e| Error::io(path.display().to_string(), e))?,
-        };
         // Drop the parser's error message, because it could quote a secret.
-        let record: Self = serde_json::from_slice(&bytes).map_err(|_| {
-            let hint = "delete it, and start once with --backup and the credentials";
-            Error::invalid(format!("{} is damaged", path.display())).with_hint(hint)
-        })?;
-        if !data.join(KEY_FILE).exists() {
-            return Ok(None);
-        }
-        Ok(Some(Self {
-            key: read_key(&data.join(KEY_FILE), "the backup key")?,
-            ..record
-        }))
+        let bytes = read_if_exists(&data.join(RECORD_FILE))?;
+        Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
     }
 
     /// Saves the record and the key.
@@ -160,13 +161,16 @@ impl BackupRecord {
     /// Removes the record, including the credentials. The key is kept, because the encrypted
     /// objects remain in the bucket.
     pub fn remove(data: &Path) -> Result<()> {
-        std::fs::remove_file(data.join(RECORD_FILE)).map_err(|e| Error::io(RECORD_FILE, e))
+        match std::fs::remove_file(data.join(RECORD_FILE)) {
+            Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::io(RECORD_FILE, e)),
+            _ => Ok(()),
+        }
     }
 
     /// Returns true if data may be offloaded. A directory is often on a single removable disk, so
     /// it is used for offloading only if the operator has set a local size limit.
     pub fn offloads(&self) -> bool {
-        as_directory(&self.url).is_none() || self.local_bytes().is_some()
+        self.credentials.is_some() || self.local_bytes().is_some()
     }
 
     /// Returns the limit on local disk usage, unless it is unset or `off` (stored as `u64::MAX`).
@@ -191,7 +195,10 @@ impl BackupRecord {
             }
             (None, None) => return Err(missing_credentials_error(&self.url)),
         };
+        Ok(self.with_store(objects))
+    }
 
+    fn with_store(self, objects: Arc<dyn ObjectStore>) -> DriveBackup {
         let defaults = BackupSettings::default();
         let settings = BackupSettings {
             interval_ns: self.numbers.lag_ns.unwrap_or(defaults.interval_ns),
@@ -211,11 +218,33 @@ impl BackupRecord {
             now: Arc::new(move || clock.now()),
             settings,
         };
-        Ok(DriveBackup {
+        DriveBackup {
             record: self,
             deps,
+            has_key: true,
             primary_lease: None,
-        })
+        }
+    }
+}
+
+/// Reads the key file in `data`. Returns `None` if it is missing or holds no key.
+///
+/// # Errors
+/// Errors from reading the file; `Invalid` if other users can read it.
+pub fn read_saved_key(data: &Path) -> Result<Option<[u8; 32]>> {
+    let path = data.join(KEY_FILE);
+    let bytes = read_if_exists(&path)?.unwrap_or_default();
+    if parse_key(&String::from_utf8_lossy(&bytes)).is_none() {
+        return Ok(None);
+    }
+    read_key(&path, "the backup key").map(Some)
+}
+
+fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>> {
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(Error::io(path.display().to_string(), e)),
     }
 }
 
@@ -241,23 +270,55 @@ impl BackupTuning {
 
 impl DriveBackup {
     /// Loads the backup configuration saved in a data directory. Returns `None` if the drive has no
-    /// backup.
+    /// backup. If the configuration or the key is lost, the backup fails with a message that says
+    /// so, and the drive opens nevertheless.
     ///
     /// # Errors
-    /// `Invalid` if the drive has a backup but its saved configuration is missing.
+    /// Errors from [`BackupRecord::read`] and [`BackupRecord::connect`].
     pub fn load(data: &Path) -> Result<Option<Self>> {
-        match BackupRecord::read(data)? {
-            None if has_backup(data) => {
-                let message = format!(
-                    "the drive in {} has a backup, but its location is unknown",
-                    data.display()
-                );
-                Err(Error::invalid(message)
-                    .with_hint("start it once with --backup, --backup-key and the credentials"))
-            }
-            None => Ok(None),
-            Some(record) => record.connect().map(Some),
+        if !has_backup(data) {
+            return Ok(None);
         }
+
+        let key = read_saved_key(data)?;
+        let (record, store) = match (BackupRecord::read_without_key(data)?, key) {
+            (Some(record), Some(key)) => return BackupRecord { key, ..record }.connect().map(Some),
+            (Some(record), None) => {
+                let store = UnusableStore {
+                    reason: format!("the backup key in {KEY_FILE} is missing or damaged"),
+                    hint: "start the server once with --backup-key FILE, or run `larder backup \
+                           restart` to start afresh with a new key"
+                        .to_owned(),
+                };
+                (record, store)
+            }
+            (None, _) => {
+                let store = UnusableStore {
+                    reason: format!("the backup's location in {RECORD_FILE} is missing or damaged"),
+                    hint: "start the server once with --backup, or run `larder backup restart \
+                           DESTINATION` to start afresh"
+                        .to_owned(),
+                };
+                (BackupRecord::default(), store)
+            }
+        };
+
+        tracing::warn!(hint = store.hint, "{}", store.reason);
+        let record = BackupRecord {
+            key: key.unwrap_or_default(),
+            has_new_key: false,
+            ..record
+        };
+        Ok(Some(Self {
+            has_key: key.is_some(),
+            ..record.with_store(Arc::new(store))
+        }))
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").finish_non_exhaustive()
     }
 }
 

@@ -3,7 +3,9 @@
 
 use super::protocol::{BackupRequest, encode};
 use super::store::{ScrubResponse, damaged_paths};
+use crate::backup::copy::{self, copy};
 use crate::backup::drill::drill;
+use crate::backup::restart::restart;
 use crate::backup::status::BackupResponse;
 use crate::config::StoreSettings;
 use crate::config::backup_record::BackupRecord;
@@ -51,6 +53,20 @@ pub struct BackupChangeResponse {
     pub damaged_files: Vec<String>,
 }
 
+/// The response to `larder backup restart`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestartResponse {
+    /// The status of the new backup.
+    pub backup: BackupResponse,
+    /// The location of the old backup, if it was left in place.
+    pub former_url: Option<String>,
+    /// True if the old key was lost, so that the new backup has another key.
+    pub has_new_key: bool,
+    /// The files that are damaged, for example because offloaded data was given up.
+    pub damaged_files: Vec<String>,
+}
+
 /// Executes a backup command. Blocks until it completes.
 ///
 /// # Errors
@@ -74,7 +90,13 @@ pub fn execute(
     let unchanged = BackupChangeResponse::default();
 
     match request {
-        BackupRequest::Status => encode(Ok(BackupResponse::read(opened))),
+        BackupRequest::Status => {
+            let status = BackupResponse::read(opened).map(|status| BackupResponse {
+                copies: copy::list(opened.data()),
+                ..status
+            });
+            encode(Ok(status))
+        }
         BackupRequest::Run => {
             report_step("Sending");
             backup.flush()?;
@@ -87,14 +109,14 @@ pub fn execute(
         }
         BackupRequest::Verify { quick } => encode(verify(opened, backup, quick, progress)),
         BackupRequest::Drill => {
-            let mut result = drill(opened.settings(), drive_backup, progress);
+            let mut result = drill(opened.settings(), &drive_backup, progress);
             if result.as_ref().is_err_and(|error| error.kind().is_full()) {
                 // The drill ran out of disk space, so offload as much as possible and retry.
                 // Automatic offloading keeps only a sixteenth of a small disk free, which is less
                 // than the drill needs.
                 let offloaded_bytes = backup.offload_all().unwrap_or(0);
                 if offloaded_bytes > 0 {
-                    result = drill(opened.settings(), drive_backup, progress);
+                    result = drill(opened.settings(), &drive_backup, progress);
                 }
             }
             encode(result)
@@ -115,18 +137,50 @@ pub fn execute(
                 ..unchanged
             }))
         }
+        BackupRequest::Copy { destination } => {
+            let status = backup.status();
+            let total = Some(status.current_bytes + status.retained_bytes);
+            let mut done = 0;
+            let mut on_checked = progress_counter("Copying", &mut done, total, progress);
+            let current = (backup, &*drive_backup);
+            encode(copy(opened.data(), current, destination, &mut on_checked))
+        }
+        BackupRequest::Restart {
+            destination,
+            force,
+            no_download,
+        } => {
+            let mut fetched_bytes = 0;
+            let mut on_fetched = progress_counter("Fetching", &mut fetched_bytes, None, progress);
+            let current = (backup, &*drive_backup);
+            let loss = accepted_loss(force, no_download);
+            restart(
+                opened,
+                current,
+                destination,
+                loss,
+                &mut on_fetched,
+                progress,
+            )?;
+
+            let status = BackupResponse::read(opened).unwrap_or_default();
+            let old_url = drive_backup.record.url.clone();
+            let is_left_in_place = !old_url.is_empty() && old_url != status.url;
+            encode(Ok(RestartResponse {
+                backup: status,
+                former_url: is_left_in_place.then_some(old_url),
+                has_new_key: !drive_backup.has_key,
+                damaged_files: damaged_paths(opened, opened.maintenance.damaged_files()?),
+            }))
+        }
         BackupRequest::Stop { force, no_download } => {
-            let loss = match (force, no_download) {
-                (false, _) => AcceptedLoss::Nothing,
-                (true, false) => AcceptedLoss::LostObjects,
-                (true, true) => AcceptedLoss::AllOffloaded,
-            };
+            let loss = accepted_loss(force, no_download);
             let mut fetched_bytes = 0;
             backup.detach_with(
                 loss,
                 &mut progress_counter("Fetching", &mut fetched_bytes, None, progress),
             )?;
-            opened.mark_backup_stopped();
+            opened.set_backup(None);
             BackupRecord::remove(opened.data())?;
 
             let damaged_files = damaged_paths(opened, opened.maintenance.damaged_files()?);
@@ -137,6 +191,14 @@ pub fn execute(
                 ..unchanged
             }))
         }
+    }
+}
+
+fn accepted_loss(force: bool, no_download: bool) -> AcceptedLoss {
+    match (force, no_download) {
+        (false, _) => AcceptedLoss::Nothing,
+        (true, false) => AcceptedLoss::LostObjects,
+        (true, true) => AcceptedLoss::AllOffloaded,
     }
 }
 
@@ -201,5 +263,7 @@ pub fn find_damage(store: &StoreSettings) -> Result<(Vec<String>, ScrubResponse)
         Ok((lost_objects, ScrubResponse::new(&opened, scrubbed)))
     };
     let damage = check();
+    // The damage came from the backup, so it says nothing about this disk.
+    opened.store.take_disk_errors();
     opened.close().and(damage)
 }

@@ -5,6 +5,7 @@
 //! it sends [`ControlReply::Event`] lines before the final reply.
 
 use super::json_path;
+use crate::config::backup::Destination;
 use crate::config::options::MountPolicy;
 use larder_core::{Error, ErrorCode, ErrorKind, Result};
 use larder_drive::fetch::FetchCommand;
@@ -215,7 +216,7 @@ pub enum StoreRequest {
 }
 
 /// A backup request. See `larder backup --help` for details.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BackupRequest {
     /// Show the status of the backup.
@@ -240,6 +241,20 @@ pub enum BackupRequest {
     },
     /// Take the backup back from a server that was restored from it.
     Reclaim,
+    /// Update a second copy of the backup.
+    Copy {
+        /// Where the copy is.
+        destination: Destination,
+    },
+    /// Download all offloaded data, and start the backup afresh.
+    Restart {
+        /// Where the new backup goes. If `None`, it replaces the old one.
+        destination: Option<Destination>,
+        /// Whether to give up the data that only the old backup has, if it cannot be fetched.
+        force: bool,
+        /// Whether to give up all offloaded data, without contacting the bucket.
+        no_download: bool,
+    },
     /// Download all offloaded data and stop backing up. The objects in the bucket are kept.
     Stop {
         /// Whether to give up the data in objects that are missing or damaged.

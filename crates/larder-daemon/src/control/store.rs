@@ -48,8 +48,14 @@ pub struct GcResponse {
 pub struct ScrubResponse {
     /// Number of intact chunks.
     pub chunks: u64,
-    /// Bytes that were read.
+    /// True if every byte of the log is accounted for below, and no metadata is lost.
+    pub is_complete: bool,
+    /// Bytes that were intact on the disk.
     pub checked_bytes: u64,
+    /// Bytes that were damaged, and have been replaced from the backup.
+    pub repaired_bytes: u64,
+    /// Bytes that are damaged or missing, whether or not a file needs them.
+    pub damaged_bytes: u64,
     /// Bytes that were skipped, because they are only in the backup.
     pub offloaded_bytes: u64,
     /// Number of damaged chunks that were replaced with copies from devices.
@@ -67,6 +73,9 @@ pub struct ScrubResponse {
     /// A message that lists the log segments that are missing, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing_segments: Option<String>,
+    /// A description of the damaged ranges of the log whose records the index lacks, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub index_gaps: Option<String>,
     /// Paths of the files with damaged chunks. Outside `home`, a path is prefixed with the project
     /// name and a colon.
     pub damaged: Vec<String>,
@@ -159,7 +168,10 @@ impl ScrubResponse {
         let damaged = damaged_paths(opened, damaged);
         Self {
             chunks: stats.chunks,
-            checked_bytes: stats.bytes,
+            is_complete: stats.is_complete(),
+            checked_bytes: stats.checked_bytes,
+            repaired_bytes: stats.repaired_bytes,
+            damaged_bytes: stats.damaged_bytes,
             offloaded_bytes: stats.offloaded_bytes,
             healed_chunks,
             damaged_chunks,
@@ -168,6 +180,7 @@ impl ScrubResponse {
             rewritten_entries: stats.recovered,
             lost: stats.lost,
             missing_segments: stats.missing_segments,
+            index_gaps: stats.index_gaps,
             damaged,
             recounted: usage_correction(recounted),
         }
@@ -181,17 +194,27 @@ impl ScrubResponse {
                         run `larder admin rebuild --accept-loss`";
             return Some(Error::corrupt(missing.clone()).with_hint(hint));
         }
+        let give_up = "run `larder admin rebuild --accept-loss`";
+        if let Some(gaps) = &self.index_gaps {
+            let message =
+                format!("the log is damaged ({gaps}), so files may be missing or outdated");
+            return Some(Error::corrupt(message).with_hint(format!(
+                "connect the backup and scrub again; if no backup has these changes, {give_up}"
+            )));
+        }
         if !self.damaged.is_empty() {
             let hint = "upload these files again, or restore an earlier version";
             return Some(Error::corrupt("stored data is damaged").with_hint(hint));
         }
         if self.lost > 0 {
             let message = "metadata is damaged and could not be repaired";
-            return Some(Error::corrupt(message).with_hint("see Larder's log for details"));
+            let hint = format!("to go on without it, {give_up}");
+            return Some(Error::corrupt(message).with_hint(hint));
         }
-        if self.unreadable_chunks > 0 {
-            let message = "some data could not be checked";
-            return Some(Error::unavailable(message).with_hint("see Larder's log for details"));
+        if !self.is_complete {
+            let hint = "connect the backup, if there is one, and run `larder admin scrub` again; \
+                        Larder's log has the details";
+            return Some(Error::unavailable("some data could not be checked").with_hint(hint));
         }
         None
     }
@@ -312,6 +335,7 @@ mod tests {
     #[test]
     fn a_scrub_succeeds_only_if_all_data_is_intact() {
         let intact = ScrubResponse {
+            is_complete: true,
             chunks: 7,
             damaged_chunks: 1,
             rewritten_entries: 2,
@@ -340,6 +364,13 @@ mod tests {
             (
                 ScrubResponse {
                     missing_segments,
+                    ..ScrubResponse::default()
+                },
+                ErrorKind::Corrupt,
+            ),
+            (
+                ScrubResponse {
+                    index_gaps: Some("at 1:64".to_owned()),
                     ..ScrubResponse::default()
                 },
                 ErrorKind::Corrupt,

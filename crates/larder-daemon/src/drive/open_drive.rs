@@ -35,7 +35,6 @@ use larder_sync::evictor::{self, Evictor};
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::UNIX_EPOCH;
 
 /// The file that contains the ID of the current boot. As long as the ID is unchanged, the machine
@@ -63,8 +62,8 @@ pub struct OpenDrive {
     evictor: Option<Evictor>,
     /// Keeps the backup up to date. Only set in a long-running process.
     backup_sender: Mutex<Option<BackupSender>>,
-    /// True after `larder backup stop`.
-    is_backup_stopped: AtomicBool,
+    /// The settings of the backup, which `larder backup stop` and `restart` change.
+    backup: Mutex<Option<Arc<DriveBackup>>>,
     space_meter: SpaceMeter,
 }
 
@@ -110,6 +109,12 @@ impl OpenDrive {
 
         let store = open_store(&settings, log_settings)?;
         Self::assemble(settings, store, mirror)
+    }
+
+    /// Opens a server's drive in a store that the caller has opened, for example with other log
+    /// settings. `settings.backup` must be the backup of that store.
+    pub fn with_store(settings: StoreSettings, store: Arc<LogStore>) -> Result<Self> {
+        Self::assemble(settings, store, None)
     }
 
     /// Builds the drive on top of `store`. A mirror passes the project that it mirrors, and the
@@ -210,12 +215,12 @@ impl OpenDrive {
             drive,
             store,
             maintenance,
+            backup: Mutex::new(settings.backup.clone().map(Arc::new)),
             settings,
             services: Mutex::default(),
             sync,
             evictor,
             backup_sender: Mutex::default(),
-            is_backup_stopped: AtomicBool::new(false),
             space_meter: SpaceMeter::default(),
             shown_folders: ShownFolders::default(),
         })
@@ -444,11 +449,8 @@ impl OpenDrive {
     }
 
     /// Returns the drive's backup and its settings, if it has one.
-    pub fn backup(&self) -> Option<(&LogBackup, &DriveBackup)> {
-        if self.is_backup_stopped.load(Ordering::Relaxed) {
-            return None;
-        }
-        Some((self.store.backup()?, self.settings.backup.as_ref()?))
+    pub fn backup(&self) -> Option<(&LogBackup, Arc<DriveBackup>)> {
+        Some((self.store.backup()?, self.backup.lock().clone()?))
     }
 
     /// Returns this server's lease as the primary, if it is part of a cluster.
@@ -480,10 +482,13 @@ impl OpenDrive {
         Ok(())
     }
 
-    /// Records that the store is no longer backed up, and stops the backup thread.
-    pub fn mark_backup_stopped(&self) {
-        self.is_backup_stopped.store(true, Ordering::Relaxed);
-        self.backup_sender.lock().take();
+    /// Records that the store now has another backup. With `None`, stops the backup thread.
+    pub fn set_backup(&self, backup: Option<DriveBackup>) {
+        let is_stopped = backup.is_none();
+        *self.backup.lock() = backup.map(Arc::new);
+        if is_stopped {
+            self.backup_sender.lock().take();
+        }
     }
 
     /// Returns the options for mounting this drive: `options`, plus `ro` if the server does not

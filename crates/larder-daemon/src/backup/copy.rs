@@ -1,0 +1,104 @@
+//! `larder backup copy`: updates a second copy of the backup, and remembers how old each copy is.
+
+use super::start::record_for;
+use crate::config::backup::Destination;
+use crate::config::backup_record::{DriveBackup, as_directory};
+use crate::time::rfc3339;
+use larder_core::{Error, ErrorKind, Result};
+use larder_store::log::backup::LogBackup;
+use larder_store::log::{Disk, Throttle};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+/// The file in the data directory that lists the copies.
+const COPIES_FILE: &str = "backup-copies.json";
+/// The number of copies that are remembered. Retired disks eventually drop out of the list.
+const MAX_COPIES: usize = 8;
+
+/// A copy of the backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupCopy {
+    /// The S3 URL or absolute path of the copy.
+    pub url: String,
+    /// For a directory, the name of the file that identifies it. Disks that are used in rotation
+    /// have the same path, but different names.
+    pub disk: Option<String>,
+    /// The copy has every change that was made before this time.
+    pub as_of: String,
+}
+
+/// The response to `larder backup copy`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CopyResponse {
+    /// The copy that was updated.
+    pub copy: BackupCopy,
+    /// Why the backup, and so the copy, lacks later changes. `None` if it was up to date.
+    pub backup_error: Option<String>,
+    /// The number of bytes that were sent.
+    pub sent_bytes: u64,
+    /// The number of expired objects that were deleted from the copy.
+    pub deleted_objects: u64,
+}
+
+/// Updates the copy at `destination`. See [`LogBackup::copy_to`].
+///
+/// # Errors
+/// `Invalid` if the destination is the backup itself; errors from [`LogBackup::copy_to`].
+pub(crate) fn copy(
+    data: &Path,
+    (backup, current): (&LogBackup, &DriveBackup),
+    destination: Destination,
+    on_checked: Throttle<'_>,
+) -> Result<CopyResponse> {
+    if is_same_place(&destination.url, &current.record.url) {
+        return Err(Error::invalid("the destination is the backup itself")
+            .with_hint("choose another disk or bucket"));
+    }
+    let target = record_for(destination, data, &current.record)?.connect()?;
+    let url = target.record.url;
+
+    let copied = backup.copy_to(target.deps.objects, on_checked);
+    let report = copied.map_err(|error| match error.kind() {
+        ErrorKind::Exists => error.context(&url),
+        _ => error,
+    })?;
+
+    let copy = BackupCopy {
+        url,
+        disk: target.record.marker,
+        as_of: rfc3339(report.as_of),
+    };
+    remember(data, &copy)?;
+    Ok(CopyResponse {
+        copy,
+        backup_error: report.backup_error,
+        sent_bytes: report.sent_bytes,
+        deleted_objects: report.deleted_objects,
+    })
+}
+
+/// Returns the known copies of the backup, starting with the one that was updated last.
+pub fn list(data: &Path) -> Vec<BackupCopy> {
+    let bytes = std::fs::read(data.join(COPIES_FILE)).unwrap_or_default();
+    serde_json::from_slice(&bytes).unwrap_or_default()
+}
+
+fn remember(data: &Path, copy: &BackupCopy) -> Result<()> {
+    let mut copies = list(data);
+    // A disk stays the same wherever it is mounted.
+    copies.retain(|known| match &copy.disk {
+        Some(_) => known.disk != copy.disk,
+        None => known.url != copy.url,
+    });
+    copies.insert(0, copy.clone());
+    copies.truncate(MAX_COPIES);
+
+    let bytes = serde_json::to_vec_pretty(&copies).expect("the copies serialize to JSON");
+    Disk::new(data.to_owned(), None).replace(COPIES_FILE, &bytes)
+}
+
+fn is_same_place(one: &str, other: &str) -> bool {
+    let resolve = |url| as_directory(url)?.canonicalize().ok();
+    one == other || resolve(one).is_some_and(|path| Some(path) == resolve(other))
+}
