@@ -57,7 +57,10 @@ fn backup(env: &TestEnv, subcommand: &str) -> Value {
 /// Returns the backup status, even if the backup is unhealthy.
 #[track_caller]
 fn backup_status(env: &TestEnv) -> Value {
-    env.json(&["status"], TIMEOUT_SECS)["backup"].clone()
+    // `status` fails while the backup is damaged.
+    let output = env.run(&["status", "--json"], TIMEOUT_SECS);
+    let status: Value = serde_json::from_str(&output.stdout).expect("the status is JSON");
+    status["backup"].clone()
 }
 
 #[track_caller]
@@ -72,11 +75,13 @@ fn get(client: &mut Client, name: &str) -> Vec<u8> {
         .body
 }
 
+/// Returns the codes of the server's problems.
 #[track_caller]
 fn warnings(client: &mut Client) -> Vec<Value> {
     let status = client.ok("GET", "/api/server/status", &[], b"").json();
-    status["warnings"]
-        .as_array()
-        .expect("there is a list")
-        .clone()
+    let problems = status["problems"].as_array().expect("there is a list");
+    problems
+        .iter()
+        .map(|problem| problem["code"].clone())
+        .collect()
 }

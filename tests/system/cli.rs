@@ -16,6 +16,7 @@ mod mount_locks;
 mod mount_restart;
 mod notify;
 mod private;
+mod problems;
 mod proxy;
 mod pushing;
 mod server;

@@ -345,6 +345,10 @@ const EXAMPLES: &[(&str, &str)] = &[
         "larder admin unlock ~/Larder/plan.odt",
     ),
     ("Check that notifications reach you", "larder admin notify"),
+    (
+        "Accept that this drive has no backup",
+        "larder admin dismiss no_backup",
+    ),
     ("Reclaim disk space now", "larder admin gc"),
     ("Recover from a damaged index", "larder admin rebuild"),
     (

@@ -52,6 +52,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use commands::completions::{CompletionsArgs, ManArgs};
 use commands::conflicts::ConflictsArgs;
+use commands::dismiss::DismissArgs;
 use commands::doctor::DoctorArgs;
 use commands::events::EventsArgs;
 use commands::export::ExportArgs;
@@ -164,6 +165,7 @@ enum AdminCommand {
     Unlock(UnlockArgs),
     Audit(AuditArgs),
     Notify(NotifyArgs),
+    Dismiss(DismissArgs),
     Stats(StatsArgs),
     Gc(GcArgs),
     Scrub(ScrubArgs),
@@ -321,6 +323,7 @@ impl AdminCommand {
             AdminCommand::Unlock(args) => args.run(context),
             AdminCommand::Audit(args) => args.run(context),
             AdminCommand::Notify(args) => args.run(context),
+            AdminCommand::Dismiss(args) => args.run(context),
             AdminCommand::Stats(args) => args.run(context),
             AdminCommand::Gc(args) => args.run(context),
             AdminCommand::Scrub(args) => args.run(context),

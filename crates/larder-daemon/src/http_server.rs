@@ -5,7 +5,8 @@ use crate::actor;
 use crate::address::{ServerAddress, network_ip};
 use crate::config::paths::SERVICE_DATA;
 use crate::config::server::ServerSettings;
-use crate::health::Health;
+use crate::drive::open_drive::OpenDrive;
+use crate::health::{self, Health};
 use crate::metrics::{HttpMetrics, Metrics};
 use crate::notify::Notifier;
 use axum::Router;
@@ -93,7 +94,7 @@ pub fn reserve(address: SocketAddr) -> Result<TcpSocket> {
 impl HttpServer {
     /// Starts listening on `socket`, which must come from [`reserve`], and assembles the services
     /// for the drive in `metrics`. On first start, creates the user `admin` with `admin_password`
-    /// or a generated password.
+    /// or a generated password. `command_prefix` starts the commands that the server suggests.
     ///
     /// # Errors
     /// `Conflict` if another process has started listening on the address in the meantime, and
@@ -104,6 +105,7 @@ impl HttpServer {
         metrics: Metrics,
         admin_password: Option<String>,
         notifier: Option<Arc<Notifier>>,
+        command_prefix: &str,
     ) -> Result<Self> {
         let drive = &metrics.opened.drive.clone();
         let tls = metrics.tls.clone();
@@ -153,6 +155,7 @@ impl HttpServer {
             counters.clone(),
             tls.clone(),
             notifier,
+            command_prefix.to_owned(),
         ));
         let guard = Arc::new(guard(http, address, tls.is_some()));
         let api = Api::new(
@@ -167,11 +170,11 @@ impl HttpServer {
             api.clone(),
             RestDeps {
                 user_limiter,
-                ..rest_deps(http, &health, address)
+                ..rest_deps(http, health.clone(), metrics.opened.clone(), address)
             },
         );
 
-        let http_metrics = HttpMetrics::new(&counters, limiter.root(), rest.rooms());
+        let http_metrics = HttpMetrics::new(&counters, limiter.root(), rest.rooms(), &health);
         let metrics = Arc::new(Metrics {
             http: Some(http_metrics),
             ..metrics
@@ -263,10 +266,16 @@ fn thumbnails(services: &Arc<Services>, folder: PathBuf) -> Arc<Thumbnails> {
 }
 
 /// Returns what the REST API needs to know about this server.
-fn rest_deps(http: &ServerSettings, health: &Arc<Health>, address: ServerAddress) -> RestDeps {
-    let health = health.clone();
+fn rest_deps(
+    http: &ServerSettings,
+    monitor: Arc<Health>,
+    opened: Arc<OpenDrive>,
+    address: ServerAddress,
+) -> RestDeps {
+    let report = move || monitor.report();
+    let dismiss = move |code| health::dismiss(&opened, code);
     RestDeps {
-        health: Some(HealthSource::new(move || health.report_with_space())),
+        health: Some(HealthSource::new(report, dismiss)),
         network_url: Some(NetworkUrlSource(Arc::new(move || address.network_url()))),
         rooms: http.rooms.clone(),
         ..RestDeps::default()

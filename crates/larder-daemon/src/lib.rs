@@ -23,7 +23,7 @@
 //! - [`backup`] sets up backups and restores from them, and [`cluster`] runs a server in a
 //!   high-availability cluster.
 //! - [`export`] writes the files of a data directory out as plain files.
-//! - [`health`] collects a server's warnings, and [`notify`] tells the operator about them.
+//! - [`health`] lists a server's problems, and [`notify`] tells the operator about them.
 //! - [`process`], [`background`], [`signals`], [`ready`] and [`sd_notify`] integrate with the
 //!   operating system and systemd, and [`startup`] reports the progress of a slow start.
 //!

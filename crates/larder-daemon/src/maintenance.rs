@@ -1,14 +1,15 @@
 //! Periodic maintenance in a long-running process: garbage collection, checkpoints, and retrying
 //! files that its mounts could not store.
 //!
-//! A server also removes expired records and hashes large files. Tasks scheduled by admins are run
-//! by `scheduler`.
+//! A server also removes expired records, hashes large files, and scrubs once a month. Tasks
+//! scheduled by admins are run by `scheduler`.
 
 use super::{reports, scheduler};
 use crate::control::handlers::RequestHandler;
 use crate::drive::open_drive::OpenDrive;
-use larder_core::{Error, Result};
+use larder_core::{Error, Result, Stop};
 use larder_drive::maintenance::GcReport;
+use larder_policy::Rate;
 use larder_server::counters::HttpCounters;
 use larder_services::ServerTask;
 use larder_store::workers::Activity;
@@ -34,6 +35,11 @@ const MIN_GC_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after such a collection is also at least this many times as long as the collection
 /// took.
 const GC_PAUSE_FACTOR: u32 = 4;
+/// How often a server checks whether a scrub is due. The first check waits too.
+const SCRUB_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The read rate of the monthly scrub. It leaves most of a spinning disk's bandwidth to users, and
+/// covers a terabyte in about nine hours.
+const MONTHLY_SCRUB_RATE: Rate = Rate::mib_per_s(32);
 /// Interval at which a server removes expired records and deleted projects.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 /// Delay before removing expired share links. The delay lets several changes be handled at once,
@@ -56,7 +62,7 @@ const UNSAVED_PAUSE_FACTOR: u32 = 10;
 const CHECKPOINT_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Spawns the maintenance tasks. `counters` is only given for a server, which also removes expired
-/// records, hashes large files, and runs scheduled tasks.
+/// records, hashes large files, scrubs, and runs scheduled tasks.
 pub fn start(
     handler: &Arc<RequestHandler>,
     counters: Option<&Arc<HttpCounters>>,
@@ -80,6 +86,7 @@ pub fn start(
             handler.clone(),
             Traffic::new(counters.clone()),
         )));
+        tasks.push(tokio::spawn(scrub_monthly(handler.clone())));
         tasks.push(tokio::spawn(scheduler::run(handler.clone())));
     }
     tasks
@@ -143,6 +150,37 @@ async fn collect_garbage(handler: Arc<RequestHandler>) {
         }
         Ok(Err(error)) => tracing::error!(%error, "garbage collection failed"),
         Err(error) => tracing::error!(%error, "garbage collection failed"),
+    }
+}
+
+/// Scrubs the drive once a month, unless an admin has set up a schedule for that.
+async fn scrub_monthly(handler: Arc<RequestHandler>) {
+    let stop = scheduler::StopOnDrop(Stop::new());
+    loop {
+        tokio::time::sleep(SCRUB_CHECK_INTERVAL).await;
+        let task_handler = handler.clone();
+        let is_due = move || {
+            task_handler
+                .opened()
+                .is_scrub_due(task_handler.drive().now())
+        };
+        let is_due = tokio::task::spawn_blocking(is_due).await.unwrap_or(false);
+        if !is_due || scheduler::is_scheduled(&handler, ServerTask::Scrub).await {
+            continue;
+        }
+
+        // The result reaches the operator through the list of problems.
+        let handler = handler.clone();
+        let stop_flag = stop.0.clone();
+        let scrub = move || {
+            let opened = handler.opened();
+            stop_flag.scope(|| opened.scrub_resumably(Some(MONTHLY_SCRUB_RATE), &|_| {}))
+        };
+        match tokio::task::spawn_blocking(scrub).await {
+            Ok(Ok(_)) => tracing::info!("monthly scrub finished"),
+            Ok(Err(error)) => tracing::error!(%error, "monthly scrub failed"),
+            Err(error) => tracing::error!(%error, "monthly scrub failed"),
+        }
     }
 }
 

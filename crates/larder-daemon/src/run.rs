@@ -188,8 +188,14 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
         .map(Notifier::new);
     let (http_server, metrics) = match (&plan.http, socket) {
         (Some(http), Some(socket)) => {
-            let mut http_server =
-                HttpServer::open(http, socket, metrics, plan.admin_password, notifier.clone())?;
+            let mut http_server = HttpServer::open(
+                http,
+                socket,
+                metrics,
+                plan.admin_password,
+                notifier.clone(),
+                &ready.command_prefix,
+            )?;
             let services = opened.services()?;
             services
                 .audit()
@@ -238,6 +244,9 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
             .as_ref()
             .map(|http_server| http_server.limiter.clone()),
         notifier,
+        health: http_server
+            .as_ref()
+            .map(|http_server| http_server.health.clone()),
         mounts,
         is_mount_only: !is_server && !publishes,
         metrics,
@@ -359,11 +368,11 @@ impl Tasks {
             && let Ok(services) = handler.opened().services()
         {
             let health = http_server.health.clone();
-            let warnings = Arc::new(move || health.warnings());
+            let problems = Arc::new(move || health.problems_with_prefix());
             background.extend(notify::watch::start(
                 notifier,
                 services,
-                warnings,
+                problems,
                 command_prefix,
             ));
         }
@@ -386,7 +395,8 @@ impl Tasks {
             } = http_server;
             let accounts = limiter.accounts().clone();
             background.push(tokio::spawn(limiter.run()));
-            background.push(tokio::spawn(health.run()));
+            background.push(tokio::spawn(health.clone().check_periodically()));
+            background.push(tokio::spawn(health.sample_periodically()));
             if let Some(renewal) = renewal {
                 background.push(tokio::spawn(renewal.run()));
             }

@@ -1,11 +1,11 @@
 //! Runs a server's scheduled tasks, one at a time. Schedules are stored as records, so a task that
-//! is interrupted by shutdown starts over after the next start.
+//! is interrupted by shutdown runs again after the next start. A scrub continues where it stopped.
 
-use crate::control::client::decode;
 use crate::control::handlers::RequestHandler;
-use crate::control::protocol::{BackupRequest, ControlRequest, StoreRequest};
+use crate::control::protocol::{BackupRequest, ControlRequest, StoreRequest, encode};
 use crate::control::store::ScrubResponse;
 use larder_core::{Error, ErrorKind, Result, Stop, Timestamp};
+use larder_drive::maintenance::SCRUB_RATE;
 use larder_services::{ClaimedRun, RunOutcome, RunReport, ScheduledTask, ServerTask, Services};
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +63,7 @@ pub async fn is_scheduled(handler: &Arc<RequestHandler>, task: ServerTask) -> bo
 }
 
 /// Sets its flag when dropped, so that shutting down the process also stops the task.
-struct StopOnDrop(Stop);
+pub struct StopOnDrop(pub Stop);
 
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
@@ -146,21 +146,26 @@ fn execute(handler: &RequestHandler, task: ServerTask, since: Timestamp) -> Resu
             accept_clock: false,
         }
         .into(),
-        ServerTask::Scrub => StoreRequest::Scrub { rate: None }.into(),
+        ServerTask::Scrub => return scrub(handler),
         ServerTask::RestoreDrill => ControlRequest::Backup {
             request: BackupRequest::Drill,
         },
     };
 
     let response = handler.execute(request, &|_| {})?;
-    let problem = match task {
-        ServerTask::Scrub => decode::<ScrubResponse>(&response)?.problem(),
-        ServerTask::AuditReport | ServerTask::GarbageCollection | ServerTask::RestoreDrill => None,
-    };
+    Ok(RunOutcome::from_response(&response))
+}
+
+fn scrub(handler: &RequestHandler) -> Result<RunOutcome> {
+    let opened = handler.opened();
+    let report = opened.scrub_resumably(Some(SCRUB_RATE), &|_| {})?;
+    let response = ScrubResponse::new(opened, report);
+
+    let problem = response.problem();
     let error = problem.map(|error| format!("{error}: run `larder admin scrub` for details"));
     Ok(RunOutcome {
         error,
-        ..RunOutcome::from_response(&response)
+        ..RunOutcome::from_response(&encode(Ok(response))?)
     })
 }
 

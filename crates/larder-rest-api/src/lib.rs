@@ -86,8 +86,9 @@ pub use people::identities::PROVIDER_LOGIN_PATH;
 pub use people::sessions::Login;
 pub use uploads::{FormEvent, IncomingPart, Multipart, receive_part};
 pub use values::health::{
-    ActivitySample, HealthReport, HealthSource, HealthWarning, ScrubSummary, describe_space,
+    ActivitySample, HealthReport, HealthSource, ScrubSummary, describe_space,
 };
+pub use values::problems::{ProblemCode, ServerProblem};
 pub use values::user_limits::{UserLimits, UserLimitsHandle};
 
 use access::AccessRule;

@@ -4,14 +4,15 @@
 use crate::call::ApiCall;
 use crate::people::identities::PROVIDER_LOGIN_PATH;
 use crate::reply::{HandlerResult, Reply};
-use crate::values::health::{ActivitySample, HealthWarning, ScrubSummary, describe_space};
+use crate::values::health::{ActivitySample, ScrubSummary, describe_space};
+use crate::values::problems::{ProblemCode, ServerProblem};
 use crate::{HealthSource, NetworkUrlSource};
-use larder_core::Error;
-use larder_rest_proto::{SpaceUsage, time, words};
+use larder_core::{Error, Result};
+use larder_drive::maintenance::DamagedFile;
+use larder_rest_proto::{SpaceUsage, time};
 use larder_services::{Services, VisibleProject};
 use serde::Serialize;
 use utoipa::ToSchema;
-use utoipa::openapi::schema::{ArrayBuilder, ObjectBuilder};
 
 /// Public information about this server.
 #[derive(Serialize, ToSchema)]
@@ -61,8 +62,13 @@ pub(crate) struct ServerStatus {
     /// What the server lacks for thumbnails: the packages `ffmpeg` (videos), `heif-thumbnailer`
     /// (HEIC) and `poppler-utils` (PDF), or the kernel feature `landlock` (all three).
     missing_decoders: Vec<String>,
-    #[schema(schema_with = warnings)]
-    warnings: Vec<HealthWarning>,
+    /// Problems that need an admin's attention, most urgent first. Empty if all is well.
+    problems: Vec<ServerProblem>,
+    /// Up to 20 of the files that are damaged now, each as `PROJECT/PATH`. Only includes the
+    /// caller's own projects.
+    damaged: Vec<String>,
+    /// What commands about this drive start with on the server, such as `sudo larder`.
+    command_prefix: String,
     /// The last scrub, which verifies all stored data. Null if there has not been one.
     last_scrub: Option<LastScrub>,
     /// Activity over the last day, or since startup if that is shorter, in 15-minute intervals. The
@@ -77,11 +83,10 @@ pub(crate) struct LastScrub {
     ended_at: String,
     /// The number of bytes checked.
     checked: u64,
-    /// The number of damaged files.
+    /// False if the scrub failed, or could not check or repair everything.
+    complete: bool,
+    /// The number of damaged files that the scrub found.
     damaged_files: usize,
-    /// Up to 20 of the damaged files, each as `PROJECT/PATH`. Only includes the caller's own
-    /// projects.
-    damaged: Vec<String>,
 }
 
 /// The server's activity during one interval.
@@ -134,13 +139,7 @@ pub(crate) fn describe(call: &ApiCall) -> HandlerResult {
 
 /// Returns the health of the server.
 pub(crate) fn status(call: &ApiCall) -> HandlerResult {
-    let source = call
-        .api
-        .as_ref()
-        .and_then(|api| api.state.deps.health.as_ref());
-    let HealthSource(read_report) =
-        source.ok_or_else(|| Error::unsupported("only a running server has a status"))?;
-    let report = read_report()?;
+    let report = (health_source(call)?.report)()?;
 
     let visible_projects = call
         .services
@@ -167,27 +166,47 @@ pub(crate) fn status(call: &ApiCall) -> HandlerResult {
             .iter()
             .map(|&name| name.to_owned())
             .collect(),
-        warnings: report.warnings,
-        last_scrub: report
-            .scrub
-            .map(|scrub| describe_scrub(&scrub, &visible_projects)),
+        problems: report.problems,
+        damaged: visible_paths(&report.damaged, &visible_projects),
+        command_prefix: report.command_prefix,
+        last_scrub: report.scrub.as_ref().map(describe_scrub),
         activity: report.samples.into_iter().map(describe_sample).collect(),
     }))
 }
 
-/// Formats a scrub summary, hiding files in projects that the admin is not a member of.
-fn describe_scrub(scrub: &ScrubSummary, visible_projects: &[VisibleProject]) -> LastScrub {
-    let damaged = scrub.damaged.iter().filter_map(|(number, path)| {
+/// Takes a problem off the server's list.
+pub(crate) fn dismiss(call: &ApiCall) -> HandlerResult {
+    let source = health_source(call)?;
+    (source.dismiss)(ProblemCode::parse(call.param("code"))?)?;
+    Ok(Reply::empty())
+}
+
+fn health_source(call: &ApiCall) -> Result<&HealthSource> {
+    let source = call
+        .api
+        .as_ref()
+        .and_then(|api| api.state.deps.health.as_ref());
+    source.ok_or_else(|| Error::unsupported("only a running server has a status"))
+}
+
+/// Formats the paths of damaged files, hiding those in projects that the admin is not a member of.
+fn visible_paths(damaged: &[DamagedFile], visible_projects: &[VisibleProject]) -> Vec<String> {
+    let paths = damaged.iter().filter_map(|file| {
         let project = visible_projects
             .iter()
-            .find(|project| project.number == *number)?;
-        Some(format!("{}/{}", project.name, path.trim_start_matches('/')))
+            .find(|project| project.number == file.project)?;
+        let path = file.path.trim_start_matches('/');
+        Some(format!("{}/{path}", project.name))
     });
+    paths.collect()
+}
+
+fn describe_scrub(scrub: &ScrubSummary) -> LastScrub {
     LastScrub {
         ended_at: time::rfc3339(scrub.ended),
         checked: scrub.checked_bytes,
+        complete: scrub.is_complete,
         damaged_files: scrub.damaged_files,
-        damaged: damaged.collect(),
     }
 }
 
@@ -199,61 +218,5 @@ fn describe_sample(sample: ActivitySample) -> Activity {
         requests: sample.requests,
         errors: sample.errors,
         used: sample.used_bytes,
-    }
-}
-
-/// Returns the schema for a list of health warnings.
-fn warnings() -> ArrayBuilder {
-    let description =
-        "Problems that need an admin's attention, most urgent first. Empty if all is well.";
-    ArrayBuilder::new()
-        .items(warning())
-        .description(Some(description))
-}
-
-fn warning() -> ObjectBuilder {
-    words::one_of(&[
-        "replaced",
-        "restore_point_view",
-        "missing_segments",
-        "damaged_files",
-        "backup_damaged",
-        "incomplete_scrub",
-        "not_stored",
-        "backup_late",
-        "low_space",
-        "folder_missing",
-        "certificate_expiring",
-        "low_open_file_limit",
-        "notify_failing",
-    ])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn warning_names_match_their_json_values() {
-        use HealthWarning::*;
-        let all = [
-            Replaced,
-            RestorePointView,
-            MissingSegments,
-            DamagedFiles,
-            BackupDamaged,
-            IncompleteScrub,
-            NotStored,
-            BackupLate,
-            LowSpace,
-            FolderMissing,
-            CertificateExpiring,
-            LowOpenFileLimit,
-            NotifyFailing,
-        ];
-        assert_eq!(
-            serde_json::json!(warning().build())["enum"],
-            serde_json::json!(all)
-        );
     }
 }

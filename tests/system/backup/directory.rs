@@ -240,22 +240,6 @@ fn restored_drive_does_not_depend_on_the_backup_disk() {
 }
 
 #[test]
-fn missing_backup_is_a_hint_and_not_a_warning() {
-    let home = TestEnv::new();
-    let server = home.start();
-    assert_eq!(
-        server
-            .client()
-            .ok("GET", "/api/server/status", &[], b"")
-            .json()["has_backup"],
-        false
-    );
-    let findings = home.run(&["doctor"], TIMEOUT_SECS).stdout;
-    assert!(findings.contains("ok    backup      none"), "{findings}");
-    home.run(&["status"], TIMEOUT_SECS).ok();
-}
-
-#[test]
 fn share_link_serves_offloaded_files() {
     let media = TestEnv::new();
     let home = env_with_key(&[

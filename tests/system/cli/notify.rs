@@ -4,7 +4,6 @@
 use crate::support::server::{TestEnv, binary};
 use crate::support::world::{World, snapshot_tree};
 use crate::support::{eventually, missing_requirement, process, skip};
-use serde_json::json;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -56,7 +55,7 @@ fn listen() -> (String, Receiver<String>) {
     (url, requests)
 }
 
-/// Returns the next request that contains `text`. The machine may cause other warnings, such as low
+/// Returns the next request that contains `text`. The machine may cause other problems, such as low
 /// space.
 fn next_with(requests: &Receiver<String>, text: &str) -> String {
     loop {
@@ -189,7 +188,7 @@ fn a_url_hears_about_bursts_from_every_frontend_and_the_named_command_undoes_the
 }
 
 #[test]
-fn a_command_hears_about_warnings_and_other_projects_and_its_failure_is_visible() {
+fn a_command_hears_about_problems_and_other_projects_and_its_failure_is_visible() {
     if let Some(reason) = missing_requirement(false, &["cc", "prlimit"]) {
         return skip(&reason);
     }
@@ -229,21 +228,21 @@ fn a_command_hears_about_warnings_and_other_projects_and_its_failure_is_visible(
             .client()
             .ok("GET", "/api/server/status", &[], b"")
             .json();
-        status["warnings"]
-            .as_array()
-            .expect("there is a list")
-            .contains(&json!("notify_failing"))
+        let problems = status["problems"].as_array().expect("there is a list");
+        problems
+            .iter()
+            .any(|problem| problem["code"] == "notify_failing")
     };
     assert!(eventually(is_failing));
     let doctor = env.run(&["doctor"], TIMEOUT_SECS);
     assert!(
-        doctor.stdout.contains("FAIL  notify") && env.log().contains("cannot deliver"),
+        doctor.stdout.contains("FAIL  notify_failing") && env.log().contains("cannot deliver"),
         "{doctor}"
     );
     fs::create_dir(env.path("mail")).expect("the folder is created");
     let mail = || fs::read_to_string(&mailbox).unwrap_or_default();
     assert!(eventually(|| mail()
-        .contains("\nWarning: low_open_file_limit\n")
+        .contains("\nProblem: low_open_file_limit\n")
         && mail().contains(" undo ")));
     assert!(eventually(|| !is_failing()));
     assert!(

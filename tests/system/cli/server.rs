@@ -339,6 +339,7 @@ fn completions_are_written_for_every_shell() {
 fn closed_pipe_is_not_an_error() {
     let env = TestEnv::new();
     assert!(env.start().stop().success());
+    env.run(&["admin", "dismiss", "no_backup"], 60).ok();
     for arguments in [
         &["admin", "completions", "bash"][..],
         &["admin", "stats"],
@@ -446,7 +447,7 @@ fn doctor_and_scrub_name_a_missing_segment() {
             "{output}"
         );
     };
-    doctor("FAIL  log");
+    doctor("FAIL  missing_segments");
     let scrubbed = env.run(&["admin", "scrub"], 60);
     assert!(
         scrubbed.code() == 1 && is_named(&scrubbed.stderr),

@@ -20,12 +20,12 @@ fn is_served(world: &RemoteWorld, path: &str, body: &[u8]) -> bool {
     response.is_ok_and(|response| response.is_success() && response.body == body)
 }
 
-fn warnings(world: &RemoteWorld) -> String {
+fn problems(world: &RemoteWorld) -> String {
     world
         .server()
         .client()
         .ok("GET", "/api/server/status", &[], b"")
-        .json()["warnings"]
+        .json()["problems"]
         .to_string()
 }
 
@@ -70,10 +70,10 @@ fn device_heals_damage_found_by_a_read_or_scrub() {
         is_healed && output.contains("/nowhere") && output.contains("1 file damaged"),
         "{output}"
     );
-    assert!(warnings(&world).contains("amaged"));
+    assert!(problems(&world).contains("damaged_files"));
     world.put("again", &uncached);
     assert!(
-        !warnings(&world).contains("amaged"),
+        !problems(&world).contains("damaged_files"),
         "nothing is damaged any more"
     );
 

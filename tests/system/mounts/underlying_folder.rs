@@ -313,6 +313,7 @@ fn dead_mount_fails_until_it_is_unmounted() {
     let dir = env.mount_point().display().to_string();
     let server = env.start();
     fs::write(mount_point.join("f"), "x").expect("the file is written");
+    env.run(&["admin", "dismiss", "no_backup"], 60).ok();
     server.kill();
     let rejected = || {
         fs::write(mount_point.join("g"), "x")
@@ -403,6 +404,7 @@ fn mounting_over_files_requires_nonempty() {
         .ok();
     assert_eq!(names(&mount_point), BTreeSet::new());
     assert_eq!(env.json(&["status"], 60)["hidden"][&dir], 1);
+    env.run(&["admin", "dismiss", "no_backup"], 60).ok();
     let doctor = env.run(&["doctor"], 60);
     assert!(
         doctor.code() == 1 && doctor.stdout.contains("hides 1 entry"),

@@ -1,6 +1,9 @@
 //! `larder doctor`: checks this machine for common problems and suggests fixes.
+//!
+//! The problems of a server's drive come from that server's list, and are only shown here.
 
 use crate::backup::{size_and_cost, summary};
+use crate::commands::serve::command_prefix;
 use crate::commands::status::servers::{self, ServerState};
 use crate::context::CliContext;
 use crate::escape;
@@ -8,20 +11,20 @@ use crate::output::{self, count, size};
 use crate::systemd::{SERVICE, Unit};
 use clap::Args;
 use larder_core::{ErrorCode, ErrorKind, Result};
-use larder_daemon::backup::status::{BackupResponse, is_disk_full};
 use larder_daemon::config::StoreSettings;
-use larder_daemon::config::backup_record::BackupRecord;
 use larder_daemon::config::data_directory::{ORIGIN_FILE, contains_drive};
 use larder_daemon::config::paths::{SERVICE_DATA, check_service_disk};
 use larder_daemon::control::client;
+use larder_daemon::control::handlers::RequestHandler;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::server::{connect, socket_path};
-use larder_daemon::control::status::{NotifyStatus, StatusResponse};
+use larder_daemon::control::status::StatusResponse;
 use larder_daemon::drive::instance_lock;
 use larder_daemon::drive::mount_table;
 use larder_daemon::drive::open_drive::OpenDrive;
 use larder_daemon::health::{MIN_FREE_BYTES, MIN_OPEN_FILES, open_file_limit};
-use larder_store::log::backup::has_backup;
+use larder_daemon::time::to_local;
+use larder_rest_api::{ProblemCode, ServerProblem};
 use serde::Serialize;
 use serde_json::json;
 use std::path::Path;
@@ -34,7 +37,7 @@ pub struct DoctorArgs {}
 /// The result of one check.
 #[derive(Serialize)]
 struct Finding {
-    /// The name of the check.
+    /// The name of the check, or the code of one of the server's problems.
     check: &'static str,
     /// True if the check passed.
     ok: bool,
@@ -81,13 +84,10 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
 
     let mut findings = vec![
         check_data_directory(data, !servers.is_empty()),
-        check_free_space(data),
         check_local_server(data),
         check_fuse(),
-        check_open_file_limit(),
     ];
     findings.extend(servers.iter().flat_map(check_server));
-    findings.extend(check_drive(settings));
     if let Some(message) = instance_lock::state(data) {
         findings.push(Finding {
             check: "cluster",
@@ -96,17 +96,21 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
         });
     }
 
-    // Errors are ignored, because an unresponsive process is already reported above.
-    let status = client::status(settings).ok().flatten();
-    let is_serving = status.as_ref().is_some_and(|status| status.url.is_some());
-    findings.extend(check_thumbnails(settings, is_serving));
-    if let Some(status) = status {
+    let status = drive_status(settings).unwrap_or_else(|finding| {
+        findings.push(finding);
+        None
+    });
+    let status = status.unwrap_or_default();
+    findings.extend(check_thumbnails(settings, status.url.is_some()));
+    if let Some(problems) = &status.problems {
+        findings.extend(describe_healthy_parts(&status, problems));
+        findings.extend(list_problems(problems, &command_prefix(settings)));
+    } else {
+        // This machine is a device, or has no drive that could be asked.
+        findings.extend([check_free_space(data), check_open_file_limit()]);
         findings.extend(check_unstored_files(status.not_stored));
         findings.extend(check_missing_segments(status.missing_segments));
-        findings.extend(status.backup.as_ref().map(check_backup));
-        findings.extend(status.notify.map(check_notifications));
     }
-    findings.extend(suggest_backup(data));
 
     let mut mounts = mount_table::topmost()?;
     if is_single_drive {
@@ -210,21 +214,11 @@ fn check_free_space(data: &Path) -> Finding {
     };
     let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
 
-    let offloads = matches!(BackupRecord::read(data), Ok(Some(record)) if record.offloads());
-    if offloads && !is_disk_full(data) {
-        let message = format!(
-            "{} free; data is offloaded to the backup when space runs low",
-            size(free_bytes)
-        );
-        return Finding::fine(check, message);
-    }
-
     let ok = free_bytes >= MIN_FREE_BYTES;
     let hint = if ok {
         ""
     } else {
-        ": free up some space, for example with `larder deleted --purge`, which permanently \
-                 removes deleted files"
+        ": free up some space on that disk"
     };
     Finding {
         check,
@@ -260,50 +254,90 @@ fn check_local_server(data: &Path) -> Finding {
     }
 }
 
-/// Reports a drive that cannot be opened, because segments are missing or because an incompatible
-/// version wrote it. If the drive opens, reports any missing segments, or else the state of its
-/// backup. Does nothing while a process has the drive open.
+/// Returns the status of the drive, and opens the drive if no process has it open.
 ///
-/// Other errors are ignored, because this command may lack the key or permissions that the server
-/// has.
-fn check_drive(settings: &StoreSettings) -> Option<Finding> {
-    if !contains_drive(&settings.data) || client::is_running(settings).unwrap_or(true) {
-        return None;
-    }
-    let error = match OpenDrive::open_existing(settings) {
-        Ok(opened) => {
-            let incomplete = check_missing_segments(opened.store.missing_segments());
-            return incomplete.or_else(|| BackupResponse::read(&opened).as_ref().map(check_backup));
-        }
+/// # Errors
+/// A finding if the drive cannot be opened because it is damaged, or because an incompatible
+/// version wrote it. Any other error is a finding too if it hides a server's problems, for example
+/// because this command lacks the drive's key.
+fn drive_status(settings: &StoreSettings) -> Result<Option<StatusResponse>, Finding> {
+    let data = &settings.data;
+    let status = if !contains_drive(data) || client::is_running(settings).unwrap_or(true) {
+        client::status(settings)
+    } else {
+        let with_space = false;
+        OpenDrive::open_existing(settings)
+            .and_then(|opened| RequestHandler::standalone(opened).status(with_space))
+            .map(Some)
+    };
+
+    let error = match status {
+        Ok(status) => return Ok(status),
         Err(error) => error,
     };
-    if !matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unsupported) {
-        return None;
-    }
+
     let advice = output::prefixed(": ", error.hint());
-    Some(Finding::problem("drive", format!("{error}{advice}")))
+    if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unsupported) {
+        return Err(Finding::problem("drive", format!("{error}{advice}")));
+    }
+    // A mirror has no list of problems, and neither has a cluster's standby.
+    if !contains_drive(data) || is_mirror(data) || instance_lock::state(data).is_some() {
+        return Ok(None);
+    }
+    let message = format!("not checked: {error}{advice}");
+    Err(Finding::problem("health", message))
 }
 
-fn check_backup(backup: &BackupResponse) -> Finding {
-    Finding {
-        check: "backup",
-        ok: backup.is_healthy(),
-        message: format!("{}; {}", summary(backup), size_and_cost(backup)),
+/// Returns a finding for each of a server's problems, or one that says that there are none.
+fn list_problems(problems: &[ServerProblem], command_prefix: &str) -> Vec<Finding> {
+    if problems.is_empty() {
+        return vec![Finding::fine("health", "all is well".into())];
     }
+
+    let mut findings = Vec::new();
+    for mut problem in problems.iter().cloned() {
+        problem.set_command_prefix(command_prefix);
+        let since = to_local(&problem.since);
+        let message = format!(
+            "{} (since {since}). {}",
+            problem.sentence(),
+            problem.next_step
+        );
+        findings.push(Finding::problem(problem.code.name(), message));
+    }
+    findings
 }
 
-fn check_notifications(status: NotifyStatus) -> Finding {
-    let message = match &status.error {
-        Some(error) => {
-            format!("{error}: fix this, then run `larder admin notify` to send a test message")
-        }
-        None => format!("messages go to {}", status.target),
-    };
-    Finding {
-        check: "notify",
-        ok: status.error.is_none(),
-        message,
+/// Describes a server's space, backup and notifications, unless one of `problems` is about them.
+fn describe_healthy_parts(status: &StatusResponse, problems: &[ServerProblem]) -> Vec<Finding> {
+    let is_listed =
+        |codes: &[ProblemCode]| problems.iter().any(|problem| codes.contains(&problem.code));
+    let backup_codes = [
+        ProblemCode::Replaced,
+        ProblemCode::RestorePointView,
+        ProblemCode::BackupDamaged,
+        ProblemCode::BackupLowSpace,
+        ProblemCode::BackupLate,
+    ];
+
+    let mut findings = Vec::new();
+    if !is_listed(&[ProblemCode::LowSpace]) {
+        let message = format!("{} free", size(status.available_bytes));
+        findings.push(Finding::fine("space", message));
     }
+    if let Some(backup) = &status.backup
+        && !is_listed(&backup_codes)
+    {
+        let message = format!("{}; {}", summary(backup), size_and_cost(backup));
+        findings.push(Finding::fine("backup", message));
+    }
+    if let Some(notify) = &status.notify
+        && !is_listed(&[ProblemCode::NotifyFailing])
+    {
+        let message = format!("messages go to {}", notify.target);
+        findings.push(Finding::fine("notify", message));
+    }
+    findings
 }
 
 /// Generates a thumbnail, unless this machine has no drive of its own. A running server does this
@@ -357,15 +391,7 @@ fn describe_decoders(missing: &[&str]) -> String {
     }
 }
 
-/// Mentions that a drive has no backup, unless it only mirrors a server. This is not a failure,
-/// because the operator may protect the drive in another way, such as snapshots.
-fn suggest_backup(data: &Path) -> Option<Finding> {
-    let is_unprotected = contains_drive(data) && !has_backup(data) && !is_mirror(data);
-    let message = "none; to survive a disk failure, start one with `larder up --backup DIRECTORY`";
-    is_unprotected.then(|| Finding::fine("backup", message.into()))
-}
-
-/// Reports that a drive is running with missing segments, which `missing` describes.
+/// Reports that a mirror has missing segments, which `missing` describes.
 fn check_missing_segments(missing: Option<String>) -> Option<Finding> {
     let message = format!(
         "{}: run `larder admin scrub` to list the damaged files",

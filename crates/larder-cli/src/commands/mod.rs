@@ -7,6 +7,7 @@
 
 pub mod completions;
 pub mod conflicts;
+pub mod dismiss;
 pub mod doctor;
 pub mod events;
 pub mod export;

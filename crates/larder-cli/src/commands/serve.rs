@@ -127,7 +127,7 @@ pub fn base_plan(context: &CliContext, store: StoreSettings) -> DaemonPlan {
 }
 
 /// Returns the prefix for suggested commands about this drive, such as `larder --data DIR`.
-fn command_prefix(store: &StoreSettings) -> String {
+pub fn command_prefix(store: &StoreSettings) -> String {
     // Compare with the drive that a plain `larder` command would use, because the user may run a
     // suggested command without the current options and environment variables.
     let default_store = Config::load(&GlobalOptions::default())

@@ -119,6 +119,10 @@ impl BackupResponse {
         let puts_per_month = MONTH_S / interval_s as f64 * PUTS_PER_INTERVAL;
         let is_billed = record.credentials.is_some();
 
+        // A lost chunk that no file uses is only waiting for the next garbage collection.
+        let has_damaged_files = status.has_lost_chunks
+            && !matches!(opened.damaged_files(), Ok(Some(files)) if files.is_empty());
+
         Some(Self {
             url: record.url.clone(),
             key_file: opened.data().join(KEY_FILE).display().to_string(),
@@ -140,7 +144,7 @@ impl BackupResponse {
             oldest: status.oldest_restore_point.map(rfc3339),
             error: status.error,
             lost_objects: status.lost_objects.len() as u64,
-            has_damaged_files: status.has_lost_chunks,
+            has_damaged_files,
             storage_usd: is_billed.then_some(stored_gib * USD_PER_GIB_MONTH),
             requests_usd: is_billed.then_some(puts_per_month * USD_PER_THOUSAND_PUTS / 1000.0),
         })

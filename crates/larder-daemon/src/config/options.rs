@@ -276,7 +276,7 @@ pub struct ServerOptions {
     )]
     #[arg(help_heading = "High availability")]
     pub cluster: Option<String>,
-    /// URL or shell command that receives a message when a health warning begins or ends, and when
+    /// URL or shell command that receives a message when a problem begins or ends, and when
     /// someone replaces or deletes many old files
     #[arg(
         long,

@@ -15,7 +15,7 @@ use crate::address::ServerAddress;
 use crate::config::options::MountPolicy;
 use crate::drive::mounts::Mounts;
 use crate::drive::open_drive::OpenDrive;
-use crate::health;
+use crate::health::{self, Health};
 use crate::metrics::Metrics;
 use crate::notify::Notifier;
 use larder_core::{DrivePath, Error, Result};
@@ -25,7 +25,7 @@ use larder_policy::selective_sync::{Rule, RulesChange};
 use larder_server::bandwidth::limiter::Limiter;
 use larder_server::tls::Tls;
 use larder_sync::UnsentFiles;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +45,8 @@ pub struct DaemonDeps {
     pub limiter: Option<Arc<Limiter>>,
     /// The notifier, if the process is a server with a `notify` setting.
     pub notifier: Option<Arc<Notifier>>,
+    /// The health monitor, if the process is listening.
+    pub health: Option<Arc<Health>>,
     /// The FUSE mounts served by this process.
     pub mounts: Mounts,
     /// True if the process only serves mounts, and therefore exits when the last one is unmounted.
@@ -177,6 +179,9 @@ impl RequestHandler {
                 encode(residency::free(opened, &DrivePath::parse(path)?))
             }
             ControlRequest::Metrics => encode(self.metrics()),
+            ControlRequest::Dismiss { code } => {
+                encode(health::dismiss(opened, code).map(|()| json!({ "dismissed": code })))
+            }
             ControlRequest::TestNotification => {
                 encode(self.test_notification().map(|()| self.notify_status()))
             }
@@ -214,17 +219,11 @@ impl RequestHandler {
             StoreRequest::Scrub { rate } => {
                 let rate = store::parse_scrub_rate(rate.as_deref())?;
                 let report = self.opened.scrub(rate, progress)?;
-                // If the result cannot be recorded, return it anyway: it matters most when the disk
-                // is too full or too damaged for a commit.
-                if !self.opened.is_mirror()
-                    && let Err(error) = health::record_scrub(self.drive(), &report)
-                {
-                    tracing::warn!(%error, "failed to record the scrub result");
-                }
                 encode(Ok(ScrubResponse::new(&self.opened, report)))
             }
             StoreRequest::Rebuild { accept_loss } => {
                 let report = report_phases(progress, || maintenance.rebuild(accept_loss))?;
+                self.opened.forget_damaged_files();
                 encode(Ok(RebuildResponse::from(report)))
             }
             StoreRequest::Stats => encode(store::stats(maintenance)),

@@ -13,7 +13,7 @@ use larder_drive::maintenance::TaskProgress;
 use larder_policy::NetworkMode;
 use larder_policy::TransferScope;
 use larder_policy::selective_sync::RulesChange;
-use larder_rest_api::RestCall;
+use larder_rest_api::{ProblemCode, RestCall};
 use larder_server::bandwidth::accounts::LimitTarget;
 use larder_server::bandwidth::limit_table::LimitTexts;
 use larder_sync::UnsentFiles;
@@ -46,6 +46,11 @@ pub enum ControlRequest {
     },
     /// Return the process's metrics in the Prometheus text format.
     Metrics,
+    /// Take a problem off the server's list.
+    Dismiss {
+        /// The problem to dismiss.
+        code: ProblemCode,
+    },
     /// Send a test message to the server's `notify` target.
     TestNotification,
     /// Check that this process can generate thumbnails.

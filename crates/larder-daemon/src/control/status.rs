@@ -8,6 +8,7 @@ use super::limits::LimitsResponse;
 use super::store::project_name;
 use crate::backup::status::BackupResponse;
 use crate::clock::tick;
+use crate::health;
 use crate::remote::session::RemoteSession;
 use crate::time::rfc3339;
 use larder_client::PeersStatus;
@@ -16,7 +17,7 @@ use larder_core::{
 };
 use larder_drive::{Audience, LocalState, is_in_tree};
 use larder_policy::transfer::percent_of;
-use larder_rest_api::describe_space;
+use larder_rest_api::{ServerProblem, describe_space};
 use larder_rest_proto::SpaceUsage;
 use larder_services::HOME;
 use larder_sync::{HeldChanges, PublishStatus};
@@ -109,6 +110,9 @@ pub struct StatusResponse {
     /// The state of notifications, if the server has a `notify` setting.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub notify: Option<NotifyStatus>,
+    /// The server's problems, most urgent first. `None` if the drive is a mirror.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<ServerProblem>>,
     /// The bandwidth limits.
     pub limits: LimitsResponse,
     /// The status of a mirror's fetches.
@@ -338,9 +342,20 @@ impl RequestHandler {
             missing_segments: self.opened().store.missing_segments(),
             backup: BackupResponse::read(self.opened()),
             notify: self.notify_status(),
+            problems: self.problems(),
             limits: self.limits(None)?,
             transfers: fetches::transfers(self.drive(), NodeId::ROOT),
         })
+    }
+
+    fn problems(&self) -> Option<Vec<ServerProblem>> {
+        if self.opened().is_mirror() {
+            return None;
+        }
+        match self.daemon().and_then(|daemon| daemon.health.as_ref()) {
+            Some(monitor) => Some(monitor.problems()),
+            None => Some(health::problems(self.opened())),
+        }
     }
 
     pub(super) fn notify_status(&self) -> Option<NotifyStatus> {

@@ -6,10 +6,13 @@
 //! - `projects_folder` manages the folder in which all of a server's projects are mounted.
 //! - `shown_folders` runs the publishers of the folders that a server shows in place.
 //! - `backup_sender` runs the thread that keeps the backup up to date.
+//! - `health_record` and `damaged_files` remember what the server's list of problems is made from.
 //! - `instance_lock` marks a data directory as belonging to a server in a cluster, and records that
 //!   server's state.
 
 pub mod backup_sender;
+mod damaged_files;
+pub(crate) mod health_record;
 pub mod instance_lock;
 mod lease;
 pub mod mount_table;

@@ -164,6 +164,29 @@ pub fn find_at(dir: &Path) -> Result<Option<MountEntry>> {
     Ok(find(dir).or_else(|| find(&dir.canonicalize().ok()?)))
 }
 
+/// Names the disk that holds `path` for a message, as in `/dev/sda1 (/mnt/data/larder)`.
+pub fn describe_disk(path: &Path) -> String {
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let table = std::fs::read("/proc/self/mounts").unwrap_or_default();
+    match find_source(&table, &path) {
+        Some(source) => format!("{} ({})", source.display(), path.display()),
+        None => path.display().to_string(),
+    }
+}
+
+/// Returns the source of the innermost file system that contains `path`, of any type.
+fn find_source(table: &[u8], path: &Path) -> Option<PathBuf> {
+    let mounts = table.split(|byte| *byte == b'\n').filter_map(|line| {
+        let mut fields = line.split(|byte| *byte == b' ').map(unescape_path);
+        Some((fields.next()?, fields.next()?))
+    });
+    // Among mounts at the same place, this picks the last one, which covers the others.
+    let innermost = mounts
+        .filter(|(_, dir)| path.starts_with(dir))
+        .max_by_key(|(_, dir)| dir.components().count());
+    innermost.map(|(source, _)| source)
+}
+
 /// Parses a mount table and returns its Larder mounts.
 pub fn parse(table: &[u8]) -> Vec<MountEntry> {
     let mount = |line: &[u8]| {
@@ -188,6 +211,15 @@ pub fn parse(table: &[u8]) -> Vec<MountEntry> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_path_is_on_the_innermost_and_newest_mount() {
+        let table = b"systemd-1 /mnt/my\\040data autofs rw\n/dev/sdb1 /mnt/my\\040data ext4 rw\n\
+                      /dev/sda1 / ext4 rw\n";
+        let source = |path: &str| find_source(table, Path::new(path));
+        assert_eq!(source("/mnt/my data/larder"), Some("/dev/sdb1".into()));
+        assert_eq!(source("/mnt/my database"), Some("/dev/sda1".into()));
+    }
 
     const TABLE: &[u8] = b"/dev/vda / ext4 rw 0 0\n\
           /my\\040data /mnt/a\\134b fuse.larder rw,nosuid,user_id=0 0 0\n\

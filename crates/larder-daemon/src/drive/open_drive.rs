@@ -12,6 +12,8 @@ use crate::config::key_file::read_key;
 use crate::config::options::{MountPolicy, PausedReads};
 use crate::config::paths::{SERVICE_DATA, check_service_disk};
 use crate::drive::backup_sender::BackupSender;
+use crate::drive::damaged_files::DamagedFiles;
+use crate::drive::health_record::HealthRecord;
 use crate::drive::instance_lock;
 use crate::drive::lease::PrimaryStore;
 use crate::drive::mounts::parse_options;
@@ -21,9 +23,8 @@ use crate::remote::session::{MirrorDeps, MirrorSettings, RemoteSession};
 use crate::space::SpaceMeter;
 use larder_backends::postgres::PrimaryLease;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
-use larder_drive::maintenance::{GcReport, Maintenance, ScrubReport, SpaceReport, TaskProgress};
+use larder_drive::maintenance::{DamagedFile, GcReport, Maintenance, SpaceReport, TaskProgress};
 use larder_drive::{Clock, Drive, DriveDeps, DriveSettings, is_purged};
-use larder_policy::Rate;
 use larder_server::lease_gate::LeaseGate;
 use larder_services::{Services, ServicesDeps, ServicesSettings};
 use larder_store::catalog::HostedContent;
@@ -65,6 +66,9 @@ pub struct OpenDrive {
     /// The settings of the backup, which `larder backup stop` and `restart` change.
     backup: Mutex<Option<Arc<DriveBackup>>>,
     space_meter: SpaceMeter,
+    /// What a server remembers about its health. `None` if the drive is a mirror.
+    health_record: Option<HealthRecord>,
+    damaged_files: DamagedFiles,
 }
 
 impl OpenDrive {
@@ -211,6 +215,15 @@ impl OpenDrive {
             backup.set_trusted_clock(trusted_clock(&drive, deps.settings.retention_ns));
         }
 
+        let health_record = match &sync {
+            Some(_) => None,
+            None => Some(HealthRecord::open(
+                &settings.data,
+                store.clone(),
+                drive.clock().clone(),
+            )),
+        };
+
         Ok(Self {
             drive,
             store,
@@ -223,6 +236,8 @@ impl OpenDrive {
             backup_sender: Mutex::default(),
             space_meter: SpaceMeter::default(),
             shown_folders: ShownFolders::default(),
+            health_record,
+            damaged_files: DamagedFiles::default(),
         })
     }
 
@@ -303,10 +318,15 @@ impl OpenDrive {
         Ok(services.insert(Services::open(deps, settings)?).clone())
     }
 
+    /// Returns the services if they are already open.
+    pub(crate) fn open_services(&self) -> Option<Arc<Services>> {
+        self.services.lock().clone()
+    }
+
     /// Stores the current time and the last uses of tokens and sessions. A server defers these
     /// writes so that an idle disk can sleep. Failures are only logged.
     pub fn store_deferred_records(&self) {
-        let Some(services) = self.services.lock().clone() else {
+        let Some(services) = self.open_services() else {
             return;
         };
         services.callers().store_uses();
@@ -324,6 +344,7 @@ impl OpenDrive {
         progress: &dyn Fn(TaskProgress),
     ) -> Result<GcReport> {
         let collected = self.purge_and_collect(accept_clock, progress)?;
+        self.forget_damaged_files();
         if let Err(error) = self.remove_stale_thumbnails() {
             tracing::warn!(%error, "failed to remove thumbnails");
         }
@@ -423,19 +444,26 @@ impl OpenDrive {
         Ok(collected)
     }
 
-    /// Verifies all stored data with [`Maintenance::scrub`]. A running server asks its devices for
-    /// intact copies of damaged chunks.
-    pub fn scrub(
-        &self,
-        rate: Option<Rate>,
-        progress: &dyn Fn(TaskProgress),
-    ) -> Result<ScrubReport> {
-        let services = self.services.lock().clone();
-        self.maintenance.scrub(rate, progress, &|project, id| {
-            if let Some(services) = &services {
-                services.drives().heal(project, id);
-            }
+    /// Returns what the server remembers about its health.
+    ///
+    /// # Errors
+    /// `Unsupported` if the drive is a mirror.
+    pub(crate) fn health_record(&self) -> Result<&HealthRecord> {
+        self.health_record.as_ref().ok_or_else(|| {
+            Error::unsupported("this drive mirrors a server's project")
+                .with_hint("run this on the server")
         })
+    }
+
+    /// Returns the files that use damaged chunks, from a cache if possible. Returns `None` if
+    /// chunks are damaged, but their files are not known yet.
+    pub(crate) fn damaged_files(&self) -> Result<Option<Arc<[DamagedFile]>>> {
+        self.damaged_files.get(&self.maintenance)
+    }
+
+    /// Clears the cache of damaged files, after a job that may have changed them.
+    pub(crate) fn forget_damaged_files(&self) {
+        self.damaged_files.invalidate();
     }
 
     /// Returns the data directory.
@@ -610,7 +638,12 @@ impl OpenDrive {
         {
             backup_sender.finish();
         }
-        self.store.close()
+        let closed = self.store.close();
+        // This comes last, because the final backup and checkpoint can run into disk errors too.
+        if let Some(record) = &self.health_record {
+            record.refresh();
+        }
+        closed
     }
 }
 

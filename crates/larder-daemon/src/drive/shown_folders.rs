@@ -94,9 +94,14 @@ impl ShownFolders {
             .collect()
     }
 
-    /// Returns true if the disk of any folder is missing.
-    pub fn is_any_missing(&self) -> bool {
-        self.0.lock().values().any(Publication::is_missing)
+    /// Returns the folders whose disk is missing.
+    pub fn missing(&self) -> Vec<PathBuf> {
+        self.0
+            .lock()
+            .iter()
+            .filter(|(_, publication)| publication.is_missing())
+            .map(|(dir, _)| dir.clone())
+            .collect()
     }
 
     /// Stops the publishers, and waits for their threads.

@@ -9,14 +9,16 @@
 
 mod labeled;
 
-use crate::backup::status::disk_free_bytes;
+use crate::backup::status::{BackupResponse, disk_free_bytes};
 use crate::drive::open_drive::OpenDrive;
+use crate::health::Health;
 use crate::remote::session::RemoteSession;
 use labeled::{Durations, Labeled};
 use larder_backends::postgres::PrimaryLease;
 use larder_drive::Usage;
 use larder_fuse::RequestMetrics;
 use larder_policy::Rate;
+use larder_rest_api::ProblemCode;
 use larder_rooms::{RoomCounts, Rooms};
 use larder_server::bandwidth::accounts::LimitPair;
 use larder_server::counters::HttpCounters;
@@ -46,15 +48,23 @@ pub struct HttpMetrics {
     counts: Arc<HttpCounters>,
     limits: Arc<LimitPair>,
     rooms: Arc<Rooms>,
+    health: Arc<Health>,
 }
 
 impl HttpMetrics {
-    /// Creates the sources from the server's request counters, bandwidth limits and rooms.
-    pub fn new(counts: &Arc<HttpCounters>, limits: &Arc<LimitPair>, rooms: &Arc<Rooms>) -> Self {
+    /// Creates the sources from the server's request counters, bandwidth limits, rooms and health
+    /// monitor.
+    pub fn new(
+        counts: &Arc<HttpCounters>,
+        limits: &Arc<LimitPair>,
+        rooms: &Arc<Rooms>,
+        health: &Arc<Health>,
+    ) -> Self {
         Self {
             counts: counts.clone(),
             limits: limits.clone(),
             rooms: rooms.clone(),
+            health: health.clone(),
         }
     }
 }
@@ -95,7 +105,9 @@ impl Metrics {
         register_mounts(&mut registry, &self.mounts);
         self.register_store(&mut registry, usage);
         if let Some((backup, _)) = self.opened.backup() {
-            register_backup(&mut registry, &backup.status());
+            let is_damaged =
+                BackupResponse::read(&self.opened).is_some_and(|backup| backup.is_damaged());
+            register_backup(&mut registry, &backup.status(), is_damaged);
             if let Some(free_bytes) = disk_free_bytes(self.opened.data()) {
                 gauge(
                     &mut registry,
@@ -228,9 +240,8 @@ impl Metrics {
     }
 }
 
-fn register_backup(registry: &mut Registry, status: &BackupStatus) {
+fn register_backup(registry: &mut Registry, status: &BackupStatus, is_damaged: bool) {
     let is_replaced = matches!(status.role, BackupRole::Replaced { .. });
-    let is_damaged = status.has_lost_chunks || !status.lost_objects.is_empty();
     let lag_s = u64::try_from(status.lag_ns / 1_000_000_000).unwrap_or(0);
     for (name, help, value) in [
         (
@@ -404,12 +415,28 @@ fn register_rooms(registry: &mut Registry, counts: RoomCounts) {
     counter(registry, "room_relayed_bytes", help, counts.relayed_bytes);
 }
 
+fn register_problems(registry: &mut Registry, health: &Health) {
+    // Before the first check there are no values, because zeros would mean that all is well.
+    let mut values = Vec::new();
+    if let Some(current) = health.latest_codes() {
+        for code in ProblemCode::ALL {
+            let value = u64::from(current.contains(&code));
+            values.push(([("code", code.name())], ConstGauge::new(value)));
+        }
+    }
+
+    let help = "1 if the problem is on the server's list of problems";
+    registry.register("problem", help, Labeled(values));
+}
+
 fn register_http(registry: &mut Registry, http: &HttpMetrics) {
     let HttpMetrics {
         counts,
         limits,
         rooms,
+        health,
     } = http;
+    register_problems(registry, health);
     register_rooms(registry, rooms.counts());
 
     let load = |count: &AtomicU64| count.load(Ordering::Relaxed);

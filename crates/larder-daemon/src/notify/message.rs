@@ -10,7 +10,7 @@ use larder_core::Timestamp;
 use larder_core::name_text::sanitize_for_display;
 use larder_policy::bursts::{BURST_FILES, OLD_AFTER_DAYS};
 use larder_policy::debounce::Transition;
-use larder_rest_api::HealthWarning;
+use larder_rest_api::ServerProblem;
 use larder_services::ADMIN;
 use larder_store::catalog::Author;
 
@@ -47,26 +47,25 @@ impl Message {
         )
     }
 
-    /// Announces that a warning began or ended at about `at`. `larder` is the prefix for commands.
-    pub(super) fn warning(
-        warning: HealthWarning,
-        change: Transition,
-        at: Timestamp,
-        larder: &str,
-    ) -> Self {
-        let (problem, advice) = describe(warning, larder);
-        // A warning serializes to a JSON string, which is its code.
-        let code = serde_json::json!(warning);
-        let details = format!(
-            "Warning: {}\nTime: {}\n",
-            code.as_str().unwrap_or_default(),
-            rfc3339(at)
+    /// Announces that a problem has begun or ended.
+    pub(super) fn problem(problem: &ServerProblem, change: Transition) -> Self {
+        let footer = format!(
+            "Problem: {}\nSince: {}\n",
+            problem.code.name(),
+            problem.since
         );
         match change {
-            Transition::Began => Self::new(problem, format!("{advice}\n\n{details}")),
+            Transition::Began => {
+                let detail = match &problem.detail {
+                    Some(detail) => format!("{}\n\n", display(detail)),
+                    None => String::new(),
+                };
+                let body = format!("{detail}{}\n\n{footer}", problem.next_step);
+                Self::new(&problem.summary, body)
+            }
             Transition::Ended => Self::new(
-                &format!("resolved: {problem}"),
-                format!("This warning has ended.\n\n{details}"),
+                &format!("resolved: {}", problem.summary),
+                format!("This problem has ended, or was dismissed.\n\n{footer}"),
             ),
         }
     }
@@ -118,34 +117,6 @@ impl Message {
             "many old files were replaced or deleted",
             format!("{body} --since {since}\n"),
         )
-    }
-}
-
-/// Returns the problem that `warning` stands for, and what to do about it.
-fn describe(warning: HealthWarning, larder: &str) -> (&'static str, String) {
-    let run = |command: &str| format!("For details, run `{larder} {command}`.");
-    match warning {
-        HealthWarning::Replaced => (
-            "another server has taken over the backup",
-            run("backup status"),
-        ),
-        HealthWarning::RestorePointView => {
-            ("this server shows a restore point", run("backup status"))
-        }
-        HealthWarning::MissingSegments => ("segments of the log are missing", run("doctor")),
-        HealthWarning::DamagedFiles => ("files are damaged", run("admin scrub")),
-        HealthWarning::BackupDamaged => ("the backup is damaged", run("backup verify --quick")),
-        HealthWarning::IncompleteScrub => ("some data could not be checked", run("admin scrub")),
-        HealthWarning::NotStored => ("some files could not be stored", run("doctor")),
-        HealthWarning::BackupLate => ("the backup is failing or late", run("backup status")),
-        HealthWarning::LowSpace => ("the disk is nearly full", run("doctor")),
-        HealthWarning::FolderMissing => ("the disk of a shown folder is missing", run("status")),
-        HealthWarning::CertificateExpiring => ("the certificate expires soon", run("status")),
-        HealthWarning::LowOpenFileLimit => (
-            "the open file limit is too low",
-            "Raise it with `ulimit -n 65536` or LimitNOFILE=, and restart the server.".to_owned(),
-        ),
-        HealthWarning::NotifyFailing => ("notifications are failing", run("doctor")),
     }
 }
 

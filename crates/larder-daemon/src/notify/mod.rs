@@ -1,4 +1,4 @@
-//! Tells the operator about health warnings, and about bursts of replaced or deleted files.
+//! Tells the operator about the server's problems, and about bursts of replaced or deleted files.
 //!
 //! `watch` produces the messages, `message` has their text, and `target` delivers them. In between
 //! is a queue in memory, so that a slow target never delays a request. Nothing here writes to the

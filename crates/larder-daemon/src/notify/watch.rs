@@ -1,31 +1,32 @@
-//! Watches a server's health warnings and commits, and queues a message whenever the operator
-//! should know.
+//! Watches a server's problems and commits, and queues a message whenever the operator should
+//! know.
 
 use super::message::{BurstProject, Message};
 use super::{MAX_QUEUED, Notifier};
 use crate::clock::tick;
 use larder_core::{Error, ProjectNumber, Result, Timestamp};
-use larder_drive::{Clock, Losses};
+use larder_drive::Losses;
 use larder_policy::Tick;
 use larder_policy::bursts::BurstDetector;
-use larder_policy::debounce::{Debouncer, Transition};
-use larder_rest_api::HealthWarning;
+use larder_policy::debounce::Debouncer;
+use larder_rest_api::{ProblemCode, ServerProblem};
 use larder_services::{ADMIN, Caller, ProjectAction, Services};
 use larder_store::catalog::Author;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-/// How often the warnings are checked. The first check waits too, so that a server that keeps
-/// crashing at startup does not repeat its warnings each time.
+/// How often the problems are checked. The first check waits too, so that a server that keeps
+/// crashing at startup does not repeat its messages each time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a warning that often clears by itself has to last before it is announced.
+/// How long a problem that often clears by itself has to last before it is announced.
 const TRANSIENT_DELAY: Duration = Duration::from_secs(60);
 
-/// A function that returns the current health warnings. It may block.
-pub(crate) type WarningSource = Arc<dyn Fn() -> Result<Vec<HealthWarning>> + Send + Sync>;
+/// A function that returns the current problems. It may block.
+pub(crate) type ProblemSource = Arc<dyn Fn() -> Vec<ServerProblem> + Send + Sync>;
 
 /// A burst of replaced or deleted files: its project, its author and its start.
 type Burst = (ProjectNumber, Author, Timestamp);
@@ -35,7 +36,7 @@ type Burst = (ProjectNumber, Author, Timestamp);
 pub(crate) fn start(
     notifier: &Arc<Notifier>,
     services: Arc<Services>,
-    warnings: WarningSource,
+    problems: ProblemSource,
     command_prefix: &str,
 ) -> Vec<JoinHandle<()>> {
     let (sender, bursts) = mpsc::channel(MAX_QUEUED);
@@ -59,11 +60,7 @@ pub(crate) fn start(
             bursts,
             command_prefix.to_owned(),
         )),
-        tokio::spawn(announce_warnings(
-            notifier.clone(),
-            warnings,
-            command_prefix.to_owned(),
-        )),
+        tokio::spawn(announce_problems(notifier.clone(), problems)),
         tokio::spawn(notifier.clone().deliver()),
     ]
 }
@@ -99,95 +96,92 @@ fn find_project(services: &Services, number: ProjectNumber) -> Result<BurstProje
     })
 }
 
-async fn announce_warnings(notifier: Arc<Notifier>, source: WarningSource, command_prefix: String) {
-    let mut states = WarningStates::default();
-    let mut is_failing = false;
+async fn announce_problems(notifier: Arc<Notifier>, source: ProblemSource) {
+    let mut states = ProblemStates::default();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let source = source.clone();
-        let Ok(warnings) = tokio::task::spawn_blocking(move || source()).await else {
+        let Ok(problems) = tokio::task::spawn_blocking(move || source()).await else {
             continue;
         };
 
-        let was_failing = is_failing;
-        is_failing = warnings.is_err();
-        match warnings {
-            Ok(warnings) => {
-                for (warning, change) in states.update(&warnings, tick()) {
-                    notifier.enqueue(Message::warning(
-                        warning,
-                        change,
-                        Clock::system().now(),
-                        &command_prefix,
-                    ));
-                }
-            }
-            Err(error) if !was_failing => {
-                tracing::error!(%error, "cannot check the server's health")
-            }
-            Err(_) => {}
+        for message in states.update(&problems, tick()) {
+            notifier.enqueue(message);
         }
     }
 }
 
-/// The state of each warning that has applied since the server started.
+/// Each problem that has applied since the server started, as it was last seen.
 #[derive(Default)]
-struct WarningStates(Vec<(HealthWarning, Debouncer)>);
+struct ProblemStates(BTreeMap<ProblemCode, (ServerProblem, Debouncer)>);
 
-impl WarningStates {
-    /// Records the current warnings, and returns the changes to announce.
-    fn update(&mut self, current: &[HealthWarning], now: Tick) -> Vec<(HealthWarning, Transition)> {
-        for warning in current {
-            let begin_delay = match warning {
+impl ProblemStates {
+    /// Records the current problems, and returns the messages to send.
+    fn update(&mut self, current: &[ServerProblem], now: Tick) -> Vec<Message> {
+        for problem in current {
+            let begin_delay = match problem.code {
                 // Never announced, because the message could only arrive after delivery recovers.
-                HealthWarning::NotifyFailing => continue,
-                HealthWarning::BackupLate
-                | HealthWarning::LowSpace
-                | HealthWarning::NotStored
-                | HealthWarning::FolderMissing => TRANSIENT_DELAY,
+                ProblemCode::NotifyFailing => continue,
+                // Give the operator of a new server time to add a backup.
+                ProblemCode::NoBackup => TRANSIENT_DELAY,
+                code if code.is_often_brief() => TRANSIENT_DELAY,
                 _ => Duration::ZERO,
             };
-            if !self.0.iter().any(|(known, _)| known == warning) {
-                self.0.push((*warning, Debouncer::new(begin_delay)));
+            let (latest, _) = self
+                .0
+                .entry(problem.code)
+                .or_insert_with(|| (problem.clone(), Debouncer::new(begin_delay)));
+            latest.clone_from(problem);
+        }
+
+        let mut messages = Vec::new();
+        for (code, (latest, debouncer)) in &mut self.0 {
+            let applies = current.iter().any(|problem| problem.code == *code);
+            if let Some(change) = debouncer.observe(applies, now) {
+                messages.push(Message::problem(latest, change));
             }
         }
-        let mut changes = Vec::new();
-        for (warning, debouncer) in &mut self.0 {
-            if let Some(change) = debouncer.observe(current.contains(warning), now) {
-                changes.push((*warning, change));
-            }
-        }
-        changes
+        messages
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use HealthWarning::{BackupLate, DamagedFiles, NotifyFailing};
+    use ProblemCode::{BackupLate, DamagedFiles, NotifyFailing};
+    use larder_policy::debounce::Transition;
+
+    fn problem(code: ProblemCode) -> ServerProblem {
+        ServerProblem {
+            code,
+            since: "then".to_owned(),
+            summary: code.name().to_owned(),
+            detail: Some("a\n.\nb".to_owned()),
+            next_step: "Act.".to_owned(),
+            can_dismiss: false,
+        }
+    }
 
     #[test]
-    fn each_warning_is_announced_when_it_begins_and_ends() {
-        let minute = |minute: u64| Tick(0).after(Duration::from_secs(60 * minute));
-        let mut states = WarningStates::default();
-        let all = [DamagedFiles, BackupLate, NotifyFailing];
-        assert_eq!(
-            states.update(&all, minute(0)),
-            [(DamagedFiles, Transition::Began)]
-        );
-        assert_eq!(
-            states.update(&all, minute(1)),
-            [(BackupLate, Transition::Began)]
-        );
-        assert_eq!(states.update(&[DamagedFiles], minute(2)), []);
-        assert_eq!(
-            states.update(&[DamagedFiles], minute(7)),
-            [(BackupLate, Transition::Ended)]
-        );
+    fn each_problem_is_announced_when_it_begins_and_ends() {
+        let mut states = ProblemStates::default();
+        let mut subjects = |current: &[ServerProblem], minute: u64| -> Vec<String> {
+            let messages = states.update(current, Tick(0).after(Duration::from_secs(60 * minute)));
+            let subject = |message: Message| Some(message.title.split_once(": ")?.1.to_owned());
+            messages.into_iter().filter_map(subject).collect()
+        };
 
-        let ended = Message::warning(BackupLate, Transition::Ended, Timestamp(0), "larder");
-        assert!(
-            ended.title.contains(": resolved: ") && ended.body.contains("\nWarning: backup_late\n")
-        );
+        let all = [DamagedFiles, BackupLate, NotifyFailing].map(problem);
+        assert_eq!(subjects(&all, 0), ["damaged_files"]);
+        assert_eq!(subjects(&all, 1), ["backup_late"]);
+        assert!(subjects(&all[..1], 2).is_empty());
+        assert_eq!(subjects(&all[..1], 7), ["resolved: backup_late"]);
+    }
+
+    #[test]
+    fn a_message_has_the_detail_on_one_line_and_the_next_step() {
+        let body = Message::problem(&problem(BackupLate), Transition::Began).body;
+        let (_, rest) = body.split_once('\n').expect("there are several lines");
+        assert_eq!(rest, "\nAct.\n\nProblem: backup_late\nSince: then\n");
     }
 }

@@ -141,6 +141,13 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     Endpoint::new("GET", "/api/server/status", Admin, server::status)
         .summary("Returns the server's health, disk usage and activity over the last day.")
         .returns::<server::ServerStatus>(200),
+    Endpoint::new(
+        "POST",
+        "/api/server/problems/{code}/dismiss",
+        Admin,
+        server::dismiss,
+    )
+    .summary("Takes the problem `disk_errors` or `no_backup` off the server's list."),
     Endpoint::new("GET", "/api/me", User, users::me)
         .summary("Returns the current user.")
         .returns::<users::Me>(200),

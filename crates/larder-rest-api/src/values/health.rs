@@ -1,15 +1,19 @@
 //! Types that describe a server's health. The daemon does the monitoring.
 
+use super::problems::{ProblemCode, ServerProblem};
 use larder_core::{ProjectNumber, Result, Timestamp};
-use larder_drive::maintenance::SpaceReport;
+use larder_drive::maintenance::{DamagedFile, SpaceReport};
 use larder_rest_proto::{LargeHistory, SpaceUsage, time};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
-/// A callback that returns the server's current health.
+/// The callbacks through which the API reaches the server's health monitor.
 #[derive(Clone)]
-pub struct HealthSource(pub(crate) Arc<dyn Fn() -> Result<HealthReport> + Send + Sync>);
+pub struct HealthSource {
+    pub(crate) report: Arc<dyn Fn() -> Result<HealthReport> + Send + Sync>,
+    pub(crate) dismiss: Arc<dyn Fn(ProblemCode) -> Result<()> + Send + Sync>,
+}
 
 /// A snapshot of a server's health.
 #[derive(Clone, Debug)]
@@ -24,65 +28,33 @@ pub struct HealthReport {
     pub available_bytes: u64,
     /// Where the space went, if that has been measured.
     pub space: Option<SpaceReport>,
-    /// False if no backup is configured. This is not a warning, because the operator may use
-    /// snapshots.
+    /// False if no backup is configured.
     pub has_backup: bool,
     /// What the machine lacks to generate all thumbnails.
     pub missing_decoders: Vec<&'static str>,
     /// The last scrub, if there was one.
     pub scrub: Option<ScrubSummary>,
     /// Problems that need an admin's attention, most urgent first.
-    pub warnings: Vec<HealthWarning>,
+    pub problems: Vec<ServerProblem>,
+    /// The first few files that are damaged now.
+    pub damaged: Vec<DamagedFile>,
+    /// What commands about this drive start with, such as `sudo larder`.
+    pub command_prefix: String,
     /// The recent activity, oldest first.
     pub samples: Vec<ActivitySample>,
 }
 
 /// The result of a scrub. This is also its stored format.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubSummary {
     /// When the scrub finished.
     pub ended: Timestamp,
     /// The number of bytes checked.
     pub checked_bytes: u64,
-    /// False if some data could not be checked, or damaged metadata could not be repaired.
+    /// False if the scrub failed, or could not check or repair everything.
     pub is_complete: bool,
     /// The number of damaged files.
     pub damaged_files: usize,
-    /// The first few damaged files, each as its project and path.
-    pub damaged: Vec<(ProjectNumber, String)>,
-}
-
-/// A problem that needs an admin's attention.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum HealthWarning {
-    /// Another server was restored from this drive's backup and has taken it over, so changes made
-    /// here are not backed up.
-    Replaced,
-    /// The server shows a restore point, and changes made here are not backed up.
-    RestorePointView,
-    /// Segments of the log are missing.
-    MissingSegments,
-    /// The last scrub found damaged files.
-    DamagedFiles,
-    /// The backup has lost objects, or files that the disk does not have either.
-    BackupDamaged,
-    /// The last scrub could not check some data, or could not repair damaged metadata.
-    IncompleteScrub,
-    /// Applications wrote files through a mount on the server, and there is no space to store them.
-    NotStored,
-    /// The backup is failing, or is several minutes behind.
-    BackupLate,
-    /// The disk is nearly full.
-    LowSpace,
-    /// The disk of a folder that is shown in place is missing.
-    FolderMissing,
-    /// The certificate expires soon and has not been renewed.
-    CertificateExpiring,
-    /// The process's open file limit is too low.
-    LowOpenFileLimit,
-    /// The last attempt to deliver a notification failed.
-    NotifyFailing,
 }
 
 /// A server's activity during one interval.
@@ -103,9 +75,16 @@ pub struct ActivitySample {
 }
 
 impl HealthSource {
-    /// Creates a source from a function, which may block.
-    pub fn new(report: impl Fn() -> Result<HealthReport> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(report))
+    /// Creates a source from functions that return the report and dismiss a problem. Both may
+    /// block.
+    pub fn new(
+        report: impl Fn() -> Result<HealthReport> + Send + Sync + 'static,
+        dismiss: impl Fn(ProblemCode) -> Result<()> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            report: Arc::new(report),
+            dismiss: Arc::new(dismiss),
+        }
     }
 }
 

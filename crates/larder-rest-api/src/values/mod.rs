@@ -4,4 +4,5 @@ pub(crate) mod author;
 pub(crate) mod entry;
 pub(crate) mod health;
 pub(crate) mod pins;
+pub(crate) mod problems;
 pub(crate) mod user_limits;

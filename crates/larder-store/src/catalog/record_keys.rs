@@ -43,9 +43,6 @@ pub mod settings {
     /// Digests of the settings the server was last started with, keyed by setting name, in JSON.
     pub const STARTUP_SETTINGS: &[u8] = b"started-with";
 
-    /// The result of the server's last scrub, in JSON.
-    pub const LAST_SCRUB: &[u8] = b"last-scrub";
-
     /// Returns the key under which the last id range granted to `device` is stored. The value is in
     /// decimal.
     pub fn device_range(device: &str) -> Vec<u8> {

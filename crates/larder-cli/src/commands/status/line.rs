@@ -6,10 +6,16 @@ use larder_daemon::control::status::StatusResponse;
 use larder_policy::{NetworkMode, TransferState};
 
 /// Summarizes the combined activity of the drives, such as `↓ 2.1 MiB/s 37 % · ↑ 3 waiting`, or `✓`
-/// when idle. `dead_mounts` is the number of mounts whose process has died, and `vanished` the
-/// number of unmounted projects that the server no longer has.
+/// when idle and without problems. `dead_mounts` is the number of mounts whose process has died,
+/// and `vanished` the number of unmounted projects that the server no longer has.
 pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize, vanished: usize) -> String {
     let mut parts = Vec::new();
+    let lists = statuses.iter().flat_map(|status| &status.problems);
+    let problems = lists.flatten().count();
+    if problems > 0 {
+        parts.push(count(problems as u64, "problem"));
+    }
+
     let queues = statuses.iter().flat_map(|status| &status.unsent);
     let gone = vanished + queues.filter(|queue| queue.project_gone).count();
     if gone > 0 {

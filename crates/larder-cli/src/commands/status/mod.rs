@@ -7,13 +7,13 @@ mod line;
 pub mod servers;
 mod text;
 
+use crate::commands::serve::command_prefix;
 use crate::context::CliContext;
 use crate::systemd::{SERVICE, Unit};
 use crate::target::absolute;
 use crate::{escape, output, progress, screen, target, vanished};
 use clap::Args;
 use larder_core::{Error, Result};
-use larder_daemon::backup::status::BackupResponse;
 use larder_daemon::config::StoreSettings;
 use larder_daemon::config::paths::{self, SERVICE_DATA};
 use larder_daemon::control::client;
@@ -21,6 +21,7 @@ use larder_daemon::control::fetches::FetchCauseResponse;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::{PathStatus, StatusResponse};
 use larder_daemon::drive::mount_table::{self, MountEntry};
+use larder_rest_api::ServerProblem;
 use serde_json::{Value, json};
 use servers::ServerState;
 use std::path::{Path, PathBuf};
@@ -48,8 +49,8 @@ pub struct StatusArgs {
 }
 
 impl StatusArgs {
-    /// Prints the status, once or every second. Exits with status 1 for a dead mount, a damaged
-    /// backup or unsent work in a vanished project, except with `--line`, because status bars hide
+    /// Prints the status, once or every second. Exits with status 1 for a dead mount, damaged
+    /// data or unsent work in a vanished project, except with `--line`, because status bars hide
     /// failing commands.
     ///
     /// # Errors
@@ -139,7 +140,7 @@ impl StatusArgs {
 /// The formatted status of a drive or path.
 struct FormattedStatus {
     text: String,
-    /// False if the drive has a damaged backup, or a mount whose process died.
+    /// False if the drive or its backup is damaged, or if it has a mount whose process died.
     is_healthy: bool,
 }
 
@@ -181,10 +182,14 @@ impl FormattedStatus {
             .concat()
         };
 
-        let backup: Option<BackupResponse> = client::decode(&response["backup"])?;
+        let problems: Option<Vec<ServerProblem>> = client::decode(&response["problems"])?;
+        let is_damaged = problems
+            .iter()
+            .flatten()
+            .any(|problem| problem.code.is_damage());
         Ok(Self {
             text,
-            is_healthy: dead.is_empty() && !backup.is_some_and(|backup| backup.is_damaged()),
+            is_healthy: dead.is_empty() && !is_damaged,
         })
     }
 }
@@ -289,7 +294,13 @@ fn formatter(
             escape::lines(&text::path(&status, detail(max))).into_owned()
         }));
     }
-    let status: StatusResponse = client::decode(response)?;
+    let mut status: StatusResponse = client::decode(response)?;
+    if let Some(problems) = &mut status.problems {
+        let prefix = command_prefix(&context.store_in(Some(status.data.clone()))?);
+        for problem in problems {
+            problem.set_command_prefix(&prefix);
+        }
+    }
     Ok(Box::new(move |max| {
         escape::lines(&text::drive(&status, detail(max))).into_owned()
     }))

@@ -14,6 +14,7 @@ use larder_daemon::control::status::{
 use larder_daemon::time::to_local;
 use larder_drive::fetch::PauseFlags;
 use larder_policy::{NetworkMode, TransferState};
+use larder_rest_api::ServerProblem;
 use larder_rest_proto::{LargeHistory, SpaceUsage};
 use larder_sync::PublishStatus;
 
@@ -122,7 +123,26 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
         }
         add_changes(&mut fields, unsent, detail.verbose);
     }
+    if let Some(problems) = &status.problems {
+        add_problems(&mut fields, problems);
+    }
     with_transfers(fields, status.transfers.as_ref(), detail)
+}
+
+/// Adds a server's problems, each with its next step.
+fn add_problems(fields: &mut Fields, problems: &[ServerProblem]) {
+    if problems.is_empty() {
+        fields.add("Health", "all is well");
+    }
+    for problem in problems {
+        let since = to_local(&problem.since);
+        let code = problem.code.name();
+        fields.add(
+            "Problem",
+            format!("{} ({code}, since {since})", problem.sentence()),
+        );
+        fields.add("", &problem.next_step);
+    }
 }
 
 /// Adds fields for where the disk space went, and for the files with the largest history.
@@ -631,6 +651,7 @@ mod tests {
                 is_complete: true,
                 ..Default::default()
             }),
+            problems: Some(Vec::new()),
             ..StatusResponse::default()
         };
         expect_test::expect![[r#"
@@ -649,6 +670,7 @@ mod tests {
                        64.0 MiB  index, thumbnails and reserve
             History   800.0 MiB  home/vm.img, 9 old versions
             Backup   up to date
+            Health   all is well
         "#]]
         .assert_eq(&drive(&status, SHORT));
     }

@@ -49,6 +49,7 @@ const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/docs", OPEN),
     ("GET /api/server", OPEN),
     ("GET /api/server/status", ADMIN),
+    ("POST /api/server/problems/{code}/dismiss", ADMIN),
     ("GET /api/me", READ),
     ("PATCH /api/me", OWN_ACCOUNT),
     ("POST /api/auth/login", NEEDS_PASSWORD),
@@ -354,7 +355,7 @@ fn every_endpoint_matches_the_access_table() {
                 .replace("{project}", &project)
                 .replace("{caller}", user);
             let line = line.replace("{token}", &invite);
-            let parts = ["{name}", "{id}", "{user}", "{path}"];
+            let parts = ["{name}", "{id}", "{user}", "{path}", "{code}"];
             let line = parts
                 .iter()
                 .fold(line, |line, part| line.replace(part, "stranger"));

@@ -64,6 +64,7 @@ const NON_CREATING_ENDPOINTS: &[&str] = &[
     "/api/devices/{id}/commands",
     "/api/devices/current/runs",
     "/api/schedules/{id}/reports",
+    "/api/server/problems/{code}/dismiss",
 ];
 
 /// Returns one request for each endpoint that creates something, as a user, a path and a body.

@@ -1,0 +1,404 @@
+//! Decides which problems a server has, and what the operator should do about each.
+//!
+//! This is the only place that decides. `larder status`, `larder doctor`, the Health page, the
+//! metrics and the notifications all show the resulting list. The web app has translations of the
+//! texts, by code.
+
+use crate::backup::status::{BackupResponse, Role, is_disk_full};
+use crate::config::paths::SERVICE_DATA;
+use crate::drive::health_record::{DiskErrors, HealthState};
+use crate::drive::mount_table::describe_disk;
+use crate::drive::open_drive::OpenDrive;
+use crate::notify::Notifier;
+use crate::time::rfc3339;
+use larder_core::{ByteSize, Error, Result};
+use larder_rest_api::{ProblemCode, ServerProblem};
+use larder_server::tls::Tls;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// With an open file limit below this, a busy server may run out of file descriptors.
+pub const MIN_OPEN_FILES: u64 = 4096;
+/// With less free space than this, the store will soon reject writes.
+pub const MIN_FREE_BYTES: u64 = 1 << 30;
+/// A certificate with fewer seconds than this left has missed its renewal.
+const MIN_CERTIFICATE_VALIDITY_S: i64 = 14 * 86_400;
+
+/// Returns the problems of a drive, most urgent first. A running server adds those of its
+/// certificate and its notifier. A mirror has no such list, so the result is empty for one.
+///
+/// Commands in the next steps start with plain `larder`. This function blocks, but never accesses
+/// the network unless damaged files have to be looked up in offloaded data.
+pub fn problems(opened: &OpenDrive) -> Vec<ServerProblem> {
+    server_problems(opened, None, None)
+}
+
+/// Like [`problems`], but also checks a running server's certificate and notifier.
+pub(super) fn server_problems(
+    opened: &OpenDrive,
+    tls: Option<&Tls>,
+    notifier: Option<&Notifier>,
+) -> Vec<ServerProblem> {
+    let Ok(record) = opened.health_record() else {
+        return Vec::new();
+    };
+    let backup = BackupResponse::read(opened);
+    if backup.is_some() {
+        // If this backup is ever stopped, the operator has to decide again.
+        record.update(|state| state.is_no_backup_dismissed = false);
+    }
+
+    let checks = Checks {
+        opened,
+        state: record.refresh(),
+        backup,
+        tls,
+        notifier,
+    };
+    let mut findings = BTreeMap::new();
+    for code in ProblemCode::ALL {
+        match checks.run(code) {
+            Ok(None) => {}
+            Ok(Some(finding)) => {
+                findings.insert(code, finding);
+            }
+            Err(error) => {
+                findings.insert(ProblemCode::CheckFailed, check_failed(&error));
+            }
+        }
+    }
+
+    let codes: Vec<ProblemCode> = findings.keys().copied().collect();
+    let since = record.track(&codes);
+    let problem = |(code, finding): (ProblemCode, Finding)| ServerProblem {
+        code,
+        since: rfc3339(since.get(&code).copied().unwrap_or_default()),
+        summary: finding.summary.to_owned(),
+        detail: finding.detail,
+        next_step: finding.next_step.to_owned(),
+        can_dismiss: code.can_dismiss(),
+    };
+    findings.into_iter().map(problem).collect()
+}
+
+/// Takes a problem off the list. Disk errors return with the next error, and the lack of a backup
+/// returns if a backup is started and then stopped.
+///
+/// # Errors
+/// `Invalid` for a problem that cannot be dismissed, `Unsupported` for a mirror, and disk errors.
+pub fn dismiss(opened: &OpenDrive, code: ProblemCode) -> Result<()> {
+    if !code.can_dismiss() {
+        let error = Error::invalid(format!("{} cannot be dismissed", code.name()));
+        return Err(error.with_hint("follow the next step that `larder status` shows"));
+    }
+
+    opened.health_record()?.try_update(|state| {
+        state.since.remove(&code);
+        if code == ProblemCode::DiskErrors {
+            state.disk_errors = None;
+        } else {
+            state.is_no_backup_dismissed = true;
+        }
+    })
+}
+
+/// Returns this process's limit on open files.
+pub fn open_file_limit() -> u64 {
+    rustix::process::getrlimit(rustix::process::Resource::Nofile)
+        .current
+        .unwrap_or(u64::MAX)
+}
+
+/// The texts of a [`ServerProblem`].
+struct Finding {
+    /// This becomes the title of a notification, so it is ASCII.
+    summary: &'static str,
+    detail: Option<String>,
+    next_step: &'static str,
+}
+
+/// Everything that the checks look at.
+struct Checks<'a> {
+    opened: &'a OpenDrive,
+    state: HealthState,
+    backup: Option<BackupResponse>,
+    tls: Option<&'a Tls>,
+    notifier: Option<&'a Notifier>,
+}
+
+impl Checks<'_> {
+    /// Checks for one problem.
+    fn run(&self, code: ProblemCode) -> Result<Option<Finding>> {
+        let backup = self.backup.as_ref();
+        Ok(match code {
+            ProblemCode::Replaced => backup.and_then(replaced),
+            ProblemCode::RestorePointView => backup.and_then(restore_point_view),
+            ProblemCode::MissingSegments => self.missing_segments(),
+            ProblemCode::IndexGaps => self.index_gaps(),
+            ProblemCode::DamagedFiles => self.damaged_files()?,
+            ProblemCode::BackupDamaged => backup.and_then(backup_damaged),
+            ProblemCode::DiskErrors => self.state.disk_errors.as_ref().map(disk_errors),
+            ProblemCode::IncompleteScrub => self.incomplete_scrub(),
+            ProblemCode::NotStored => self.not_stored(),
+            ProblemCode::BackupLowSpace => backup.and_then(backup_low_space),
+            ProblemCode::BackupLate => backup.and_then(backup_late),
+            ProblemCode::LowSpace => self.low_space()?,
+            ProblemCode::FolderMissing => self.folder_missing(),
+            ProblemCode::CertificateExpiring => self.certificate_expiring(),
+            ProblemCode::LowOpenFileLimit => low_open_file_limit(),
+            ProblemCode::NotifyFailing => self.notifier.and_then(notify_failing),
+            ProblemCode::NoBackup => self.no_backup(),
+            ProblemCode::CheckFailed | ProblemCode::Unknown => None,
+        })
+    }
+
+    fn missing_segments(&self) -> Option<Finding> {
+        Some(Finding {
+            summary: "a part of the log is missing",
+            detail: Some(self.opened.store.missing_segments()?),
+            next_step: "Run `larder admin scrub`, which repairs what it can, lists the damaged \
+                        files, and tells you how to continue.",
+        })
+    }
+
+    fn index_gaps(&self) -> Option<Finding> {
+        if self.opened.store.check_complete().is_ok() {
+            return None;
+        }
+        Some(Finding {
+            summary: "the index was built from a damaged log, so files may be missing",
+            detail: None,
+            next_step: "Run `larder admin scrub`, which repairs the log from the backup, or tells \
+                        you how to continue without the lost changes.",
+        })
+    }
+
+    fn damaged_files(&self) -> Result<Option<Finding>> {
+        let detail = match self.opened.damaged_files()? {
+            Some(files) if files.is_empty() => return Ok(None),
+            Some(files) => Some(count(files.len() as u64, "file")),
+            None => None,
+        };
+        Ok(Some(Finding {
+            summary: "files are damaged",
+            detail,
+            next_step: "Run `larder admin scrub`, which repairs what it can and lists the rest. \
+                        Upload those files again, or delete them and run \
+                        `larder deleted --purge`. If only an earlier version is damaged, run \
+                        `larder versions --purge PATH`.",
+        }))
+    }
+
+    fn incomplete_scrub(&self) -> Option<Finding> {
+        if self.state.last_scrub.as_ref()?.is_complete {
+            return None;
+        }
+        Some(Finding {
+            summary: "the last scrub could not check or repair everything",
+            detail: None,
+            next_step: "Run `larder admin scrub`, which tries again and tells you how to continue.",
+        })
+    }
+
+    fn not_stored(&self) -> Option<Finding> {
+        let files = self.opened.drive.unsaved().list().len();
+        if files == 0 {
+            return None;
+        }
+        Some(Finding {
+            summary: "files in a mount could not be stored",
+            detail: Some(count(files as u64, "file")),
+            next_step: "Run `larder status` to list them. They are stored automatically once you \
+                        free up space or raise the quota.",
+        })
+    }
+
+    fn low_space(&self) -> Result<Option<Finding>> {
+        let data = self.opened.data();
+        let available_bytes = self.opened.drive.quota().free_bytes()?;
+        // With a backup, `available_bytes` can exceed the local disk, so check the disk as well.
+        let is_full = self.backup.is_some() && is_disk_full(data);
+        if available_bytes >= MIN_FREE_BYTES && !is_full {
+            return Ok(None);
+        }
+
+        let backup = self.opened.backup();
+        let offloads = backup.is_some_and(|(_, backup)| backup.record.offloads());
+        let next_step = if offloads && is_full {
+            "Run `larder backup run` and then `larder backup offload`, or remove other files from \
+             that disk."
+        } else if offloads {
+            "Raise the setting drive-size, or delete files and run `larder deleted --purge`, which \
+             permanently removes all deleted files."
+        } else {
+            "Remove other files from that disk, or delete files in the drive and run \
+             `larder deleted --purge`, which permanently removes all deleted files."
+        };
+        Ok(Some(Finding {
+            summary: "the drive is nearly full",
+            detail: Some(describe_disk(data)),
+            next_step,
+        }))
+    }
+
+    fn folder_missing(&self) -> Option<Finding> {
+        let missing = self.opened.shown_folders.missing();
+        if missing.is_empty() {
+            return None;
+        }
+
+        let paths: Vec<_> = missing.iter().map(|dir| dir.to_string_lossy()).collect();
+        Some(Finding {
+            summary: "a shown folder is missing",
+            detail: Some(paths.join(", ")),
+            next_step: "Connect and mount its disk, or remove the folder from the setting show and \
+                        restart the server.",
+        })
+    }
+
+    fn certificate_expiring(&self) -> Option<Finding> {
+        let validity = self.tls?.validity()?;
+        let now = self.opened.drive.now();
+        // Wait until renewal is due, because some CAs issue certificates that are valid for just a
+        // few days.
+        let is_due = validity.time_until_due(now).is_none();
+        if !is_due || validity.end.secs() - now.secs() >= MIN_CERTIFICATE_VALIDITY_S {
+            return None;
+        }
+
+        Some(Finding {
+            summary: "the certificate expires soon",
+            detail: Some(rfc3339(validity.end)),
+            next_step: "Renew the certificate and restart the server. If Larder obtains the \
+                        certificate itself, its log says why the renewal fails.",
+        })
+    }
+
+    fn no_backup(&self) -> Option<Finding> {
+        if self.backup.is_some() || self.state.is_no_backup_dismissed {
+            return None;
+        }
+
+        let next_step = if self.opened.data() == Path::new(SERVICE_DATA) {
+            "Run `larder up --service --backup DIRECTORY` with a directory on another disk. If you \
+             protect the drive in another way, run `larder admin dismiss no_backup`."
+        } else {
+            "Restart the server with `larder up --backup DIRECTORY` and a directory on another \
+             disk. If you protect the drive in another way, run `larder admin dismiss no_backup`."
+        };
+        Some(Finding {
+            summary: "this drive has no backup",
+            detail: None,
+            next_step,
+        })
+    }
+}
+
+fn replaced(backup: &BackupResponse) -> Option<Finding> {
+    if backup.role != Role::Replaced {
+        return None;
+    }
+    Some(Finding {
+        summary: "another server has taken over this drive, so changes here are not backed up",
+        detail: backup.replaced_by.clone(),
+        next_step: "If the other server was only a test, run `larder backup reclaim`. Otherwise, \
+                    copy out the files that exist only here, and run `larder stop`.",
+    })
+}
+
+fn restore_point_view(backup: &BackupResponse) -> Option<Finding> {
+    if backup.role != Role::View {
+        return None;
+    }
+    Some(Finding {
+        summary: "this server shows a restore point, so changes here are not backed up",
+        detail: backup.view_of.clone(),
+        next_step: "Copy out the files that you need, and run `larder stop`.",
+    })
+}
+
+fn backup_damaged(backup: &BackupResponse) -> Option<Finding> {
+    if !backup.is_damaged() {
+        return None;
+    }
+    Some(Finding {
+        summary: "the backup is damaged",
+        detail: Some(backup.url.clone()),
+        next_step: "Run `larder backup verify --quick`, which repairs what it can and lists the \
+                    files to upload again.",
+    })
+}
+
+fn backup_low_space(backup: &BackupResponse) -> Option<Finding> {
+    if !backup.is_low_on_space() {
+        return None;
+    }
+
+    let detail = match backup.free_bytes {
+        Some(bytes) => format!("{} ({} free)", backup.url, ByteSize(bytes)),
+        None => backup.url.clone(),
+    };
+    Some(Finding {
+        summary: "the backup's disk is nearly full",
+        detail: Some(detail),
+        next_step: "Free up space on that disk, or run `larder backup restart`, which starts the \
+                    backup afresh without its garbage and its restore points. To move to a larger \
+                    disk, run `larder backup restart DIRECTORY`.",
+    })
+}
+
+fn backup_late(backup: &BackupResponse) -> Option<Finding> {
+    if backup.role == Role::Replaced || !backup.is_behind() {
+        return None;
+    }
+    Some(Finding {
+        summary: "the backup is failing or late",
+        detail: backup.error.clone(),
+        next_step: "Run `larder backup run`, which catches up or tells you what is in the way.",
+    })
+}
+
+fn disk_errors(errors: &DiskErrors) -> Finding {
+    let DiskErrors { count: total, disk } = errors;
+    Finding {
+        summary: "the data disk has returned errors or damaged data, and may be failing",
+        detail: Some(format!("{} on {disk}", count(*total, "error"))),
+        next_step: "Run `larder admin scrub` to find and repair any other damage. Check the disk \
+                    and its cable, and replace the disk if the errors return. Then run \
+                    `larder admin dismiss disk_errors`.",
+    }
+}
+
+fn low_open_file_limit() -> Option<Finding> {
+    let limit = open_file_limit();
+    if limit >= MIN_OPEN_FILES {
+        return None;
+    }
+    Some(Finding {
+        summary: "the open file limit is too low",
+        detail: Some(limit.to_string()),
+        next_step: "Raise it with `ulimit -n 65536` or LimitNOFILE=65536, and restart the server.",
+    })
+}
+
+fn notify_failing(notifier: &Notifier) -> Option<Finding> {
+    Some(Finding {
+        summary: "notifications are not being delivered",
+        detail: Some(notifier.last_error()?),
+        next_step: "Fix the cause, then run `larder admin notify` to send a test message.",
+    })
+}
+
+fn check_failed(error: &Error) -> Finding {
+    Finding {
+        summary: "the server cannot check its health",
+        detail: Some(error.to_string()),
+        next_step: "Check that the data disk is connected, and run `larder admin rebuild` to \
+                    replace a damaged index.",
+    }
+}
+
+fn count(amount: u64, noun: &str) -> String {
+    let ending = if amount == 1 { "" } else { "s" };
+    format!("{amount} {noun}{ending}")
+}
