@@ -1,13 +1,14 @@
 //! Tests that every view shows the server's one list of problems, and that next steps work.
 
 use crate::server::maintenance::flip_bit;
-use crate::support::disk::text;
+use crate::support::disk::{SmallDisk, text};
 use crate::support::http::Client;
 use crate::support::server::TestEnv;
-use crate::support::eventually;
+use crate::support::{eventually, is_root, skip};
 use larder_testkit::Random;
 use serde_json::Value;
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 
 const TIMEOUT_SECS: u64 = 120;
@@ -123,4 +124,50 @@ fn repair_without_a_server_is_announced_by_the_next_server() {
     }
     assert_eq!(in_status(&env, "disk_errors"), None);
     server.stop();
+}
+
+#[test]
+fn hint_of_a_purge_works_on_a_disk_that_another_program_keeps_full() {
+    if !is_root() {
+        return skip("only root can mount a small disk");
+    }
+    let env = TestEnv::new();
+    let _disk = SmallDisk::mount(env.data_dir());
+    let server = env.start();
+    let mut client = server.client();
+    let content = Random::seeded().bytes(30 << 20);
+    client.ok("PUT", "/dav/home/film", &[], &content);
+    client.ok("DELETE", "/dav/home/film", &[], b"");
+
+    // The other program also takes the space that the reserve releases.
+    fs::remove_file(env.data_dir().join("reserve")).expect("the reserve is released");
+    let mut ballast = fs::File::create(env.data_dir().join("ballast")).expect("it is created");
+    while ballast.write(&[1; 4096]).is_ok_and(|written| written > 0) {}
+
+    let stuck = env.run(&["deleted", "--purge"], TIMEOUT_SECS);
+    let (_, hint) = stuck.stderr.split_once("hint: ").expect("there is a hint");
+    assert!(
+        stuck.code() == 1 && hint.contains("larder-small-disk") && !hint.contains("--purge"),
+        "{stuck}"
+    );
+
+    // Problems are saved even now.
+    env.run(&["admin", "dismiss", "no_backup"], TIMEOUT_SECS)
+        .ok();
+    assert!(in_status(&env, "low_space").is_some());
+
+    assert!(hint.contains("remove 100.0 MiB of other files"), "{hint}");
+    let ballast_bytes = ballast.metadata().expect("the size is known").len();
+    ballast
+        .set_len(ballast_bytes - (100 << 20))
+        .expect("the space is freed");
+    let retry: &[&str] = if hint.contains("admin gc") {
+        &["admin", "gc"]
+    } else {
+        &["deleted", "--purge"]
+    };
+    env.run(retry, TIMEOUT_SECS).ok();
+    assert_eq!(env.json(&["admin", "stats"], TIMEOUT_SECS)["chunks"], 0);
+    server.stop();
+    env.assert_no_panic();
 }
