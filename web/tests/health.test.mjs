@@ -21,7 +21,7 @@ async function damage(server, content) {
   throw new Error("no segment has the content");
 }
 
-test("a scrub finds damaged files, and the warning clears once they are uploaded again", async ({
+test("a scrub finds damaged files, and the problem ends once they are uploaded again", async ({
   server,
   ben,
   openAs,
@@ -35,8 +35,9 @@ test("a scrub finds damaged files, and the warning clears once they are uploaded
   await add();
   const page = await openAs(server.admin, "/server", { hasWorker: false });
   await page.getByRole("link", { name: "Health" }).click();
-  await expect(page.getByRole("heading", { name: "All is well" })).toBeVisible();
-  await expect(page.getByText("This drive has no backup")).toBeVisible();
+  await expect(page.getByRole("heading", { name: "1 issue needs attention" })).toBeVisible();
+  await page.getByRole("button", { name: "Dismiss: This drive has no backup" }).click();
+  await expect(page.getByRole("heading", { name: "All is well" })).toBeFocused();
   await expect(page.getByText("Not checked yet")).toBeVisible();
   await expect(page.getByRole("figure", { name: "Received" })).toHaveText(/\b1\d\d KB/, {
     useInnerText: true,
@@ -48,7 +49,8 @@ test("a scrub finds damaged files, and the warning clears once they are uploaded
   await page.getByRole("button", { name: "Check now and monthly" }).click();
   await expect(page.getByRole("button", { name: "Checking" })).toBeVisible();
   release();
-  await expect(page.getByRole("heading", { name: "1 issue needs attention" })).toBeVisible();
+  await expect(page.getByRole("heading", { name: "2 issues need attention" })).toBeVisible();
+  await expect(page.getByText(`larder --data ${server.data} deleted --purge`)).toBeVisible();
   await expect(page.getByText("2 files damaged")).toBeVisible();
   await expect(page.getByText("home/Plan.pdf")).toBeVisible();
   await expect(page.locator("button:focus"), "the button keeps the focus").toHaveText(/^Check/, {
@@ -58,10 +60,15 @@ test("a scrub finds damaged files, and the warning clears once they are uploaded
   // Admins see no names in the projects of others.
   await expect
     .poll(() => server.json("/api/server/status"))
-    .toMatchObject({ warnings: ["damaged_files"], last_scrub: { damaged: ["home/Plan.pdf"] } });
+    .toMatchObject({
+      problems: [{ code: "damaged_files" }, { code: "disk_errors" }],
+      damaged: ["home/Plan.pdf"],
+    });
 
   await add();
   await page.getByRole("button", { name: "Check now", exact: true }).click();
+  await expect(page.getByText("no files damaged")).toBeVisible();
+  await page.getByRole("button", { name: "Dismiss: The data disk may be failing" }).click();
   await expect(page.getByRole("heading", { name: "All is well" })).toBeVisible();
   await expect(page.getByText("Next check")).toBeVisible();
   await expect.poll(async () => (await server.json("/api/schedules?server=true")).items.length).toBe(1);

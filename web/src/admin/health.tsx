@@ -1,6 +1,6 @@
 // Shows the server's health, and how to fix any problems.
 
-import { For, Show, createEffect, createResource, createSignal, onCleanup } from "solid-js";
+import { For, Index, type JSX, Show, createEffect, createResource, createSignal, onCleanup } from "solid-js";
 import { api } from "../api/client";
 import type { Schemas } from "../api/types";
 import { formatDate, formatDateTime, formatNumber, formatSize } from "../format";
@@ -12,6 +12,7 @@ import { Chart } from "./chart";
 import { HistoriesCard, SpaceCard } from "./space";
 
 type Status = Schemas["ServerStatus"];
+type Problem = Schemas["ServerProblem"];
 
 /** The polling intervals: normally, and while a scrub is running. */
 const POLL_MS = 30_000;
@@ -59,11 +60,17 @@ export function Health() {
       await refetch();
     });
 
+  const dismiss = ({ code }: Problem) =>
+    attempt(async () => {
+      await api.post("/api/server/problems/{code}/dismiss", { params: { code } });
+      await refetch();
+    });
+
   return (
     <Show when={health.latest?.status}>
       {(status) => (
         <>
-          <HealthSummary status={status()} />
+          <HealthSummary status={status()} onDismiss={dismiss} />
           <div class="cols">
             <SpaceCard status={status()} />
             <div class="stack">
@@ -107,30 +114,36 @@ export function Health() {
 function lastCheck({ last_scrub: last }: Status): string {
   if (!last) return texts().never;
   const checked = texts().checked(formatDateTime(last.ended_at), formatSize(last.checked));
-  return `${checked} · ${texts().damaged(last.damaged_files)}`;
+  const isInconclusive = !last.complete && last.damaged_files === 0;
+  return `${checked} · ${isInconclusive ? texts().incomplete : texts().damaged(last.damaged_files)}`;
 }
 
-function HealthSummary(props: { status: Status }) {
-  const count = () => props.status.warnings.length;
+function HealthSummary(props: { status: Status; onDismiss: (problem: Problem) => void }) {
+  const count = () => props.status.problems.length;
+  let heading!: HTMLHeadingElement;
+
+  function dismiss(problem: Problem) {
+    // The button is about to disappear, or to belong to the next problem.
+    heading.focus();
+    props.onDismiss(problem);
+  }
+
   return (
-    <section class="card health-summary" classList={{ "has-warnings": count() > 0 }}>
+    <section class="card health-summary" classList={{ "has-problems": count() > 0 }}>
       <header aria-live="polite">
         <Icon name={count() > 0 ? "warning" : "check"} />
-        <h2 class="grow">{count() > 0 ? texts().unhealthy(count()) : texts().healthy}</h2>
+        <h2 class="grow" tabindex="-1" ref={heading}>
+          {count() > 0 ? texts().unhealthy(count()) : texts().healthy}
+        </h2>
         <small class="desktop-only">{texts().since(formatDateTime(props.status.started_at))}</small>
       </header>
       <ul>
-        <For each={props.status.warnings}>
-          {(warning) => (
-            <AdviceRow
-              text={featureTexts().admin.warnings[warning]}
-              paths={warning === "damaged_files" ? props.status.last_scrub?.damaged : []}
-            />
+        {/* Every poll returns new objects, so `For` would replace the rows and lose the focus. */}
+        <Index each={props.status.problems}>
+          {(problem) => (
+            <ProblemRow problem={problem()} status={props.status} onDismiss={() => dismiss(problem())} />
           )}
-        </For>
-        <Show when={!props.status.has_backup}>
-          <AdviceRow text={featureTexts().admin.noBackup} />
-        </Show>
+        </Index>
         <For each={props.status.missing_decoders}>
           {(name) => <AdviceRow text={featureTexts().admin.missingDecoder(name)} />}
         </For>
@@ -139,8 +152,39 @@ function HealthSummary(props: { status: Status }) {
   );
 }
 
-/** Shows a problem and what to do about it. Commands in the advice are wrapped in backticks. */
-function AdviceRow(props: { text: readonly string[]; paths?: string[] }) {
+function ProblemRow(props: { problem: Problem; status: Status; onDismiss: () => void }) {
+  const text = () => {
+    const [title, advice] = featureTexts().admin.problems[props.problem.code];
+    return [title, advice.split("`larder ").join(`\`${props.status.command_prefix} `)];
+  };
+  return (
+    <AdviceRow text={text()}>
+      <Show when={props.problem.detail}>
+        <p class="muted" lang="en">
+          {props.problem.detail}
+        </p>
+      </Show>
+      <Show when={props.problem.code === "damaged_files"}>
+        <For each={props.status.damaged}>{(path) => <p class="muted">{path}</p>}</For>
+      </Show>
+      <div class="problem-footer">
+        <small class="muted">{texts().problemSince(formatDateTime(props.problem.since))}</small>
+        <Show when={props.problem.can_dismiss}>
+          <button
+            class="btn"
+            aria-label={`${texts().dismiss}: ${text()[0]}`}
+            onClick={() => props.onDismiss()}
+          >
+            {texts().dismiss}
+          </button>
+        </Show>
+      </div>
+    </AdviceRow>
+  );
+}
+
+/** Shows a title and some advice. Commands in the advice are wrapped in backticks. */
+function AdviceRow(props: { text: readonly string[]; children?: JSX.Element }) {
   return (
     <li>
       <div class="grow">
@@ -150,7 +194,7 @@ function AdviceRow(props: { text: readonly string[]; paths?: string[] }) {
             {(part, index) => <>{index() % 2 ? <code>{part}</code> : part}</>}
           </For>
         </p>
-        <For each={props.paths}>{(path) => <p class="muted">{path}</p>}</For>
+        {props.children}
       </div>
     </li>
   );

@@ -2240,6 +2240,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/server/problems/{code}/dismiss": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Takes the problem `disk_errors` or `no_backup` off the server's list.
+         * @description Admins.
+         */
+        post: operations["post_api_server_problems_code_dismiss"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/server/status": {
         parameters: {
             query?: never;
@@ -3700,12 +3720,9 @@ export interface components {
              * @description The number of bytes checked.
              */
             checked: number;
-            /**
-             * @description Up to 20 of the damaged files, each as `PROJECT/PATH`. Only includes the caller's own
-             *     projects.
-             */
-            damaged: string[];
-            /** @description The number of damaged files. */
+            /** @description False if the scrub failed, or could not check or repair everything. */
+            complete: boolean;
+            /** @description The number of damaged files that the scrub found. */
             damaged_files: number;
             /** Format: date-time */
             ended_at: string;
@@ -5272,6 +5289,24 @@ export interface components {
             user?: string | null;
             version: string;
         };
+        /** @description Something that needs an admin's attention. */
+        ServerProblem: {
+            /** @description True if the problem stays on the list until an admin dismisses it. */
+            can_dismiss: boolean;
+            /** @enum {string} */
+            code: "replaced" | "restore_point_view" | "missing_segments" | "index_gaps" | "damaged_files" | "backup_damaged" | "disk_errors" | "incomplete_scrub" | "check_failed" | "not_stored" | "backup_low_space" | "backup_late" | "low_space" | "folder_missing" | "certificate_expiring" | "low_open_file_limit" | "notify_failing" | "no_backup";
+            /** @description The disk, folder, amount or error concerned, if any. It never names a user's file. */
+            detail?: string | null;
+            /** @description What to do, in English. Commands are enclosed in backticks. */
+            next_step: string;
+            /**
+             * Format: date-time
+             * @description When the problem was first noticed.
+             */
+            since: string;
+            /** @description What is wrong, in English. The text depends only on the code. */
+            summary: string;
+        };
         /** @description The server's status, for admins. */
         ServerStatus: {
             /**
@@ -5284,6 +5319,13 @@ export interface components {
              * @description The approximate free space on the disk, in bytes.
              */
             available: number;
+            /** @description What commands about this drive start with on the server, such as `sudo larder`. */
+            command_prefix: string;
+            /**
+             * @description Up to 20 of the files that are damaged now, each as `PROJECT/PATH`. Only includes the
+             *     caller's own projects.
+             */
+            damaged: string[];
             /** @description False if the drive has no backup. */
             has_backup: boolean;
             last_scrub?: components["schemas"]["LastScrub"] | null;
@@ -5292,6 +5334,8 @@ export interface components {
              *     (HEIC) and `poppler-utils` (PDF), or the kernel feature `landlock` (all three).
              */
             missing_decoders: string[];
+            /** @description Problems that need an admin's attention, most urgent first. Empty if all is well. */
+            problems: components["schemas"]["ServerProblem"][];
             space?: components["schemas"]["SpaceUsage"] | null;
             /**
              * Format: date-time
@@ -5305,8 +5349,6 @@ export interface components {
              */
             used: number;
             version: string;
-            /** @description Problems that need an admin's attention, most urgent first. Empty if all is well. */
-            warnings: ("replaced" | "restore_point_view" | "missing_segments" | "damaged_files" | "backup_damaged" | "incomplete_scrub" | "not_stored" | "backup_late" | "low_space" | "folder_missing" | "certificate_expiring" | "low_open_file_limit" | "notify_failing")[];
         };
         /** @description A browser session in which the user is logged in. */
         SessionEntry: {
@@ -10807,6 +10849,35 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["ServerDescription"];
                 };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_server_problems_code_dismiss: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                code: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
             /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {

@@ -365,8 +365,11 @@ export const features: FeatureTexts = {
       healthy: "Alles in Ordnung",
       unhealthy: (n) => (n === 1 ? "Eine Sache braucht dich" : `${n} Dinge brauchen dich`),
       since: (time) => `Läuft seit ${time}`,
+      problemSince: (time) => `Seit ${time}`,
+      dismiss: "Ausblenden",
+      incomplete: "nicht alles ließ sich prüfen",
       check: "Auf Schäden prüfen",
-      never: "Noch nicht geprüft. Eine Prüfung liest jedes gespeicherte Byte, die Arbeit geht dabei weiter.",
+      never: "Noch nicht geprüft. Larder liest einmal im Monat alle gespeicherten Daten, im Hintergrund.",
       checked: (time, bytes) => `Letzte Prüfung: ${time} · ${bytes} gelesen`,
       damaged: (n) =>
         n === 1 ? "1 Datei beschädigt" : `${n ? formatNumber(n) : "keine"} Dateien beschädigt`,
@@ -484,11 +487,7 @@ export const features: FeatureTexts = {
           : `Führe auf dem Server \`sudo apt install ${name}\` aus.`,
       ];
     },
-    noBackup: [
-      "Dieses Laufwerk hat keine Sicherung",
-      "Fällt die Festplatte aus, sind die Dateien verloren. Starte den Server mit `--backup` und einem Ordner auf einer anderen Festplatte oder einem S3-Bucket.",
-    ],
-    warnings: {
+    problems: {
       replaced: [
         "Ein anderer Server führt dieses Laufwerk weiter",
         "Änderungen hier sind in keiner Kopie. Sichere die Dateien, die du brauchst, und beende diesen Server. War der andere nur ein Test, führe hier `larder backup reclaim` aus.",
@@ -499,36 +498,52 @@ export const features: FeatureTexts = {
       ],
       missing_segments: [
         "Auf der Festplatte fehlt ein Teil des Laufwerks",
-        "`larder admin scrub` auf dem Server nennt ihn. Beende den Server, und hole ihn aus einer Sicherung.",
+        "Führe `larder admin scrub` auf dem Server aus. Der Befehl repariert, was möglich ist, nennt die beschädigten Dateien und sagt dir, wie es weitergeht.",
+      ],
+      index_gaps: [
+        "Wegen eines Schadens auf der Festplatte können Dateien fehlen",
+        "Führe `larder admin scrub` auf dem Server aus. Der Befehl repariert den Schaden aus dem Backup oder sagt dir, wie es ohne die verlorenen Änderungen weitergeht.",
       ],
       damaged_files: [
         "Dateien sind beschädigt",
-        "Ersetze sie, etwa durch eine frühere Version, und prüfe erneut. `larder admin scrub` nennt alle.",
+        "Führe `larder admin scrub` auf dem Server aus. Der Befehl repariert, was möglich ist, und nennt die übrigen Dateien. Lade sie neu hoch, oder lösche sie und führe `larder deleted --purge` aus. Ist nur eine frühere Version beschädigt, hilft `larder versions --purge PFAD`.",
       ],
       backup_damaged: [
         "Im Backup fehlen Daten",
         "Führe `larder backup verify --quick` auf dem Server aus. Der Befehl repariert, was möglich ist, und nennt die Dateien, die du neu hochladen musst.",
       ],
+      disk_errors: [
+        "Die Festplatte mit den Daten fällt vielleicht bald aus",
+        "Sie hat Fehler oder beschädigte Daten geliefert. Führe `larder admin scrub` auf dem Server aus, um weitere Schäden zu finden und zu reparieren. Prüfe Festplatte und Kabel, und blende diese Meldung dann aus. Kommt sie wieder, tausche die Festplatte.",
+      ],
       incomplete_scrub: [
         "Die letzte Prüfung konnte nicht alles lesen oder reparieren",
-        "Mache jetzt eine Sicherung, und teste die Festplatte. Das Protokoll des Servers sagt mehr.",
+        "Führe `larder admin scrub` auf dem Server aus. Der Befehl versucht es erneut und sagt dir, wie es weitergeht.",
+      ],
+      check_failed: [
+        "Der Server kann seinen Zustand nicht prüfen",
+        "Prüfe, ob die Festplatte angeschlossen ist, und führe `larder admin rebuild` auf dem Server aus, um einen beschädigten Index zu ersetzen.",
       ],
       not_stored: [
         "Dateien in einem Ordner auf dem Server sind nicht gespeichert",
-        "Schaffe Platz, dann werden sie von selbst gespeichert. `larder doctor` nennt sie.",
+        "Schaffe Platz oder erhöhe das Speicherlimit, dann werden sie von selbst gespeichert. `larder status` nennt sie.",
+      ],
+      backup_low_space: [
+        "Die Festplatte des Backups ist fast voll",
+        "Schaffe dort Platz, oder beginne das Backup mit `larder backup restart` auf dem Server neu. Seine früheren Stände gehen dabei verloren. Mit `larder backup restart VERZEICHNIS` zieht es auf eine größere Festplatte um.",
       ],
       backup_late: [
-        "Neue Änderungen sind noch nicht in der Kopie",
-        "Bis dahin liegen sie nur auf dieser Festplatte. `larder backup status` auf dem Server nennt den Grund.",
+        "Neue Änderungen sind noch nicht im Backup",
+        "Bis dahin liegen sie nur auf dieser Festplatte. Führe `larder backup run` auf dem Server aus. Der Befehl holt sie nach oder nennt den Grund.",
       ],
       low_space: [
-        "Die Festplatte ist fast voll",
-        "Lösche endgültig, was unter Gelöschte Dateien liegt, oder gib dem Server eine größere Festplatte.",
+        "Das Laufwerk ist fast voll",
+        "Lösche Dateien und führe `larder deleted --purge` auf dem Server aus. Das entfernt alle gelöschten Dateien endgültig. `larder status` nennt weitere Wege, Platz zu schaffen.",
       ],
-      folder_missing: ["Ein Ordner fehlt", "Schließe seine Festplatte an. `larder status` nennt ihn."],
+      folder_missing: ["Ein Ordner fehlt", "Schließe seine Festplatte an und hänge sie ein."],
       certificate_expiring: [
         "Das Zertifikat endet bald und wurde nicht erneuert",
-        "Erneuere es, sonst lehnen Browser und Geräte diesen Server ab. `larder status` zeigt den Tag.",
+        "Erneuere es und starte den Server neu, sonst lehnen Browser und Geräte ihn ab.",
       ],
       low_open_file_limit: [
         "Der Server darf zu wenige Dateien öffnen",
@@ -536,7 +551,11 @@ export const features: FeatureTexts = {
       ],
       notify_failing: [
         "Benachrichtigungen werden nicht zugestellt",
-        "`larder doctor` zeigt den Fehler. Behebe ihn, und sende mit `larder admin notify` eine Testnachricht.",
+        "Behebe die Ursache, und sende mit `larder admin notify` eine Testnachricht.",
+      ],
+      no_backup: [
+        "Dieses Laufwerk hat kein Backup",
+        "Fällt seine Festplatte aus, sind die Dateien verloren. Starte den Server mit `--backup` und einem Verzeichnis auf einer anderen Festplatte oder einem S3-Bucket. Sicherst du das Laufwerk anders, blende diese Meldung aus.",
       ],
     },
   },

@@ -368,8 +368,11 @@ export const features = {
       healthy: "All is well",
       unhealthy: (n: number) => (n === 1 ? "1 issue needs attention" : `${n} issues need attention`),
       since: (time: string) => `Running since ${time}`,
+      problemSince: (time: string) => `Since ${time}`,
+      dismiss: "Dismiss",
+      incomplete: "not everything could be checked",
       check: "Check for damage",
-      never: "Not checked yet. A check reads all stored data in the background.",
+      never: "Not checked yet. Larder reads all stored data once a month, in the background.",
       checked: (time: string, bytes: string) => `Last check: ${time} · ${bytes} read`,
       damaged: (n: number) => (n === 1 ? "1 file damaged" : `${n ? formatNumber(n) : "no"} files damaged`),
       next: (day: string) => `Next check: ${day}`,
@@ -487,11 +490,7 @@ export const features = {
           : `Run \`sudo apt install ${name}\` on the server.`,
       ];
     },
-    noBackup: [
-      "This drive has no backup",
-      "If its disk fails, the files are lost. Start the server with `--backup` and a directory on another disk, or an S3 bucket.",
-    ],
-    warnings: {
+    problems: {
       replaced: [
         "Another server has taken over this drive",
         "Changes made here are not backed up. Save the files you need, then stop this server. If the other server was only a test, run `larder backup reclaim` here.",
@@ -502,36 +501,52 @@ export const features = {
       ],
       missing_segments: [
         "Part of the drive is missing from the disk",
-        "Run `larder admin scrub` on the server to see what is missing. Then stop the server and restore that part from a backup.",
+        "Run `larder admin scrub` on the server. It repairs what it can, lists the damaged files, and tells you how to continue.",
+      ],
+      index_gaps: [
+        "Files may be missing because of damage on the disk",
+        "Run `larder admin scrub` on the server. It repairs the damage from the backup, or tells you how to continue without the lost changes.",
       ],
       damaged_files: [
         "Files are damaged",
-        "Upload them again or restore an earlier version, then run another check. `larder admin scrub` lists them all.",
+        "Run `larder admin scrub` on the server. It repairs what it can and lists the rest. Upload those files again, or delete them and run `larder deleted --purge`. If only an earlier version is damaged, run `larder versions --purge PATH`.",
       ],
       backup_damaged: [
         "The backup has lost data",
         "Run `larder backup verify --quick` on the server. It repairs what it can, and lists the files to upload again.",
       ],
+      disk_errors: [
+        "The data disk may be failing",
+        "It has returned errors or damaged data. Run `larder admin scrub` on the server to find and repair any other damage. Check the disk and its cable, then dismiss this. If it comes back, replace the disk.",
+      ],
       incomplete_scrub: [
         "The last check could not read or repair everything",
-        "Back up now and test the disk. See the server log for details.",
+        "Run `larder admin scrub` on the server. It tries again and tells you how to continue.",
+      ],
+      check_failed: [
+        "The server cannot check its health",
+        "Check that the data disk is connected, and run `larder admin rebuild` on the server to replace a damaged index.",
       ],
       not_stored: [
         "Files in a mount on the server have not been stored",
-        "Free up space and they will be stored automatically. `larder doctor` lists them.",
+        "They are stored automatically once you free up space or raise the quota. `larder status` lists them.",
+      ],
+      backup_low_space: [
+        "The backup’s disk is nearly full",
+        "Free up space on that disk, or run `larder backup restart` on the server to start the backup afresh, without its restore points. To move to a larger disk, run `larder backup restart DIRECTORY`.",
       ],
       backup_late: [
         "Recent changes are not backed up yet",
-        "For now, they exist only on this disk. Run `larder backup status` on the server to see why.",
+        "For now, they exist only on this disk. Run `larder backup run` on the server. It catches up or tells you what is in the way.",
       ],
       low_space: [
-        "The disk is nearly full",
-        "Permanently delete items in Deleted files, or give the server a larger disk.",
+        "The drive is nearly full",
+        "Delete files and run `larder deleted --purge` on the server, which permanently removes all deleted files. `larder status` shows other ways to make room.",
       ],
-      folder_missing: ["A shown folder is missing", "Connect its disk. `larder status` shows which folder."],
+      folder_missing: ["A shown folder is missing", "Connect and mount its disk."],
       certificate_expiring: [
         "The certificate expires soon and has not been renewed",
-        "Renew it, or browsers and devices will refuse to connect. `larder status` shows the expiration date.",
+        "Renew it and restart the server, or browsers and devices will refuse to connect.",
       ],
       low_open_file_limit: [
         "The server’s open file limit is too low",
@@ -539,9 +554,13 @@ export const features = {
       ],
       notify_failing: [
         "Notifications are not being delivered",
-        "`larder doctor` shows the error. Fix it, then send a test message with `larder admin notify`.",
+        "Fix the cause, then send a test message with `larder admin notify`.",
       ],
-    } satisfies Record<Schemas["ServerStatus"]["warnings"][number], [problem: string, advice: string]>,
+      no_backup: [
+        "This drive has no backup",
+        "If its disk fails, the files are lost. Start the server with `--backup` and a directory on another disk, or an S3 bucket. If you protect the drive in another way, dismiss this.",
+      ],
+    } satisfies Record<Schemas["ServerProblem"]["code"], [problem: string, advice: string]>,
   },
 
   components: {
