@@ -59,6 +59,10 @@ const SMOKE_TEST_SCRIPT: &str = r#"
         man --where "larder-$command"
     done
     man larder-mount | grep -e --conflicts
+    # `dpkg --verify` prints the files that differ from their checksums.
+    [ -z "$(dpkg --verify larder)" ]
+    echo >>/usr/share/doc/larder/README.md
+    dpkg --verify larder | grep README.md
     grep "Tokio Contributors" /usr/share/doc/larder/copyright
     grep "@noble/hashes" /usr/share/doc/larder/copyright
     bash -c '. /usr/share/bash-completion/completions/larder && complete -p larder'
@@ -85,4 +89,49 @@ fn the_package_works_and_leaves_only_data() {
         TIMEOUT_SECS,
     )
     .ok();
+}
+
+/// Lintian's errors about how the tests build the package: from a debug binary, and without
+/// compression. `packaging/check` runs lintian on the released packages without exceptions.
+const TEST_BUILD_TAGS: &str = "unstripped-binary-or-object,uses-no-compression-for-control-tarball,\
+                               uses-no-compression-for-data-tarball";
+
+#[test]
+fn the_package_passes_lintian_and_has_no_dead_links() {
+    if let Some(reason) = missing_requirement(false, &["lintian"]) {
+        return skip(&reason);
+    }
+    let folder = tempfile::tempdir().expect("the temporary folder is created");
+    let Some(package) = package(folder.path()) else {
+        return;
+    };
+    let mut lintian = Command::new("lintian");
+    lintian.args(["--fail-on", "error", "--suppress-tags", TEST_BUILD_TAGS]);
+    run(lintian.arg(&package), TIMEOUT_SECS).ok();
+
+    let root = folder.path().join("root");
+    let mut extract = Command::new("dpkg-deb");
+    run(
+        extract.arg("--extract").args([&package, &root]),
+        TIMEOUT_SECS,
+    )
+    .ok();
+    let docs = root.join("usr/share/doc/larder");
+    let mut link_count = 0;
+    for folder in [docs.clone(), docs.join("docs"), docs.join("docs/guide")] {
+        for entry in std::fs::read_dir(&folder).expect("the folder is listed") {
+            let page = entry.expect("the entry is readable").path();
+            if page.extension().is_none_or(|extension| extension != "md") {
+                continue;
+            }
+            let text = std::fs::read_to_string(&page).expect("the page is read");
+            for link in text.split("](").skip(1) {
+                let target = link.split([')', '#']).next().unwrap_or_default();
+                let exists = target.contains("://") || folder.join(target).exists();
+                assert!(exists, "{} links to {target}", page.display());
+                link_count += 1;
+            }
+        }
+    }
+    assert!(link_count > 100, "{link_count} links");
 }
