@@ -75,7 +75,7 @@ pub use byte_size::ByteSize;
 pub use chunker::Chunker;
 pub use encoding::cipher::DeterministicCipher;
 pub use encoding::part_cipher::PartCipher;
-pub use encoding::{hex, name_text, percent};
+pub use encoding::{hex, name_text, percent, uuid};
 pub use entry::{MAX_CLOCK_SKEW_NS, MAX_STEPS, NodeTimes, OutboxEntry, QueuedEntry};
 pub use error::{Error, ErrorKind, Result, existing};
 pub use error_code::{ErrorCode, ErrorParams};
