@@ -101,7 +101,9 @@ impl WebSocket {
             assert_eq!(header[0], PING, "only pings come between messages");
             // Ignore write errors: if the server has closed the connection, its earlier messages
             // can still be read.
-            let _ = self.0.get_mut().write_all(&PONG);
+            let mut pong = [&PONG[..], &body].concat();
+            pong[1] |= header[1];
+            let _ = self.0.get_mut().write_all(&pong);
         }
     }
 }

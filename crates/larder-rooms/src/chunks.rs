@@ -35,6 +35,9 @@ pub struct DeliveredChunk {
     pub bytes: Vec<u8>,
     /// True if the receiver asked for binary frames.
     pub is_binary: bool,
+    /// The position of the chunk among all chunks on its socket, counted from 1. Pass it to
+    /// [`ChunkFeed::confirm`] once the chunk has arrived.
+    pub sequence: u64,
 }
 
 /// The chunks for one socket. Only a participant's newest socket gets any, because older ones may
@@ -42,6 +45,8 @@ pub struct DeliveredChunk {
 pub struct ChunkFeed {
     receiver: Participant,
     socket_number: u64,
+    /// The number of chunks so far.
+    sent_count: u64,
     /// One reader per transfer. They take turns.
     readers: VecDeque<ChunkReader>,
 }
@@ -174,6 +179,7 @@ impl Participant {
         ChunkFeed {
             receiver: self.clone(),
             socket_number: connection.number,
+            sent_count: 0,
             readers: VecDeque::new(),
         }
     }
@@ -204,9 +210,14 @@ impl ChunkFeed {
                     Err(_) => continue,
                 }
 
-                let chunk = reader.take_chunk(&mut self.receiver.room.lock());
+                let chunk = reader.take_chunk(
+                    &mut self.receiver.room.lock(),
+                    self.socket_number,
+                    self.sent_count + 1,
+                );
                 self.readers.push_back(reader);
                 if let Some(chunk) = chunk {
+                    self.sent_count = chunk.sequence;
                     return chunk;
                 }
             }
@@ -214,6 +225,22 @@ impl ChunkFeed {
             match bandwidth_wait {
                 Some(wait) => tokio::time::sleep(wait).await,
                 None => changed.await,
+            }
+        }
+    }
+
+    /// Records that the receiver has all of this socket's chunks up to `sequence`.
+    pub fn confirm(&self, sequence: u64) {
+        let mut room = self.receiver.room.lock();
+        let now = room.now();
+        for index in 0..room.transfers.len() {
+            let transfer = &mut room.transfers[index];
+            if transfer.is_stopped() {
+                continue;
+            }
+            if let Some(chunks) = transfer.receipts.confirm(self.socket_number, sequence) {
+                transfer.record_progress(chunks * u64::from(transfer.entry.chunk_size), now);
+                room.update(index, now);
             }
         }
     }
@@ -230,9 +257,13 @@ impl ChunkFeed {
             .and_then(|person| person.sockets.last());
         let is_newest = newest.is_some_and(|socket| socket.number == self.socket_number);
         let mut without_reader = Vec::new();
-        for (index, transfer) in room.transfers.iter().enumerate() {
+        for (index, transfer) in room.transfers.iter_mut().enumerate() {
             let is_own = transfer.entry.receiver_id.as_ref() == Some(&self.receiver.id);
-            if is_newest && is_own && transfer.has_chunks_to_deliver() {
+            if !is_newest || !is_own {
+                continue;
+            }
+            transfer.receipts.use_socket(self.socket_number);
+            if transfer.has_chunks_to_deliver() {
                 without_reader.push(index);
             }
         }
@@ -242,7 +273,7 @@ impl ChunkFeed {
             match room.index_of(&reader.content.transfer_id) {
                 Some(index)
                     if without_reader.contains(&index)
-                        && room.transfers[index].next_chunk == reader.index =>
+                        && room.transfers[index].receipts.next_chunk() == reader.index =>
                 {
                     without_reader.retain(|other| *other != index);
                     self.readers.push_back(reader);
@@ -256,7 +287,7 @@ impl ChunkFeed {
             let transfer = &mut room.transfers[index];
             transfer.relay.remove_readers();
             transfer.relay.is_in_order = true;
-            let next_chunk = transfer.next_chunk;
+            let next_chunk = transfer.receipts.next_chunk();
             let length_bytes = chunk_bytes(&transfer.entry, next_chunk);
             let start = next_chunk * u64::from(transfer.entry.chunk_size);
             match self.receiver.add_reader(&mut room, index, start..u64::MAX) {
@@ -280,24 +311,30 @@ impl ChunkFeed {
 
 impl ChunkReader {
     /// Returns the current chunk if it is complete, and moves on to the next one.
-    fn take_chunk(&mut self, room: &mut Room) -> Option<DeliveredChunk> {
+    fn take_chunk(
+        &mut self,
+        room: &mut Room,
+        socket_number: u64,
+        sequence: u64,
+    ) -> Option<DeliveredChunk> {
         let position = room.index_of(&self.content.transfer_id)?;
         let transfer = &mut room.transfers[position];
         let index = self.index;
         let is_complete = self.buffer.len() as u64 == self.length_bytes;
-        // The receiver may have asked for another chunk in the meantime.
-        if !is_complete || transfer.next_chunk != index {
+        // The receiver may have asked for another chunk, or reconnected, in the meantime.
+        if !is_complete || !transfer.receipts.is_next(socket_number, index) {
             return None;
         }
 
         self.index += 1;
-        transfer.next_chunk = self.index;
+        transfer.receipts.record_sent(sequence);
         self.length_bytes = chunk_bytes(&transfer.entry, self.index);
         Some(DeliveredChunk {
             transfer: transfer.entry.clone(),
             index,
             bytes: std::mem::take(&mut self.buffer),
             is_binary: transfer.delivery == Some(RoomDelivery::Binary),
+            sequence,
         })
     }
 }

@@ -61,7 +61,11 @@ impl Participant {
     pub fn read(&self, transfer_id: &str, range: Range<u64>) -> Result<ContentReader> {
         let mut room = self.room.lock();
         let index = self.readable_index(&room, transfer_id)?;
-        room.transfers[index].delivery = Some(RoomDelivery::Http);
+        let transfer = &mut room.transfers[index];
+        if transfer.uses_socket() {
+            transfer.relay.remove_readers();
+        }
+        transfer.delivery = Some(RoomDelivery::Http);
         self.add_reader(&mut room, index, range)
     }
 
@@ -242,13 +246,19 @@ impl ContentReader {
             .relayed_bytes
             .fetch_add(length, Ordering::Relaxed);
         self.range.start = position + length;
-        transfer
-            .relay
-            .advance(&self.wake, position..self.range.start);
+        transfer.relay.advance(&self.wake, self.range.start);
 
-        // The delivered bytes include the overhead of encryption, so scale them to the file's size.
-        let scaled = u128::from(transfer.relay.delivered_bytes()) * u128::from(layout.file_size);
-        transfer.record_progress((scaled / u128::from(layout.content_bytes())) as u64, now);
+        if transfer.uses_socket() {
+            // The bytes count as progress once the receiver has confirmed their chunk.
+            transfer.on_receiver_activity(now.tick);
+        } else {
+            transfer.relay.record_delivered(position..self.range.start);
+            // The delivered bytes include the overhead of encryption, so scale them to the file's
+            // size.
+            let scaled =
+                u128::from(transfer.relay.delivered_bytes()) * u128::from(layout.file_size);
+            transfer.record_progress((scaled / u128::from(layout.content_bytes())) as u64, now);
+        }
         room.update(index, now);
         Ok(Step::Return(bytes.slice(..length as usize)))
     }

@@ -18,6 +18,7 @@
 //! - `transfer`: transfer states and timeouts.
 //! - `relay` and `content`: the buffer of parts in flight, and its input and output.
 //! - `chunks`: the same input and output for participants who move content over their sockets.
+//! - `receipts`: which chunks a receiver has confirmed.
 //!
 //! Each room has a single lock, which is never held while waiting. See `docs/design/rooms.md` and
 //! `docs/decisions/0530-rooms-relay-through-memory.md`.
@@ -50,6 +51,7 @@ mod media;
 mod offer;
 mod outbox;
 mod participant;
+mod receipts;
 mod relay;
 mod room;
 mod timeouts;
@@ -193,20 +195,6 @@ impl SharedState {
         let mut random = vec![0; bytes];
         (self.deps.random)(&mut random);
         hex::encode(&random)
-    }
-
-    /// Returns a version 4 UUID. Source: RFC 9562 § 5.4.
-    fn random_uuid(&self) -> String {
-        // Two of the 32 digits are fixed: the version (4) and the variant (8).
-        let hex = self.random_hex(15);
-        format!(
-            "{}-{}-4{}-8{}-{}",
-            &hex[..8],
-            &hex[8..12],
-            &hex[12..15],
-            &hex[15..18],
-            &hex[18..]
-        )
     }
 }
 

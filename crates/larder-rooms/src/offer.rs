@@ -147,11 +147,6 @@ pub(crate) fn sanitize_reason(text: &str) -> String {
     sanitize(text, MAX_REASON_CHARS)
 }
 
-/// Returns true if `text` is a UUID with its hyphens.
-pub(crate) fn is_uuid(text: &str) -> bool {
-    text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && is_hex(&text.replace('-', ""), 32)
-}
-
 /// Returns true if `text` consists of this many hexadecimal digits.
 pub(crate) fn is_hex(text: &str, digits: usize) -> bool {
     text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())

@@ -6,7 +6,7 @@ use crate::outbox::{Inbox, Outbox, serialize};
 use crate::room::{Person, Room};
 use crate::transfer::{Notification, Transfer};
 use crate::{RoomUser, not_joined, rate_limited};
-use larder_core::{AccountCheck, Error, ErrorCode, Result};
+use larder_core::{AccountCheck, Error, ErrorCode, Result, uuid};
 use larder_rest_proto::{
     MAX_SOCKET_CHUNK_BYTES, RoomAccept, RoomDelivery, RoomEntry, RoomFile, RoomMessage, RoomOffer,
     RoomReport, RoomStatus, RoomTransfer,
@@ -171,9 +171,9 @@ impl Participant {
         let shared = self.room.lock().shared.clone();
         let id = match &offer.transfer_id {
             Some(id) => id.to_ascii_lowercase(),
-            None => shared.random_uuid(),
+            None => uuid::encode(&uuid::random(shared.deps.random)),
         };
-        if !offer::is_uuid(&id) && !offer::is_hex(&id, 32) {
+        if uuid::decode(&id).is_none() && !offer::is_hex(&id, 32) {
             return Err(Error::invalid(
                 "transfer_id: expected a UUID, or 32 hexadecimal digits",
             ));
@@ -301,7 +301,7 @@ impl Participant {
         check_delivery(&room.transfers[room.find(&self.id, transfer_id)?], accept)?;
         let index =
             self.find_or_create_receiving_transfer(&mut room, transfer_id, Answer::Accept)?;
-        let now = room.now().tick;
+        let now = room.now();
 
         let address = |id: &str| room.person(id)?.sockets.last()?.browser_address;
         let sender_address = address(&room.transfers[index].entry.sender_id);
@@ -324,7 +324,9 @@ impl Participant {
         if transfer.delivery.is_none() && accept.signature.is_some() {
             transfer.delivery = Some(RoomDelivery::Http);
         }
-        transfer.next_chunk = accept.chunk_index.unwrap_or(transfer.next_chunk);
+        if let Some(chunk_index) = accept.chunk_index {
+            transfer.receipts.continue_at(chunk_index);
+        }
 
         let entry = &mut transfer.entry;
         entry.verifies |= accept.verifies;
@@ -340,7 +342,12 @@ impl Participant {
             transfer.accept();
         }
 
-        transfer.touch(now);
+        // A receiver who asks for nothing more has no chunk left to confirm.
+        if accept.chunk_index == Some(transfer.entry.total_chunks) {
+            transfer.record_progress(transfer.entry.file_size, now);
+        }
+
+        transfer.touch(now.tick);
         Ok(update_and_describe(&mut room, index))
     }
 

@@ -182,16 +182,15 @@ impl Relay {
     }
 
     /// Advances a reader past the bytes it has read, and removes it at the end of its range.
-    pub(crate) fn advance(&mut self, wake: &Arc<Notify>, delivered: Range<u64>) {
+    pub(crate) fn advance(&mut self, wake: &Arc<Notify>, position: u64) {
         if let Some(reader) = self
             .readers
             .iter_mut()
             .find(|reader| Arc::ptr_eq(&reader.wake, wake))
         {
-            reader.range.start = delivered.end;
+            reader.range.start = position;
         }
         self.readers.retain(|reader| !reader.range.is_empty());
-        self.record_delivered(delivered);
     }
 
     /// Returns how many distinct bytes have been delivered to the receiver.
@@ -202,7 +201,8 @@ impl Relay {
             .sum()
     }
 
-    fn record_delivered(&mut self, mut range: Range<u64>) {
+    /// Records that the receiver has a range of the content.
+    pub(crate) fn record_delivered(&mut self, mut range: Range<u64>) {
         // Replace the ranges that overlap or adjoin the new range with their union.
         let first = self.delivered.partition_point(|old| old.end < range.start);
         while first < self.delivered.len() && self.delivered[first].start <= range.end {

@@ -496,7 +496,8 @@ impl Room {
             }
         }
 
-        if has_changed || transfer.relay.is_pushed() || transfer.has_chunks_to_deliver() {
+        let is_delivering = transfer.has_chunks_to_deliver() || transfer.awaits_receipt();
+        if has_changed || transfer.relay.is_pushed() || is_delivering {
             self.chunk_wake.notify_waiters();
         }
         if has_changed {

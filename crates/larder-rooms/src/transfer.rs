@@ -4,6 +4,7 @@
 //! and from the clock. Permissions are checked in `participant`, not here.
 
 use crate::outbox::serialize;
+use crate::receipts::Receipts;
 use crate::relay::Relay;
 use crate::{Now, RoomTimeouts};
 use larder_core::{Error, ErrorCode, Result};
@@ -52,8 +53,8 @@ pub(crate) struct Transfer {
     pub(crate) notification: Option<Notification>,
     /// How content reaches the receiver, or `None` while that is undecided.
     pub(crate) delivery: Option<RoomDelivery>,
-    /// The next chunk to deliver over the receiver's socket.
-    pub(crate) next_chunk: u64,
+    /// The chunks that have been sent over the receiver's socket, and those that have arrived.
+    pub(crate) receipts: Receipts,
     state: State,
     /// The number of plaintext bytes that the receiver has. It never decreases.
     done_bytes: u64,
@@ -199,7 +200,7 @@ impl Transfer {
             relay: Relay::default(),
             notification: Some(Notification::Offer),
             delivery: None,
-            next_chunk: 0,
+            receipts: Receipts::default(),
             state: State::Offered,
             done_bytes: 0,
             meter: TransferMeter::new(now, 0),
@@ -247,15 +248,24 @@ impl Transfer {
         !self.entry.sealed && self.entry.chunk_size <= MAX_SOCKET_CHUNK_BYTES
     }
 
+    /// Returns true if the receiver gets the content over its socket.
+    pub(crate) fn uses_socket(&self) -> bool {
+        matches!(
+            self.delivery,
+            Some(RoomDelivery::Json | RoomDelivery::Binary)
+        )
+    }
+
+    /// Returns true if the receiver has yet to confirm chunks that were written to its socket.
+    pub(crate) fn awaits_receipt(&self) -> bool {
+        self.uses_socket() && self.receipts.is_waiting() && !self.is_stopped()
+    }
+
     /// Returns true if there is content left to deliver over the receiver's socket.
     pub(crate) fn has_chunks_to_deliver(&self) -> bool {
         let is_unread_empty_file = self.entry.file_size == 0 && !self.has_ended();
-        let has_more = self.next_chunk < self.entry.total_chunks || is_unread_empty_file;
-        let uses_socket = matches!(
-            self.delivery,
-            Some(RoomDelivery::Json | RoomDelivery::Binary)
-        );
-        uses_socket && has_more && !self.is_stopped()
+        let has_more = self.receipts.next_chunk() < self.entry.total_chunks || is_unread_empty_file;
+        self.uses_socket() && has_more && !self.is_stopped()
     }
 
     /// Returns true if the receiver has been waiting for the sender's bytes for a while.
@@ -452,6 +462,8 @@ impl Transfer {
             self.done_bytes = self.done_bytes.max(done_bytes);
             if self.done_bytes == self.entry.file_size {
                 self.state = State::Completed { verified: false };
+                // A report can overtake the last receipts, and makes them unnecessary.
+                self.receipts.continue_at(self.receipts.next_chunk());
             } else if matches!(self.state, State::Waiting) && self.sender_left_at.is_none() {
                 self.state = State::Running;
             }
@@ -546,6 +558,7 @@ impl Transfer {
     /// accept again, and only needs to request the content.
     pub(crate) fn revive(&mut self, now: Tick) {
         self.entry.completed_at = None;
+        self.receipts.rewind();
         self.sender_left_at = None;
         self.timer_started_at = now;
         if self.entry.accepted {
@@ -603,7 +616,8 @@ impl Transfer {
         ) {
             return;
         }
-        if self.relay.has_readers() || (has_socket && !self.has_read) {
+        let is_socket_enough = !self.has_read || self.awaits_receipt();
+        if self.relay.has_readers() || (has_socket && is_socket_enough) {
             self.receiver_left_at = None;
             if self.is_receiver_absent() {
                 self.on_receiver_activity(now);
@@ -625,7 +639,11 @@ impl Transfer {
         // A receiver that stops reading does not stall the transfer: the server closes its
         // connection, which pauses the transfer instead. That way, a download that is paused in the
         // browser is not lost.
-        let is_receivers_turn = self.relay.is_waiting_on_readers(self.entry.part_layout());
+        let is_receivers_turn = if self.relay.has_readers() {
+            self.relay.is_waiting_on_readers(self.entry.part_layout())
+        } else {
+            self.awaits_receipt()
+        };
         // In a direct transfer, where the content goes from browser to browser without the server,
         // the receiver reports the last byte only after it has checked the hash, which can take
         // minutes.

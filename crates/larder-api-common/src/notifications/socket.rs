@@ -147,6 +147,9 @@ pub enum Received {
     Text(String),
     /// A binary message from the client.
     Binary(Bytes),
+    /// The client has read everything that preceded the call to [`Socket::request_receipt`] with
+    /// this number.
+    Receipt(u64),
 }
 
 /// An open WebSocket. Heartbeats are only sent while the caller is waiting in [`Socket::receive`],
@@ -158,6 +161,10 @@ pub struct Socket {
     next_heartbeat: Instant,
     /// Number of heartbeats since the client's last frame.
     missed_heartbeats: u32,
+    /// The number of the last receipt that was requested, or 0.
+    requested_receipt: u64,
+    /// The number of the last receipt that has arrived, or 0.
+    last_receipt: u64,
     /// True once the server stops.
     shutdown: watch::Receiver<bool>,
 }
@@ -185,6 +192,8 @@ impl Socket {
             heartbeat,
             next_heartbeat: Instant::now() + heartbeat,
             missed_heartbeats: 0,
+            requested_receipt: 0,
+            last_receipt: 0,
             shutdown,
         }
     }
@@ -204,8 +213,30 @@ impl Socket {
             .map_err(|_| CloseReason::Disconnected)
     }
 
-    /// Waits for a message or the next heartbeat. Returns a [`CloseReason`] if the client has
-    /// disconnected or been silent for three heartbeats, or if the server is shutting down.
+    /// Asks the client to confirm that it has read all messages so far, which results in a
+    /// [`Received::Receipt`]. `number` must be higher with each call, and starts at 1.
+    ///
+    /// The request is a ping, because every client returns a ping's payload in its pong. Source:
+    /// RFC 6455 § 5.5.3.
+    pub async fn request_receipt(&mut self, number: u64) -> Result<(), CloseReason> {
+        self.requested_receipt = number;
+        self.ping().await
+    }
+
+    /// Sends a ping. It repeats the request for an outstanding receipt, because a client may answer
+    /// only the latest of several pings.
+    async fn ping(&mut self) -> Result<(), CloseReason> {
+        let payload = if self.requested_receipt > self.last_receipt {
+            Bytes::copy_from_slice(&self.requested_receipt.to_be_bytes())
+        } else {
+            Bytes::new()
+        };
+        self.send(Message::Ping(payload)).await
+    }
+
+    /// Waits for a message, a receipt or the next heartbeat. Returns a [`CloseReason`] if the
+    /// client has disconnected or been silent for three heartbeats, or if the server is shutting
+    /// down.
     ///
     /// # Cancel safety
     /// This method is cancel safe: no message is lost if the future is dropped.
@@ -221,7 +252,14 @@ impl Socket {
 
             self.missed_heartbeats = 0;
             match message {
-                Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
+                Some(Ok(Message::Ping(_))) => {}
+                Some(Ok(Message::Pong(payload))) => {
+                    let number = <[u8; 8]>::try_from(&payload[..]).map_or(0, u64::from_be_bytes);
+                    if number > self.last_receipt && number <= self.requested_receipt {
+                        self.last_receipt = number;
+                        return Ok(Received::Receipt(number));
+                    }
+                }
                 Some(Ok(Message::Text(text))) => {
                     return Ok(Received::Text(text.as_str().to_owned()));
                 }
@@ -239,7 +277,7 @@ impl Socket {
         if self.missed_heartbeats >= MAX_MISSED_HEARTBEATS {
             return Err(CloseReason::Disconnected);
         }
-        self.send(Message::Ping(Bytes::new())).await?;
+        self.ping().await?;
         Ok(Received::Heartbeat)
     }
 
@@ -257,7 +295,7 @@ impl Socket {
                 () = sleep_until(self.next_heartbeat) => {}
             }
             self.next_heartbeat = Instant::now() + self.heartbeat;
-            if let Err(reason) = self.send(Message::Ping(Bytes::new())).await {
+            if let Err(reason) = self.ping().await {
                 return reason;
             }
         }
@@ -267,7 +305,7 @@ impl Socket {
     /// next heartbeat, and ends the session if a message arrives.
     pub async fn wait_for_heartbeat(&mut self) -> Result<(), CloseReason> {
         match self.receive().await? {
-            Received::Heartbeat => Ok(()),
+            Received::Heartbeat | Received::Receipt(_) => Ok(()),
             Received::Text(_) | Received::Binary(_) => {
                 Err(CloseReason::Close(CloseCode::Unsupported))
             }

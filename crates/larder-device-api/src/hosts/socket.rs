@@ -187,6 +187,7 @@ impl Session {
                 .queue
                 .check_account()
                 .map_err(|_| CloseReason::Close(CloseCode::Policy)),
+            Received::Receipt(_) => Ok(()),
             Received::Binary(bytes) => {
                 let reply = ChunkReply::decode(bytes).map_err(invalid_message)?;
                 // Backpressure: stop reading until there is memory for this reply.

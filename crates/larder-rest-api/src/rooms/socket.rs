@@ -110,6 +110,10 @@ async fn serve(
 
         let frame = match event {
             Event::Received(Received::Heartbeat) => continue,
+            Event::Received(Received::Receipt(sequence)) => {
+                feed.confirm(sequence);
+                continue;
+            }
             Event::Received(Received::Text(text)) => Frame {
                 bytes: text.into(),
                 is_binary: false,
@@ -129,6 +133,7 @@ async fn serve(
             }
             Event::Deliver(chunk) => {
                 socket.send(frames::encode(&chunk)).await?;
+                socket.request_receipt(chunk.sequence).await?;
                 continue;
             }
         };

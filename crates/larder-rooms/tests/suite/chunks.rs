@@ -4,7 +4,7 @@
 use crate::support::{Person, ROOM, Server, error_kind, file_offer, read_available, test_bytes};
 use futures_util::FutureExt;
 use larder_core::{ErrorKind, Result};
-use larder_rest_proto::RoomStatus::{Cancelled, Completed, Failed, Paused, Pending};
+use larder_rest_proto::RoomStatus::{Active, Cancelled, Completed, Failed, Paused, Pending};
 use larder_rest_proto::{RoomAccept, RoomMessage, RoomOffer};
 use larder_rooms::{ChunkFeed, PushedChunk, RoomLimits};
 
@@ -39,11 +39,21 @@ fn accept(receiver: &Person, id: &str) -> ChunkFeed {
     feed
 }
 
+/// Returns the content that is ready, and confirms it.
 fn drain(feed: &mut ChunkFeed) -> Vec<u8> {
-    let chunks: Vec<_> = std::iter::from_fn(|| feed.next().now_or_never())
-        .map(|chunk| chunk.bytes)
-        .collect();
-    chunks.concat()
+    let mut content = Vec::new();
+    while let Some(chunk) = feed.next().now_or_never() {
+        feed.confirm(chunk.sequence);
+        content.extend(chunk.bytes);
+    }
+    content
+}
+
+/// Takes the chunks that are ready without confirming them, and returns their sequence numbers.
+fn send_unconfirmed(feed: &mut ChunkFeed) -> Vec<u64> {
+    std::iter::from_fn(|| feed.next().now_or_never())
+        .map(|chunk| chunk.sequence)
+        .collect()
 }
 
 /// Returns `None` if the chunk has to wait.
@@ -171,7 +181,7 @@ fn receiver_resumes_on_its_new_socket() {
     push(&anna, &id, &file, [2]);
     assert!(drain(&mut feed) == file[2 * CHUNK_BYTES..]);
 
-    // The second chunk was lost with the old connection.
+    // The receiver confirmed the second chunk, but did not store it.
     let again = RoomAccept {
         chunk_index: Some(1),
         ..RoomAccept::default()
@@ -182,6 +192,88 @@ fn receiver_resumes_on_its_new_socket() {
     drain(&mut feed);
     assert_eq!(resend(&mut anna, &id, &file), [1, 2]);
     assert!(drain(&mut feed) == file[CHUNK_BYTES..]);
+}
+
+#[test]
+fn unconfirmed_chunks_are_repeated_on_a_new_socket() {
+    let (server, mut anna, mut ben) = Server::with_two_participants(RoomLimits::default());
+    let file = test_bytes(3 * CHUNK_BYTES + 1);
+    let id = offer(&anna, &file);
+    let mut old_feed = accept(&ben, &id);
+    push(&anna, &id, &file, 0..4);
+    let sent = send_unconfirmed(&mut old_feed);
+    old_feed.confirm(sent[1]);
+
+    // While the socket is open, the transfer waits for the remaining receipts.
+    server.advance_secs(60);
+    let transfer = anna.transfer(&id);
+    assert_eq!((transfer.status, transfer.chunks_sent), (Active, 2));
+    ben.socket = None;
+    server.advance_secs(5);
+    assert_eq!(anna.status(&id), Paused);
+
+    ben.connect();
+    let mut feed = feed(&ben);
+    assert!(drain(&mut feed).is_empty());
+    assert_eq!(resend(&mut anna, &id, &file), [2, 3]);
+    let chunk = feed.next().now_or_never().expect("a chunk is ready");
+    assert_eq!(chunk.index, 2);
+
+    // A late receipt from the old socket says nothing about the chunks on the new socket.
+    old_feed.confirm(sent[3]);
+    assert_eq!(anna.transfer(&id).chunks_sent, 2);
+    assert!(drain(&mut feed) == file[3 * CHUNK_BYTES..]);
+    assert_eq!(anna.status(&id), Completed);
+}
+
+#[test]
+fn receipt_covers_the_earlier_chunks_of_all_transfers() {
+    let (_server, anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let ids = [(); 3].map(|()| offer(&anna, b"hello"));
+    let mut feed = feed(&ben);
+    let mut sent = Vec::new();
+    for id in &ids {
+        ben.accept(id);
+        ben.participant.prefer_socket(id).expect("it is accepted");
+        assert!(drain(&mut feed).is_empty());
+        push(&anna, id, b"hello", [0]);
+        sent.extend(send_unconfirmed(&mut feed));
+    }
+    feed.confirm(sent[1]);
+    assert_eq!(
+        ids.map(|id| anna.status(&id)),
+        [Completed, Completed, Pending]
+    );
+}
+
+#[test]
+fn receiver_can_finish_without_the_lost_receipts() {
+    let (_server, anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let file = test_bytes(20 * CHUNK_BYTES);
+    let [accepted_again, downloaded] = [(); 2].map(|()| {
+        let id = offer(&anna, &file);
+        let mut feed = accept(&ben, &id);
+        push(&anna, &id, &file, 0..20);
+        assert_eq!(send_unconfirmed(&mut feed).len(), 20);
+        id
+    });
+
+    let has_everything = RoomAccept {
+        chunk_index: Some(20),
+        ..RoomAccept::default()
+    };
+    ben.participant
+        .accept(&accepted_again, &has_everything)
+        .expect("it can be accepted again");
+    assert_eq!(anna.status(&accepted_again), Completed);
+
+    // The chunks that were lost on the socket do not count toward a download.
+    let mut download = ben.read_from(&downloaded, 18 * CHUNK_BYTES);
+    for (index, status) in [(18, Active), (19, Completed)] {
+        push(&anna, &downloaded, &file, [index]);
+        read_available(&mut download).expect("it continues");
+        assert_eq!(anna.status(&downloaded), status);
+    }
 }
 
 #[test]

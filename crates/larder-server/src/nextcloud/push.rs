@@ -154,7 +154,7 @@ async fn receive_text(socket: &mut Socket) -> Result<String, CloseReason> {
     loop {
         match socket.receive().await? {
             Received::Text(text) => return Ok(text),
-            Received::Heartbeat => {}
+            Received::Heartbeat | Received::Receipt(_) => {}
             Received::Binary(_) => return Err(CloseReason::Close(CloseCode::Unsupported)),
         }
     }

@@ -216,6 +216,36 @@ fn reconnected_participant_lists_and_resumes_paused_transfers() {
     }
 }
 
+/// "Network interruption → Auto-resume from last chunk"
+#[test]
+fn chunk_that_was_lost_with_the_connection_arrives_after_a_reconnect() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let (mut anna, mut ben) = room_with_two(&server);
+    anna.socket
+        .send(&json!({ "type": "FILE_SHARE_OFFER", "filename": "a", "size": 5, "chunks": 1 }));
+    let id = ben.next_message("FILE_SHARE_OFFER")["transfer_id"].clone();
+    ben.socket
+        .send(&json!({ "type": "FILE_SHARE_ACCEPT", "transfer_id": id }));
+    anna.next_message("FILE_SHARE_ACCEPT");
+    let chunk = json!({ "transfer_id": id, "chunk_index": 0, "data": base64(b"hello") });
+    anna.socket.send(&chunk);
+    // The receiver stops reading before the ping that follows the chunk.
+    ben.next_message("FILE_SHARE_CHUNK");
+    drop(ben.socket);
+
+    let mut ben = Participant::join(ben.client, &ben.token);
+    assert_eq!(anna.next_message("FILE_SHARE_RESEND")["chunk_index"], 0);
+    anna.socket.send(&chunk);
+    assert_eq!(ben.next_message("FILE_SHARE_CHUNK")["data"], chunk["data"]);
+    for person in [&mut ben, &mut anna] {
+        assert_eq!(
+            person.next_message("FILE_SHARE_COMPLETE")["status"],
+            "completed"
+        );
+    }
+}
+
 fn offer_status(sender: &mut Participant, offer: &Value) -> u16 {
     sender
         .send("POST offer", &[JSON], offer.to_string().as_bytes())
