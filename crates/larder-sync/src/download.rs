@@ -6,7 +6,7 @@
 
 use crate::chunks::{disk_error, fetch_manifest, hash_mismatch_error, version_gone_error};
 use crate::parallel::parallel_for_each;
-use crate::parallel_chunker::KnownChunks;
+use crate::parallel_chunker::{KnownChunks, ZERO_CHUNK};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, Extent, Manifest, ManifestRoot, NodeId, Result, chunker};
 use larder_device_proto::{Cancel, MAX_CHUNK_BYTES, Origin};
@@ -16,14 +16,11 @@ use std::collections::{HashMap, VecDeque};
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
 
 /// Chunks per request, about 8 MiB.
 const CHUNKS_PER_REQUEST: usize = 32;
-/// The chunk that a long run of zeros consists of.
-static ZERO_CHUNK: LazyLock<ChunkId> =
-    LazyLock::new(|| ChunkId::from_body(&vec![0; chunker::MAX_BYTES]));
 
 /// The state of one file that a [`Receiver`](crate::Receiver) downloads.
 pub struct Download<'a> {

@@ -20,6 +20,10 @@ const PART_BYTES: usize = 4 << 20;
 /// the next chunk is found.
 const LOOKAHEAD_BYTES: usize = 2 * MAX_BYTES;
 
+/// The chunk that a long run of zeros consists of.
+pub(crate) static ZERO_CHUNK: LazyLock<ChunkId> =
+    LazyLock::new(|| ChunkId::from_body(&vec![0; MAX_BYTES]));
+
 /// The number of threads per file. Cached, because counting processors reads system files.
 static THREADS_PER_FILE: LazyLock<usize> = LazyLock::new(|| {
     std::thread::available_parallelism()

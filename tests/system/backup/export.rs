@@ -89,6 +89,38 @@ fn read_only_data_directory_is_exported_with_attributes_and_links() -> std::io::
 }
 
 #[test]
+fn sparse_file_stays_sparse_when_it_is_moved_in_and_exported() -> std::io::Result<()> {
+    let home = TestEnv::new();
+    let [source, target] = ["disk.img", "target"].map(|name| home.path(name));
+    let image = File::create(&source)?;
+    image.write_all_at(b"start", 0)?;
+    image.write_all_at(b"middle", 20 << 20)?;
+    image.set_len(40 << 20)?;
+    drop(image);
+    let content = fs::read(&source)?;
+
+    // The move finds the copy on the server, and must recognize it as the same file.
+    let server = home.start();
+    home.run(&["copy", text(&source), "home"], TIMEOUT_SECS)
+        .ok();
+    home.run(&["copy", "--move", text(&source), "home"], TIMEOUT_SECS)
+        .ok();
+    assert!(!source.exists());
+    server.stop();
+
+    home.run(
+        &["export", text(&home.data_dir()), text(&target)],
+        TIMEOUT_SECS,
+    )
+    .ok();
+    let exported = target.join("home/disk.img");
+    assert!(fs::read(&exported)? == content);
+    let stored_bytes = fs::metadata(&exported)?.blocks() * 512;
+    assert!(stored_bytes <= 4 << 20, "{stored_bytes} bytes");
+    Ok(())
+}
+
+#[test]
 fn export_continues_past_damage_and_lists_it() -> std::io::Result<()> {
     let home = TestEnv::new();
     let film = Random::seeded().bytes(MIB);

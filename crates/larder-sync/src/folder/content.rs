@@ -7,9 +7,9 @@ use super::root::LocalRoot;
 use super::summary::is_server_failure;
 use crate::chunks::fetch_manifest;
 use crate::parallel::MAX_THREADS;
-use crate::parallel_chunker::KnownChunks;
+use crate::parallel_chunker::{KnownChunks, ZERO_CHUNK};
 use bytes::Bytes;
-use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, NodeId, Result};
+use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, NodeId, Result, chunker};
 use larder_device_proto::{MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, Origin};
 use larder_policy::folder_sync::{ChangeToken, Item, ItemContent};
 use std::collections::{HashSet, VecDeque};
@@ -45,12 +45,61 @@ impl ComparedFile<'_> {
     /// root. If the file's content is identical to the version that `known_chunks` describes, the
     /// root is identical too, even if the server chose different chunk boundaries.
     ///
+    /// In a sparse file, long runs of zeros become holes.
+    ///
     /// # Errors
     /// `Conflict` if the file changed before or during the read, or any error from `keep` or local
     /// I/O.
     pub(super) fn read(
         &self,
         known_chunks: &KnownChunks,
+        keep: impl FnMut(ChunkId, &[u8]) -> Result<()>,
+    ) -> Result<ManifestRoot> {
+        let size_bytes = self.change_token.size_bytes;
+        let is_sparse =
+            size_bytes >= chunker::MAX_BYTES as u64 && self.stored_bytes()? < size_bytes;
+        self.chunk(known_chunks, is_sparse, keep)
+    }
+
+    /// Returns the manifest root by which the planner compares the file with `remote`, the server's
+    /// version, and with `base`, the version that was last synced.
+    ///
+    /// # Errors
+    /// As for [`ComparedFile::read`], and errors from the server.
+    pub(super) fn identify(
+        &self,
+        origin: &dyn Origin,
+        remote: Option<&Item>,
+        base: Option<&Item>,
+    ) -> Result<ManifestRoot> {
+        let found = self.read(&known_chunks(origin, remote)?, |_, _| Ok(()))?;
+        let Some(ItemContent::File(synced)) = base.map(|base| &base.content) else {
+            return Ok(found);
+        };
+        let is_remote = matches!(
+            remote.map(|remote| &remote.content),
+            Some(ItemContent::File(root)) if *root == found
+        );
+        if is_remote || found == *synced || found.size_bytes != synced.size_bytes {
+            return Ok(found);
+        }
+
+        // The same zeros can be a hole in one version and chunks in another. An unchanged file must
+        // not look edited because of that, so read it again the way that `base` was stored.
+        if has_holes(&found) || has_holes(synced) {
+            let base_chunks = known_chunks(origin, base)?;
+            if self.chunk(&base_chunks, has_holes(synced), |_, _| Ok(()))? == *synced {
+                return Ok(synced.clone());
+            }
+        }
+        Ok(found)
+    }
+
+    /// Like [`ComparedFile::read`], but the caller decides whether the file counts as sparse.
+    fn chunk(
+        &self,
+        known_chunks: &KnownChunks,
+        is_sparse: bool,
         mut keep: impl FnMut(ChunkId, &[u8]) -> Result<()>,
     ) -> Result<ManifestRoot> {
         let io_error = |e| LocalRoot::io_error(self.path, e);
@@ -65,8 +114,17 @@ impl ComparedFile<'_> {
         };
         check_unchanged()?;
 
+        // If the server's version stores its zeros, so must this version, or the two would differ.
+        let makes_holes = is_sparse && !known_chunks.contains(&ZERO_CHUNK);
+
+        let size_bytes = self.change_token.size_bytes;
         let mut builder = ManifestBuilder::default();
-        known_chunks.chunk_file(&file, self.change_token.size_bytes, io_error, |id, body| {
+        known_chunks.chunk_file(&file, size_bytes, io_error, |id, body| {
+            let id = if makes_holes && id == *ZERO_CHUNK {
+                ChunkId::HOLE
+            } else {
+                id
+            };
             builder.push(id, body.len() as u64, &mut keep)?;
             if id.is_hole() { Ok(()) } else { keep(id, body) }
         })?;
@@ -74,6 +132,10 @@ impl ComparedFile<'_> {
         check_unchanged()?;
         Ok(manifest_root)
     }
+}
+
+fn has_holes(root: &ManifestRoot) -> bool {
+    root.allocated_bytes < root.size_bytes
 }
 
 /// Returns the chunks of the server's version of a file. The result is empty if the item is not a
@@ -165,14 +227,21 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
         }
         let server_has_known_chunks = is_large && self.server_has_all(known.ids())?;
 
-        file.read(&known, |id, body| {
+        let manifest_root = file.read(&known, |id, body| {
             if server_has_known_chunks && known.contains(&id) {
                 (self.report)(body.len() as u64);
                 Ok(())
             } else {
                 self.add(id, Bytes::copy_from_slice(body))
             }
-        })
+        })?;
+
+        // Holes count as progress, although there is nothing to send.
+        let hole_bytes = manifest_root.size_bytes - manifest_root.allocated_bytes;
+        if hole_bytes > 0 {
+            (self.report)(hole_bytes);
+        }
+        Ok(manifest_root)
     }
 
     /// Checks that a large file fits the quota before reading and uploading it.

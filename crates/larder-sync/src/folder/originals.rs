@@ -9,6 +9,7 @@
 use super::entry::{EntryStat, LocalEntry};
 use super::root::LocalRoot;
 use crate::chunks::fetch_manifest;
+use larder_core::chunker::MAX_BYTES;
 use larder_core::{Error, ErrorKind, LocatedExtent, NodeId, Result};
 use larder_device_proto::{Cancel, FileChunk, MAX_FETCH_CHUNKS, Origin};
 use larder_policy::folder_sync::ItemContent;
@@ -78,8 +79,15 @@ fn compare(
             continue;
         };
         let manifest = fetch_manifest(origin, original.node, content)?;
-        let chunks = manifest.locate(0).filter(|entry| entry.chunk().is_some());
-        extents.extend(chunks.map(|entry| (file, entry.located())));
+        for entry in manifest.locate(0) {
+            let located = entry.located();
+            if entry.chunk().is_some() {
+                extents.push((file, located));
+            } else if located.extent.id.is_hole() {
+                is_equal[file] &= has_only_zeros(root, original, located).unwrap_or(false);
+                advance(located.extent.len_bytes);
+            }
+        }
     }
 
     let mut local = Vec::new();
@@ -107,6 +115,27 @@ fn compare(
         }
     }
     Ok(is_equal)
+}
+
+/// Returns true if the original has zeros where its copy has `hole`.
+fn has_only_zeros(
+    root: &LocalRoot,
+    original: &Original<'_>,
+    hole: LocatedExtent,
+) -> std::io::Result<bool> {
+    let file = root.entry(original.absolute)?.open()?;
+    let zeros = vec![0; hole.extent.len_bytes.min(MAX_BYTES as u64) as usize];
+    let mut local = zeros.clone();
+
+    let end = hole.start + hole.extent.len_bytes;
+    for start in (hole.start..end).step_by(MAX_BYTES) {
+        let length = (end - start).min(MAX_BYTES as u64) as usize;
+        file.read_exact_at(&mut local[..length], start)?;
+        if local != zeros {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Checks that a file may be deleted, and that no application is known to be writing to it.

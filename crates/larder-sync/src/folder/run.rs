@@ -3,7 +3,7 @@
 
 use super::collisions::{check_separated, separate_folders};
 use super::conflicts::{CONFLICTS_DIR, relocate_git_copies};
-use super::content::{ComparedFile, known_chunks};
+use super::content::ComparedFile;
 use super::displaced::{Displaced, has_replacement, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
 use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
@@ -596,9 +596,8 @@ impl FolderSync {
                 path: &path,
                 change_token: row.change_token,
             };
-            let server_chunks = known_chunks(&*self.deps.origin, row.remote_item());
-            let manifest_root =
-                server_chunks.and_then(|server_chunks| file.read(&server_chunks, |_, _| Ok(())));
+            let base = row.base.as_ref().map(|base| &base.remote);
+            let manifest_root = file.identify(&*self.deps.origin, row.remote_item(), base);
             Ok((path, manifest_root))
         })?;
 

@@ -12,6 +12,7 @@ mod listing;
 mod merges;
 mod patterns;
 mod safety;
+mod sparse;
 mod times;
 mod trash;
 mod upload;
