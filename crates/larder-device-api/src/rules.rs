@@ -36,7 +36,7 @@ pub(crate) async fn get_or_update(
     let drive = service.drive.clone();
     let services = service.services().clone();
     let job = move || {
-        let device = services.tokens().resolve_device(&caller, &id)?;
+        let device = services.tokens().matching(&caller, &id)?;
         let Some(update) = update else {
             return read(&drive, &device.id);
         };

@@ -49,7 +49,8 @@ impl AppendLocks {
     /// # Errors
     /// `Unavailable` after 30 s.
     pub(crate) async fn acquire(self: &Arc<Self>, upload_id: &str) -> Result<AppendLock> {
-        let request = self.enqueue(upload_id);
+        // Clients may write a UUID in either case.
+        let request = self.enqueue(&upload_id.to_ascii_lowercase());
         match tokio::time::timeout(PREEMPT_TIMEOUT, request.lock.clone().lock_owned()).await {
             Ok(guard) => Ok(AppendLock {
                 request,

@@ -34,7 +34,7 @@ pub enum Scopes {
 /// A device or an app password.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct TokenEntry {
-    /// The token ID: 16 hexadecimal digits.
+    /// The token ID: a UUID for a device, and otherwise 16 hexadecimal digits.
     pub id: String,
     /// The name that the user chose.
     pub name: String,
@@ -120,7 +120,7 @@ pub struct NewDevice {
 /// A newly registered device.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct RegisteredDevice {
-    /// The device ID: 16 hexadecimal digits.
+    /// The device ID, which is a UUID.
     pub id: String,
     /// The device name.
     pub name: String,

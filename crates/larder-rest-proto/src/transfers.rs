@@ -30,7 +30,7 @@ const PROTOCOLS: [&str; 2] = ["http", "relay"];
 /// A file transfer.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct TransferEntry {
-    /// The transfer ID: 32 hexadecimal digits.
+    /// The transfer ID, which is a UUID.
     pub id: String,
     /// The path that the file had in the project.
     pub path: String,

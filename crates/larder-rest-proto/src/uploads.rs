@@ -47,7 +47,7 @@ pub struct NewUpload {
 /// interrupted upload instead of starting a new one.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct StartedUpload {
-    /// The upload ID: 32 hexadecimal digits.
+    /// The upload ID, which is a UUID.
     #[serde(default)]
     #[schema(required = true)]
     pub id: String,
@@ -126,7 +126,7 @@ pub struct ChunkRange {
 /// An unfinished upload.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct OpenUpload {
-    /// The upload ID: 32 hexadecimal digits.
+    /// The upload ID, which is a UUID.
     pub id: String,
     /// Same as `id`, for the Progressive Sync specification.
     pub upload_id: String,

@@ -10,7 +10,7 @@ use crate::records::{
     Scopes, Stored, Token, TokenKind, UnknownFields, Versioned, unknown_project,
 };
 use crate::{SharedDeps, retry};
-use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
+use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp, uuid};
 use larder_drive::{Clock, Drive};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RawTable, RecordCursor, RecordRange};
@@ -148,6 +148,7 @@ impl Tokens {
 
         let id = match &replaced {
             Some(replaced) => replaced.record.id.clone(),
+            None if kind == TokenKind::Device => uuid::encode(&uuid::random(self.random)),
             None => Token::new_id(self.random),
         };
         let (secret, key) = Token::generate_secret(self.random);
@@ -282,8 +283,10 @@ impl Tokens {
     /// `NotFound` if there is no such token, or it belongs to another user and the caller may not
     /// manage other users' tokens; catalog errors.
     pub fn find(&self, caller: &Caller, id: &str) -> Result<Versioned<Token>> {
+        // Clients may write a UUID in either case.
+        let key = id.to_ascii_lowercase();
         let found: Option<Versioned<Token>> =
-            self.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
+            self.records.find_in(Some(Token::BY_ID), key.as_bytes())?;
         let visible =
             found.filter(|stored| stored.record.user == caller.user || caller.manages_all_tokens());
         visible.ok_or_else(|| Error::not_found(format!("there is no device or app password {id}")))
@@ -336,23 +339,6 @@ impl Tokens {
                 Err(Error::not_found(message)
                     .with_hint("rename one, or use its ID: see `larder access list`"))
             }
-        }
-    }
-
-    /// Like [`Tokens::matching`], but for the device named in a device setting. An application may
-    /// know its device under a different name than the server does, so an unknown name refers to
-    /// the calling device.
-    ///
-    /// # Errors
-    /// Errors from [`Tokens::matching`].
-    pub fn resolve_device(&self, caller: &Caller, name: &str) -> Result<Token> {
-        // An unknown ID, unlike an unknown name, remains an error.
-        let fallback = caller
-            .token()
-            .filter(|own| own.kind == TokenKind::Device && !Token::is_id(name));
-        match (self.matching(caller, name), fallback) {
-            (Err(error), Some(own)) if error.kind() == ErrorKind::NotFound => Ok(own.clone()),
-            (found, _) => found,
         }
     }
 

@@ -3036,7 +3036,7 @@ export interface components {
             created_at: string;
             /** @description True for the device that sent the request. */
             current: boolean;
-            /** @description The device's ID: 16 hex digits. */
+            /** @description The device's ID, which is a UUID. */
             id: string;
             /**
              * Format: date-time
@@ -4252,7 +4252,7 @@ export interface components {
              * @description When the upload expires unless it is resumed.
              */
             expires_at: string;
-            /** @description The upload ID: 32 hexadecimal digits. */
+            /** @description The upload ID, which is a UUID. */
             id: string;
             /**
              * @description The path in the project. Empty for a partial upload that will be concatenated with others
@@ -4630,7 +4630,7 @@ export interface components {
         };
         /** @description A newly registered device. */
         RegisteredDevice: {
-            /** @description The device ID: 16 hexadecimal digits. */
+            /** @description The device ID, which is a UUID. */
             id: string;
             /** @description The device name. */
             name: string;
@@ -5552,7 +5552,7 @@ export interface components {
              * @description When the upload expires unless it is resumed.
              */
             expires_at: string;
-            /** @description The upload ID: 32 hexadecimal digits. */
+            /** @description The upload ID, which is a UUID. */
             id: string;
             /** @description The token to pass to `resume`. */
             resume_token: string;
@@ -5581,7 +5581,7 @@ export interface components {
              * @description When the token expires. If null, the token is valid until it is revoked.
              */
             expires?: string | null;
-            /** @description The token ID: 16 hexadecimal digits. */
+            /** @description The token ID: a UUID for a device, and otherwise 16 hexadecimal digits. */
             id: string;
             /** @enum {string} */
             kind: "device" | "app";
@@ -5656,7 +5656,7 @@ export interface components {
             error_code?: string | null;
             /** @description Why the transfer failed. */
             error_message?: string | null;
-            /** @description The transfer ID: 32 hexadecimal digits. */
+            /** @description The transfer ID, which is a UUID. */
             id: string;
             /** @description The path that the file had in the project. */
             path: string;

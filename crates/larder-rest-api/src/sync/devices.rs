@@ -27,7 +27,7 @@ pub(crate) const MEMORY_BYTES: usize = 4 * MAX_REPORT_BYTES;
 /// A device.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Device {
-    /// The device's ID: 16 hex digits.
+    /// The device's ID, which is a UUID.
     id: String,
     name: String,
     /// The user that the device acts for.

@@ -148,7 +148,7 @@ fn scheduled_task(request: NewSchedule, call: &ApiCall) -> Result<ScheduledTask,
         (Some(id), None) => {
             call.services
                 .tokens()
-                .resolve_device(call.require_caller()?, &id)?
+                .matching(call.require_caller()?, &id)?
                 .id
         }
         _ => {

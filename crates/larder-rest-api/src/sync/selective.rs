@@ -119,7 +119,7 @@ pub(super) fn device_and_project(
     project: Option<&str>,
 ) -> Result<(Token, ProjectHandle), Failure> {
     let caller = call.require_caller()?;
-    let device = call.services.tokens().resolve_device(caller, id)?;
+    let device = call.services.tokens().matching(caller, id)?;
     let handle = call.services.access().open_project(
         caller,
         project.unwrap_or(HOME),

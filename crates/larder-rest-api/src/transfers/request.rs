@@ -69,7 +69,7 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let device = match &device_id {
         Some(id) => {
-            let device = call.services.tokens().resolve_device(caller, id)?;
+            let device = call.services.tokens().matching(caller, id)?;
             let makes_device_fetch = priority.is_some();
             if makes_device_fetch && device.user != caller.user {
                 return Err(

@@ -22,7 +22,7 @@ pub struct Token {
     /// The BLAKE3 hash of the secret, which is the key of the record.
     #[serde(skip)]
     pub key: Vec<u8>,
-    /// The ID in commands and URLs: 16 hexadecimal digits.
+    /// The ID in commands and URLs: a UUID for a device, and otherwise 16 hexadecimal digits.
     pub id: String,
     /// The name that the user chose.
     pub name: String,
@@ -56,11 +56,6 @@ impl Token {
     /// Makes an ID: 16 hexadecimal digits.
     pub(crate) fn new_id(random: fn(&mut [u8])) -> String {
         random_hex(random, ID_BYTES)
-    }
-
-    /// Returns true for text that may be the ID of a token.
-    pub(crate) fn is_id(text: &str) -> bool {
-        text.len() == 2 * ID_BYTES && text.bytes().all(|digit| digit.is_ascii_hexdigit())
     }
 
     /// Generates a secret. Returns the secret and the corresponding record key.

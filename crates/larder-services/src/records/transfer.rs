@@ -3,7 +3,7 @@
 
 use super::audit::inverted_time;
 use super::{Stored, UnknownFields, Upload, sortable_time};
-use larder_core::{NodeId, ProjectNumber, Timestamp, hex};
+use larder_core::{NodeId, ProjectNumber, Timestamp, uuid};
 use larder_policy::transfer::{FileTransfer, TransferEvent, TransferSource, TransferState};
 use larder_store::catalog::{IndexKey, RecordTable};
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// A file download by a user or device. The latest progress may exist only in memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
-    /// 16 random bytes, which are the key of the record.
+    /// The bytes of a random UUID, which are the key of the record.
     #[serde(skip)]
     pub key: Vec<u8>,
     /// The user who requested it.
@@ -77,9 +77,9 @@ impl Transfer {
     /// The index of transfers by user, oldest first.
     pub(crate) const BY_USER: u8 = 2;
 
-    /// Returns the ID in URLs: 32 hexadecimal digits.
+    /// Returns the ID in URLs, which is a UUID.
     pub fn id(&self) -> String {
-        hex::encode(&self.key)
+        uuid::encode(&self.key)
     }
 
     /// Returns the hash that the receiver compares its copy with, in the algorithm of its request.

@@ -9,13 +9,11 @@
 //! upload, the *concatenation*, joins the partial uploads and publishes the file.
 
 use super::{Stored, UnknownFields, sortable_time};
-use larder_core::{ManifestRoot, NodeId, ProjectNumber, Timestamp, hex};
+use larder_core::{ManifestRoot, NodeId, ProjectNumber, Timestamp, uuid};
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The length of an upload's key.
-const KEY_BYTES: usize = 16;
 /// The key prefix of receipts in the table of guards.
 const RECEIPT_PREFIX: &[u8] = b"upload/";
 
@@ -179,15 +177,14 @@ impl Upload {
     /// The index of open uploads by user, the least recently used first.
     pub(crate) const BY_LAST_USE: u8 = 3;
 
-    /// Returns the ID in URLs: 32 hexadecimal digits.
+    /// Returns the ID in URLs, which is a UUID.
     pub fn id(&self) -> String {
-        hex::encode(&self.key)
+        uuid::encode(&self.key)
     }
 
     /// Returns the key of the upload with this ID, or `None` if the ID is malformed.
     pub(crate) fn key_for_id(id: &str) -> Option<Vec<u8>> {
-        // Reject uppercase digits, so that each upload has only one ID.
-        hex::decode(id).filter(|key| key.len() == KEY_BYTES && hex::encode(key) == id)
+        uuid::decode(id)
     }
 
     /// Returns the key prefix of a user's uploads in the `BY_LAST_USE` index. The prefix ends in
@@ -197,9 +194,7 @@ impl Upload {
     }
 
     pub(crate) fn new_key(random: fn(&mut [u8])) -> Vec<u8> {
-        let mut key = vec![0; KEY_BYTES];
-        random(&mut key);
-        key
+        uuid::random(random).to_vec()
     }
 
     /// Returns true as long as the upload counts against the limits of its user and its project.
@@ -467,23 +462,6 @@ mod tests {
             assert_eq!(upload.layout, layout);
             assert_eq!(upload.unknown_fields.len(), 1);
             assert_eq!(json!(upload), stored);
-        }
-    }
-
-    #[test]
-    fn only_canonical_ids_map_to_keys() {
-        let key: Vec<u8> = (0..16).map(|byte| byte * 17).collect();
-        let id = hex::encode(&key);
-        assert_eq!(Upload::key_for_id(&id).as_ref(), Some(&key));
-        for invalid in [
-            "",
-            "+",
-            &id[1..],
-            &id.to_uppercase(),
-            &format!("+{}", &id[1..]),
-            &"ä".repeat(16),
-        ] {
-            assert_eq!(Upload::key_for_id(invalid), None, "{invalid}");
         }
     }
 }

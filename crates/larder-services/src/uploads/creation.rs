@@ -191,7 +191,11 @@ impl Uploads {
             .access
             .open_project(caller, &spec.project, ProjectAction::Write)?;
         let mut upload = self.new_record(caller, project.number, spec)?;
-        upload.partial_ids = partial_ids.to_vec();
+        // These IDs are compared with those of other uploads, which are lowercase.
+        upload.partial_ids = partial_ids
+            .iter()
+            .map(|id| id.to_ascii_lowercase())
+            .collect();
 
         let mut changes = RecordChanges::default();
         if let Some(Versioned {
@@ -228,7 +232,7 @@ impl Uploads {
         changes.require_unchanged(&account);
         changes.require_unchanged(&member);
 
-        let open_counter = self.make_room_for_upload(caller, partial_ids)?;
+        let open_counter = self.make_room_for_upload(caller, &upload.partial_ids)?;
         let reserved_counter = self.records.guard(&reservation_guard_name(&upload))?;
         // A partial upload does not replace a file.
         let replaced_bytes = if upload.is_partial {

@@ -102,10 +102,10 @@ impl Uploads {
         destination: Option<&UploadDestination>,
     ) -> Result<UploadStatus> {
         // Check that the upload is the caller's before taking its lock.
-        self.own_upload(caller, id)?;
+        let canonical_id = self.own_upload(caller, id)?.record.id();
         // Reading a large file may outlast the client's timeout, so make a retry wait for this
         // request.
-        let _lock = self.publish_locks.lock(id)?;
+        let _lock = self.publish_locks.lock(&canonical_id)?;
 
         let mut attempts = 0;
         let mut existing_file = None;

@@ -615,6 +615,8 @@ fn devices_are_found_by_their_names() {
         (&phone.1, "current", Some(phone.0)),
         (&ann, "current", None),
         (&ann, "tablet", None),
+        (&phone.1, "tablet", None),
+        (&ann, &laptop.0.to_uppercase(), Some(laptop.0)),
         (&ben, laptop.0, None),
     ] {
         assert_eq!(found(caller, name).as_deref(), id, "{name}");
@@ -626,21 +628,4 @@ fn devices_are_found_by_their_names() {
         .hint()
         .map(str::to_owned);
     assert_eq!(unknown.as_deref(), Some("your devices are laptop, phone"));
-
-    // A client may use any name for its own device, but an id always refers to one specific device.
-    let resolve = |caller: &Caller, name: &str| {
-        services
-            .tokens()
-            .resolve_device(caller, name)
-            .map(|token| token.id)
-            .ok()
-    };
-    assert_eq!(resolve(&phone.1, "iphone-12345").as_deref(), Some(phone.0));
-    assert_eq!(
-        (
-            resolve(&ann, "iphone-12345"),
-            resolve(&phone.1, "0123456789abcdef")
-        ),
-        (None, None)
-    );
 }

@@ -7,7 +7,7 @@
 use crate::support::http::{Client, JSON, TestResponse};
 use crate::support::server::{Server, TestEnv};
 use crate::support::websocket::WebSocket;
-use larder_core::hex;
+use larder_core::{hex, uuid};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -55,6 +55,7 @@ fn device(server: &Server, name: &str) -> Client {
         .client()
         .ok("POST", "/api/devices", &[JSON], body.as_bytes())
         .json();
+    check_uuid(&registered["id"]);
     Client::bearer(
         server.address(),
         registered["token"].as_str().expect("there is a token"),
@@ -80,6 +81,14 @@ fn check_fields(actual: &Value, documented: &Value) {
             "{field}: {actual_value} instead of {value}\n{actual}"
         );
     }
+}
+
+/// Checks that `id` is a UUID. Returns it in uppercase, as some UUID libraries write it.
+#[track_caller]
+fn check_uuid(id: &Value) -> String {
+    let id = id.as_str().expect("there is an id");
+    assert!(uuid::decode(id).is_some(), "{id}");
+    id.to_uppercase()
 }
 
 #[track_caller]
@@ -118,10 +127,7 @@ fn documented_uploads_settings_and_schedules_work() {
         (&json!(CHUNK_BYTES), &json!(205))
     );
 
-    let upload = format!(
-        "/api/sync/upload/{}",
-        started["upload_id"].as_str().expect("there is an id")
-    );
+    let upload = format!("/api/sync/upload/{}", check_uuid(&started["upload_id"]));
     let received = send_chunk(
         &mut client,
         &format!("{upload}/chunk/0"),
@@ -154,8 +160,8 @@ fn documented_uploads_settings_and_schedules_work() {
     }
     client.ok("DELETE", &upload, &[], b"");
 
-    // The server knows the device under a different name. Unlike in the document, `schedule_id` is
-    // a string.
+    // Unlike in the document, `schedule_id` is a string.
+    device(&server, "iphone-12345");
     let schedule = post(&mut client, "/api/sync/schedule/create", SCHEDULE_BODY);
     check_fields(
         &schedule,
@@ -238,7 +244,7 @@ fn request_download(client: &mut Client, extra_fields: &Value) -> (Value, String
         "/api/projects/home/files/download",
         body.to_string().as_bytes(),
     );
-    let id = requested["download_id"].as_str().expect("there is an id");
+    let id = check_uuid(&requested["download_id"]);
     let transfer = format!("/api/projects/home/transfers/{id}");
     (requested, transfer)
 }

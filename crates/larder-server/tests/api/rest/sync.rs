@@ -65,6 +65,13 @@ fn selective_sync_folders_map_to_device_rules() {
         "{}",
         rejected.text()
     );
+    let unknown = json!({ "device_id": "iphone-12345", "folders": [] });
+    let rejected = send(&world, Ok(&device), line, &[], &unknown);
+    assert!(
+        rejected.text().contains("there is no device iphone-12345"),
+        "{}",
+        rejected.text()
+    );
     configure(&ed, id, &folders);
     let record = rules::read(&world.drive, id).expect("the rules are readable");
     assert_eq!(

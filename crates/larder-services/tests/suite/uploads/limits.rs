@@ -337,7 +337,7 @@ fn unpublishable_concatenations_are_limited() {
     let named = rejected
         .message()
         .split([' ', ':'])
-        .find(|word| word.len() == 32);
+        .find(|word| larder_core::uuid::decode(word).is_some());
     services
         .uploads()
         .cancel(&ann, named.expect("the id of an upload"))
