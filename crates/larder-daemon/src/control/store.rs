@@ -203,7 +203,8 @@ impl ScrubResponse {
             )));
         }
         if !self.damaged.is_empty() {
-            let hint = "upload these files again, or restore an earlier version";
+            let hint = "upload these files again; for a file that is deleted or has been replaced, \
+                        run `larder deleted --purge` or `larder versions --purge PATH`";
             return Some(Error::corrupt("stored data is damaged").with_hint(hint));
         }
         if self.lost > 0 {
