@@ -4,12 +4,13 @@ use crate::support::http::Client;
 use crate::support::proxy::Proxy;
 use crate::support::server::{Server, TestEnv};
 use crate::support::world::snapshot_tree;
-use crate::support::{eventually, missing_requirement, process, skip};
+use crate::support::{eventually, is_root, missing_requirement, process, skip};
 use larder_testkit::{Random, photos};
 use serde_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::Path;
+use std::process::Command;
 
 const TIMEOUT_S: u64 = 120;
 const JSON: (&str, &str) = ("Content-Type", "application/json");
@@ -138,6 +139,47 @@ fn files_are_served_without_being_stored_or_changed() {
     assert!(
         get(&server, "/dav/home/video") == video,
         "a copy in another project is stored"
+    );
+}
+
+#[test]
+fn a_stalled_read_does_not_delay_other_files() {
+    let privilege = (!is_root()).then(|| "only root can trace a running server".to_owned());
+    if let Some(reason) = missing_requirement(false, &["strace"]).or(privilege) {
+        return skip(&reason);
+    }
+    let env = with_folder();
+    write(&env, "slow", b"on a sleeping disk");
+    let server = start_and_scan(&env);
+
+    // Reads of the slow file stall until strace exits.
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-p", &server.id().to_string(), "-e", "trace=pread64"]);
+    strace.args(["-e", "inject=pread64:delay_enter=600s", "-P"]);
+    strace
+        .arg(env.path("photos/slow"))
+        .arg("-o")
+        .arg(env.path("trace"));
+    let log = fs::File::create(env.path("strace.log")).expect("the log is created");
+    let mut tracer = strace.stderr(log).spawn().expect("strace starts");
+    let contains =
+        |name, text| fs::read_to_string(env.path(name)).is_ok_and(|all| all.contains(text));
+    assert!(eventually(|| contains("strace.log", "attached")));
+
+    let mut slow_client = server.client();
+    let slow = std::thread::spawn(move || slow_client.send("GET", "/dav/photos/slow", &[], b""));
+    let has_stalled = eventually(|| contains("trace", "pread64("));
+    let other = server.client().send("GET", NOTES, &[], b"");
+    let is_still_stalled = !slow.is_finished();
+    tracer.kill().expect("strace is stopped");
+    tracer.wait().expect("strace exits");
+
+    assert!(has_stalled && is_still_stalled);
+    assert_eq!(other.expect("the server responds").body, b"to do");
+    let slow = slow.join().expect("the client does not panic");
+    assert_eq!(
+        slow.expect("the server responds").body,
+        b"on a sleeping disk"
     );
 }
 

@@ -209,10 +209,7 @@ impl ChunkSource for FolderChunks {
             }
 
             let mut body = Vec::new();
-            let mut finder = shared.peer_finder.lock();
-            finder.find(&shared, file, id, &mut body);
-            finder.close_files();
-            drop(finder);
+            shared.peer_finder.find(&shared, file, id, &mut body);
             let found = if body.is_empty() {
                 None
             } else {

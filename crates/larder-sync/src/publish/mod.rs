@@ -128,7 +128,7 @@ struct PublishState {
     /// The files that turned out to have changed when others requested them.
     stale_files: Mutex<HashSet<NodeId>>,
     /// Finds the chunks that peers request directly, or that the server reads in place.
-    peer_finder: Mutex<ChunkFinder>,
+    peer_finder: ChunkFinder,
     read_bytes: AtomicU64,
     /// True if the last scan of a folder that is shown in place did not find the folder or its
     /// files.
@@ -194,7 +194,7 @@ impl Publication {
         let shared = Arc::downgrade(&self.shared);
         Box::new(move |node, id, buffer| {
             if let Some(shared) = shared.upgrade() {
-                shared.peer_finder.lock().find(&shared, node, id, buffer);
+                shared.peer_finder.find(&shared, node, id, buffer);
             }
         })
     }
@@ -229,7 +229,7 @@ impl PublishState {
             root_node: OnceLock::new(),
             changes: Arc::default(),
             stale_files: Mutex::default(),
-            peer_finder: Mutex::default(),
+            peer_finder: ChunkFinder::default(),
             read_bytes: AtomicU64::new(0),
             skipped: Mutex::default(),
             known_differences: Mutex::default(),
@@ -389,7 +389,7 @@ impl PublishState {
         let mut retry = Retry::new(MAX_SYNC_DELAY);
         while !self.changes.is_stopped() {
             let start = Instant::now();
-            let mut finder = ChunkFinder::default();
+            let finder = ChunkFinder::default();
             let mut find =
                 |node, id: &ChunkId, buffer: &mut Vec<u8>| finder.find(self, node, id, buffer);
             let served = workers::idle(|| {
