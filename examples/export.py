@@ -345,6 +345,10 @@ def main():
     log = Log(args.data_dir, args.key and bytes.fromhex(args.key.read_text()))
     # The export contains the files of all users.
     args.target.mkdir(0o700, parents=True, exist_ok=True)
+    try:
+        args.target.chmod(0o700)
+    except OSError as error:
+        print(f"other users may be able to read {args.target}: {error}", file=sys.stderr)
     # Folders can be nested 2,047 deep, and each level takes two calls.
     sys.setrecursionlimit(5000)
     export(log, args.target)

@@ -143,6 +143,10 @@ def main():
         sys.exit(f"the drive has format version {version}: use a newer version of this script")
     # The log contains the files of all users.
     args.data_dir.mkdir(0o700, parents=True, exist_ok=True)
+    try:
+        args.data_dir.chmod(0o700)
+    except OSError as error:
+        print(f"other users may be able to read {args.data_dir}: {error}", file=sys.stderr)
     unpack(backup, manifest, args.data_dir)
 
 

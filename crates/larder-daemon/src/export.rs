@@ -95,8 +95,8 @@ pub fn export(
             .with_hint("name a new folder"));
     }
 
-    // Keep the target private, because it will contain the files of all users.
     create_private(target)?;
+    restrict_target(target);
     progress(&TaskProgress {
         step: "Reading the log".into(),
         ..TaskProgress::default()
@@ -118,6 +118,22 @@ pub fn export(
         .and_then(|folder| Ok(rustix::fs::syncfs(folder)?))
         .map_err(|e| Error::io(format!("sync {}", target.display()), e))?;
     Ok(report)
+}
+
+/// Makes the target private even if it already existed, because it will contain the files of all
+/// users. Only warns if that is impossible, because a rescue may have no other disk to write to.
+fn restrict_target(target: &Path) {
+    // Check the outcome rather than the result, because file systems such as exFAT can report
+    // success without changing the mode.
+    let _ = fs::set_permissions(target, Permissions::from_mode(0o700));
+    let is_private =
+        fs::metadata(target).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 == 0);
+    if !is_private {
+        tracing::warn!(
+            path = %target.display(),
+            "cannot make the target private, so other users of this machine may be able to read it"
+        );
+    }
 }
 
 fn export_projects(

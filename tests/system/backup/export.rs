@@ -121,6 +121,22 @@ fn sparse_file_stays_sparse_when_it_is_moved_in_and_exported() -> std::io::Resul
 }
 
 #[test]
+fn existing_target_is_made_private() -> std::io::Result<()> {
+    let home = TestEnv::new();
+    home.start().stop();
+    for name in ["by-larder", "by-script"] {
+        fs::create_dir(home.path(name))?;
+        fs::set_permissions(home.path(name), Permissions::from_mode(0o755))?;
+    }
+
+    for (target, output) in export_with_both(&home, None) {
+        output.ok();
+        assert_eq!(fs::metadata(&target)?.mode() & 0o777, 0o700, "{target:?}");
+    }
+    Ok(())
+}
+
+#[test]
 fn export_continues_past_damage_and_lists_it() -> std::io::Result<()> {
     let home = TestEnv::new();
     let film = Random::seeded().bytes(MIB);
