@@ -222,7 +222,7 @@ pub struct Invitation {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewAccount {
-    /// The user name: letters, digits and `. _ - @`, at most 64 bytes.
+    /// The user name: letters A-Z, digits and `. _ - @`, at most 64 bytes.
     pub name: Option<String>,
     /// The name that other people see, at most 64 characters.
     pub display_name: Option<String>,

@@ -78,7 +78,7 @@ pub struct User {
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewUser {
-    /// The user name: letters, digits and `. _ - @`, at most 64 bytes.
+    /// The user name: letters A-Z, digits and `. _ - @`, at most 64 bytes.
     pub name: String,
     /// The name that other people see, at most 64 characters.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -3894,7 +3894,7 @@ export interface components {
         NewAccount: {
             /** @description The name that other people see, at most 64 characters. */
             display_name?: string | null;
-            /** @description The user name: letters, digits and `. _ - @`, at most 64 bytes. */
+            /** @description The user name: letters A-Z, digits and `. _ - @`, at most 64 bytes. */
             name?: string | null;
             /** @description The password, 8 to 1,024 bytes. */
             password?: string | null;
@@ -4220,7 +4220,7 @@ export interface components {
             display_name?: string | null;
             /** @description The email address. */
             email?: string | null;
-            /** @description The user name: letters, digits and `. _ - @`, at most 64 bytes. */
+            /** @description The user name: letters A-Z, digits and `. _ - @`, at most 64 bytes. */
             name: string;
             /** @description The password, 8 to 1,024 bytes. If omitted, the server generates a password and returns it. */
             password?: string | null;

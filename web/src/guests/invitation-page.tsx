@@ -96,7 +96,7 @@ function AccountForms() {
 
 async function signUp(field: (name: string) => string) {
   const [name, password] = [field("name").trim(), field("password")];
-  if (/[^\p{Alphabetic}\p{N}._@-]/u.test(name)) throw new Error(texts().badLogin);
+  if (/[^A-Za-z0-9._@-]/.test(name)) throw new Error(texts().badLogin);
   const account = { name, password, display_name: field("display_name") };
   const membership = await accept(account)
     .catch((problem: Problem) => {

@@ -920,7 +920,8 @@ export const features: FeatureTexts = {
       login: "Anmeldename",
       password: "Wähle ein Passwort",
       signUp: "Konto anlegen und beitreten",
-      badLogin: "Ein Anmeldename darf Buchstaben, Ziffern und . _ - @ enthalten, aber keine Leerzeichen.",
+      badLogin:
+        "Ein Anmeldename darf die Buchstaben A–Z, Ziffern und . _ - @ enthalten, aber keine Leerzeichen.",
       taken: (login) => `Der Anmeldename „${login}“ ist vergeben. Wähle einen anderen.`,
       haveAccount: "Ich habe schon ein Konto",
       noAccount: "Neues Konto anlegen",

@@ -922,7 +922,7 @@ export const features = {
       login: "Login name",
       password: "Choose a password",
       signUp: "Sign up and join",
-      badLogin: "A login name can contain letters, digits and . _ - @, but no spaces.",
+      badLogin: "A login name can contain the letters A–Z, digits and . _ - @, but no spaces.",
       taken: (login: string) => `The login name “${login}” is taken. Choose another one.`,
       haveAccount: "I already have an account",
       noAccount: "Create a new account",

@@ -5,6 +5,6 @@ test.each([
   [" Oma  Erna ", "oma.erna"],
   ["Jürgen Groß", "jurgen.gross"],
   ["Ann-Marie O'Neil 🎈", "ann-marie.oneil"],
-  ["Андрей", "андрей"],
+  ["Андрей", ""],
   ["..", ""],
 ])("the login name for %j is %j", (name, login) => expect(suggestLogin(name)).toBe(login));

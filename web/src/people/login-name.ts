@@ -2,7 +2,10 @@
 
 const MAX_LOGIN_CHARS = 32;
 
-/** Returns `oma.erna` for `Oma Erna`. Accents are removed, because many keyboards lack them. */
+/**
+ * Returns `oma.erna` for `Oma Erna`. Login names are ASCII, so accents are removed, and a name with other
+ * letters gets no suggestion.
+ */
 export function suggestLogin(name: string): string {
   const plain = name
     .toLowerCase()
@@ -10,5 +13,6 @@ export function suggestLogin(name: string): string {
     .replace(/(?<=[a-z])\p{M}+|['’]/gu, "")
     .normalize();
   const words = plain.replaceAll("ß", "ss").match(/[\p{Alphabetic}\p{N}-]+/gu) ?? [];
-  return words.join(".").slice(0, MAX_LOGIN_CHARS);
+  const login = words.join(".").slice(0, MAX_LOGIN_CHARS);
+  return /[^a-z0-9.-]/.test(login) ? "" : login;
 }

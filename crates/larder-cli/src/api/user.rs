@@ -31,7 +31,7 @@ pub struct UserArgs {
 enum UserCommand {
     /// Add a user
     Add {
-        /// User name, made of letters, digits and . _ - @ (at most 64 bytes)
+        /// User name, made of letters A-Z, digits and . _ - @ (at most 64 bytes)
         name: String,
         /// Name that other people see, such as "Anna Berg"
         #[arg(long, value_name = "NAME")]

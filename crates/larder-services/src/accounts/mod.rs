@@ -30,7 +30,7 @@ const MAX_EMAIL_BYTES: usize = 254;
 /// admins who can log in. It is created together with the first admin.
 pub(crate) const ADMINS_GUARD: &str = "admins";
 /// The name of the guard record that counts the accounts ever created, so that concurrent requests
-/// cannot create names that differ only in case.
+/// cannot create names that resemble each other.
 pub(crate) const ADDED_USERS_GUARD: &str = "added-users";
 /// Maximum length of a display name, in characters.
 const MAX_DISPLAY_NAME_CHARS: usize = 64;
@@ -233,13 +233,19 @@ impl Accounts {
     /// `Invalid` for a bad name; `Exists` if it is taken; catalog errors.
     fn check_new_name(&self, name: &str) -> Result<()> {
         check_name(name)?;
-        let Some(existing) = self.records.account_ignoring_case(name)? else {
+        let Some(existing) = self.records.account_resembling(name)? else {
             return Ok(());
         };
-        let Account { name, state, .. } = existing.record;
+
+        let Account {
+            name: other, state, ..
+        } = existing.record;
         let message = match state {
-            AccountState::BeingRemoved => format!("user {name} is still being removed"),
-            AccountState::Active | AccountState::Disabled => format!("user {name} already exists"),
+            _ if !other.eq_ignore_ascii_case(name) => {
+                format!("the name {name} looks like that of user {other}")
+            }
+            AccountState::BeingRemoved => format!("user {other} is still being removed"),
+            AccountState::Active | AccountState::Disabled => format!("user {other} already exists"),
         };
         Err(Error::exists(message))
     }
@@ -260,7 +266,7 @@ impl Accounts {
     /// member of the home project with that role.
     ///
     /// # Errors
-    /// `Invalid` for a bad name; `Exists` if it is taken, ignoring case; catalog errors.
+    /// `Invalid` for a bad name; `Exists` if it resembles another name; catalog errors.
     pub(crate) fn insert_account(
         &self,
         changes: &mut RecordChanges,
@@ -471,8 +477,11 @@ pub(crate) fn home_event(caller: &Caller, event: &'static str, name: &str) -> Au
     }
 }
 
+/// Checks the form of a new user name. Existing accounts may have names that fail this check.
 fn check_name(name: &str) -> Result<()> {
-    let is_allowed = |character: char| character.is_alphanumeric() || "._-@".contains(character);
+    // Unicode has invisible letters, and letters that look exactly like those of other scripts.
+    let is_allowed =
+        |character: char| character.is_ascii_alphanumeric() || "._-@".contains(character);
     // Browsers remove `.` and `..` from request URLs, even if they are encoded.
     let is_dot_segment = [".", ".."].contains(&name);
     if name.is_empty()
@@ -480,7 +489,7 @@ fn check_name(name: &str) -> Result<()> {
         || !name.chars().all(is_allowed)
         || is_dot_segment
     {
-        let rule = "letters, digits and . _ - @, at most 64 bytes, and neither . nor ..";
+        let rule = "letters A-Z, digits and . _ - @, at most 64 bytes, and neither . nor ..";
         return Err(Error::invalid(format!(
             "invalid user name {name:?}: expected {rule}"
         )));

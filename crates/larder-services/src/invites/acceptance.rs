@@ -34,7 +34,7 @@ pub struct SignUp {
 }
 
 impl SignUp {
-    /// Creates a sign-up request. The name may contain letters, digits and `. _ - @`, up to 64
+    /// Creates a sign-up request. The name may contain letters A-Z, digits and `. _ - @`, up to 64
     /// bytes, and the password must be 8 to 1024 bytes. `client` is recorded in the audit log.
     pub fn new(name: String, password: String, client: Option<Arc<RequestClient>>) -> Self {
         Self {

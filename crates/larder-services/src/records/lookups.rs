@@ -13,6 +13,13 @@ pub(crate) const MAX_USER_NAME_BYTES: usize = 64;
 /// Maximum number of accounts that are searched for a name in another case. Any further users have
 /// to type their name exactly.
 const MAX_SEARCHED_ACCOUNTS: usize = 10_000;
+const ALL_ACCOUNTS: RecordScan = RecordScan {
+    table: RecordTable::Accounts,
+    index: None,
+    range: RecordRange::All,
+};
+/// Groups of ASCII characters that look the same in common fonts.
+const LOOK_ALIKES: [&str; 2] = ["Il1", "O0"];
 
 impl Records {
     /// Returns the account of a user.
@@ -39,14 +46,9 @@ impl Records {
     pub(crate) fn account_ignoring_case(&self, typed: &str) -> Result<Option<Versioned<Account>>> {
         // Search even if there is an exact match, so that timing does not reveal which names exist.
         let lowercase = typed.to_lowercase();
-        let scan = RecordScan {
-            table: RecordTable::Accounts,
-            index: None,
-            range: RecordRange::All,
-        };
         let mut similar = None;
         for record in self
-            .scan_raw(scan, MAX_RECORDS_PER_PAGE)
+            .scan_raw(ALL_ACCOUNTS, MAX_RECORDS_PER_PAGE)
             .take(MAX_SEARCHED_ACCOUNTS)
         {
             let key = record?.key;
@@ -60,6 +62,23 @@ impl Records {
             (None, Some(similar)) => self.account(&similar),
             (None, None) => Ok(None),
         }
+    }
+
+    /// Returns an account whose name differs from `name` only in case and in characters that look
+    /// alike, or not at all. Searches all accounts.
+    pub(crate) fn account_resembling(&self, name: &str) -> Result<Option<Versioned<Account>>> {
+        if let Some(exact) = self.account(name)? {
+            return Ok(Some(exact));
+        }
+
+        for record in self.scan_raw(ALL_ACCOUNTS, MAX_RECORDS_PER_PAGE) {
+            let key = record?.key;
+            let other = String::from_utf8_lossy(&key);
+            if names_resemble(name, &other) {
+                return self.account(&other);
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the stored spelling of a user name that was typed in any case, or `typed` for an
@@ -175,4 +194,18 @@ pub(crate) fn unknown_project() -> Error {
 /// Returns the range of keys that start with a project's number, such as the keys of its members.
 pub(crate) fn project_range(project: ProjectNumber) -> RecordRange {
     RecordRange::StartsWith(ProjectRecord::key_for(project))
+}
+
+/// Returns true if two names differ only in case and in [`LOOK_ALIKES`].
+fn names_resemble(first: &str, second: &str) -> bool {
+    if first.chars().count() != second.chars().count() {
+        return false;
+    }
+
+    first.chars().zip(second.chars()).all(|(a, b)| {
+        let look_alike = LOOK_ALIKES
+            .iter()
+            .any(|group| group.contains(a) && group.contains(b));
+        look_alike || a.to_lowercase().eq(b.to_lowercase())
+    })
 }

@@ -1,15 +1,74 @@
-//! Tests display names, and that user names ignore case.
+//! Tests display names, and that user names ignore case and cannot imitate each other.
 
 use crate::support::{
     PASSWORD, add_project, error_kind, log_in, operator, services, set_role, user, users,
 };
 use larder_core::{ErrorKind, Role};
-use larder_services::{NewInvite, Precondition, RecordChanges, ServerRole, SignUp};
+use larder_services::{
+    NewInvite, Precondition, RecordChanges, ServerRole, Services, SignUp, VerifiedIdentity,
+};
+
+/// Stores a copy of the account `original` under a name that only earlier versions accepted.
+fn add_legacy_user(services: &Services, original: &str, name: &str) {
+    let mut account = services
+        .records()
+        .user(original)
+        .expect("the user exists")
+        .record;
+    account.name = name.to_owned();
+    let mut changes = RecordChanges::default();
+    changes.put(&account, Precondition::Absent);
+    services
+        .records()
+        .commit(changes)
+        .expect("the account is stored");
+}
+
+#[test]
+fn new_names_cannot_imitate_existing_ones() {
+    let (services, _) = services();
+    let [alice, _, _] = users(&services, ["alice", "Olga", "Ian"]);
+    let project = add_project(&services, &alice, "photos").id;
+    let (_, secret) = services
+        .invites()
+        .create(&alice, &project, &NewInvite::default())
+        .and_then(|invite| invite.commit())
+        .expect("the invitation is created");
+    let identity = VerifiedIdentity {
+        issuer: "https://id.example".to_owned(),
+        subject: "1".to_owned(),
+        email: None,
+        label: "someone".to_owned(),
+        client: None,
+    };
+
+    for (name, kind) in [
+        ("alic\u{435}", ErrorKind::Invalid),
+        ("alice\u{3164}", ErrorKind::Invalid),
+        ("ALICE", ErrorKind::Exists),
+        ("AIice", ErrorKind::Exists),
+        ("a1ice", ErrorKind::Exists),
+        ("0lga", ErrorKind::Exists),
+    ] {
+        let new_user = user(name, ServerRole::User, None);
+        let sign_up = SignUp::new(name.into(), PASSWORD.into(), None);
+        let kinds = [
+            error_kind(services.accounts().add(&operator(), new_user)),
+            error_kind(services.invites().sign_up(&secret, &sign_up)),
+            error_kind(services.logins().sign_up_with_identity(&identity, name)),
+        ];
+        assert_eq!(kinds, [kind; 3], "{name}");
+    }
+
+    // These are easy to tell apart from the existing names.
+    users(&services, ["alice1", "Lan"]);
+}
 
 #[test]
 fn user_names_ignore_case() {
     let (services, _) = services();
-    let [ann, _] = users(&services, ["ann", "Jürgen"]);
+    let [ann] = users(&services, ["ann"]);
+    add_legacy_user(&services, "ann", "Jürgen");
     assert_eq!(
         log_in(&services, "jÜRGEN").expect("the name matches").user,
         "Jürgen"
@@ -34,14 +93,7 @@ fn user_names_ignore_case() {
 fn existing_names_that_differ_only_in_case_stay_separate() {
     let (services, _) = services();
     users(&services, ["ben"]);
-    let mut twin = services.records().user("ben").expect("he exists").record;
-    twin.name = "Ben".to_owned();
-    let mut changes = RecordChanges::default();
-    changes.put(&twin, Precondition::Absent);
-    services
-        .records()
-        .commit(changes)
-        .expect("the account is stored");
+    add_legacy_user(&services, "ben", "Ben");
     for name in ["ben", "Ben"] {
         assert_eq!(
             log_in(&services, name).expect("the password is right").user,
