@@ -173,7 +173,7 @@ impl HttpService {
             |id| self.rest.archive(id),
             |request| {
                 self.direct_urls
-                    .rewrite_request(request, self.auth.services())
+                    .rewrite_request(request, client.address, self.auth.services())
             },
         );
 

@@ -111,7 +111,7 @@ async fn call(
         Err(rejection) => return rejection_response(&rejection),
     };
 
-    match user_call(&pages, &caller, name, &parts, body, server_url).await {
+    match user_call(&pages, &caller, client, name, &parts, body, server_url).await {
         Ok(Some(data)) => response(&parts.uri, StatusCode::OK, data),
         Ok(None) => response(&parts.uri, StatusCode::NOT_FOUND, json!([])),
         Err(error) => envelope::failure(&parts.uri, &error),
@@ -122,6 +122,7 @@ async fn call(
 async fn user_call(
     pages: &NextcloudPages,
     caller: &Caller,
+    client: Client,
     name: &str,
     parts: &Parts,
     body: Body,
@@ -153,7 +154,7 @@ async fn user_call(
             let params = Params::read(&parts.uri, body).await?;
             pages
                 .direct_urls
-                .create(api, caller, &params, &server_url)
+                .create(api, caller, client.address, &params, &server_url)
                 .await?
         }
         ("GET", search::PROVIDERS) => search::providers(),

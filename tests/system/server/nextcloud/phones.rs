@@ -1,9 +1,10 @@
 //! Tests search, streaming, automatic upload and share links with the requests that the Android and
 //! iOS apps send, as transcribed from their source code.
 
-use crate::support::http::{Client, JSON, TestResponse};
+use crate::support::http::{self, Client, JSON, TestResponse};
 use crate::support::server::{Server, TestEnv};
 use serde_json::{Value, json};
+use std::io::Write;
 
 /// Timeout for a command, in seconds.
 const TIMEOUT_SECS: u64 = 60;
@@ -430,6 +431,18 @@ fn direct_urls_stream_one_file_while_the_login_and_the_membership_last() {
         (206, Some("video/mp4"))
     );
     assert_eq!(played.text(), "tent");
+
+    let mut outsider =
+        http::connect_from([127, 0, 0, 2].into(), server.address()).expect("the outsider connects");
+    let host = server.address();
+    let head = format!("GET {phone_url} HTTP/1.1\r\nHost: {host}\r\n\r\n");
+    outsider
+        .get_mut()
+        .write_all(head.as_bytes())
+        .expect("the request is sent");
+    let response = http::read_response(&mut outsider, false).expect("the server responds");
+    assert_eq!(response.status, 404, "the URL works at another address");
+
     for method in ["PUT", "DELETE", "PROPFIND"] {
         assert_eq!(play(method, &phone_url).status, 404, "{method}");
     }
