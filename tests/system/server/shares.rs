@@ -211,7 +211,7 @@ fn upload_link_accepts_files_without_listing_them() {
     let file = env.path("a.txt");
     fs::write(&file, "second").expect("a file is written");
     let sent = curl(&server, &format!("{link}/"), &["-T", text(&file)]).stdout;
-    assert_eq!(sent, "a (2).txt\n201");
+    assert_eq!(sent, "201", "the response reveals that the name was taken");
 
     let large = env.path("b.bin");
     fs::write(&large, vec![7; 5_000_000]).expect("a file is written");
@@ -223,6 +223,7 @@ fn upload_link_accepts_files_without_listing_them() {
     );
     let mut read = |name: &str| owner.ok("GET", &format!("/dav/home/inbox/{name}"), &[], b"");
     assert_eq!(read("a.txt").text(), "first");
+    assert_eq!(read("a%20(2).txt").text(), "second");
     assert_eq!(read("a%20(3).txt").text(), "second");
     assert!(
         read("b.bin").body == vec![7; 5_000_000],
@@ -244,6 +245,13 @@ fn upload_link_accepts_files_without_listing_them() {
             "{method}"
         );
     }
+    let (_, link) = share(&env, &["home/inbox", "--both"]);
+    let sent = curl(&server, &format!("{link}/"), &["-T", text(&file)]).stdout;
+    assert_eq!(
+        sent, "a (4).txt\n201",
+        "these visitors see the names anyway"
+    );
+
     let (_, link) = share(&env, &["home/inbox", "--upload", "--files", "1"]);
     let add = || status(&server, &format!("{link}/"), &["-T", text(&file)]);
     assert_eq!([add(), add()], ["201", "403"]);

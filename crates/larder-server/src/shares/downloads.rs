@@ -3,7 +3,8 @@
 //! A download counts once more than half of the file has been sent, so previewing the first bytes
 //! does not count. All requests from one address for the same content within a day count as a
 //! single download, so that clients can resume it or fetch several ranges in parallel. Partial
-//! transfers to different addresses are added up until they amount to a download.
+//! transfers through a link are added up until they amount to a download, whatever their address
+//! and content, because a file's bytes are also available in the archive of each folder above it.
 
 use crate::auth::login_limiter::network;
 use crate::system::clock::tick;
@@ -33,6 +34,8 @@ type Hash = [u8; 32];
 /// Identifies the download that a response belongs to.
 #[derive(Clone, Copy)]
 pub(crate) struct DownloadKey {
+    /// A hash of the link.
+    link: Hash,
     /// A hash of the link and the content.
     content: Hash,
     /// A hash of the link, the content and the client's address.
@@ -44,8 +47,9 @@ pub(crate) struct DownloadKey {
 pub(crate) struct DownloadCounter {
     /// When each download was counted, keyed by [`DownloadKey::client`].
     counted_at: Mutex<HashMap<Hash, Tick>>,
-    /// The bytes sent since the last counted download, keyed by [`DownloadKey::content`]. For
-    /// parcels (one-time links), bytes are also tracked by [`DownloadKey::client`].
+    /// The bytes sent since the last counted download, keyed by [`DownloadKey::link`] and by
+    /// [`DownloadKey::content`]. For parcels (one-time links), bytes are also tracked by
+    /// [`DownloadKey::client`].
     sent_bytes: Mutex<HashMap<Hash, u64>>,
     /// Serializes the counting for each link.
     locks: KeyedLocks,
@@ -96,6 +100,7 @@ impl DownloadKey {
         let content = *blake3::hash(&[link, etag].concat()).as_bytes();
         let client = network(client).to_string();
         Self {
+            link: *blake3::hash(link).as_bytes(),
             content,
             client: *blake3::hash(&[&content, client.as_bytes()].concat()).as_bytes(),
         }
@@ -103,9 +108,9 @@ impl DownloadKey {
 }
 
 impl DownloadCounter {
-    /// Wraps `body` so that it calls `count` once more than half of a file of `size_bytes` has been
-    /// sent. If `count` returns false, because other downloads have used up the link, the body
-    /// fails at that point.
+    /// Wraps `body` so that it calls `count` once the link's uncounted bytes exceed half of a file
+    /// of `size_bytes`. If `count` returns false, because other downloads have used up the link,
+    /// the body fails at that point.
     pub(crate) fn counting_body<C, F>(
         self: Arc<Self>,
         body: Body,
@@ -129,8 +134,11 @@ impl DownloadCounter {
                 };
 
                 if !downloads.is_counted(&download) {
-                    let sent_bytes = downloads.add_sent_bytes(download.content, bytes.len() as u64);
-                    if sent_bytes > size_bytes / 2
+                    // The download of another file resets the link's sum, but not this file's.
+                    let length = bytes.len() as u64;
+                    let link_bytes = downloads.add_sent_bytes(download.link, length);
+                    let content_bytes = downloads.add_sent_bytes(download.content, length);
+                    if link_bytes.max(content_bytes) > size_bytes / 2
                         && let Some(count) = count.take()
                     {
                         let is_allowed = count().await?;
@@ -216,7 +224,10 @@ impl DownloadCounter {
             counted_at.clear();
         }
         counted_at.insert(download.client, tick());
-        self.sent_bytes.lock().remove(&download.content);
+
+        let mut sent_bytes = self.sent_bytes.lock();
+        sent_bytes.remove(&download.link);
+        sent_bytes.remove(&download.content);
         Ok(true)
     }
 }

@@ -263,12 +263,21 @@ impl Shares {
             Box::new(move |bytes| services.shares().count_received(&link, bytes))
         };
         let services = self.auth.services().clone();
+        let kind = link.kind;
         let publish = move |content, actor: &Actor, target| {
             services
                 .shares()
                 .publish_upload(&link, content, actor, target)
         };
-        upload_page::response(&self.service, request, shared, Arc::new(publish), meter).await
+        upload_page::response(
+            &self.service,
+            request,
+            shared,
+            kind,
+            Arc::new(publish),
+            meter,
+        )
+        .await
     }
 
     /// Serves a file or folder, as long as the link has downloads left.

@@ -10,6 +10,7 @@ use http::{Method, Request, StatusCode, header};
 use larder_core::{Error, Name, Result};
 use larder_dav::{DropFolder, FilePublisher, ShareService, SharedNode, UploadMeter};
 use larder_http::pages::escape_html;
+use larder_services::ShareKind;
 
 /// The methods allowed on an upload link.
 const ALLOWED_METHODS: &str = "GET, HEAD, POST, PUT";
@@ -26,6 +27,7 @@ pub(crate) async fn response(
     service: &ShareService,
     request: Request<RequestBody>,
     shared: SharedNode,
+    kind: ShareKind,
     publisher: FilePublisher,
     meter: UploadMeter,
 ) -> Result<Response> {
@@ -75,7 +77,11 @@ pub(crate) async fn response(
         return Ok((StatusCode::BAD_REQUEST, message).into_response());
     };
     Ok(match folder.add(name, body).await {
-        Ok(name) => (StatusCode::CREATED, format!("{name}\n")).into_response(),
+        Ok(name) if kind.allows_read() => {
+            (StatusCode::CREATED, format!("{name}\n")).into_response()
+        }
+        // The stored name would reveal whether the folder already had a file with the sent name.
+        Ok(_) => StatusCode::CREATED.into_response(),
         Err(rejection) => (*rejection).map(Body::new),
     })
 }
