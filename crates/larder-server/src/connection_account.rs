@@ -35,6 +35,17 @@ struct AccountState {
     pause_kind: Option<PauseKind>,
 }
 
+impl AccountState {
+    fn is_charged_to(&self, user: &str, device: Option<&str>) -> bool {
+        match &self.charged_to {
+            Some((current_user, current_device)) => {
+                current_user == user && current_device.as_deref() == device
+            }
+            None => false,
+        }
+    }
+}
+
 /// The result of [`ConnectionAccount::begin_anonymous_wait`].
 pub(crate) enum AnonymousWait {
     Started,
@@ -75,16 +86,36 @@ impl ConnectionAccount {
     /// `Busy` if the user has too many connections.
     pub(crate) fn charge_to(&self, user: &str, device: Option<&str>) -> Result<(), Rejection> {
         let mut state = self.state.lock();
-        if let Some((current_user, current_device)) = &state.charged_to
-            && current_user == user
-            && current_device.as_deref() == device
-        {
+        if state.is_charged_to(user, device) {
             return Ok(());
         }
         if !self.slot.assign_to(user) {
             return Err(Rejection::Busy);
         }
 
+        self.switch_account(&mut state, user, device);
+        Ok(())
+    }
+
+    /// Charges the bytes from now on to the share link or room `account`, which a guest at `client`
+    /// is using.
+    ///
+    /// # Errors
+    /// `Busy` if guests have too many connections.
+    pub(crate) fn charge_to_guest(&self, account: &str, client: IpAddr) -> Result<(), Rejection> {
+        // Behind a proxy, the address can change even if the account stays the same.
+        let mut state = self.state.lock();
+        if !self.slot.assign_to_guest(account, client) {
+            return Err(Rejection::Busy);
+        }
+
+        if !state.is_charged_to(account, None) {
+            self.switch_account(&mut state, account, None);
+        }
+        Ok(())
+    }
+
+    fn switch_account(&self, state: &mut AccountState, user: &str, device: Option<&str>) {
         let user_limits = self
             .accounts
             .limits(LimitTarget::User(user.to_owned()), self.accounts.root());
@@ -99,7 +130,6 @@ impl ConnectionAccount {
         state.charged_to = Some((user.to_owned(), device.map(str::to_owned)));
         state.password_use = PasswordUse::default();
         self.version.fetch_add(1, Ordering::Release);
-        Ok(())
     }
 
     /// Returns true if it may be time to record another audit event for the use of the user's

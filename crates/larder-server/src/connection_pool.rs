@@ -3,7 +3,11 @@
 //!
 //! A connection counts against its address until a user logs in on it, and against that user
 //! afterward. When there is no room, the connection that has been idle the longest is closed, with
-//! anonymous connections going first.
+//! users' connections going last.
+//!
+//! Links and rooms cost nothing to create, so their guests share one part of the pool. Guests also
+//! count against their address, but separately from its anonymous connections, because a member at
+//! the same address needs one of those to log in.
 //!
 //! A connection with a request in progress is never closed, unless the server is waiting for an
 //! anonymous client. Without that exception, a few unfinished form submissions could lock out
@@ -11,12 +15,15 @@
 //! address. WebSockets stay open for days, so they have their own slots.
 
 use super::auth::login_limiter::{network, site};
+use crate::system::clock::tick;
 use larder_http::USER_SHARE_DIVISOR;
+use larder_policy::Tick;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::sync::Notify;
 
 /// Maximum number of connections that are being closed. Once it is reached, no new connections are
@@ -25,14 +32,21 @@ const MAX_CLOSING: usize = 128;
 /// The limits for one address.
 const PER_ADDRESS: SourceLimits = SourceLimits {
     anonymous: 64,
+    guests: 64,
     closing: 16,
 };
 /// The limits for all networks of an IPv6 site (a /48). They are a quarter of the default
 /// connection limit and a quarter of [`MAX_CLOSING`].
 const PER_SITE: SourceLimits = SourceLimits {
     anonymous: 256,
+    guests: 256,
     closing: 32,
 };
+/// The guests of all links and rooms together may hold half of the connections, and half of the
+/// slots for WebSockets.
+const GUEST_SHARE_DIVISOR: usize = 2;
+/// The minimum time between warnings that the pool is full.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of paused transfers. Each holds 2 or 3 MiB of the memory budget.
 const MAX_PAUSES: usize = 32;
 /// The maximum number of paused transfers of one user or share link.
@@ -62,8 +76,10 @@ impl Drop for Pause {
 
 /// The maximum numbers of connections from one source.
 struct SourceLimits {
-    /// Connections on which no user has logged in.
+    /// Connections of neither a user nor a guest.
     anonymous: usize,
+    /// Connections of guests.
+    guests: usize,
     /// Connections that are being closed.
     closing: usize,
 }
@@ -87,14 +103,49 @@ struct PooledConnections {
     websockets: usize,
     /// The user or share link of each paused transfer.
     pauses: HashMap<u64, (Box<str>, PauseKind)>,
+    /// When the last warning about a full pool was logged.
+    warned_at: Option<Tick>,
+}
+
+/// The client that a connection counts against.
+#[derive(PartialEq, Eq)]
+enum Holder {
+    Anonymous,
+    User(Box<str>),
+    Guest {
+        /// The account of the share link or room.
+        account: Box<str>,
+        /// The guest's own address, even behind a proxy.
+        address: IpAddr,
+    },
+}
+
+impl Holder {
+    fn account(&self) -> Option<&str> {
+        match self {
+            Holder::Anonymous => None,
+            Holder::User(account) | Holder::Guest { account, .. } => Some(account),
+        }
+    }
+
+    fn guest_address(&self) -> Option<IpAddr> {
+        match self {
+            Holder::Guest { address, .. } => Some(*address),
+            Holder::Anonymous | Holder::User(_) => None,
+        }
+    }
+
+    fn is_guest(&self) -> bool {
+        matches!(self, Holder::Guest { .. })
+    }
 }
 
 struct ConnectionState {
     /// The client's address. Behind a trusted proxy, which carries many clients, it is the address
     /// of the last anonymous client that the server had to wait for.
     address: Option<IpAddr>,
-    /// The user who most recently logged in on this connection.
-    user: Option<Box<str>>,
+    /// The user or guest who most recently used this connection.
+    holder: Holder,
     idle: IdleSince,
     /// True if the connection was upgraded. An upgraded connection counts as busy until it closes.
     is_upgraded: bool,
@@ -145,11 +196,13 @@ impl ConnectionPool {
 
         let open = state.connections.len() - state.closing - state.websockets;
         if open >= self.max_connections {
-            let mut has_room = state.close_idle(|connection| !connection.is_authenticated());
+            let mut has_room =
+                state.close_idle(|connection| !matches!(connection.holder, Holder::User(_)));
             if !has_room {
                 has_room = state.close_idle(|_| true);
             }
             if !has_room {
+                state.warn_full("all clients", self.max_connections);
                 return None;
             }
         }
@@ -160,7 +213,7 @@ impl ConnectionPool {
         let close = Arc::new(Notify::new());
         let connection = ConnectionState {
             address,
-            user: None,
+            holder: Holder::Anonymous,
             idle: idle.clone(),
             is_upgraded: false,
             has_websocket_slot: false,
@@ -176,6 +229,11 @@ impl ConnectionPool {
         })
     }
 
+    /// Returns the maximum number of connections of one user, share link or room.
+    fn max_per_account(&self) -> usize {
+        self.max_connections.div_ceil(USER_SHARE_DIVISOR)
+    }
+
     fn next_tick(&self) -> u64 {
         self.clock.fetch_add(1, Ordering::Relaxed)
     }
@@ -183,7 +241,7 @@ impl ConnectionPool {
 
 impl ConnectionState {
     fn is_authenticated(&self) -> bool {
-        self.user.is_some()
+        self.holder != Holder::Anonymous
     }
 }
 
@@ -225,6 +283,44 @@ impl PooledConnections {
             return true;
         }
         self.close_idle(is_anonymous)
+    }
+
+    /// Returns true if the matching holders have fewer than `limit` connections, not counting the
+    /// connection `id` and WebSockets in dedicated slots. If necessary, makes room by closing one
+    /// of their idle connections.
+    fn make_room_in_share(
+        &mut self,
+        id: u64,
+        limit: usize,
+        matches_holder: impl Fn(&Holder) -> bool,
+    ) -> bool {
+        let is_in_share = |connection: &ConnectionState| {
+            matches_holder(&connection.holder)
+                && !connection.is_closing
+                && !connection.has_websocket_slot
+        };
+
+        // A connection that only changes its holder within the share needs no more room.
+        if self.connections.get(&id).is_some_and(is_in_share) {
+            return true;
+        }
+        if self.count(is_in_share) < limit {
+            return true;
+        }
+        self.close_idle(is_in_share)
+    }
+
+    /// Logs that `clients` have reached their limit, unless a warning was logged recently.
+    fn warn_full(&mut self, clients: &str, limit: usize) {
+        let now = tick();
+        if let Some(warned_at) = self.warned_at
+            && now.since(warned_at) < WARNING_INTERVAL
+        {
+            return;
+        }
+
+        self.warned_at = Some(now);
+        tracing::warn!(clients, limit, "too many connections, rejecting new ones");
     }
 
     /// Closes the matching connection that has been idle for longest. Returns false if there is
@@ -282,7 +378,7 @@ impl ConnectionSlot {
         }
         if let Some(connection) = state.connections.get_mut(&self.id) {
             connection.address = Some(client);
-            connection.user = None;
+            connection.holder = Holder::Anonymous;
         }
         self.idle();
         true
@@ -291,11 +387,18 @@ impl ConnectionSlot {
     /// Marks the connection as busy until it closes, because it no longer carries requests.
     pub(crate) fn mark_upgraded(&self) {
         let mut state = self.pool.state.lock();
-        let has_room = state.websockets < self.pool.max_websockets;
+        let mut has_room = state.websockets < self.pool.max_websockets;
+        let Some(connection) = state.connections.get(&self.id) else {
+            return;
+        };
+        if has_room && connection.holder.is_guest() {
+            let guests = state.count(|other| other.has_websocket_slot && other.holder.is_guest());
+            has_room = guests < self.pool.max_websockets / GUEST_SHARE_DIVISOR;
+        }
+
         let Some(connection) = state.connections.get_mut(&self.id) else {
             return;
         };
-
         let has_websocket_slot = has_room && !connection.is_closing;
         connection.is_upgraded = true;
         connection.has_websocket_slot = has_websocket_slot;
@@ -308,7 +411,7 @@ impl ConnectionSlot {
     /// transfers.
     pub(crate) fn begin_pause(&self, kind: PauseKind) -> Option<Pause> {
         let mut state = self.pool.state.lock();
-        let user = state.connections.get(&self.id)?.user.clone()?;
+        let user: Box<str> = state.connections.get(&self.id)?.holder.account()?.into();
         let own = state
             .pauses
             .values()
@@ -343,24 +446,48 @@ impl ConnectionSlot {
     /// has a quarter of all connections and all of them are busy.
     pub(crate) fn assign_to(&self, user: &str) -> bool {
         let mut state = self.pool.state.lock();
-        let belongs_to_user = |connection: &ConnectionState| {
-            connection.user.as_deref() == Some(user)
-                && !connection.is_closing
-                && !connection.has_websocket_slot
-        };
-        // There is nothing to do if the connection already counts toward this user.
-        if state.connections.get(&self.id).is_none_or(belongs_to_user) {
-            return true;
+        let is_same_user = |holder: &Holder| holder.account() == Some(user);
+        if !state.make_room_in_share(self.id, self.pool.max_per_account(), is_same_user) {
+            return false;
         }
-        let max_per_user = self.pool.max_connections.div_ceil(USER_SHARE_DIVISOR);
-        if state.count(belongs_to_user) >= max_per_user {
-            let has_room = state.close_idle(belongs_to_user);
-            if !has_room {
-                return false;
-            }
-        }
+
         if let Some(connection) = state.connections.get_mut(&self.id) {
-            connection.user = Some(user.into());
+            connection.holder = Holder::User(user.into());
+        }
+        true
+    }
+
+    /// Counts the connection towards a guest at `client`, who uses the link or room `account`.
+    /// Returns false if that address, that account or all guests together have reached their limit,
+    /// and all of their connections are busy.
+    pub(crate) fn assign_to_guest(&self, account: &str, client: IpAddr) -> bool {
+        let address = network(client);
+        let is_same_address = |holder: &Holder| holder.guest_address() == Some(address);
+        let is_same_site =
+            |holder: &Holder| holder.guest_address().map(site) == Some(site(address));
+        let is_same_account = |holder: &Holder| holder.account() == Some(account);
+
+        // Start with the narrow limits, so that guests replace their own idle connections first.
+        let mut state = self.pool.state.lock();
+        if !state.make_room_in_share(self.id, PER_ADDRESS.guests, is_same_address) {
+            return false;
+        }
+        if !state.make_room_in_share(self.id, PER_SITE.guests, is_same_site) {
+            return false;
+        }
+        if !state.make_room_in_share(self.id, self.pool.max_per_account(), is_same_account) {
+            return false;
+        }
+
+        let max_guests = self.pool.max_connections / GUEST_SHARE_DIVISOR;
+        if !state.make_room_in_share(self.id, max_guests, Holder::is_guest) {
+            state.warn_full("guests", max_guests);
+            return false;
+        }
+
+        if let Some(connection) = state.connections.get_mut(&self.id) {
+            let account = account.into();
+            connection.holder = Holder::Guest { account, address };
         }
         true
     }
@@ -485,6 +612,79 @@ mod tests {
             is_assigned(&slots[5]) && must_close(&slots[1]),
             "an idle connection is closed"
         );
+    }
+
+    /// Opens up to `count` busy connections for a guest of `link`, and returns the accepted ones.
+    /// `peer` is `None` for a proxy.
+    fn connect_guest(
+        pool: &Arc<ConnectionPool>,
+        peer: Option<IpAddr>,
+        (link, address): (&str, IpAddr),
+        count: usize,
+    ) -> Vec<ConnectionSlot> {
+        let mut slots = Vec::new();
+        for _ in 0..count {
+            let slot = pool.admit(peer).expect("guests leave room for others");
+            slot.busy();
+            if slot.assign_to_guest(link, address) {
+                slots.push(slot);
+            }
+        }
+        slots
+    }
+
+    #[test]
+    fn guests_of_all_links_share_half_of_the_slots() {
+        let pool = ConnectionPool::new(16, 0);
+        let guest = IpAddr::from([10, 0, 0, 1]);
+        let links = ["a", "b", "c", "d"].map(|link| connect_guest(&pool, None, (link, guest), 9));
+        assert_eq!(links.each_ref().map(Vec::len), [4, 4, 0, 0]);
+        assert!(
+            links[0][0].assign_to_guest("c", guest),
+            "a connection can move to another link"
+        );
+
+        let member = pool.admit(None).expect("there is room for a member");
+        authenticate(&member);
+        links[1][0].idle();
+        assert_eq!(connect_guest(&pool, None, ("d", guest), 2).len(), 1);
+        assert!(must_close(&links[1][0]) && !must_close(&member));
+    }
+
+    #[test]
+    fn guests_count_against_their_address_without_blocking_its_members() {
+        let [guest, other] = [1, 2].map(|n| IpAddr::from([10, 0, 0, n]));
+        for peer in [Some(guest), None] {
+            let pool = ConnectionPool::new(1024, 0);
+            let links = ["a", "b"].map(|link| connect_guest(&pool, peer, (link, guest), 100));
+            assert_eq!(links.each_ref().map(Vec::len), [PER_ADDRESS.guests, 0]);
+            assert_eq!(connect_guest(&pool, None, ("a", other), 1).len(), 1);
+            authenticate(&pool.admit(peer).expect("there is room for a member"));
+        }
+    }
+
+    #[test]
+    fn guests_count_against_their_ipv6_site() {
+        let pool = ConnectionPool::new(1024, 0);
+        let mut slots = Vec::new();
+        for n in 0..8 {
+            let guest = IpAddr::from([0x2001, 0xdb8, 1, n, 0, 0, 0, 1]);
+            slots.extend(connect_guest(&pool, None, (&n.to_string(), guest), 64));
+        }
+        assert_eq!(slots.len(), PER_SITE.guests);
+    }
+
+    #[test]
+    fn guests_take_at_most_half_of_the_websocket_slots() {
+        let pool = ConnectionPool::new(16, 4);
+        let guests = connect_guest(&pool, None, ("room", IpAddr::from([10, 0, 0, 1])), 4);
+        guests.iter().for_each(ConnectionSlot::mark_upgraded);
+        assert_eq!(pool.state.lock().websockets, 2);
+
+        let member = pool.admit(None).expect("there is room for a member");
+        authenticate(&member);
+        member.mark_upgraded();
+        assert_eq!(pool.state.lock().websockets, 3);
     }
 
     #[test]

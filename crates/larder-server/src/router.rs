@@ -460,7 +460,11 @@ impl HttpService {
         connection: &ConnectionAccount,
     ) -> Response {
         let (account, check) = participant.account();
-        let rate_check = match connection.charge_to(account, None) {
+        let charged = match participant.user() {
+            Some(user) => connection.charge_to(user, None),
+            None => connection.charge_to_guest(account, client.address),
+        };
+        let rate_check = match charged {
             Ok(()) => self.limit_call_rate(account, request.uri().path()).await,
             Err(rejection) => Err(rejection),
         };

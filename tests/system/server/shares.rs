@@ -3,7 +3,7 @@
 use crate::support::http::{Client, JSON};
 use crate::support::process::{self, ProcessOutput};
 use crate::support::server::{Server, TestEnv};
-use crate::support::{eventually, missing_requirement, skip};
+use crate::support::{eventually, missing_requirement, skip, within};
 use serde_json::{Value, json};
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -324,6 +324,67 @@ fn limited_link_counts_each_download_once() {
     );
     server.stop();
     env.assert_no_panic();
+}
+
+#[test]
+fn ranges_of_files_and_archives_add_up_to_a_download() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut owner = server.client();
+    owner.ok("MKCOL", "/dav/home/d/", &[], b"");
+    put(&mut owner, "/dav/home/d/one", &[1; 10_000]);
+    let (_, link) = share(&env, &["home/d", "--downloads", "1"]);
+
+    // Neither range is more than half of its own response, but together they contain the file.
+    let mut guest = Client::anonymous(server.address());
+    let [file, archive] = ["one", "?zip"].map(|path| format!("{link}/{path}"));
+    guest.ok("GET", &file, &[("Range", "bytes=0-4999")], b"");
+    guest.ok("GET", &archive, &[("Range", "bytes=5010-10049")], b"");
+
+    let page = guest.send("GET", &link, &[], b"");
+    assert_eq!(page.expect("the server responds").status, 404);
+    server.stop();
+}
+
+#[test]
+fn download_of_another_file_does_not_reset_a_partial_download() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut owner = server.client();
+    owner.ok("MKCOL", "/dav/home/d/", &[], b"");
+    put(&mut owner, "/dav/home/d/large", &[1; 10_000]);
+    put(&mut owner, "/dav/home/d/small", b"small");
+    let (_, link) = share(&env, &["home/d", "--downloads", "2"]);
+
+    let mut guest = Client::anonymous(server.address());
+    let [large, small] = ["large", "small"].map(|name| format!("{link}/{name}"));
+    guest.ok("GET", &large, &[("Range", "bytes=0-4999")], b"");
+    guest.ok("GET", &small, &[], b"");
+    guest.ok("GET", &large, &[("Range", "bytes=5000-9999")], b"");
+
+    let page = guest.send("GET", &link, &[], b"");
+    assert_eq!(page.expect("the server responds").status, 404);
+    server.stop();
+}
+
+#[test]
+fn guests_of_several_links_count_against_their_address() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let links = [(); 4].map(|()| share(&env, &["home"]).1);
+
+    let mut guests = Vec::new();
+    for link in links.iter().cycle().take(100) {
+        let mut guest = Client::anonymous(server.address());
+        guest.ok("GET", &format!("{link}/"), &[], b"");
+        guests.push(guest);
+    }
+
+    // The deadline is shorter than the timeout for idle connections.
+    let mut member = server.client();
+    let is_limited = || member.metric("larder_connections") <= 64 + 1;
+    assert!(within(Duration::from_secs(15), is_limited));
+    server.stop();
 }
 
 #[test]

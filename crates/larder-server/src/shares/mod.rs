@@ -133,7 +133,7 @@ impl Shares {
 
         let guest = Caller::guest(link.clone());
         Span::current().record("user", guest.user.as_str());
-        let is_admitted = match connection.charge_to(&guest.user, None) {
+        let is_admitted = match connection.charge_to_guest(&guest.user, client.address) {
             Ok(()) if link.password_hash.is_some() => {
                 self.passwords
                     .is_admitted(&link, request.headers(), client.address)
@@ -181,7 +181,7 @@ impl Shares {
         let secret = secret_in_path(request.uri().path()).to_owned();
         let account = format!("link {}", link.id);
         Span::current().record("user", account.as_str());
-        if let Err(rejection) = connection.charge_to(&account, None) {
+        if let Err(rejection) = connection.charge_to_guest(&account, client.address) {
             return Ok(rejection_response(&rejection));
         }
 
