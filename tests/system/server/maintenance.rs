@@ -439,3 +439,32 @@ fn downloads_with_a_cold_page_cache_are_intact() {
     server.stop();
     env.assert_no_panic();
 }
+
+#[test]
+fn garbage_collection_ends_access_to_purged_content_by_hash() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut editor = server.client();
+    let content = b"a secret";
+    editor.ok("PUT", "/dav/home/secret", &[], content);
+    let json = [("Content-Type", "application/json")];
+    let registered = editor.ok("POST", "/api/devices", &json, br#"{"name": "laptop"}"#);
+    let registered = registered.json();
+    let token = registered["token"].as_str().expect("there is a token");
+    let mut device = Client::bearer(server.address(), token);
+    let mut read_by_hash = || {
+        let path = "/api/v1/projects/home/nodes/1/chunks";
+        let headers = [("Content-Type", "application/octet-stream")];
+        let id = larder_core::ChunkId::from_body(content);
+        device.ok("POST", path, &headers, &id.0).body
+    };
+    assert!(read_by_hash().ends_with(content));
+
+    editor.ok("DELETE", "/dav/home/secret", &[], b"");
+    env.json(&["deleted", "--purge"], 60);
+    env.json(&["admin", "gc"], 60);
+
+    let absent_frame = [0xff; 4];
+    assert_eq!(read_by_hash(), absent_frame);
+    server.stop();
+}
