@@ -13,7 +13,9 @@ use std::path::Path;
 )]
 fn main() -> Result<()> {
     println!("cargo::rerun-if-changed=../../web/dist");
-    let dist = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../web/dist");
+    // Cargo runs this script in the package's directory. A path that is compiled in would point to
+    // the wrong checkout if the target directory is copied or shared.
+    let dist = Path::new("../../web/dist");
     let out = std::env::var("OUT_DIR").expect("Cargo sets OUT_DIR");
     let mut list = String::from("[\n");
     for folder in ["", "assets/"] {
