@@ -284,6 +284,10 @@ impl Appender {
         if outcome.is_ok() && needs_dir_sync {
             outcome = self.segments.sync_dir();
         }
+        // List a new segment before its first write is acknowledged, so that its loss is noticed.
+        if outcome.is_ok() && needs_dir_sync {
+            self.segments.add_to_list(end.segment());
+        }
 
         let mut log = self.log.lock();
         // Syncing a deleted file succeeds, so check explicitly. Garbage collection never deletes

@@ -4,7 +4,7 @@
 //! `docs/format/drive.md` specifies the layout.
 //!
 //! A segment is added after it is durable and removed before it is deleted, so every listed segment
-//! exists after a crash. The newest segments may not be listed yet.
+//! exists after a crash. A segment without acknowledged writes may not be listed yet.
 
 use crate::log::disk::Disk;
 use crate::log::format::record::Format;

@@ -103,6 +103,21 @@ fn create_and_collect(folder: &Path) -> Vec<u8> {
 }
 
 #[test]
+fn loss_of_a_segment_newer_than_the_checkpoint_is_noticed() {
+    let [running, crashed] = [scratch(), scratch()];
+    let store = start(running.path());
+    fill(&store);
+    store.sync().expect("the log is synced");
+    copy_dir(running.path(), crashed.path());
+
+    let segments = files(&crashed.path().join("segments"));
+    let newest = segments.iter().max().expect("the log has segments");
+    fs::remove_file(newest).expect("the segment is deleted");
+
+    assert_rejected(crashed.path());
+}
+
+#[test]
 fn without_an_index_a_missing_segment_is_rejected() {
     let folder = scratch();
     let [dir, aside] = ["place", "aside"].map(|name| folder.path().join(name));
