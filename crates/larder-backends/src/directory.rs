@@ -403,7 +403,8 @@ fn store_error(message: String, error: io::Error) -> Error {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             Error::unavailable(message).with_source(error).with_hint(
                 "free up space on that disk; for the drive's own backup, `larder backup restart` \
-                 starts afresh without deleted data, there or on a larger disk",
+                 starts afresh, there or on a larger disk; to leave out deleted files, run \
+                 `larder deleted --purge` first",
             )
         }
         _ => Error::unavailable(message).with_source(error),
