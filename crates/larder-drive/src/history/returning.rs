@@ -6,6 +6,7 @@ use crate::History;
 use larder_core::{Location, Node, NodeId, Result, existing, stop};
 use larder_store::Op;
 use larder_store::catalog::FormerName;
+use larder_store::catalog::is_backup_name;
 use larder_store::kv_catalog::documents::{self, HeldDocument};
 
 impl History<'_> {
@@ -83,7 +84,7 @@ impl History<'_> {
                 break;
             };
             let was_deleted_here = node.nlink == 0 && (node.parent, last_name) == (*parent, name);
-            if !was_deleted_here && !documents::is_backup_name(last_name, name) {
+            if !was_deleted_here && !is_backup_name(last_name, name) {
                 break;
             }
 

@@ -3,9 +3,8 @@
 
 use super::{
     Attrs, Expect, Location, NewNode, NodeWithXattrs, Op, OutboxEntry, OutboxStep, Removal,
-    Replace, Unlink, XattrMode,
+    Replace, Unlink, XattrMode, is_backup_name,
 };
-use crate::kv_catalog::documents::is_backup_name;
 use larder_core::NodeId;
 use std::collections::{HashMap, HashSet};
 

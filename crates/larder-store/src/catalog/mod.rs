@@ -5,6 +5,7 @@
 //! can run each as one statement. Semantics follow POSIX where POSIX defines them. Callers check
 //! permissions.
 
+mod backup_names;
 mod change;
 mod commit;
 mod entry_ops;
@@ -21,6 +22,7 @@ pub mod splits;
 mod table;
 mod versioned_records;
 
+pub use backup_names::is_backup_name;
 pub use change::{CatalogChange, CatalogFeed, Committed};
 pub use commit::{Commit, Durability, Expect, MAX_OPS, NewNode, Op};
 pub use entry_ops::{backup_preconditions, entries_to_ops, step_to_ops};

@@ -19,8 +19,10 @@
 
 use super::keys;
 use super::txn::Txn;
-use crate::catalog::{Author, Catalog, CatalogChange, Expect, FormerName, Op, PAGE_SIZE, RawTable};
-use larder_core::{ErrorKind, Location, Name, Node, NodeId, Result, SECOND_NS, Timestamp};
+use crate::catalog::{
+    Author, Catalog, CatalogChange, Expect, FormerName, Op, PAGE_SIZE, RawTable, is_backup_name,
+};
+use larder_core::{ErrorKind, Location, Node, NodeId, Result, SECOND_NS, Timestamp};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// The longest time between the steps of one save.
@@ -559,18 +561,6 @@ fn release_name(txn: &mut Txn<'_>, node: NodeId, location: &Location) -> Result<
         txn.write(name_key(location), None);
     }
     Ok(())
-}
-
-/// Returns true if editors use `name` for a previous version of `original`, such as `a.txt~`,
-/// `a.blend1`, `a.bak` or `~WRL0001.tmp`.
-pub fn is_backup_name(name: &Name, original: &Name) -> bool {
-    let [name, original] = [name, original].map(|name| name.as_bytes().to_ascii_lowercase());
-    // Without an extension, a longer name is more likely a real one: `notes` becomes `notes 2025`.
-    let has_added_suffix = original.contains(&b'.') && name.starts_with(&original);
-    let has_backup_suffix = ["~", ".bak", ".old", ".orig", ".tmp"]
-        .iter()
-        .any(|end| name.ends_with(end.as_bytes()));
-    name != original && (has_added_suffix || has_backup_suffix || name.starts_with(b"~"))
 }
 
 /// Returns when the author made the commit's change number `index`. One commit can hold days of

@@ -14,7 +14,7 @@ use larder_policy::folder_sync::{
     CommonState, Item, ItemContent, ItemId, Row, Rows, SideState, SyncAction, TreePath,
     detect_renames,
 };
-use larder_store::kv_catalog::documents::is_backup_name;
+use larder_store::catalog::is_backup_name;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The displaced items by their path in the common state, each with its new local path, if any.

@@ -15,9 +15,9 @@ use larder_core::{
     Error, Location, MAX_CREATE_XATTRS_BYTES, ManifestRoot, Node, NodeId, NodeWithXattrs,
     OutboxStep, Result,
 };
+use larder_store::catalog::is_backup_name;
 use larder_store::catalog::{Op, Unlink};
 use larder_store::kv_catalog::Txn;
-use larder_store::kv_catalog::documents::is_backup_name;
 
 /// Names and values of extended attributes.
 type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
