@@ -23,6 +23,7 @@ mod checkpoint;
 mod chunk_io;
 mod codec;
 mod disk;
+mod end_marks;
 mod engine;
 mod feed;
 mod feed_index;

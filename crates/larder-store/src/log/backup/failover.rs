@@ -5,11 +5,11 @@
 
 use super::deps::BackupDeps;
 use super::restore::{self, has_drive, require_complete};
-use crate::log::backup_format::end_marks;
 use crate::log::backup_format::manifest::BackupManifest;
 use crate::log::backup_format::primaries::{self, EpochMarker, NO_EPOCH, NO_LOOKAHEAD, Newest};
 use crate::log::backup_format::{RemoteLog, TailStore, row_name};
 use crate::log::disk::Disk;
+use crate::log::end_marks;
 use crate::log::format::position::LogPosition;
 use crate::log::format::superblock;
 use crate::log::recover::boot_hash;

@@ -5,7 +5,6 @@
 //! keeps a standby up to date. The directory cannot be opened until the restore is finished.
 
 use super::deps::BackupDeps;
-use crate::log::backup_format::end_marks;
 use crate::log::backup_format::manifest::{
     self, BackedUpFile, BackedUpIndex, BackedUpSegment, BackupEntry, BackupManifest,
 };
@@ -15,6 +14,7 @@ use crate::log::backup_format::{
 };
 use crate::log::codec::Codec;
 use crate::log::disk::{Disk, DiskFile};
+use crate::log::end_marks;
 use crate::log::format::position::LogPosition;
 use crate::log::format::record::{Format, Header, RecordKind, UNKNOWN_PREDECESSOR};
 use crate::log::format::superblock::{self, DecodedSuperblock, IndexState, Superblock, Version};

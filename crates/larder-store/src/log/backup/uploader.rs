@@ -9,7 +9,6 @@ use super::damage::Damage;
 use super::deps::{BackupDeps, BackupRole, BackupStatus, TrustedTime};
 use super::draft::{IndexSnapshot, ManifestDraft};
 use crate::log::appender::Replica;
-use crate::log::backup_format::end_marks;
 use crate::log::backup_format::manifest::{
     self, BackedUpSegment, BackupEntry, BackupManifest, EndMark, EntryRange, PendingDeletion,
 };
@@ -17,6 +16,7 @@ use crate::log::backup_format::primaries::{
     self, EpochMarker, LAST_CHECK, MAX_DELTAS, NO_EPOCH, NO_LOOKAHEAD,
 };
 use crate::log::backup_format::{Deltas, RemoteLog, TailStore, ensure_segment_header, in_parallel};
+use crate::log::end_marks;
 use crate::log::engine::Engine;
 use crate::log::format::position::LogPosition;
 use crate::log::repair::repair_segment;

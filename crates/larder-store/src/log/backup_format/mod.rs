@@ -6,7 +6,6 @@
 
 mod backends;
 mod encrypted;
-pub(crate) mod end_marks;
 pub(crate) mod local;
 pub(crate) mod manifest;
 pub(crate) mod primaries;

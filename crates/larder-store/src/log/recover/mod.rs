@@ -10,10 +10,11 @@ pub(crate) mod replay;
 mod scan;
 
 use super::appender::Appender;
+use super::backup_format::RemoteLog;
 use super::backup_format::local::LocalState;
-use super::backup_format::{RemoteLog, end_marks};
 use super::codec::{Codec, NO_KEY};
 use super::disk::Disk;
+use super::end_marks;
 use super::engine::{CheckpointerState, Engine};
 use super::feed_index::FeedIndex;
 use super::format::position::LogPosition;

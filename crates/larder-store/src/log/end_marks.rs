@@ -1,7 +1,7 @@
 //! Reads the bytes just before a position in the local log, to check that the log matches a backup
 //! or a WAL tail. The store does not need to be open.
 
-use super::manifest::EndMark;
+use crate::log::backup_format::manifest::EndMark;
 use crate::log::disk::Disk;
 use crate::log::format::position::LogPosition;
 use crate::log::segments;
