@@ -4,7 +4,6 @@ use super::{Samples, dismiss, problems};
 use crate::actor;
 use crate::config::Config;
 use crate::config::options::GlobalOptions;
-use crate::control::store::purge;
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{DAY_NS, ErrorKind, Name, NodeId, Stop, Timestamp};
 use larder_drive::WriteTarget;
@@ -166,7 +165,10 @@ fn damaged_files_are_a_problem_until_uploaded_again_or_purged() {
             Unlink::File,
         )
         .expect("the file is deleted");
-    purge(&opened, None).expect("the file is purged");
+    opened
+        .services()
+        .and_then(|services| services.drives().purge_deleted(&actor::server()))
+        .expect("the file is purged");
     opened
         .collect_garbage(false, &|_| {})
         .expect("the garbage is collected");
