@@ -2,24 +2,43 @@
 
 use std::time::Duration;
 
-/// The number of steps in the calibration loop. Each takes about five cycles.
-const CALIBRATION_STEPS: u32 = 16_000_000;
-/// The CPU time that the calibration loop takes on a 2.7 GHz processor.
-const REFERENCE_CPU_TIME: Duration = Duration::from_millis(30);
+/// The number of steps in the calibration loop.
+const CALIBRATION_STEPS: u64 = 4_000_000;
+/// The CPU time that the calibration loop takes on a 2.7 GHz core that runs nothing else.
+const REFERENCE_CPU_TIME: Duration = Duration::from_millis(10);
+/// The number of times that the loop runs. The slowest run counts.
+const CALIBRATION_RUNS: usize = 16;
 
-/// Returns how many times slower this CPU is than the reference CPU, but at least 1.
+/// Returns how many times slower this CPU can be than the reference CPU, but at least 1.
+///
+/// A hardware thread runs at about half of its speed while the other thread of its core is busy,
+/// which may be the work of another virtual machine. That time still counts as CPU time.
 pub fn slowness() -> f64 {
-    let before = thread_cpu_time();
-    let mut number = std::hint::black_box(1_u64);
-    // Not a `for` loop, whose iterator may come from a crate that is not optimized.
-    let mut steps = 0;
-    while steps < CALIBRATION_STEPS {
-        steps += 1;
-        number = (number ^ (number >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let mut slowest = REFERENCE_CPU_TIME;
+    for _ in 0..CALIBRATION_RUNS {
+        slowest = slowest.max(time_calibration_loop());
     }
-    std::hint::black_box(number);
-    let elapsed = thread_cpu_time() - before;
-    (elapsed.as_secs_f64() / REFERENCE_CPU_TIME.as_secs_f64()).max(1.0)
+    slowest.as_secs_f64() / REFERENCE_CPU_TIME.as_secs_f64()
+}
+
+/// Times several chains of operations that can run in parallel. A single chain would leave most of
+/// the core to the other hardware thread, and would hide the competition for it.
+fn time_calibration_loop() -> Duration {
+    let before = thread_cpu_time();
+    let [mut a, mut b, mut c, mut d, mut e, mut f] = std::hint::black_box([1_u64, 2, 3, 4, 5, 6]);
+    // Not a `for` loop, whose iterator may come from a crate that is not optimized.
+    let mut step = 0;
+    while step < CALIBRATION_STEPS {
+        step += 1;
+        a = a.wrapping_add(b ^ (a >> 3));
+        b = b.wrapping_add(c ^ (b >> 5));
+        c = c.wrapping_add(d ^ (c >> 7));
+        d = d.wrapping_add(e ^ (d >> 9));
+        e = e.wrapping_add(f ^ (e >> 11));
+        f = f.wrapping_add(step ^ (f >> 13));
+    }
+    std::hint::black_box([a, b, c, d, e, f]);
+    thread_cpu_time() - before
 }
 
 /// Returns the CPU time of this thread. Source: clock_gettime(2), CLOCK_THREAD_CPUTIME_ID.
