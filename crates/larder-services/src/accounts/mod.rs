@@ -242,7 +242,7 @@ impl Accounts {
         } = existing.record;
         let message = match state {
             _ if !other.eq_ignore_ascii_case(name) => {
-                format!("the name {name} looks like that of user {other}")
+                format!("the name {name} is too similar to the name of user {other}")
             }
             AccountState::BeingRemoved => format!("user {other} is still being removed"),
             AccountState::Active | AccountState::Disabled => format!("user {other} already exists"),
