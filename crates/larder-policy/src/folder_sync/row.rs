@@ -38,7 +38,7 @@ impl ItemContent {
 }
 
 /// An item's identity, which is stable across renames: the node id on the server, or the inode
-/// number on a device. The birth time is included because inode numbers are reused.
+/// number on a device.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -46,10 +46,10 @@ pub struct ItemId {
     /// The node id or inode number. 0 if the item cannot be identified because the file system does
     /// not record birth times.
     pub number: u64,
-    /// The birth time of a local item. For a folder on the server, a value that changes whenever
-    /// the folder comes back without its contents.
+    /// Tells apart the items that have had this number. For a local item, it is the birth time. For
+    /// a folder on the server, it changes whenever the folder comes back without its contents.
     #[serde(rename = "born")]
-    pub birth_time: Timestamp,
+    pub generation: i64,
 }
 
 impl ItemId {

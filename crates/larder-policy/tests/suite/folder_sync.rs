@@ -16,7 +16,7 @@ use larder_policy::folder_sync::{
 fn item(number: u64, content: ItemContent) -> Item {
     let id = ItemId {
         number,
-        birth_time: Timestamp::default(),
+        generation: 0,
     };
     Item {
         id,

@@ -63,7 +63,7 @@ impl EntryStat {
         if stat.stx_mask & StatxFlags::BTIME.bits() != 0 {
             change_token.id = ItemId {
                 number: stat.stx_ino,
-                birth_time: time(stat.stx_btime),
+                generation: time(stat.stx_btime).0,
             };
         }
         let mtime = time(stat.stx_mtime);

@@ -111,7 +111,7 @@ impl FolderDeps {
         let project = self.project.clone();
         let folder = ItemId {
             number: folder.id.0,
-            birth_time: folder.btime,
+            generation: folder.btime.0,
         };
         Pair {
             marker: String::new(),

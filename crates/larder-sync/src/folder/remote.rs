@@ -523,16 +523,16 @@ pub(super) fn remote_item(node_with_xattrs: &NodeWithXattrs, with_xattrs: bool) 
     // A folder that has come back without its contents counts as a different one, so that a local
     // move of the old folder keeps those contents. After a purge, the server advances the folder's
     // creation time. After a deletion, it marks the folder as revived.
-    let birth_time = if node.is_folder() {
+    let generation = if node.is_folder() {
         // The two times come from different clocks, so mix them instead of taking the later one.
         let revived_at = revival_time(node_with_xattrs).unwrap_or_default();
-        Timestamp(node.btime.0 ^ revived_at.0)
+        node.btime.0 ^ revived_at.0
     } else {
-        Timestamp::default()
+        0
     };
     let id = ItemId {
         number: node.id.0,
-        birth_time,
+        generation,
     };
     Some(Item {
         id,

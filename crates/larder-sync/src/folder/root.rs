@@ -150,7 +150,7 @@ impl LocalRoot {
             return false;
         }
         if RENUMBERING_FILE_SYSTEMS.contains(&self.file_system) {
-            one.birth_time != other.birth_time
+            one.generation != other.generation
         } else {
             one != other
         }

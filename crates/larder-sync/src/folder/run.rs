@@ -692,7 +692,7 @@ fn marker_birth(root: &LocalRoot) -> String {
         .entry(MARKER_FILE.as_bytes())
         .and_then(|entry| entry.stat())
     {
-        Ok(stat) => stat.change_token.id.birth_time.0.to_string(),
+        Ok(stat) => stat.change_token.id.generation.to_string(),
         Err(_) => String::new(),
     }
 }

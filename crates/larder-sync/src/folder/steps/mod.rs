@@ -286,7 +286,7 @@ impl Round<'_> {
 
         remote.id = ItemId {
             number: node.0,
-            birth_time: self.writer.now,
+            generation: self.writer.now.0,
         };
         // A folder's mtime is not part of its common state. The `Times` record below stores it.
         remote.attributes.mtime = Timestamp::default();
