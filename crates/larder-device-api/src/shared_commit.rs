@@ -8,8 +8,7 @@
 //! That also holds for several versions of one file, of which other devices only see the last.
 
 use larder_core::NodeId;
-use larder_store::catalog::is_backup_name;
-use larder_store::catalog::{Op, OutboxEntry, OutboxStep, entries_to_ops};
+use larder_store::catalog::{Op, OutboxEntry, OutboxStep, entries_to_ops, is_backup_name};
 use std::collections::HashSet;
 
 /// Maximum total size of the files in one shared commit, in bytes. Checking that the server has all

@@ -5,8 +5,7 @@ use super::saves::MAX_SAVES;
 use crate::History;
 use larder_core::{Location, Node, NodeId, Result, existing, stop};
 use larder_store::Op;
-use larder_store::catalog::FormerName;
-use larder_store::catalog::is_backup_name;
+use larder_store::catalog::{FormerName, is_backup_name};
 use larder_store::kv_catalog::documents::{self, HeldDocument};
 
 impl History<'_> {

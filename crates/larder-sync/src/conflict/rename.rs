@@ -11,8 +11,9 @@ use super::{equivalent, local, moved_folder};
 use larder_core::{ManifestRoot, Node, NodeId, Result};
 use larder_drive::conflict::ConflictSubject;
 use larder_policy::conflict::Side;
-use larder_store::catalog::is_backup_name;
-use larder_store::catalog::{Location, OutboxStep, PAGE_SIZE, Removal, entries, paginate};
+use larder_store::catalog::{
+    Location, OutboxStep, PAGE_SIZE, Removal, entries, is_backup_name, paginate,
+};
 
 impl Replacement<'_> {
     /// Returns the step that restores a node that this device moved to `to` and the server deleted.

@@ -10,8 +10,9 @@ use larder_core::{
     Location, MINUTE_NS, Node, NodeId, OutboxStep, QueuedEntry, Result, Timestamp, existing,
 };
 use larder_device_proto::RemoteChange;
-use larder_store::catalog::is_backup_name;
-use larder_store::catalog::{Deleted, FormerName, MAX_CLOCK_SKEW_NS, NodeTimes, OutboxEntry};
+use larder_store::catalog::{
+    Deleted, FormerName, MAX_CLOCK_SKEW_NS, NodeTimes, OutboxEntry, is_backup_name,
+};
 use larder_store::kv_catalog::Txn;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

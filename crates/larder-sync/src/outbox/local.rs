@@ -15,8 +15,7 @@ use larder_core::{
     Error, Location, MAX_CREATE_XATTRS_BYTES, ManifestRoot, Node, NodeId, NodeWithXattrs,
     OutboxStep, Result,
 };
-use larder_store::catalog::is_backup_name;
-use larder_store::catalog::{Op, Unlink};
+use larder_store::catalog::{Op, Unlink, is_backup_name};
 use larder_store::kv_catalog::Txn;
 
 /// Names and values of extended attributes.

@@ -8,8 +8,7 @@ use super::{conflicts, dirty, file_removal, keys, known_entries, link_counts, qu
 use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeWithXattrs, Result};
 use larder_device_proto::RemoteChange;
 use larder_drive::conflict::CONFLICT_XATTR;
-use larder_store::catalog::is_backup_name;
-use larder_store::catalog::{CatalogChange, RawTable};
+use larder_store::catalog::{CatalogChange, RawTable, is_backup_name};
 use larder_store::kv_catalog::Txn;
 
 /// Maximum number of nodes under a restored folder that one commit marks as stale, about 10 MB.

@@ -21,8 +21,7 @@ use larder_core::{
 };
 use larder_policy::folder_sync::path::{is_below, join};
 use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
-use larder_store::catalog::is_backup_name;
-use larder_store::catalog::{Replace, Unlink};
+use larder_store::catalog::{Replace, Unlink, is_backup_name};
 use larder_store::{Lease, Op};
 use std::collections::{HashMap, HashSet};
 use std::os::unix::ffi::OsStrExt;
