@@ -241,7 +241,8 @@ impl Scrub {
             if !segments.contains(number) {
                 // The segment was compacted meanwhile. Returning closes its file, which frees the
                 // space.
-                self.stats.log_bytes -= expected_len - u64::from(records.position().offset());
+                self.stats.log_bytes += u64::from(records.position().offset());
+                self.stats.log_bytes -= expected_len;
                 return Ok(());
             }
         }
