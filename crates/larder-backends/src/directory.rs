@@ -402,9 +402,9 @@ fn store_error(message: String, error: io::Error) -> Error {
         }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             Error::unavailable(message).with_source(error).with_hint(
-                "free up space on that disk; for the drive's own backup, `larder backup restart` \
-                 starts afresh, there or on a larger disk; to leave out deleted files, run \
-                 `larder deleted --purge` first",
+                "free up space on that disk, or delete large files and run `larder deleted \
+                 --purge`; if the drive's own backup still does not fit, `larder backup restart` \
+                 starts afresh, there or on a larger disk",
             )
         }
         _ => Error::unavailable(message).with_source(error),

@@ -5,7 +5,7 @@
 use crate::Random;
 use bytes::Bytes;
 use larder_core::{Error, Result};
-use larder_store::log::backup::ObjectStore;
+use larder_store::log::backup::{ObjectStore, StoreSpace};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -65,6 +65,7 @@ type Hook = Arc<dyn Fn(Method, &str) -> Result<()> + Send + Sync>;
 struct Client {
     faults: Option<(Random, Faults)>,
     is_unreachable: bool,
+    capacity_bytes: Option<u64>,
     hook: Option<Hook>,
     counts: RequestCounts,
 }
@@ -100,6 +101,11 @@ impl MemoryObjects {
     /// Makes the store unreachable, so that all requests fail, or reachable again.
     pub fn set_unreachable(&self, is_unreachable: bool) {
         self.client.lock().is_unreachable = is_unreachable;
+    }
+
+    /// Makes the store behave like a disk of this size, which rejects the objects that do not fit.
+    pub fn set_capacity(&self, bytes: u64) {
+        self.client.lock().capacity_bytes = Some(bytes);
     }
 
     /// Calls `hook` with the method and object name before each request. The hook may block, and
@@ -194,6 +200,12 @@ impl MemoryObjects {
 impl ObjectStore for MemoryObjects {
     fn put(&self, name: &str, body: Bytes) -> Result<()> {
         self.begin_request(Method::Put, name)?;
+        if let Some(space) = self.space()
+            && space.free_bytes < body.len() as u64
+        {
+            return Err(Error::unavailable("the object store is full"));
+        }
+
         self.client.lock().counts.put_bytes += body.len() as u64;
         self.insert(name, body);
         self.finish_request()
@@ -224,6 +236,14 @@ impl ObjectStore for MemoryObjects {
         self.begin_request(Method::Delete, name)?;
         self.remove(name);
         self.finish_request()
+    }
+
+    fn space(&self) -> Option<StoreSpace> {
+        let size_bytes = self.client.lock().capacity_bytes?;
+        Some(StoreSpace {
+            free_bytes: size_bytes.saturating_sub(self.stored_bytes()),
+            size_bytes,
+        })
     }
 }
 

@@ -103,6 +103,33 @@ pub(super) fn full_backup_disk_is_announced_and_starts_afresh() {
 }
 
 #[test]
+fn full_backup_catches_up_once_the_file_that_did_not_fit_is_purged() {
+    if !is_root() {
+        return skip("mounting a small disk needs root");
+    }
+    let media = TestEnv::new();
+    let _small = SmallDisk::with_size(media.path("usb"), 20);
+    let disk = media.path("usb/larder");
+    let home = env_with_key(&["--backup", text(&disk)]);
+    let mut random = Random::seeded();
+    let server = home.start();
+    let photo = random.bytes(5 * MIB);
+    put(&mut server.client(), "photo", &photo);
+    backup(&home, "run");
+
+    put(&mut server.client(), "mistake", &random.bytes(30 * MIB));
+    let failed = home.run(&["backup", "run"], TIMEOUT_SECS);
+    assert!(failed.stderr.contains("larder deleted --purge"), "{failed}");
+
+    server.client().ok("DELETE", "/dav/home/mistake", &[], b"");
+    put(&mut server.client(), "letter", b"later");
+    home.run(&["deleted", "--purge"], TIMEOUT_SECS).ok();
+    backup(&home, "run");
+    assert!(restored(&disk, "photo") == photo);
+    assert_eq!(restored(&disk, "letter"), b"later");
+}
+
+#[test]
 pub(super) fn dead_backup_disk_is_replaced() {
     let media = TestEnv::new();
     let [disk, dead, other] = ["usb", "dead", "other"].map(|name| media.path(name));

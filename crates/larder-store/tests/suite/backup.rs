@@ -5,6 +5,7 @@ mod copies;
 mod costs;
 mod damage;
 mod fixture;
+mod full_store;
 mod histories;
 mod loss;
 mod power_cut;

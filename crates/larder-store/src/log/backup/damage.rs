@@ -13,6 +13,7 @@ use crate::log::record_reader::{CheckedRecord, RecordReader};
 use crate::log::segments::Segments;
 use crate::log::slot::{CHUNK, Slot};
 use larder_core::{Error, Result, stop};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// The damage in a span of the log.
@@ -27,13 +28,21 @@ pub(super) struct Damage {
 }
 
 impl Damage {
-    /// Checks the records in `span` against their checksums.
-    pub(super) fn find(engine: &Engine, span: Range<LogPosition>) -> Result<Self> {
+    /// Checks the records in `span` against their checksums, except in the `skipped` segments.
+    pub(super) fn find(
+        engine: &Engine,
+        span: Range<LogPosition>,
+        skipped: &BTreeSet<u32>,
+    ) -> Result<Self> {
         let segments = &engine.segments;
         let log = Maintenance::for_quarantine(engine);
         let mut damage = Self::default();
 
         for (number, offsets) in segments.ranges(span.clone())? {
+            if skipped.contains(&number) {
+                continue;
+            }
+
             let start = LogPosition::new(number, offsets.start);
             if offsets.start == 0 && segments.read_exact(start, HEADER_BYTES).is_err() {
                 damage.add(segments, start..LogPosition::first_in(number))?;

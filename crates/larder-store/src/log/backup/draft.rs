@@ -37,6 +37,8 @@ pub(super) struct ManifestDraft {
     pub epoch: u32,
     /// The damage in the part of the log that is being uploaded.
     pub damage: Damage,
+    /// The evacuated segments that the manifest leaves out. It needs a new index if there are any.
+    pub skipped: BTreeSet<u32>,
     /// The number of file object names allocated in this epoch.
     file_count: u32,
     /// Index files that were uploaded by a failed attempt and do not need to be uploaded again.
@@ -87,6 +89,12 @@ impl IndexSnapshot {
             compacted,
         })
     }
+
+    /// Returns true if the index has no entries in any of the segments `numbers`, which must have
+    /// been passed to [`IndexSnapshot::take`].
+    pub(super) fn is_independent_of(&self, numbers: &BTreeSet<u32>) -> bool {
+        self.compacted.is_superset(numbers)
+    }
 }
 
 impl ManifestDraft {
@@ -111,6 +119,51 @@ impl ManifestDraft {
         }
     }
 
+    /// Returns the range of each segment that remains to be uploaded before `end`.
+    pub(super) fn unsent_ranges(
+        &self,
+        segments: &Segments,
+        end: LogPosition,
+    ) -> Result<Vec<(u32, Range<u32>)>> {
+        let mut ranges = segments.ranges(self.uploaded_end()..end)?;
+        ranges.retain(|(number, _)| !self.skipped.contains(number));
+        Ok(ranges)
+    }
+
+    /// Leaves the segments `numbers` out of the manifest. To make room, deletes the objects that
+    /// were uploaded for them, unless a restore point lists those objects.
+    pub(super) fn skip_segments(
+        &mut self,
+        remote: &RemoteLog,
+        numbers: BTreeSet<u32>,
+    ) -> Result<()> {
+        let is_unchanged = numbers.is_subset(&self.skipped);
+        self.skipped = numbers;
+        if is_unchanged {
+            return Ok(());
+        }
+
+        let stored = &remote.local().manifest.segments;
+        let mut unlisted = Vec::from_iter(std::mem::take(self.uploaded_parts.get_mut()));
+        for &number in &self.skipped {
+            let Some(segment) = self.manifest.segments.remove(&number) else {
+                continue;
+            };
+            let listed: Vec<_> = match stored.get(&number) {
+                Some(stored) => stored.objects(number).collect(),
+                None => Vec::new(),
+            };
+            for object in segment.objects(number) {
+                if listed.contains(&object) {
+                    self.obsolete.push(object);
+                } else {
+                    unlisted.push(object.0);
+                }
+            }
+        }
+        in_parallel(&unlisted, |name| remote.objects.delete(name)).map(drop)
+    }
+
     /// Uploads the log up to `end`, which must be synced, and the metadata of all earlier segments.
     pub(super) fn upload_log(
         &mut self,
@@ -119,7 +172,7 @@ impl ManifestDraft {
         end: LogPosition,
         max_part_bytes: u32,
     ) -> Result<()> {
-        for (number, range) in segments.ranges(self.uploaded_end()..end)? {
+        for (number, range) in self.unsent_ranges(segments, end)? {
             if range.len() <= MAX_MERGED_BYTES as usize {
                 self.upload_small_part(segments, remote, number, range)?;
                 continue;

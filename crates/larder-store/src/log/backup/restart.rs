@@ -1,9 +1,8 @@
 //! Starts a backup afresh while the store stays open, in the same object store or in another one.
 //!
-//! The log is uploaded in order, garbage included, and compaction waits for the upload. A backup
-//! that has run out of room can therefore never catch up by itself. A restart breaks that cycle: it
-//! makes the drive independent of the old backup, so that garbage can be collected before anything
-//! is uploaded again.
+//! A backup keeps garbage until its restore points expire, so a full one may be unable to catch up
+//! for weeks. A restart makes the drive independent of the old backup, so that garbage can be
+//! collected before anything is uploaded again.
 
 use super::deps::{AcceptedLoss, BackupDeps, BackupRole};
 use super::offloader::PauseGuard;

@@ -376,7 +376,7 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
         if !has_index {
             local.manifest.index = None;
         }
-        local.has_holes |= target.first_unfinished_segment() > 0;
+        local.has_holes |= target.segments.values().any(|segment| segment.is_finished);
     })?;
 
     disk.remove(superblock::FILE_NAME)?;

@@ -322,6 +322,7 @@ impl Uploader {
         remote
             .removable_before
             .store(removable_before, Ordering::Release);
+        remote.lacks_room.store(false, Ordering::Relaxed);
         engine.is_behind_backup.store(false, Ordering::Relaxed);
         *progress.lock() = Progress::default();
     }
@@ -492,8 +493,15 @@ impl Uploader {
     }
 
     fn measure_space(&self) {
-        let space = self.context.remote.objects.space();
-        self.context.progress.lock().status.space = space;
+        let context = &self.context;
+        let space = context.remote.objects.space();
+        context.progress.lock().status.space = space;
+
+        let lacks_room = space.is_some_and(|space| space.free_bytes < context.unsent_bytes());
+        context
+            .remote
+            .lacks_room
+            .store(lacks_room, Ordering::Relaxed);
     }
 
     fn try_upload_next(&mut self, urgency: Urgency) -> Result<bool> {
@@ -815,7 +823,7 @@ impl Uploader {
     /// Checks the records in `span`, so that the backup does not rely on damaged ones.
     fn set_damage_aside(&mut self, span: Range<LogPosition>) -> Result<()> {
         let engine = &self.context.engine;
-        let mut damage = Damage::find(engine, span)?;
+        let mut damage = Damage::find(engine, span, &self.draft.skipped)?;
         match damage.read_error.take() {
             Some(error) if self.read_failures < MAX_READ_FAILURES => {
                 self.read_failures += 1;
@@ -861,6 +869,40 @@ impl Uploader {
             .collect()
     }
 
+    /// Returns the evacuated segments that the backup has not moved past yet.
+    fn evacuated_segments(&self) -> BTreeSet<u32> {
+        let BackupContext { engine, remote, .. } = &*self.context;
+        let first_unsent = remote.local().manifest.first_unfinished_segment();
+        let mut evacuated = remote.evacuated.lock();
+        evacuated.retain(|number| *number >= first_unsent && engine.segments.contains(*number));
+        evacuated.clone()
+    }
+
+    /// Takes a snapshot of the index if the next manifest needs one. `can_wait` is true if the
+    /// manifest is useful without it.
+    fn snapshot_index(&self, now: Timestamp, can_wait: bool) -> Result<Option<IndexSnapshot>> {
+        let engine = &self.context.engine;
+        let skipped = &self.draft.skipped;
+        if !skipped.is_empty() {
+            // A restore from the previous index would need to replay the skipped segments.
+            let snapshot = IndexSnapshot::take(engine, &self.compacted_segments() | skipped)?;
+            if !snapshot.is_independent_of(skipped) {
+                return Err(Error::internal("an evacuated segment is still in use"));
+            }
+            return Ok(Some(snapshot));
+        }
+
+        if !self.is_index_due(now) {
+            return Ok(None);
+        }
+        match IndexSnapshot::take(engine, self.compacted_segments()) {
+            // If the disk is full, skip the index but still upload the log, because that allows
+            // space to be freed.
+            Err(error) if error.kind().is_full() && can_wait => Ok(None),
+            taken => taken.map(Some),
+        }
+    }
+
     fn is_index_due(&self, now: Timestamp) -> bool {
         let engine = &self.context.engine;
         if self.context.is_tail_down()
@@ -902,14 +944,17 @@ impl Uploader {
     fn prepare_entry(&mut self, files: &[(String, Vec<u8>)], now: Timestamp) -> Result<()> {
         let context = self.context.clone();
         let BackupContext { engine, remote, .. } = &*context;
-        let unsent = engine
-            .segments
-            .ranges(self.draft.uploaded_end()..self.uploadable_end())?;
+        self.draft
+            .skip_segments(remote, self.evacuated_segments())?;
+        let unsent = self
+            .draft
+            .unsent_ranges(&engine.segments, self.uploadable_end())?;
 
         // When far behind, store a manifest after each segment, so that the segment can be
         // offloaded and is never uploaded twice.
+        let is_far_behind = unsent.len() > 2 && self.draft.skipped.is_empty();
         let limit = match unsent.first() {
-            Some((number, range)) if unsent.len() > 2 => Some(LogPosition::new(*number, range.end)),
+            Some((number, range)) if is_far_behind => Some(LogPosition::new(*number, range.end)),
             _ => None,
         };
 
@@ -921,16 +966,10 @@ impl Uploader {
         let unchecked_start = stored_end.position.max(self.draft.uploaded_end());
         self.set_damage_aside(unchecked_start..limit.unwrap_or_else(|| self.uploadable_end()))?;
 
-        let mut snapshot = None;
-        if limit.is_none() && self.is_index_due(now) {
-            match IndexSnapshot::take(engine, self.compacted_segments()) {
-                Ok(taken) => snapshot = Some(taken),
-                // If the disk is full, skip the index but still upload the log, because that allows
-                // space to be freed.
-                Err(error) if error.kind().is_full() && !unsent.is_empty() => {}
-                Err(error) => return Err(error),
-            }
-        }
+        let snapshot = match limit {
+            Some(_) => None,
+            None => self.snapshot_index(now, !unsent.is_empty())?,
+        };
 
         let position = limit.unwrap_or_else(|| self.uploadable_end());
         if position > engine.appender.durable_end() {
@@ -939,8 +978,7 @@ impl Uploader {
 
         // If a segment's header is damaged, rewrite the header before uploading it. In a restored
         // drive, a zeroed header would mean that the segment is offloaded.
-        let span = self.draft.uploaded_end()..position;
-        for (number, range) in engine.segments.ranges(span)? {
+        for (number, range) in self.draft.unsent_ranges(&engine.segments, position)? {
             if range.start == 0 {
                 let file = engine.segments.file(number)?;
                 ensure_segment_header(engine.segments.format(), number, &file)?;

@@ -142,12 +142,12 @@ impl BackupManifest {
     /// Returns the number of the first segment that is not finished. Earlier segments may have been
     /// offloaded, and so may have holes on disk.
     pub(crate) fn first_unfinished_segment(&self) -> u32 {
-        let finished = self
-            .segments
-            .iter()
-            .rev()
-            .find(|(_, segment)| segment.is_finished);
-        finished.map_or(0, |(number, _)| number + 1)
+        // Only the last segment can be unfinished.
+        match self.segments.last_key_value() {
+            Some((number, segment)) if segment.is_finished => number + 1,
+            Some((number, _)) => *number,
+            None => 0,
+        }
     }
 
     /// Returns the name and length of each object that this manifest references, excluding its own

@@ -23,10 +23,10 @@ use local::LocalState;
 use manifest::{BackupManifest, SegmentMetadata};
 use parking_lot::{Mutex, RwLock};
 use primaries::NO_LOOKAHEAD;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io::IoSlice;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 use upload_signal::UploadSignal;
@@ -78,6 +78,11 @@ pub(crate) struct RemoteLog {
     /// Segments before this one may be deleted. Stays 0 until the backup manifest has been
     /// confirmed with the object store.
     pub removable_before: AtomicU32,
+    /// True if the object store had no room for the unsent log when it was last reached.
+    pub lacks_room: AtomicBool,
+    /// Unsent segments whose live records have been appended again, so that the backup can skip
+    /// them. They stay on the disk until it has, so a crash only makes them ordinary segments again.
+    pub evacuated: Mutex<BTreeSet<u32>>,
     pub usage: Mutex<SegmentUsage>,
     /// The number of records fetched because they were offloaded.
     pub fetched_records: AtomicU64,
@@ -135,6 +140,8 @@ impl RemoteLog {
             meta_fetch_lock: Mutex::default(),
             missed_regions: Mutex::default(),
             removable_before: AtomicU32::new(0),
+            lacks_room: AtomicBool::new(false),
+            evacuated: Mutex::default(),
             usage: Mutex::default(),
             fetched_records: AtomicU64::new(0),
             repaired_records: AtomicU64::new(0),

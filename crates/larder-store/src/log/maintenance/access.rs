@@ -252,6 +252,11 @@ impl<'a> Maintenance<'a> {
         }
     }
 
+    /// Returns the size at which the log rolls to a new segment.
+    pub(crate) fn segment_bytes(&self) -> u32 {
+        self.engine.settings.segment_bytes
+    }
+
     /// Rolls to a new segment, so that the current one can be compacted too.
     pub(crate) fn roll(&self) -> Result<()> {
         let mut log = self.engine.appender.lock()?;

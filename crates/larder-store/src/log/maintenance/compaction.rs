@@ -14,6 +14,7 @@ use crate::log::slot::RecordLocation;
 use crate::log::stats::GcStats;
 use larder_core::{ErrorKind, Result, chunker};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 /// A segment is compacted if less than this share of it is live.
 pub(crate) const COMPACT_BELOW_PERCENT: u64 = 60;
@@ -23,6 +24,11 @@ const COMPACT_BACKED_UP_PERCENT: u64 = 30;
 /// The threshold on a full disk, which applies until there is room for a chunk again. Free space
 /// then matters more than write amplification.
 const COMPACT_IF_FULL_PERCENT: u64 = 90;
+/// The backup skips unsent segments only if their live chunks fit in this many segments. It cannot
+/// store its progress before it has uploaded all of these chunks.
+const MAX_EVACUATED_SEGMENTS: u64 = 2;
+/// A segment is worth skipping if its unsent part is at least a full segment divided by this.
+const MIN_SKIPPED_DIVISOR: u64 = 256;
 /// The number of bytes that an edit takes in a record besides its key and value.
 const EDIT_OVERHEAD_BYTES: usize = 6;
 
@@ -70,6 +76,62 @@ pub(crate) fn compact_sparse(
                 }
                 compacted => compacted?,
             }
+        }
+    }
+    Ok(())
+}
+
+/// Lets a backup that is out of room skip garbage: appends the live records of sparse, unsent
+/// segments to the log again. A later collection deletes those segments, once the backup has moved
+/// past them. `live_chunk_bytes` is as for [`compact_sparse`].
+///
+/// # Errors
+/// Disk errors. The work done so far is kept.
+pub(crate) fn evacuate_unsent(
+    log: &Maintenance<'_>,
+    live_chunk_bytes: &BTreeMap<u32, u64>,
+    stats: &mut GcStats,
+    throttle: Throttle<'_>,
+) -> Result<()> {
+    let Some(backup) = log.segments.backup() else {
+        return Ok(());
+    };
+    if !backup.lacks_room.load(Ordering::Relaxed) {
+        return Ok(());
+    }
+
+    let start = backup.local().manifest.end.position;
+    let segment_bytes = u64::from(log.segment_bytes());
+    let unsent_segments = live_chunk_bytes.range(start.segment()..);
+    let total_live_bytes: u64 = unsent_segments.map(|(_, bytes)| bytes).sum();
+    if total_live_bytes > MAX_EVACUATED_SEGMENTS * segment_bytes {
+        return Ok(());
+    }
+
+    for (number, unsent) in log.segments.ranges(start..log.end())? {
+        // The live records are uploaded in place of the unsent part, even those that were sent.
+        let unsent_bytes = unsent.len() as u64;
+        let max_live_bytes = unsent_bytes * COMPACT_BELOW_PERCENT / 100;
+        let is_candidate = unsent_bytes >= segment_bytes / MIN_SKIPPED_DIVISOR
+            && live_chunk_bytes.get(&number).copied().unwrap_or(0) < max_live_bytes
+            && !backup.evacuated.lock().contains(&number);
+        if !is_candidate {
+            continue;
+        }
+
+        if number == log.end().segment() {
+            log.roll()?;
+        }
+
+        // The segment stays for now, so its move keeps all tombstones and must not use the reserve.
+        let is_oldest = false;
+        let limit_bytes = max_live_bytes.min(log.reserve.available_bytes()?);
+        if live_bytes(log, number, is_oldest, throttle)?.is_none_or(|bytes| bytes >= limit_bytes) {
+            continue;
+        }
+        if let Some(moved) = move_live(log, number, is_oldest, throttle)? {
+            stats.moved_bytes += moved;
+            backup.evacuated.lock().insert(number);
         }
     }
     Ok(())

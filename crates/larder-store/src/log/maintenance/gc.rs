@@ -5,7 +5,7 @@
 //! sweep began.
 
 use super::access::{KeepCheck, Maintenance, Throttle};
-use super::compaction::{compact_sparse, compaction_shortfall};
+use super::compaction::{compact_sparse, compaction_shortfall, evacuate_unsent};
 use crate::chunks::Leases;
 use crate::log::slot::{CHUNK, QUARANTINED, RecordLocation, Slot};
 use crate::log::stats::GcStats;
@@ -105,6 +105,7 @@ pub(crate) fn collect(
 
     let never_stop = || true;
     compact_sparse(log, &live_chunk_bytes, &mut stats, throttle, &never_stop)?;
+    evacuate_unsent(log, &live_chunk_bytes, &mut stats, throttle)?;
     stats.shortfall_bytes = compaction_shortfall(log, &live_chunk_bytes)?;
     Ok(stats)
 }
