@@ -70,9 +70,20 @@ fn backup_is_restorable_whenever_it_skips_garbage() -> Result<()> {
         for _ in 0..30 {
             let mut has_moved_records = false;
             match random.below(8) {
-                0..=2 => {
+                0 | 1 => {
                     for _ in 0..=random.below(6) {
                         let (name, seed) = (random.below(3), random.next());
+                        try_write(&store, name, seed)?;
+                        drive.insert(name, seed);
+                        states.push(drive.clone());
+                    }
+                }
+                2 => {
+                    // Leave room for an index and the live files, but not for the garbage.
+                    let capacity_bytes = machine.objects.stored_bytes() + 500_000;
+                    machine.objects.set_capacity(capacity_bytes);
+                    let garbage = (0..30).map(|_| (0, random.next()));
+                    for (name, seed) in garbage.chain((0..3).map(|name| (name, SMALL))) {
                         try_write(&store, name, seed)?;
                         drive.insert(name, seed);
                         states.push(drive.clone());
