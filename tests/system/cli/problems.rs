@@ -4,12 +4,13 @@ use crate::server::maintenance::flip_bit;
 use crate::support::disk::{SmallDisk, text};
 use crate::support::http::Client;
 use crate::support::server::TestEnv;
-use crate::support::{eventually, is_root, skip};
+use crate::support::{eventually, is_root, missing_requirement, skip};
 use larder_testkit::Random;
 use serde_json::Value;
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
 
 const TIMEOUT_SECS: u64 = 120;
 
@@ -123,6 +124,33 @@ fn repair_without_a_server_is_announced_by_the_next_server() {
         assert_eq!(response.expect("the server responds").status, status);
     }
     assert_eq!(in_status(&env, "disk_errors"), None);
+    server.stop();
+}
+
+#[test]
+fn damage_that_nobody_reads_is_found_after_a_month() {
+    if let Some(reason) = missing_requirement(false, &["cc"]) {
+        return skip(&reason);
+    }
+    let (clock, env) = TestEnv::new()
+        .with_env_var("LARDER_LOG", "info")
+        .with_clock();
+    // A larger file would be read by the worker that computes hashes.
+    let content = Random::seeded().bytes(20_000);
+    let server = env.start();
+    server.client().ok("PUT", "/dav/home/photo", &[], &content);
+    server.stop();
+
+    flip_bit(&env, &content);
+    let server = env.start();
+    assert_eq!(in_api(&mut server.client(), "disk_errors"), None);
+
+    clock.set(31 * 24 * 3600);
+    assert!(eventually(|| {
+        clock.advance(Duration::from_secs(60));
+        env.log().contains("monthly scrub finished")
+    }));
+    assert!(in_api(&mut server.client(), "damaged_files").is_some());
     server.stop();
 }
 
