@@ -270,6 +270,7 @@ impl RemoteServer {
 
     pub(crate) fn timed_out(&self) -> Error {
         Error::unavailable(format!("{} is not responding", self.base_url))
+            .with_source(std::io::Error::from(std::io::ErrorKind::TimedOut))
     }
 
     pub(crate) fn unreachable(

@@ -33,8 +33,10 @@ pub enum ReadWait {
 pub struct ServerOutage {
     /// The last value of the counter that increases whenever data arrives.
     received: u64,
-    /// When data last arrived, or when the server became unreachable, whichever is later.
+    /// When data last arrived.
     silent_since: Tick,
+    /// When data last arrived, or when the server became unreachable, whichever is later.
+    unreachable_since: Tick,
     outage: Option<Outage>,
 }
 
@@ -52,6 +54,7 @@ impl ServerOutage {
             *self = Self {
                 received,
                 silent_since: now,
+                unreachable_since: now,
                 outage: None,
             };
         }
@@ -61,22 +64,36 @@ impl ServerOutage {
     /// Records that a read timed out. An outage starts if nothing has been received for the given
     /// duration.
     pub fn record_timeout(&mut self, now: Tick, max_silence: Duration) {
-        if self.outage.is_none() && now.since(self.silent_since) >= max_silence {
-            self.outage = Some(Outage {
-                wait_until: now,
-                next_probe_at: now.after(PROBE_INTERVAL),
-            });
+        if now.since(self.silent_since) >= max_silence {
+            self.start(now, now);
         }
     }
 
-    /// Records that the server is unreachable. `is_first` marks the first failure in a series. An
-    /// outage starts once the failures have lasted for the given duration, even if no read has
-    /// timed out yet.
+    /// Records that the server is unreachable. `is_first` marks the first failure in a series. The
+    /// server may just be restarting, so an outage starts only once the failures have lasted for
+    /// the given duration.
     pub fn record_unreachable(&mut self, now: Tick, is_first: bool, max_silence: Duration) {
         if is_first {
-            self.silent_since = now;
+            self.unreachable_since = now;
         }
-        self.record_timeout(now, max_silence);
+        if now.since(self.unreachable_since) >= max_silence {
+            self.start(now, now);
+        }
+    }
+
+    /// Records that the server has stopped responding on a connection that stayed open, which
+    /// starts an outage. Returns how long waiting reads still get to show that data is arriving.
+    pub fn record_unresponsive(&mut self, now: Tick) -> Tick {
+        let wait_until = now.after(PROBE_TIMEOUT);
+        self.start(now, wait_until);
+        wait_until
+    }
+
+    fn start(&mut self, now: Tick, wait_until: Tick) {
+        self.outage.get_or_insert(Outage {
+            wait_until,
+            next_probe_at: now.after(PROBE_INTERVAL),
+        });
     }
 
     /// Returns true during an outage.
@@ -153,6 +170,24 @@ mod tests {
             outage.update(at(3650), 2).read_wait(at(3650), false),
             ReadWait::Full
         );
+    }
+
+    #[test]
+    fn a_lost_connection_does_not_make_the_silence_shorter() {
+        let mut outage = ServerOutage::default();
+        outage.update(at(0), 1);
+        outage.record_unreachable(at(20), true, Duration::from_secs(30));
+        outage.record_timeout(at(30), Duration::from_secs(15));
+        assert_eq!(outage.read_wait(at(30), true), ReadWait::FailFast);
+    }
+
+    #[test]
+    fn an_unresponsive_server_starts_an_outage_at_once() {
+        let mut outage = ServerOutage::default();
+        assert_eq!(outage.update(at(20), 1).record_unresponsive(at(20)), at(22));
+        assert_eq!(outage.read_wait(at(21), true), ReadWait::Until(at(22)));
+        assert_eq!(outage.read_wait(at(22), true), ReadWait::FailFast);
+        assert!(!outage.update(at(23), 2).is_active());
     }
 
     #[test]

@@ -171,6 +171,9 @@ impl FollowTask {
             }
             if let Some(fetcher) = self.deps.drive.fetcher() {
                 fetcher.record_unreachable(is_first_failure);
+                if is_timeout(&error) {
+                    fetcher.record_unresponsive();
+                }
             }
 
             // Warn once per disconnect, and once more if the server then rejects this device, which
@@ -269,6 +272,13 @@ impl FollowTask {
         let record = self.deps.origin.rules(None)?;
         update.apply(&record, self.deps.mirror.local())
     }
+}
+
+/// Returns true if the server did not respond in time, as opposed to refusing the connection.
+fn is_timeout(error: &Error) -> bool {
+    let source = std::error::Error::source(error);
+    let io_error = source.and_then(|source| source.downcast_ref::<std::io::Error>());
+    io_error.is_some_and(|error| error.kind() == std::io::ErrorKind::TimedOut)
 }
 
 /// Applies all pending changes from the server. Commits made before an error are kept.

@@ -229,6 +229,26 @@ fn device_exits_while_reads_are_blocked() {
 }
 
 #[test]
+fn waiting_read_fails_once_the_device_knows_that_the_server_is_gone() {
+    let Some(world) = RemoteWorld::with_clock(&ENDLESS_READ_DEADLINE) else {
+        return;
+    };
+    world.put("f", &world.random_bytes(MIB));
+    let device = world.mount();
+    assert_eq!(names(&world.device.mount_point()), ["f"]);
+
+    freeze(world.server().id());
+    let started = world.clock().now();
+    world.assert_read_times_out("f");
+    let waited = world.clock().now() - started;
+    assert!(waited.as_secs() < 3600, "the read waited for its deadline");
+
+    signal(world.server().id(), libc::SIGCONT);
+    assert!(support::eventually(|| world.read("f").is_ok()));
+    world.shut_down(device);
+}
+
+#[test]
 fn a_device_killed_while_reads_wait_can_mount_again() {
     let Some(world) = RemoteWorld::with_mount_args(&["--paused-reads", "wait"]) else {
         return;

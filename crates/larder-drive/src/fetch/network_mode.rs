@@ -49,6 +49,19 @@ impl Fetcher {
         outage.record_unreachable(now, is_first, shared.deadline);
     }
 
+    /// Records that the server has stopped responding, for example because the network drops all
+    /// packets. Waiting and later reads fail within seconds, unless data arrives.
+    pub fn record_unresponsive(&self) {
+        let shared = &*self.shared;
+        let mut scheduler = shared.scheduler.lock();
+        let now = shared.now();
+        let outage = scheduler.outage.update(now, shared.received());
+        let deadline = outage.record_unresponsive(now);
+
+        scheduler.readers.shorten_deadlines(deadline);
+        shared.pump(&mut scheduler);
+    }
+
     /// Sets whether reads of a file block while its fetch is paused. Also applies to reads in
     /// progress.
     pub fn set_pause_blocks_readers(&self, enabled: bool) {

@@ -215,6 +215,15 @@ impl Readers {
             .min()
     }
 
+    /// Makes all waiting reads fail by `deadline` if the server stays silent.
+    pub(super) fn shorten_deadlines(&mut self, deadline: Tick) {
+        for job in self.jobs.values_mut() {
+            if let Some(read) = &mut job.waiting {
+                read.deadline = read.deadline.min(deadline);
+            }
+        }
+    }
+
     /// Returns the reads whose deadline has passed. A read that got a shortened deadline during an
     /// outage is extended to the normal deadline, unless the server is still not responding
     /// (`is_silent`).
