@@ -76,6 +76,7 @@ mod devices {
     mod cache_size;
     mod clock_jumps;
     mod compression;
+    mod downloads;
     mod faults;
     mod fetching;
     mod file_status;

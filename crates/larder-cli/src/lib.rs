@@ -135,7 +135,7 @@ enum EverydayCommand {
     Free(FreeArgs),
     Fetch(FetchArgs),
     Push(PushArgs),
-    /// Pause background transfers; applications can still read files
+    /// Pause transfers; applications that are downloading a file wait
     Pause(TransferSelection),
     /// Resume paused transfers
     Resume(TransferSelection),

@@ -67,6 +67,7 @@ pub use rate_limit::{LimitLevel, StreamClass, Throttle, ThrottleStep, Ticket};
 pub use read_ahead::ReadAhead;
 pub use retry::Retry;
 pub use server_outage::{ReadWait, ServerOutage};
+pub use speed::Speed;
 pub use tick::Tick;
 pub use timetable::{Direction, Timetable, WeekMinute};
 pub use transfer::{

@@ -9,7 +9,7 @@ const SECOND_NS: u64 = 1_000_000_000;
 
 /// Byte counts for the last ten seconds, in one-second buckets.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Speed {
+pub struct Speed {
     bytes_by_second: [u64; WINDOW_S],
     /// The latest second in which bytes were transferred.
     newest_s: u64,
@@ -23,7 +23,7 @@ fn bucket_index(second: u64) -> usize {
 
 impl Speed {
     /// Records transferred bytes.
-    pub(crate) fn record(&mut self, now: Tick, bytes: u64) {
+    pub fn record(&mut self, now: Tick, bytes: u64) {
         let second = now.0 / SECOND_NS;
         // Clear the buckets that are reused for the seconds since the last record.
         let elapsed_s = second.saturating_sub(self.newest_s).min(WINDOW_S as u64);
@@ -40,7 +40,7 @@ impl Speed {
     /// Returns the mean speed over the last ten seconds, or since the transfer became active if
     /// that is more recent. Averages over at least one second, so that the first bytes do not give
     /// an absurdly high speed.
-    pub(crate) fn bytes_per_s(&self, now: Tick) -> f64 {
+    pub fn bytes_per_s(&self, now: Tick) -> f64 {
         let second = now.0 / SECOND_NS;
         let window_seconds = (0..WINDOW_S as u64).filter_map(|age| second.checked_sub(age));
         let recent = window_seconds

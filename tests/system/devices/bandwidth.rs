@@ -295,7 +295,7 @@ fn an_offline_device_sends_no_request() {
 
 #[test]
 fn a_metered_device_fetches_only_what_is_read() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--paused-reads", "wait"]) else {
+    let Some(world) = RemoteWorld::new() else {
         return;
     };
     let big = world.random_bytes(30 * MIB_BYTES);

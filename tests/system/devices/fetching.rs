@@ -15,9 +15,6 @@ use std::time::{Duration, Instant};
 /// the chunks of all concurrent requests.
 const SLACK_BYTES: u64 = 16 * MIB;
 
-/// The default of `--reader-deadline`.
-const READ_DEADLINE: Duration = Duration::from_secs(30);
-
 /// Runs `larder ARGUMENTS PATH`, which must succeed. Returns its JSON output.
 #[track_caller]
 fn run_json(world: &RemoteWorld, arguments: &[&str], name: &str) -> Value {
@@ -470,34 +467,6 @@ fn stalled_fetch_fails_after_its_ttl() {
         assert_eq!(fetch(&world, name)["reason"], why);
     }
     world.proxy.redirect(Some(world.server().address()));
-    world.shut_down(device);
-}
-
-#[test]
-fn reads_of_paused_files_can_be_set_to_wait() {
-    let Some(world) = RemoteWorld::with_clock(&["--paused-reads", "wait"]) else {
-        return;
-    };
-    let file = world.random_bytes(MIB);
-    let other = world.random_bytes(MIB);
-    world.put("file", &file);
-    world.put("other", &other);
-    let device = world.mount();
-    assert_eq!(names(&world.device.mount_point()), ["file", "other"]);
-    world.device.run(&["pause", "--all"], 30).ok();
-    let started = world.clock().now();
-    world.assert_read_times_out("file");
-    assert!(world.clock().now() - started >= READ_DEADLINE);
-    run_json(&world, &["fetch"], "file");
-    run_json(&world, &["pause"], "file");
-    world.device.run(&["resume", "--all"], 30).ok();
-    assert!(world.read("other").expect("the file is read") == other);
-    assert_eq!(state(&world, "file"), "paused");
-    let path = world.file("file");
-    let reader = std::thread::spawn(move || fs::read(path));
-    run_json(&world, &["resume"], "file");
-    let read = reader.join().expect("no panic");
-    assert!(read.expect("the read waits for the resume") == file);
     world.shut_down(device);
 }
 

@@ -121,6 +121,18 @@ fn spawn_blocked_reader(path: PathBuf) -> JoinHandle<()> {
     spawn_blocked(move || while errno(file.read_at(&mut [0; 4096], 0)) == Some(libc::ETIMEDOUT) {})
 }
 
+/// Pauses all downloads during a read of `name`, so that this process's reads wait from now on,
+/// while changes still arrive. Returns the first reader.
+fn pause_own_reads(world: &RemoteWorld, name: &str) -> JoinHandle<()> {
+    world.proxy.pause_at(Some(world.wait_until_idle()));
+    let reader = spawn_blocked_reader(world.file(name));
+    let pause = || world.device.json(&["pause", "--all"], 30);
+    assert!(support::eventually(|| pause()["files"] == 1));
+
+    world.proxy.pause_at(None);
+    reader
+}
+
 /// Number of changes on the server, each of which adds a file or replaces a file's content.
 const CHANGES: usize = 100;
 
@@ -136,8 +148,7 @@ fn assert_exits(device: &Server) {
 
 #[test]
 fn changes_appear_while_reads_wait() {
-    let arguments = [["--paused-reads", "wait"], ENDLESS_READ_DEADLINE].concat();
-    let Some(world) = RemoteWorld::with_mount_args(&arguments) else {
+    let Some(world) = RemoteWorld::new() else {
         return;
     };
     let file_name = |number: usize| format!("f{number:03}");
@@ -146,7 +157,7 @@ fn changes_appear_while_reads_wait() {
         .for_each(|number| world.put(&file_name(number), &world.random_bytes(300_000)));
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()).len(), CHANGES / 2);
-    world.device.run(&["pause", "--all"], 30).ok();
+    let _first_reader = pause_own_reads(&world, &file_name(CHANGES - 2));
     // Many reads wait, each with locked pages in the kernel, while other files are open for
     // writing.
     let waiting = (0..CHANGES)
@@ -250,14 +261,13 @@ fn waiting_read_fails_once_the_device_knows_that_the_server_is_gone() {
 
 #[test]
 fn a_device_killed_while_reads_wait_can_mount_again() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--paused-reads", "wait"]) else {
+    let Some(world) = RemoteWorld::new() else {
         return;
     };
     world.put("f", &world.random_bytes(MIB));
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["f"]);
-    world.device.run(&["pause", "--all"], 30).ok();
-    let reader = spawn_blocked_reader(world.file("f"));
+    let reader = pause_own_reads(&world, "f");
     let len = 2 * MIB;
     world.put("f", &world.random_bytes(len));
     let size = || {

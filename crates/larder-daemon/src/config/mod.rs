@@ -302,7 +302,6 @@ impl Config {
                 .or_else(|| self.file.indexers.clone()),
             fetching: fetch::FetchSettings {
                 deadline: Duration::from_secs(deadline_s.into()),
-                pause_blocks_readers: false,
             },
             conflicts: ConflictPolicy::default(),
             encryption_key: options

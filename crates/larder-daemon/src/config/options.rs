@@ -416,18 +416,6 @@ pub struct MountOptions {
 /// values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub struct MountPolicy {
-    /// What happens when an application reads a file whose fetch is paused: "fetch" downloads the
-    /// data anyway, and "wait" blocks until the fetch is resumed, for up to --reader-deadline
-    /// seconds [default: fetch]
-    #[arg(
-        long,
-        value_enum,
-        value_name = "POLICY",
-        hide_possible_values = true,
-        env = "LARDER_PAUSED_READS"
-    )]
-    #[arg(help_heading = "Mount options")]
-    pub paused_reads: Option<PausedReads>,
     /// How to resolve files that changed both here and on the server: keep-both (save the local
     /// version as a conflict copy), keep-newest, keep-local or keep-server. The losing version
     /// stays in the file's history [default: keep-both]
@@ -440,16 +428,6 @@ pub struct MountPolicy {
     )]
     #[arg(help_heading = "Mount options")]
     pub conflicts: Option<ConflictMode>,
-}
-
-/// What happens to reads while a fetch is paused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum PausedReads {
-    /// Fetch the data anyway
-    Fetch,
-    /// Wait until the fetch is resumed, for up to --reader-deadline seconds
-    Wait,
 }
 
 /// How to resolve a file that changed on both sides.

@@ -2,7 +2,9 @@
 //! is done by `larder_drive::Fetcher`, which only exists for mirrored drives.
 
 use larder_core::{DrivePath, Error, NodeId, Result};
-use larder_drive::fetch::{FetchCommand, FetchReason, FetchSummary, FileFetch, PauseFlags};
+use larder_drive::fetch::{
+    Download, FetchCommand, FetchReason, FetchSummary, FileFetch, PauseFlags,
+};
 use larder_drive::{Drive, Fetcher};
 use larder_policy::plan::Priority;
 use larder_policy::transfer::percent_of;
@@ -56,10 +58,43 @@ pub struct Transfers {
     pub fetches_more: Option<usize>,
     /// Totals over all unfinished fetches.
     pub fetches_left: RemainingFetches,
+    /// What programs are downloading by reading files, the largest download first.
+    pub downloads: Vec<DownloadResponse>,
     /// What the user has paused.
     pub paused: PauseFlags,
     /// Number of corrupt chunks received since the process started.
     pub wrong_chunks: u64,
+}
+
+/// What one program is downloading by reading files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DownloadResponse {
+    /// Name of the process.
+    pub program: String,
+    /// PID of the process.
+    pub pid: u32,
+    /// Path of the file that the program is reading now, or `node ID` if it cannot be resolved.
+    pub path: String,
+    /// True if the user has paused the download, so that the program waits.
+    pub paused: bool,
+    /// Current speed.
+    pub speed_bytes_per_s: u64,
+    /// All bytes that the process has downloaded so far, in any file.
+    pub received_bytes: u64,
+}
+
+impl DownloadResponse {
+    fn new(drive: &Drive, download: &Download) -> Self {
+        Self {
+            program: download.process.name.clone(),
+            pid: download.process.pid,
+            path: display_path(drive, download.files[0]),
+            paused: download.is_paused,
+            speed_bytes_per_s: download.speed_bytes_per_s,
+            received_bytes: download.received_bytes,
+        }
+    }
 }
 
 /// Totals over all unfinished fetches.
@@ -217,7 +252,9 @@ pub fn apply_command(
 
 /// Returns the status of the fetches at or under `root`, or `None` if the drive is not a mirror.
 pub fn transfers(drive: &Drive, root: NodeId) -> Option<Transfers> {
-    let report = drive.fetcher()?.report(root);
+    let fetcher = drive.fetcher()?;
+    let report = fetcher.report(root);
+    let downloads = fetcher.downloads(root);
     let more = report.files.len().saturating_sub(MAX_LISTED);
     Some(Transfers {
         fetches: report
@@ -228,6 +265,10 @@ pub fn transfers(drive: &Drive, root: NodeId) -> Option<Transfers> {
             .collect(),
         fetches_more: (more > 0).then_some(more),
         fetches_left: RemainingFetches::from_files(&report.files),
+        downloads: downloads
+            .iter()
+            .map(|download| DownloadResponse::new(drive, download))
+            .collect(),
         paused: report.paused,
         wrong_chunks: report.corrupt_chunks,
     })
@@ -273,12 +314,16 @@ pub fn causes(drive: &Drive, root: &DrivePath) -> Result<Vec<FetchCauseResponse>
     Ok(causes.collect())
 }
 
+fn display_path(drive: &Drive, file: NodeId) -> String {
+    match drive.path_of(file) {
+        Ok(path) => path.to_string(),
+        Err(_) => format!("node {file}"),
+    }
+}
+
 /// Builds the progress report for one file's fetch.
 pub fn progress(drive: &Drive, file: &FileFetch) -> TransferResponse {
-    let path = match drive.path_of(file.node) {
-        Ok(path) => path.to_string(),
-        Err(_) => format!("node {}", file.node),
-    };
+    let path = display_path(drive, file.node);
     let TransferProgress {
         state,
         done,

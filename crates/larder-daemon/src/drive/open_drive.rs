@@ -9,7 +9,7 @@ use crate::config::StoreSettings;
 use crate::config::backup_record::DriveBackup;
 use crate::config::data_directory::{check_owner, contains_drive, create_private, ensure_private};
 use crate::config::key_file::read_key;
-use crate::config::options::{MountPolicy, PausedReads};
+use crate::config::options::MountPolicy;
 use crate::config::paths::{SERVICE_DATA, check_service_disk};
 use crate::drive::backup_sender::BackupSender;
 use crate::drive::damaged_files::DamagedFiles;
@@ -551,9 +551,6 @@ impl OpenDrive {
 
     /// Applies the policies that are set in `policy`. Does nothing if the drive is not a mirror.
     pub fn set_mount_policy(&self, policy: MountPolicy) {
-        if let (Some(fetcher), Some(reads)) = (self.drive.fetcher(), policy.paused_reads) {
-            fetcher.set_pause_blocks_readers(reads == PausedReads::Wait);
-        }
         if let (Some(sync), Some(conflicts)) = (self.sync.as_ref(), policy.conflicts) {
             sync.pusher.set_policy(conflicts.into());
         }

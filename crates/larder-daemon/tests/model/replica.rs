@@ -87,7 +87,6 @@ impl Replica {
         };
         let settings = FetchSettings {
             deadline: Duration::from_secs(60),
-            pause_blocks_readers: false,
         };
         let fetcher = Fetcher::start(origin.clone(), &deps, settings)?;
         let drive = Drive::open_remote(deps, DriveSettings::default(), fetcher, placements)?;

@@ -4,7 +4,8 @@
 //! An ordinary call asks for chunks of one file. A *shared* call covers several small files, and a
 //! *focused* call asks peers instead of the server (see `focused_sync`).
 
-use super::scheduler::Call;
+use super::readers::Reader;
+use super::scheduler::{Call, Scheduler};
 use super::{FetchReason, FetchState};
 use crate::components::jitter;
 use bytes::Bytes;
@@ -124,14 +125,7 @@ impl FetchState {
         let reader = scheduler
             .prefetches
             .deliver(&chunk.id, body, self.read_deadline());
-        let reason = FetchReason::new(
-            &scheduler.requested,
-            chunk.node,
-            reader.and_then(|reader| reader.process),
-        );
-        self.causes
-            .lock()
-            .record(chunk.node, reason, body.len() as u64, self.clock.now());
+        self.record_arrival(&mut scheduler, chunk.node, reader, body);
 
         let was_in_flight = scheduler.close_request(request);
         let event = if was_in_flight {
@@ -251,15 +245,28 @@ impl FetchState {
             Some(_) => usize::MAX,
         };
         self.fetch_buffer.add(id, body, unread_bytes);
-        let reason = FetchReason::new(
-            &scheduler.requested,
-            file,
-            reader.and_then(|reader| reader.process),
-        );
+        self.record_arrival(&mut scheduler, file, reader, body);
+        self.run_callbacks(&mut scheduler);
+    }
+
+    /// Attributes a chunk of `file` to the program that reads it, or else to the file's request.
+    fn record_arrival(
+        &self,
+        scheduler: &mut Scheduler,
+        file: NodeId,
+        reader: Option<Reader>,
+        body: &Bytes,
+    ) {
+        let bytes = body.len() as u64;
+        if let Some(reader) = &reader {
+            scheduler.downloads.record(reader, bytes, self.now());
+        }
+
+        let process = reader.and_then(|reader| reader.process);
+        let reason = FetchReason::new(&scheduler.requested, file, process);
         self.causes
             .lock()
-            .record(file, reason, body.len() as u64, self.clock.now());
-        self.run_callbacks(&mut scheduler);
+            .record(file, reason, bytes, self.clock.now());
     }
 
     /// Requeues a chunk that the server left out of a shared call. The chunk may be on another

@@ -54,30 +54,43 @@ impl Fetcher {
     }
 
     /// Executes a command and returns the number of affected files. The global and per-direction
-    /// pauses are independent of per-file pauses.
+    /// pauses are independent of the pauses of requested files. Pausing and resuming also apply to
+    /// the [downloads](Self::downloads) in the scope.
     ///
     /// # Errors
     /// `NotFound` if nothing in the scope is being fetched; index errors.
     pub fn command(&self, command: FetchCommand, scope: TransferScope<NodeId>) -> Result<usize> {
         let shared = &*self.shared;
         let _guard = shared.records.lock();
-        let targets = match scope {
-            TransferScope::Only(root) => {
-                let mut files = self.unfinished();
-                files.retain(|id| is_at_or_below(&*shared.catalog, *id, root));
-                if files.is_empty() {
-                    return Err(Error::not_found("nothing is being fetched at this path"));
-                }
-                files
-            }
-            _ if command != FetchCommand::Cancel => {
-                return self.set_paused(command == FetchCommand::Pause, scope);
-            }
-            // Only `Cancel` gets this far, and it applies only to fetches.
-            TransferScope::Up => return Ok(0),
-            TransferScope::All | TransferScope::Down => self.unfinished(),
+        let root = match scope {
+            TransferScope::Only(root) => root,
+            TransferScope::All | TransferScope::Down => NodeId::ROOT,
+            // Unsent changes cannot be canceled.
+            TransferScope::Up if command == FetchCommand::Cancel => return Ok(0),
+            TransferScope::Up => return self.set_paused(command == FetchCommand::Pause, scope),
         };
-        self.apply_to_files(command, targets.into_iter())
+
+        let mut read_files = match command {
+            FetchCommand::Pause => self.pause_downloads(root),
+            FetchCommand::Resume => self.resume_downloads(root),
+            FetchCommand::Cancel => Vec::new(),
+        };
+        let mut requested_files = self.unfinished();
+        // A file that is both read and requested counts once.
+        read_files.retain(|file| !requested_files.contains(file));
+
+        let requested_count = if matches!(scope, TransferScope::Only(_)) {
+            requested_files.retain(|id| is_at_or_below(&*shared.catalog, *id, root));
+            if requested_files.is_empty() && read_files.is_empty() {
+                return Err(Error::not_found("nothing is being fetched at this path"));
+            }
+            self.apply_to_files(command, requested_files.into_iter())?
+        } else if command == FetchCommand::Cancel {
+            self.apply_to_files(command, requested_files.into_iter())?
+        } else {
+            self.set_paused(command == FetchCommand::Pause, scope)?
+        };
+        Ok(requested_count + read_files.len())
     }
 
     /// Applies a command to `files` and returns how many changed. The caller must hold the records
@@ -176,15 +189,6 @@ impl Scheduler {
             self.cancel(now, job);
         } else {
             self.requested.set_phase(id, phase, now);
-        }
-
-        let events = match command {
-            FetchCommand::Pause if self.settings.pause_blocks_readers => self.readers.pause(id),
-            FetchCommand::Pause => Vec::new(),
-            FetchCommand::Resume | FetchCommand::Cancel => self.readers.resume(id),
-        };
-        for event in events {
-            self.dispatch(now, event);
         }
         Some(records::file_op(id, record.as_ref()))
     }

@@ -3,7 +3,7 @@
 //! `readers` tracks the waiting reads, and `scheduler` runs the calls.
 //! [`larder_policy::ServerOutage`] decides how long a read waits for an unresponsive server.
 
-use super::readers::{ChunkBodies, ReadCallback, Reader, WaitingRead};
+use super::readers::{ChunkBodies, Chunks, PendingRead, ReadCallback, Reader, WaitingRead};
 use super::reading_process::{ReadContext, ReadingProcess};
 use super::scheduler::Scheduler;
 use super::{ChunkSource, FetchState, Fetcher, shutdown_error};
@@ -12,7 +12,7 @@ use larder_core::{ChunkId, Error, NodeId, Result, chunker};
 use larder_device_proto::Origin;
 use larder_policy::plan::{PlannerEvent, TransferRequest, Urgency};
 use larder_policy::retry::MAX_URGENT_DELAY;
-use larder_policy::{Amount, ReadWait, Tick, TransferScope};
+use larder_policy::{Amount, ReadWait, Tick};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,9 +26,6 @@ pub(super) const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRIED_READ_TIMEOUT: Duration = MAX_URGENT_DELAY.saturating_add(Duration::from_secs(1));
 /// Assumed length of a chunk of unknown size (the average chunk size).
 const ASSUMED_CHUNK_BYTES: u32 = chunker::AVG_BYTES as u32;
-
-/// Distinct chunks with their lengths in bytes.
-pub(crate) type Chunks = Vec<(ChunkId, u32)>;
 
 /// The chunks that a read needs, but that are not stored locally.
 pub(crate) struct MissingChunks {
@@ -55,16 +52,6 @@ impl MissingChunks {
     }
 }
 
-/// A read that has passed the checks in `admit`, and may wait for its chunks.
-struct AdmittedRead<'a> {
-    reader: &'a Reader,
-    /// When the read fails if chunks are still missing.
-    deadline: Tick,
-    chunks: Chunks,
-    may_share_call: bool,
-    callback: ReadCallback,
-}
-
 impl Fetcher {
     /// Fetches the missing chunks of a read, then calls `callback` with all of them or with an
     /// error.
@@ -74,32 +61,47 @@ impl Fetcher {
     /// data; `Denied` if the reader is a file indexer, which may not trigger downloads. Failing to
     /// store a chunk is not an error.
     pub(crate) fn request(&self, missing: MissingChunks, callback: ReadCallback) {
-        let shared = &*self.shared;
-        let process = shared.permitted_reader(missing.context);
-        let upcoming = shared.filter_missing(missing.upcoming);
+        let is_blocking = false;
+        self.start_read(missing, is_blocking, callback);
+    }
 
-        let mut scheduler = shared.scheduler.lock();
-        match shared.admit(&mut scheduler, process) {
-            Ok((process, deadline)) => {
-                let reader = Reader {
-                    file: missing.file,
-                    context: missing.context,
-                    process,
-                };
-                let may_share_call = missing
-                    .file_bytes
-                    .is_some_and(|bytes| shared.may_share_call(bytes));
-                let read = AdmittedRead {
-                    reader: &reader,
-                    deadline,
-                    chunks: missing.chunks,
-                    may_share_call,
-                    callback,
-                };
-                shared.begin_read(&mut scheduler, read);
-                shared.begin_read_ahead(&mut scheduler, reader, upcoming);
+    fn start_read(&self, missing: MissingChunks, is_blocking: bool, callback: ReadCallback) {
+        let shared = &*self.shared;
+        let process = match shared.permitted_reader(missing.context) {
+            Ok(process) => process,
+            Err(error) => {
+                let mut scheduler = shared.scheduler.lock();
+                scheduler.readers.complete(callback, Err(error));
+                return shared.run_callbacks(&mut scheduler);
             }
-            Err(error) => scheduler.readers.complete(callback, Err(error)),
+        };
+
+        let reader = Reader {
+            file: missing.file,
+            context: missing.context,
+            process,
+        };
+        let read = PendingRead {
+            reader: reader.clone(),
+            chunks: missing.chunks,
+            bodies: ChunkBodies::new(),
+            may_share_call: missing
+                .file_bytes
+                .is_some_and(|bytes| shared.may_share_call(bytes)),
+            is_blocking,
+            callback,
+        };
+        let upcoming = shared.filter_missing(missing.upcoming);
+        let was_paused = !is_blocking && shared.is_download_paused(&reader);
+
+        // The download may have been resumed before the lock was taken.
+        let mut scheduler = shared.scheduler.lock();
+        if was_paused && scheduler.downloads.is_paused(&reader) {
+            return scheduler.downloads.hold(read);
+        }
+        let is_admitted = shared.begin_read(&mut scheduler, read);
+        if is_admitted {
+            shared.begin_read_ahead(&mut scheduler, reader, upcoming);
         }
         shared.pump(&mut scheduler);
     }
@@ -108,7 +110,9 @@ impl Fetcher {
     pub(crate) fn wait_for(&self, missing: MissingChunks) -> Result<ChunkBodies> {
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         // Sending fails only if this thread has panicked.
-        self.request(missing, Box::new(move |bodies| _ = sender.send(bodies)));
+        let callback = Box::new(move |bodies| _ = sender.send(bodies));
+        let is_blocking = true;
+        self.start_read(missing, is_blocking, callback);
         receiver.recv().unwrap_or_else(|_| Err(shutdown_error()))
     }
 
@@ -217,19 +221,14 @@ impl FetchState {
         self.now().after(self.deadline)
     }
 
-    /// Checks that a new read may wait for chunks, and returns its process and deadline.
-    fn admit(
-        &self,
-        scheduler: &mut Scheduler,
-        process: Result<Option<Arc<ReadingProcess>>>,
-    ) -> Result<(Option<Arc<ReadingProcess>>, Tick)> {
+    /// Checks that a new read may wait for chunks, and returns its deadline.
+    fn admit(&self, scheduler: &mut Scheduler) -> Result<Tick> {
         if scheduler.is_shut_down {
             return Err(shutdown_error());
         }
         if let Some(rejection) = scheduler.read_rejection() {
             return Err(rejection);
         }
-        let process = process?;
 
         let now = self.now();
         let is_requesting = scheduler.has_requests_in_flight();
@@ -245,33 +244,35 @@ impl FetchState {
             }
             ReadWait::FailFast => return Err(Error::unavailable("the server is not responding")),
         };
-        Ok((process, deadline))
+        Ok(deadline)
     }
 
-    fn begin_read(&self, scheduler: &mut Scheduler, read: AdmittedRead<'_>) {
-        let AdmittedRead {
-            reader,
-            deadline,
-            mut chunks,
-            may_share_call,
-            callback,
-        } = read;
+    /// Requests the chunks that `read` lacks. Returns false if the read is rejected instead.
+    pub(super) fn begin_read(&self, scheduler: &mut Scheduler, mut read: PendingRead) -> bool {
+        let deadline = match self.admit(scheduler) {
+            Ok(deadline) => deadline,
+            Err(error) => {
+                scheduler.readers.complete(read.callback, Err(error));
+                return false;
+            }
+        };
         let now = self.now();
+        scheduler.downloads.record(&read.reader, 0, now);
 
         // Some chunks may have arrived since the caller checked. Taking zero bytes of a chunk
         // leaves it in the fetch buffer.
-        let mut bodies = ChunkBodies::new();
-        for (id, _) in &chunks {
+        for (id, _) in &read.chunks {
             if let Some(body) = self.take_fetched(id, 0) {
-                bodies.insert(*id, body);
+                read.bodies.insert(*id, body);
             }
         }
-        chunks.retain(|(id, _)| !bodies.contains_key(id));
-        if chunks.is_empty() {
-            return scheduler.readers.complete(callback, Ok(bodies));
+        read.chunks.retain(|(id, _)| !read.bodies.contains_key(id));
+        if read.chunks.is_empty() {
+            scheduler.readers.complete(read.callback, Ok(read.bodies));
+            return true;
         }
 
-        let missing_ids: Vec<ChunkId> = chunks.iter().map(|(id, _)| *id).collect();
+        let missing_ids: Vec<ChunkId> = read.chunks.iter().map(|(id, _)| *id).collect();
         let mut max_deadline = self.read_deadline();
         if scheduler.readers.is_retry(&missing_ids, now) {
             max_deadline = max_deadline.min(now.after(RETRIED_READ_TIMEOUT));
@@ -281,9 +282,9 @@ impl FetchState {
         let transfer = TransferRequest {
             job: scheduler.new_job(),
             urgency: Urgency::Reader,
-            file: reader.file,
-            may_share_call,
-            chunks,
+            file: read.reader.file,
+            may_share_call: read.may_share_call,
+            chunks: read.chunks.clone(),
             already_local: Amount::default(),
             // The planner keeps the job beyond the deadline, so that late chunks are there for the
             // next read.
@@ -292,28 +293,26 @@ impl FetchState {
         };
         match scheduler.transfer(now, transfer) {
             Ok(job) => {
+                let reader = read.reader.clone();
                 let waiting = WaitingRead {
+                    read,
                     deadline,
                     max_deadline,
-                    bodies,
-                    callback,
                 };
                 scheduler
                     .readers
-                    .add(job, reader.clone(), missing_ids, Some(waiting));
-                if scheduler.blocks_readers(reader.file) {
-                    scheduler.dispatch(now, PlannerEvent::Pause(TransferScope::Only(job)));
-                }
+                    .add(job, reader, missing_ids, Some(waiting));
             }
-            Err(error) => scheduler.readers.complete(callback, Err(error)),
+            Err(error) => scheduler.readers.complete(read.callback, Err(error)),
         }
+        true
     }
 
     fn begin_read_ahead(&self, scheduler: &mut Scheduler, reader: Reader, mut upcoming: Chunks) {
         upcoming.retain(|(id, _)| !self.fetch_buffer.contains(id));
         upcoming
             .truncate(MAX_READ_AHEAD_CHUNKS.saturating_sub(scheduler.readers.read_ahead_chunks()));
-        if upcoming.is_empty() || scheduler.blocks_readers(reader.file) {
+        if upcoming.is_empty() || scheduler.downloads.is_paused(&reader) {
             return;
         }
         let now = self.now();

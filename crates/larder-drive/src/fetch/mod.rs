@@ -9,7 +9,7 @@
 //!   executes it.
 //! - `missing_chunks` starts reads, `readers` tracks waiting reads, and `fetch_buffer` holds
 //!   fetched chunks until they are read. `prefetcher` fetches the files that a program will
-//!   probably read next.
+//!   probably read next. `downloads` reports and pauses these reads, program by program.
 //! - `requested_files` tracks the state of each requested file. `commands` applies user commands to
 //!   it, `planner_feed` passes missing chunks to the planner, `progress` reports progress, and
 //!   `records` persists the requests.
@@ -26,6 +26,7 @@
 mod calls;
 mod causes;
 mod commands;
+mod downloads;
 mod fetch_buffer;
 mod focused_sync;
 mod missing_chunks;
@@ -44,11 +45,12 @@ mod source;
 
 pub use causes::{Cause, FetchReason};
 pub use commands::{FetchCommand, FetchSummary, MAX_REQUESTED_FILES, SendingSchedule};
+pub use downloads::Download;
 pub use fetch_buffer::PrefetchCounts;
-pub(crate) use missing_chunks::{Chunks, MissingChunks};
+pub(crate) use missing_chunks::MissingChunks;
 pub use pinned_files::PinOutcome;
 pub use progress::{FetchCounts, FetchReport, FileFetch};
-pub(crate) use readers::ChunkBodies;
+pub(crate) use readers::{ChunkBodies, Chunks};
 pub use reading_process::{INDEXERS, ProcessLookup, ReadContext, ReadingProcess};
 pub use records::PauseFlags;
 pub use residency::{FileResidency, LocalState};
@@ -88,8 +90,6 @@ const WARM_CONNECTIONS: usize = 2;
 pub struct FetchSettings {
     /// Time limit for a read that waits for the server.
     pub deadline: Duration,
-    /// If true, a pause also blocks reads of the paused files; otherwise those reads continue.
-    pub pause_blocks_readers: bool,
 }
 
 /// Fetches chunks from a server.
@@ -235,6 +235,7 @@ impl Stoppable for FetchState {
         let mut scheduler = self.scheduler.lock();
         scheduler.is_shut_down = true;
         scheduler.fail_reads(self.now(), Some(&shutdown_error()), |_| true);
+        scheduler.fail_held_reads(&shutdown_error(), |_| true);
         self.run_callbacks(&mut scheduler);
         drop(scheduler);
         self.source.shut_down();

@@ -33,7 +33,6 @@ impl Fetcher {
             _ => {}
         }
 
-        scheduler.apply_settings(now);
         scheduler.update_pause(now);
         shared.pump(&mut scheduler);
         shared.feed_cv.notify_one();
@@ -59,32 +58,6 @@ impl Fetcher {
         let deadline = outage.record_unresponsive(now);
 
         scheduler.readers.shorten_deadlines(deadline);
-        shared.pump(&mut scheduler);
-    }
-
-    /// Sets whether reads of a file block while its fetch is paused. Also applies to reads in
-    /// progress.
-    pub fn set_pause_blocks_readers(&self, enabled: bool) {
-        let shared = &*self.shared;
-        let now = shared.now();
-        let mut scheduler = shared.scheduler.lock();
-        scheduler.settings.pause_blocks_readers = enabled;
-        scheduler.apply_settings(now);
-
-        let files = scheduler.requested.files.keys().copied();
-        let paused: Vec<_> = files
-            .filter(|file| scheduler.requested.is_paused(*file))
-            .collect();
-        for file in paused {
-            let events = if enabled {
-                scheduler.readers.pause(file)
-            } else {
-                scheduler.readers.resume(file)
-            };
-            for event in events {
-                scheduler.dispatch(now, event);
-            }
-        }
         shared.pump(&mut scheduler);
     }
 }

@@ -6,8 +6,8 @@
 //! background thread. Reads never wait for that thread, and if storing falls behind, so does
 //! prefetching.
 
-use super::missing_chunks::{BACKGROUND_TIMEOUT, Chunks};
-use super::readers::Reader;
+use super::missing_chunks::BACKGROUND_TIMEOUT;
+use super::readers::{Chunks, Reader};
 use super::reading_process::ReadContext;
 use super::{FetchState, Fetcher};
 use crate::device_rules::NodePath;
@@ -194,6 +194,11 @@ impl FetchState {
         }
 
         let mut scheduler = self.scheduler.lock();
+        if scheduler.downloads.is_paused(reader) {
+            scheduler.has_lost_prefetches = true;
+            return;
+        }
+
         let now = self.now();
         for (chunks, node) in prefetches {
             let ids = chunks.iter().map(|(id, _)| *id).collect();

@@ -6,8 +6,8 @@
 use super::reading_process::{ReadContext, ReadingProcess};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
+use larder_policy::Tick;
 use larder_policy::plan::{JobId, JobOutcome, PlannerEvent, Urgency};
-use larder_policy::{Tick, TransferScope};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +18,8 @@ const RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 /// Chunks by id.
 pub(crate) type ChunkBodies = HashMap<ChunkId, Bytes>;
+/// Distinct chunks with their lengths in bytes.
+pub(crate) type Chunks = Vec<(ChunkId, u32)>;
 /// Receives a read's missing chunks, or the error. Runs with no lock held on the thread that
 /// received the last chunk, so it must not wait for another chunk.
 pub(crate) type ReadCallback = Box<dyn FnOnce(Result<ChunkBodies>) + Send>;
@@ -31,16 +33,35 @@ pub(super) struct Reader {
     pub(super) process: Option<Arc<ReadingProcess>>,
 }
 
-/// A read that is waiting for chunks.
+impl Reader {
+    /// Returns the id of the process, if it is known.
+    pub(super) fn pid(&self) -> Option<u32> {
+        self.process.as_ref().map(|process| process.pid)
+    }
+}
+
+/// A read that lacks chunks.
+pub(super) struct PendingRead {
+    pub(super) reader: Reader,
+    /// The chunks that were missing when the read was last started.
+    pub(super) chunks: Chunks,
+    /// The chunks that have arrived so far.
+    pub(super) bodies: ChunkBodies,
+    pub(super) may_share_call: bool,
+    /// True if a thread waits for the read. Such a read is never held, because the thread may have
+    /// locked the file.
+    pub(super) is_blocking: bool,
+    pub(super) callback: ReadCallback,
+}
+
+/// A read whose chunks have been requested.
 pub(super) struct WaitingRead {
+    pub(super) read: PendingRead,
     /// The time at which the read fails if the server stays silent.
     pub(super) deadline: Tick,
     /// The time at which the read fails if none of its chunks arrives, even though the server is
     /// responding.
     pub(super) max_deadline: Tick,
-    /// The chunks that have arrived so far.
-    pub(super) bodies: ChunkBodies,
-    pub(super) callback: ReadCallback,
 }
 
 struct Job {
@@ -129,7 +150,7 @@ impl Readers {
                 reader = Some(job.reader.clone());
             }
             if let Some(waiting) = &mut job.waiting {
-                waiting.bodies.insert(*id, body.clone());
+                waiting.read.bodies.insert(*id, body.clone());
                 waiting.deadline = max_deadline;
                 waiting.max_deadline = max_deadline;
             }
@@ -139,7 +160,8 @@ impl Readers {
             }
             let finished = self.jobs.remove(&job_id);
             if let Some(waiting) = finished.and_then(|job| job.waiting) {
-                self.completed.push((waiting.callback, Ok(waiting.bodies)));
+                self.completed
+                    .push((waiting.read.callback, Ok(waiting.read.bodies)));
             }
         }
         reader
@@ -189,7 +211,7 @@ impl Readers {
                 }
                 _ => timeout_error(kind, &job.missing),
             };
-            self.completed.push((waiting.callback, Err(error)));
+            self.completed.push((waiting.read.callback, Err(error)));
         }
         true
     }
@@ -262,7 +284,7 @@ impl Readers {
                     Some(error) => Error::new(error.kind(), error.to_string()),
                     None => timeout_error(ErrorKind::Unavailable, &job.missing),
                 };
-                self.completed.push((waiting.callback, Err(error)));
+                self.completed.push((waiting.read.callback, Err(error)));
                 events.push(PlannerEvent::Reprioritize(*id, Urgency::ReadAhead));
             }
         }
@@ -293,21 +315,33 @@ impl Readers {
         selected.map(|(id, _)| PlannerEvent::Cancel(*id)).collect()
     }
 
-    /// Returns the events that pause the reads of file `file` and cancel its read-ahead.
-    pub(super) fn pause(&self, file: NodeId) -> Vec<PlannerEvent> {
-        let jobs = self.jobs.iter().filter(|(_, job)| job.reader.file == file);
-        jobs.map(|(id, job)| match job.waiting {
-            Some(_) => PlannerEvent::Pause(TransferScope::Only(*id)),
-            None => PlannerEvent::Cancel(*id),
-        })
-        .collect()
+    /// Returns the file of each job of the process `pid`.
+    pub(super) fn files_of(&self, pid: u32) -> impl Iterator<Item = NodeId> {
+        let readers = self.jobs.values().map(|job| &job.reader);
+        readers
+            .filter(move |reader| reader.pid() == Some(pid))
+            .map(|reader| reader.file)
     }
 
-    /// Returns the events that let readers of file `file` continue.
-    pub(super) fn resume(&self, file: NodeId) -> Vec<PlannerEvent> {
-        let jobs = self.jobs.iter().filter(|(_, job)| job.reader.file == file);
-        jobs.map(|(id, _)| PlannerEvent::Resume(TransferScope::Only(*id)))
-            .collect()
+    /// Takes the selected reads out of their jobs, except for blocking reads. Returns the reads,
+    /// and the events that cancel their jobs and the selected read-ahead.
+    pub(super) fn interrupt(
+        &mut self,
+        is_selected: impl Fn(&Reader) -> bool,
+    ) -> (Vec<PendingRead>, Vec<PlannerEvent>) {
+        let mut reads = Vec::new();
+        let mut events = Vec::new();
+        for (id, job) in &mut self.jobs {
+            let is_blocking = matches!(&job.waiting, Some(waiting) if waiting.read.is_blocking);
+            if is_blocking || !is_selected(&job.reader) {
+                continue;
+            }
+            if let Some(waiting) = job.waiting.take() {
+                reads.push(waiting.read);
+            }
+            events.push(PlannerEvent::Cancel(*id));
+        }
+        (reads, events)
     }
 }
 
@@ -336,14 +370,18 @@ mod tests {
             context: ReadContext::default(),
             process,
         };
-        let deadline = Tick(10);
-        let max_deadline = Tick(10);
-        let bodies = ChunkBodies::new();
-        let waiting = WaitingRead {
-            deadline,
-            max_deadline,
-            bodies,
+        let read = PendingRead {
+            reader: reader.clone(),
+            chunks: IDS.map(|id| (id, 1)).to_vec(),
+            bodies: ChunkBodies::new(),
+            may_share_call: false,
+            is_blocking: false,
             callback: Box::new(|_| {}),
+        };
+        let waiting = WaitingRead {
+            read,
+            deadline: Tick(10),
+            max_deadline: Tick(10),
         };
         let mut readers = Readers::default();
         readers.add(JobId(1), reader, IDS.to_vec(), Some(waiting));

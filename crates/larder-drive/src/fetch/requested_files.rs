@@ -125,12 +125,6 @@ impl RequestedFiles {
         self.files.get(&id).filter(|file| !file.phase.is_finished())
     }
 
-    pub(super) fn is_paused(&self, id: NodeId) -> bool {
-        self.files
-            .get(&id)
-            .is_some_and(|file| file.phase == Phase::Paused)
-    }
-
     /// Iterates over the files of a priority that wait to be scanned, in the order of their
     /// requests.
     pub(super) fn waiting_with_priority(&self, priority: u8) -> impl Iterator<Item = NodeId> {

@@ -1,6 +1,8 @@
 //! Drives the planner: feeds it events, and hands the calls that it starts to worker threads.
 
+use super::downloads::Downloads;
 use super::readers::Readers;
+use super::reading_process::ReadingProcess;
 use super::requested_files::RequestedFiles;
 use super::{CHUNKS_PER_CALL, FetchSettings, FetchState};
 use larder_core::{Error, NodeId, Result};
@@ -9,7 +11,7 @@ use larder_policy::plan::{
     ChunkRequest, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings,
     RequestId, TransferRequest, Urgency,
 };
-use larder_policy::{NetworkMode, ServerOutage, Tick, TransferScope, TransferState};
+use larder_policy::{NetworkMode, ServerOutage, Tick, TransferScope};
 use parking_lot::MutexGuard;
 use std::collections::{HashMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,8 +30,7 @@ pub(super) struct Scheduler {
     /// True if prefetches have timed out, which the prefetch policy does not know yet.
     pub(super) has_lost_prefetches: bool,
     pub(super) requested: RequestedFiles,
-    /// The current settings.
-    pub(super) settings: FetchSettings,
+    pub(super) downloads: Downloads,
     next_job: u64,
     /// Calls waiting for a worker, bounded by the planner's number of slots.
     ready_calls: VecDeque<Call>,
@@ -65,13 +66,17 @@ pub(super) struct Call {
 
 impl Scheduler {
     pub(super) fn new(settings: FetchSettings, requested: RequestedFiles) -> Self {
+        let planner_settings = PlannerSettings {
+            reader_timeout: settings.deadline,
+            batch_size: CHUNKS_PER_CALL,
+        };
         let mut scheduler = Self {
-            planner: Planner::new(PlannerSettings::default()),
+            planner: Planner::new(planner_settings),
             readers: Readers::default(),
             prefetches: Readers::default(),
             has_lost_prefetches: false,
             requested,
-            settings,
+            downloads: Downloads::default(),
             next_job: 0,
             ready_calls: VecDeque::new(),
             in_flight: HashMap::new(),
@@ -81,33 +86,14 @@ impl Scheduler {
             network_mode: NetworkMode::default(),
             outage: ServerOutage::default(),
         };
-        scheduler.apply_settings(Tick(0));
         scheduler.update_pause(Tick(0));
         scheduler
-    }
-
-    /// Passes the settings to the planner. A pause by the user may block readers; a metered network
-    /// never does.
-    pub(super) fn apply_settings(&mut self, now: Tick) {
-        let pause_blocks_readers =
-            self.settings.pause_blocks_readers && self.network_mode != NetworkMode::Metered;
-        let settings = PlannerSettings {
-            pause_blocks_readers,
-            reader_timeout: self.settings.deadline,
-            batch_size: CHUNKS_PER_CALL,
-        };
-        self.dispatch(now, PlannerEvent::SetSettings(settings));
     }
 
     /// Returns an error if the network mode forbids fetching even for a waiting read.
     pub(super) fn read_rejection(&self) -> Option<Error> {
         let can_wait = false;
         self.network_mode.rejection(can_wait)
-    }
-
-    /// Returns true if reads of file `file` have to wait because its fetch is paused.
-    pub(super) fn blocks_readers(&self, file: NodeId) -> bool {
-        self.settings.pause_blocks_readers && self.requested.is_paused(file)
     }
 
     /// Returns true if background fetches, which no reader needs, must be paused. Call
@@ -169,6 +155,18 @@ impl Scheduler {
         }
     }
 
+    /// Ends the pause of the selected programs, and fails their held reads with `error`.
+    pub(super) fn fail_held_reads(
+        &mut self,
+        error: &Error,
+        is_selected: impl Fn(&ReadingProcess) -> bool,
+    ) {
+        for read in self.downloads.release(is_selected) {
+            let error = Error::new(error.kind(), error.to_string());
+            self.readers.complete(read.callback, Err(error));
+        }
+    }
+
     fn start(&mut self, request: ChunkRequest) {
         let ChunkRequest {
             id,
@@ -211,10 +209,9 @@ impl Scheduler {
 
     /// Returns the time of the next planner timer, read deadline or process liveness check.
     fn wake_at(&self, now: Tick) -> Option<Tick> {
-        let liveness_check = self
-            .readers
-            .has_known_processes()
-            .then(|| now.after(LIVENESS_CHECK_INTERVAL));
+        let has_processes = self.readers.has_known_processes()
+            || self.downloads.paused_processes().next().is_some();
+        let liveness_check = has_processes.then(|| now.after(LIVENESS_CHECK_INTERVAL));
         [
             self.planner.wake_at(),
             self.readers.next_deadline(),
@@ -359,15 +356,8 @@ impl FetchState {
         let now = self.now();
         let is_silent = scheduler.outage.update(now, self.received()).is_active();
         let overdue = scheduler.readers.overdue(now, is_silent);
-        let is_active = |job: &JobId| {
-            scheduler
-                .planner
-                .progress(*job, now)
-                .is_some_and(|progress| progress.state != TransferState::Paused)
-        };
-        // A paused read says nothing about the server. Host devices have no common outage, because
-        // if one fails, the others may still work.
-        if self.is_device() && overdue.iter().any(is_active) {
+        // Host devices have no common outage, because if one fails, the others may still work.
+        if self.is_device() && !overdue.is_empty() {
             scheduler.outage.record_timeout(now, self.deadline / 2);
         }
         scheduler.fail_reads(now, None, |job| overdue.contains(&job));
@@ -375,7 +365,8 @@ impl FetchState {
 
     /// Cancels the fetches of processes that have exited.
     fn cancel_exited_readers(&self, scheduler: &mut SchedulerGuard<'_>) {
-        let processes = scheduler.readers.processes();
+        let mut processes = scheduler.readers.processes();
+        processes.extend(scheduler.downloads.paused_processes());
         let exited: Vec<u32> = MutexGuard::unlocked(scheduler, || {
             let exited = processes
                 .iter()
@@ -383,12 +374,12 @@ impl FetchState {
             exited.map(|(process, _)| process.pid).collect()
         });
 
-        let events = scheduler.readers.cancel(|reader| {
-            reader
-                .process
-                .as_ref()
-                .is_some_and(|process| exited.contains(&process.pid))
-        });
+        let error = Error::unavailable("the reading process has exited");
+        scheduler.fail_held_reads(&error, |process| exited.contains(&process.pid));
+
+        let events = scheduler
+            .readers
+            .cancel(|reader| reader.pid().is_some_and(|pid| exited.contains(&pid)));
         let now = self.now();
         for event in events {
             scheduler.dispatch(now, event);

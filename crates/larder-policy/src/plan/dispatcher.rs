@@ -29,7 +29,7 @@ pub(super) enum Admission {
     Open,
     /// Only Reader requests may start: transfers are paused, but application reads continue.
     ReadersOnly,
-    /// No requests may start: reads are paused too, or the server is unreachable.
+    /// No requests may start: the server is unreachable, or must not be contacted.
     Closed,
 }
 

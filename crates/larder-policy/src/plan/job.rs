@@ -24,15 +24,15 @@ pub(super) struct Job {
 
 impl Job {
     /// Returns the class in which the job's chunks are served; `None` while it is paused.
-    pub(super) fn effective_class(&self, settings: &PlannerSettings) -> Option<Class> {
-        if self.is_paused && !self.ignores_pauses(settings) {
+    pub(super) fn effective_class(&self) -> Option<Class> {
+        if self.is_paused && !self.ignores_pauses() {
             return None;
         }
         Some(self.class)
     }
 
-    pub(super) fn ignores_pauses(&self, settings: &PlannerSettings) -> bool {
-        self.class == Class::READER && !settings.pause_blocks_readers
+    pub(super) fn ignores_pauses(&self) -> bool {
+        self.class == Class::READER
     }
 
     /// Gives a Reader job the default deadline if it has none, so that no application waits

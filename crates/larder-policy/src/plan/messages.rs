@@ -88,7 +88,8 @@ pub enum PlannerEvent {
     Reprioritize(JobId, Urgency),
     /// Stops starting requests in this scope and abandons those in flight. Jobs and the planner as
     /// a whole are paused independently, so resuming everything does not resume an individually
-    /// paused job. An unknown id is ignored, because the job may have just finished.
+    /// paused job. An unknown id is ignored, because the job may have just finished. Reader jobs
+    /// ignore all pauses.
     Pause(TransferScope<JobId>),
     /// Resumes a job or the whole planner.
     Resume(TransferScope<JobId>),
@@ -111,8 +112,6 @@ pub enum PlannerEvent {
     Offline,
     /// The server is reachable again. All backoffs are reset immediately.
     Online,
-    /// Replaces the settings.
-    SetSettings(PlannerSettings),
 }
 
 /// Why a request failed.
@@ -205,8 +204,6 @@ impl JobOutcome {
 /// Settings that a user can change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlannerSettings {
-    /// Whether pausing also blocks application reads.
-    pub pause_blocks_readers: bool,
     /// The default timeout for Reader jobs that have no deadline.
     pub reader_timeout: Duration,
     /// Maximum number of chunks in a call for a single file.
@@ -216,7 +213,6 @@ pub struct PlannerSettings {
 impl Default for PlannerSettings {
     fn default() -> Self {
         Self {
-            pause_blocks_readers: false,
             reader_timeout: Duration::from_secs(30),
             batch_size: 1,
         }

@@ -119,7 +119,6 @@ impl Planner {
                 self.dispatcher.queue_due_retries(Tick(u64::MAX));
                 self.update_admission();
             }
-            PlannerEvent::SetSettings(settings) => self.set_settings(settings),
         }
         Ok(())
     }
@@ -164,7 +163,7 @@ impl Planner {
     /// Returns the progress of a job at `now`, or `None` once the job has finished.
     pub fn progress(&self, id: JobId, now: Tick) -> Option<TransferProgress> {
         let job = self.jobs.get(&id)?;
-        let state = if (job.is_paused || self.is_paused) && !job.ignores_pauses(&self.settings) {
+        let state = if (job.is_paused || self.is_paused) && !job.ignores_pauses() {
             TransferState::Paused
         } else if self.dispatcher.is_active(id) {
             TransferState::InProgress
@@ -301,20 +300,6 @@ impl Planner {
         self.update_admission();
     }
 
-    fn set_settings(&mut self, settings: PlannerSettings) {
-        self.settings = settings;
-        let paused: Vec<JobId> = self
-            .jobs
-            .iter()
-            .filter(|(_, job)| job.is_paused)
-            .map(|(id, _)| *id)
-            .collect();
-        for id in paused {
-            self.update_class(id);
-        }
-        self.update_admission();
-    }
-
     /// Handles a chunk that has arrived. `store_error` is the reason if it could not be stored.
     fn on_arrived(&mut self, request: RequestId, store_error: Option<ErrorKind>) {
         if let Some(chunk) = self.dispatcher.record_arrival(request, self.now) {
@@ -408,8 +393,7 @@ impl Planner {
                 if was_last_job {
                     dispatcher.remove(slot, &mut self.pending_actions);
                 } else {
-                    let class =
-                        highest_class(dispatcher.chunks.get(slot), &self.jobs, &self.settings);
+                    let class = highest_class(dispatcher.chunks.get(slot), &self.jobs);
                     dispatcher.update_class(slot, class, self.now, &mut self.pending_actions);
                 }
             }
@@ -426,7 +410,7 @@ impl Planner {
         let dispatcher = &mut self.dispatcher;
         for slot in job.slots.iter().copied() {
             if dispatcher.chunks.is_wanted_by(slot, id) {
-                let class = highest_class(dispatcher.chunks.get(slot), &self.jobs, &self.settings);
+                let class = highest_class(dispatcher.chunks.get(slot), &self.jobs);
                 dispatcher.update_class(slot, class, self.now, &mut self.pending_actions);
             }
         }
@@ -467,8 +451,7 @@ impl Planner {
     }
 
     fn update_admission(&mut self) {
-        let admission = if self.is_offline || (self.is_paused && self.settings.pause_blocks_readers)
-        {
+        let admission = if self.is_offline {
             Admission::Closed
         } else if self.is_paused {
             Admission::ReadersOnly
@@ -481,12 +464,8 @@ impl Planner {
 }
 
 /// Returns the highest class among the jobs that want the chunk and are not paused.
-fn highest_class(
-    chunk: &Chunk,
-    jobs: &BTreeMap<JobId, Job>,
-    settings: &PlannerSettings,
-) -> Option<Class> {
+fn highest_class(chunk: &Chunk, jobs: &BTreeMap<JobId, Job>) -> Option<Class> {
     let jobs = chunk.wanted_by.jobs().iter().filter_map(|id| jobs.get(id));
     // The highest class has the lowest number.
-    jobs.filter_map(|job| job.effective_class(settings)).min()
+    jobs.filter_map(|job| job.effective_class()).min()
 }

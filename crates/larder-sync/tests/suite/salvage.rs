@@ -97,10 +97,7 @@ impl Device {
             clock: clock.clone(),
             random: |bytes| bytes.fill(7),
         };
-        let settings = fetch::FetchSettings {
-            deadline: TIMEOUT,
-            pause_blocks_readers: false,
-        };
+        let settings = fetch::FetchSettings { deadline: TIMEOUT };
         let fetch = Fetcher::start(server.clone(), &deps(), settings).expect("threads start");
         let drive = Drive::open_remote(deps(), DriveSettings::default(), fetch, placements)
             .expect("drive opens");

@@ -21,7 +21,7 @@ use clap::Args;
 use connect::FirstLogin;
 use larder_core::{Error, ErrorKind, Result};
 use larder_daemon::config::data_directory::has_unrelated_files;
-use larder_daemon::config::options::{MountOptions, MountPolicy, PausedReads};
+use larder_daemon::config::options::{MountOptions, MountPolicy};
 use larder_daemon::config::paths;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
@@ -209,7 +209,6 @@ impl MountArgs {
         };
 
         let mut store = context.store_in(Some(source.clone()))?;
-        store.fetching.pause_blocks_readers = policy.paused_reads == Some(PausedReads::Wait);
         store.inherits_settings = assigned_project().is_some();
         store.conflicts = policy
             .conflicts

@@ -1,8 +1,9 @@
 //! `larder status --line`: transfer activity in one line, for status bars and prompts.
 
 use crate::output::{count, size};
-use larder_daemon::control::fetches::TransferResponse;
+use larder_daemon::control::fetches::{TransferResponse, Transfers};
 use larder_daemon::control::status::StatusResponse;
+use larder_drive::fetch::PauseFlags;
 use larder_policy::{NetworkMode, TransferState};
 
 /// Summarizes the combined activity of the drives, such as `↓ 2.1 MiB/s 37 % · ↑ 3 waiting`, or `✓`
@@ -39,9 +40,30 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize, vanished: usiz
         parts.push("no server".to_owned());
     }
 
-    let fetches: Vec<&TransferResponse> = statuses
+    let transfers: Vec<&Transfers> = statuses
         .iter()
         .flat_map(|status| &status.transfers)
+        .collect();
+    if transfers
+        .iter()
+        .any(|mount| mount.paused != PauseFlags::default())
+    {
+        parts.push("paused".to_owned());
+    }
+    for download in transfers.iter().flat_map(|mount| &mount.downloads) {
+        let program = &download.program;
+        if download.paused {
+            parts.push(format!("↓ paused {program}"));
+        } else {
+            parts.push(format!(
+                "↓ {}/s {program}",
+                size(download.speed_bytes_per_s)
+            ));
+        }
+    }
+
+    let fetches: Vec<&TransferResponse> = transfers
+        .iter()
         .flat_map(|transfers| &transfers.fetches)
         .collect();
     let in_states = |states: &[TransferState]| -> Vec<&TransferResponse> {
@@ -110,6 +132,22 @@ mod tests {
             .iter()
             .map(|status| serde_json::from_value(status.clone()).expect("the status is valid"));
         summarize(&decoded.collect::<Vec<StatusResponse>>(), dead_mounts, 0)
+    }
+
+    #[test]
+    fn line_shows_pauses_and_programs_that_download() {
+        let downloads = json!([
+            { "program": "restic", "speed_bytes_per_s": 4 << 20 },
+            { "program": "cp", "paused": true },
+        ]);
+        assert_eq!(
+            line(&[json!({ "downloads": downloads })]),
+            "↓ 4.0 MiB/s restic · ↓ paused cp"
+        );
+        assert_eq!(
+            line(&[json!({ "paused": { "all": false, "down": false, "up": true } })]),
+            "paused"
+        );
     }
 
     #[test]

@@ -6,7 +6,9 @@ use crate::commands::limit::{mode, summary};
 use crate::commands::push::add_changes;
 use crate::output::{self, Fields, Table, count, duration, files, number, prefixed, size};
 use larder_client::PeersStatus;
-use larder_daemon::control::fetches::{FetchCauseResponse, TransferResponse, Transfers};
+use larder_daemon::control::fetches::{
+    DownloadResponse, FetchCauseResponse, TransferResponse, Transfers,
+};
 use larder_daemon::control::limits::LimitsResponse;
 use larder_daemon::control::status::{
     LockResponse, PathStatus, ServerResponse, StatusResponse, StoredPath,
@@ -353,6 +355,9 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
         fields.add("Paused", paused);
     }
 
+    let downloads = transfers.downloads.iter();
+    fields.add_each("Reading", downloads.map(format_download));
+
     let remaining = transfers.fetches_left;
     if remaining.files > 0 {
         let speed = match remaining.speed_bytes_per_s {
@@ -412,6 +417,19 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
         String::new()
     };
     format!("{fields}\n{table}{more}")
+}
+
+fn format_download(download: &DownloadResponse) -> String {
+    let DownloadResponse {
+        program, pid, path, ..
+    } = download;
+    let total = size(download.received_bytes);
+    let state = if download.paused {
+        "paused until `larder resume`".to_owned()
+    } else {
+        format!("{}/s", size(download.speed_bytes_per_s))
+    };
+    format!("{path} by {program} ({pid}): {state}, {total} so far")
 }
 
 fn fetch_row(file: &TransferResponse) -> [String; 6] {

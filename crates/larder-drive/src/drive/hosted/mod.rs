@@ -106,7 +106,6 @@ impl HostedContents {
             };
             let settings = fetch::FetchSettings {
                 deadline: READ_DEADLINE,
-                pause_blocks_readers: false,
             };
             let fetcher = Fetcher::start_for_hosts(source, &deps, settings)?;
             // If another thread won the race, dropping this fetcher stops its threads.

@@ -102,10 +102,7 @@ impl Device {
             clock: clock.clone(),
             random: |bytes| bytes.fill(7),
         };
-        let settings = fetch::FetchSettings {
-            deadline,
-            pause_blocks_readers: false,
-        };
+        let settings = fetch::FetchSettings { deadline };
         let fetch = Fetcher::start(server.clone(), &deps(), settings).expect("threads start");
         let drive = Drive::open_remote(deps(), DriveSettings::default(), fetch, placements)
             .expect("drive opens");

@@ -99,7 +99,6 @@ impl Device {
         };
         let settings = FetchSettings {
             deadline: Duration::from_secs(60),
-            pause_blocks_readers: false,
         };
         let fetcher = Fetcher::start(server.clone(), &deps, settings).expect("the threads start");
         let drive = Drive::open_remote(deps, DriveSettings::default(), fetcher, placements)

@@ -28,7 +28,6 @@ enum Step {
     Fail(u8, u8, u32),
     Store(u8),
     Online(bool),
-    BlockReaders(bool),
     Advance(u64),
     AdvanceToWake,
 }
@@ -46,7 +45,6 @@ fn step() -> impl Strategy<Value = Step> {
             .prop_map(|(index, failure_kind, jitter)| Step::Fail(index, failure_kind, jitter)),
         2 => any::<u8>().prop_map(Step::Store),
         1 => any::<bool>().prop_map(Step::Online),
-        1 => any::<bool>().prop_map(Step::BlockReaders),
         3 => (0..5000u64).prop_map(Step::Advance),
         3 => Just(Step::AdvanceToWake),
     ]
@@ -96,7 +94,7 @@ struct Machine {
 
 impl Machine {
     fn effective_rank(&self, job: &Job) -> Option<u8> {
-        let ignores_pause = job.rank == 0 && !self.settings.pause_blocks_readers;
+        let ignores_pause = job.rank == 0;
         (ignores_pause || !job.is_paused).then_some(job.rank)
     }
 
@@ -112,7 +110,7 @@ impl Machine {
     }
 
     fn admits(&self, rank: u8) -> bool {
-        !self.is_offline && (!self.is_paused || (rank == 0 && !self.settings.pause_blocks_readers))
+        !self.is_offline && (!self.is_paused || rank == 0)
     }
 
     fn wanted(&self) -> BTreeSet<u32> {
@@ -413,10 +411,6 @@ impl Machine {
                 } else {
                     PlannerEvent::Offline
                 }
-            }
-            Step::BlockReaders(blocks_readers) => {
-                self.settings.pause_blocks_readers = blocks_readers;
-                PlannerEvent::SetSettings(self.settings)
             }
             Step::Advance(ms) => return self.now = self.now.after(Duration::from_millis(ms)),
             Step::AdvanceToWake => return self.now = self.planner.wake_at().unwrap_or(self.now),

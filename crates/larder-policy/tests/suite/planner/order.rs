@@ -17,11 +17,7 @@ const SECOND: Duration = Duration::from_secs(1);
 #[test]
 fn urgent_jobs_go_first_and_equal_ones_in_order() {
     let mut world = World::new();
-    world.handle(PlannerEvent::Pause(TransferScope::All));
-    world.handle(PlannerEvent::SetSettings(PlannerSettings {
-        pause_blocks_readers: true,
-        ..PlannerSettings::default()
-    }));
+    world.handle(PlannerEvent::Offline);
     world.transfer(1, Urgency::Pin, 0..3);
     world.transfer(2, requested(1), 10..13);
     world.transfer(3, requested(10), 20..23);
@@ -29,7 +25,7 @@ fn urgent_jobs_go_first_and_equal_ones_in_order() {
     world.transfer(5, Urgency::ReadAhead, 40..43);
     world.transfer(6, Urgency::Reader, 50..53);
     assert!(world.started_chunks().is_empty());
-    world.handle(PlannerEvent::Resume(TransferScope::All));
+    world.handle(PlannerEvent::Online);
     let tens = [50, 40, 20, 30, 10, 0];
     assert_eq!(
         world.run_to_completion(),

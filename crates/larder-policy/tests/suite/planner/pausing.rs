@@ -3,8 +3,7 @@
 use super::world::{World, chunk, number, requested, transfer};
 use larder_core::ErrorKind;
 use larder_policy::plan::{
-    JobId, JobOutcome, PlannerAction, PlannerEvent, PlannerSettings, RequestId, TransferRequest,
-    Urgency,
+    JobId, JobOutcome, PlannerAction, PlannerEvent, RequestId, TransferRequest, Urgency,
 };
 use larder_policy::{TransferScope, TransferState};
 use std::time::Duration;
@@ -102,53 +101,13 @@ fn paused_jobs_chunk_is_fetched_if_another_job_wants_it() {
 }
 
 #[test]
-fn pausing_everything_spares_readers_unless_configured() {
-    for blocks_readers in [false, true] {
-        let mut world = World::with_settings(PlannerSettings {
-            pause_blocks_readers: blocks_readers,
-            ..PlannerSettings::default()
-        });
-        world.transfer(1, Urgency::ReadAhead, [1]);
-        world.handle(PlannerEvent::Pause(TransferScope::All));
-        world.transfer(2, Urgency::Reader, [2]);
-        assert_eq!(
-            world.started_chunks(),
-            if blocks_readers { vec![] } else { vec![2] }
-        );
-        assert_eq!(
-            state(&world, 2),
-            if blocks_readers {
-                TransferState::Paused
-            } else {
-                TransferState::InProgress
-            }
-        );
-        world.handle(PlannerEvent::SetSettings(PlannerSettings {
-            pause_blocks_readers: !blocks_readers,
-            ..PlannerSettings::default()
-        }));
-        let changed = world.actions();
-        assert!(
-            matches!(
-                (blocks_readers, &changed[..]),
-                (true, [PlannerAction::Start(_)]) | (false, [PlannerAction::Abandon(_)])
-            ),
-            "{changed:?}"
-        );
-    }
-}
-
-#[test]
-fn paused_reader_continues_unless_configured() {
-    let mut world = World::with_settings(PlannerSettings {
-        pause_blocks_readers: true,
-        ..PlannerSettings::default()
-    });
-    world.transfer(1, Urgency::Reader, [1]);
-    world.handle(PlannerEvent::Pause(TransferScope::Only(JobId(1))));
-    assert!(world.started_chunks().is_empty());
-    world.handle(PlannerEvent::SetSettings(PlannerSettings::default()));
-    assert_eq!(world.started_chunks(), [1]);
+fn pausing_everything_spares_readers() {
+    let mut world = World::new();
+    world.transfer(1, Urgency::ReadAhead, [1]);
+    world.handle(PlannerEvent::Pause(TransferScope::All));
+    world.transfer(2, Urgency::Reader, [2]);
+    assert_eq!(world.started_chunks(), [2]);
+    assert_eq!(state(&world, 2), TransferState::InProgress);
 }
 
 #[test]
