@@ -144,6 +144,11 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
     ("Save data on a mobile connection", "larder limit --metered"),
     (
+        "Keep a backup program from downloading",
+        "larder block restic",
+    ),
+    ("Let the program download again", "larder unblock restic"),
+    (
         "Add a user and print a generated password",
         "larder user add anna",
     ),

@@ -24,7 +24,8 @@ pub const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Manage this device",
         &[
-            "pin", "unpin", "rules", "free", "fetch", "push", "pause", "resume", "limit",
+            "pin", "unpin", "rules", "free", "fetch", "push", "pause", "resume", "limit", "block",
+            "unblock",
         ],
     ),
     (
@@ -37,7 +38,7 @@ pub const GROUPS: [(&str, &[&str]); 7] = [
 
 /// Settings that belong in the configuration file. Only man pages and the guide show them as
 /// options.
-const HIDDEN_SETTINGS: [&str; 30] = [
+const HIDDEN_SETTINGS: [&str; 29] = [
     "admin_only_schedules",
     "audit_days",
     "backup_interval",
@@ -47,7 +48,6 @@ const HIDDEN_SETTINGS: [&str; 30] = [
     "client_timeout",
     "direct_port",
     "drive_size",
-    "indexers",
     "oidc_client_id",
     "oidc_client_secret",
     "oidc_issuer",

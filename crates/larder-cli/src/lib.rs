@@ -50,6 +50,7 @@ use api::user::UserArgs;
 use backup::BackupCommand;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use commands::block::{BlockArgs, UnblockArgs};
 use commands::completions::{CompletionsArgs, ManArgs};
 use commands::conflicts::ConflictsArgs;
 use commands::dismiss::DismissArgs;
@@ -140,6 +141,8 @@ enum EverydayCommand {
     /// Resume paused transfers
     Resume(TransferSelection),
     Limit(LimitArgs),
+    Block(BlockArgs),
+    Unblock(UnblockArgs),
     User(UserArgs),
     Password(PasswordArgs),
     Project(ProjectArgs),
@@ -295,6 +298,8 @@ impl EverydayCommand {
             EverydayCommand::Pause(transfers) => transfers.run(context, FetchCommand::Pause),
             EverydayCommand::Resume(transfers) => transfers.run(context, FetchCommand::Resume),
             EverydayCommand::Limit(args) => args.run(context),
+            EverydayCommand::Block(args) => args.run(context),
+            EverydayCommand::Unblock(args) => args.run(context),
             EverydayCommand::User(args) => args.run(context),
             EverydayCommand::Password(args) => args.run(context),
             EverydayCommand::Project(args) => args.run(context),

@@ -104,3 +104,17 @@ fn pause_ends_with_its_program() {
     assert!(world.read("film").expect("the file is read") == copy.film);
     world.shut_down(copy.device);
 }
+
+#[test]
+fn blocking_a_program_ends_its_download() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    let mut copy = Copy::start(&world);
+    copy.pause(&world);
+
+    world.device.run(&["block", "cat"], 60).ok();
+    assert_eq!(copy.program.wait().expect("cat exits").code(), Some(1));
+    assert!(world.wait_until_idle() < FILM_BYTES);
+    world.shut_down(copy.device);
+}

@@ -104,14 +104,21 @@ fn indexers_read_cached_files_and_fail_fast_for_others() {
 }
 
 #[test]
-fn indexer_list_is_configurable() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--indexers", "sweeper,other"]) else {
+fn programs_are_blocked_and_unblocked_in_current_and_future_mounts() {
+    let Some(world) = RemoteWorld::new() else {
         return;
     };
     world.put("far", &world.random_bytes(MIB));
     let device = world.mount();
-    let rejected = cat(&world, "sweeper", "far");
-    assert_eq!(rejected.code(), 1, "{rejected}");
+    world.device.run(&["block", "sweeper"], 30).ok();
+    assert_eq!(cat(&world, "sweeper", "far").code(), 1);
+
+    device.stop();
+    let device = world.mount();
+    assert_eq!(cat(&world, "sweeper", "far").code(), 1);
+    assert_eq!(world.device.run(&["unblock", "typo"], 30).code(), 1);
+
+    world.device.run(&["unblock", "updatedb"], 30).ok();
     cat(&world, "updatedb", "far").ok();
     assert_eq!(causes(&world, "")[0]["process"], "updatedb");
     world.shut_down(device);

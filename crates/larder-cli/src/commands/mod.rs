@@ -5,6 +5,7 @@
 //! has the drive open: `larder_daemon::control` talks to that process, and `larder_daemon` can turn
 //! the current process into one.
 
+pub mod block;
 pub mod completions;
 pub mod conflicts;
 pub mod dismiss;

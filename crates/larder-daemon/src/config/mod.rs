@@ -106,8 +106,6 @@ struct ConfigFile {
     cache_mib: Option<u32>,
     reader_deadline: Option<u32>,
     cache_size: Option<String>,
-    #[serde(default, deserialize_with = "list")]
-    indexers: Option<Vec<String>>,
     peers: Option<bool>,
     direct_port: Option<u16>,
 }
@@ -157,8 +155,6 @@ pub struct StoreSettings {
     /// Maximum size of the on-disk cache of a server's files. With `None`, the limit is derived
     /// from the disk size.
     pub cache_size_bytes: Option<u64>,
-    /// Names of programs whose reads never trigger a fetch. `None` selects the default list.
-    pub indexers: Option<Vec<String>>,
     /// Whether to fetch files that are pinned by rules. A published folder does not need to,
     /// because its files are already on this device.
     pub fetch_pinned: bool,
@@ -296,10 +292,6 @@ impl Config {
         Ok(StoreSettings {
             data,
             cache_size_bytes: self.cache_size(options)?,
-            indexers: options
-                .indexers
-                .clone()
-                .or_else(|| self.file.indexers.clone()),
             fetching: fetch::FetchSettings {
                 deadline: Duration::from_secs(deadline_s.into()),
             },

@@ -60,16 +60,6 @@ pub struct GlobalOptions {
     /// 1GiB]
     #[arg(long, global = true, env = "LARDER_CACHE_SIZE", value_name = "SIZE")]
     pub cache_size: Option<String>,
-    /// Programs that scan many files, and may therefore only read what is already cached [default:
-    /// updatedb, the GNOME and KDE indexers, and thumbnailers]
-    #[arg(
-        long,
-        global = true,
-        env = "LARDER_INDEXERS",
-        value_name = "NAMES",
-        value_delimiter = ','
-    )]
-    pub indexers: Option<Vec<String>>,
     /// Exchange file content directly with other devices on the local network [default: true]
     #[arg(long, global = true, env = "LARDER_PEERS", value_name = "BOOL")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]

@@ -250,6 +250,12 @@ pub fn apply_command(
     })
 }
 
+/// Replaces the list of programs that may not download.
+pub fn block_programs(drive: &Drive, names: &[String]) -> Result<()> {
+    require_fetcher(drive, "the drive")?.set_blocked_programs(names);
+    Ok(())
+}
+
 /// Returns the status of the fetches at or under `root`, or `None` if the drive is not a mirror.
 pub fn transfers(drive: &Drive, root: NodeId) -> Option<Transfers> {
     let fetcher = drive.fetcher()?;

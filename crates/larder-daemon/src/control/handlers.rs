@@ -156,6 +156,9 @@ impl RequestHandler {
                 }
                 encode(result)
             }
+            ControlRequest::BlockPrograms { names } => {
+                encode(fetches::block_programs(drive, &names))
+            }
             ControlRequest::Conflicts { path, keep: None } => {
                 encode(conflicts::list(opened, &DrivePath::parse(path)?))
             }

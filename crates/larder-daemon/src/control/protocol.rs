@@ -88,6 +88,11 @@ pub enum ControlRequest {
         /// The transfers that the action applies to.
         scope: TransferScope<Vec<u8>>,
     },
+    /// Replace the list of programs that may not download.
+    BlockPrograms {
+        /// The names of all blocked programs.
+        names: Vec<String>,
+    },
     /// List the conflicts at or under a path, or resolve one.
     Conflicts {
         /// The path to list conflicts for, or one side of the conflict to resolve.

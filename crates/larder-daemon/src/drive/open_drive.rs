@@ -195,9 +195,6 @@ impl OpenDrive {
                     inheriting_data: settings.inherits_settings.then(|| settings.data.clone()),
                 };
                 let (drive, sync) = RemoteSession::open(&project_url, deps, mirror_settings)?;
-                if let (Some(fetcher), Some(names)) = (drive.fetcher(), &settings.indexers) {
-                    fetcher.set_indexers(names.clone());
-                }
 
                 let maintenance = new_maintenance(&drive);
                 let evictor = Evictor::start(capacity, &maintenance, settings.history_ns)?;

@@ -9,9 +9,11 @@
 //! - `recent_login` caches a password login for a few minutes, for commands that require one.
 //! - `session` keeps the mirror in sync, and `meter` applies its rate limits.
 //! - `shared_settings` stores the limits and pauses of a mount of all projects.
+//! - `blocked_programs` lists the programs that may not download.
 //! - `desktop_thumbnails` shows the server's thumbnails in file managers.
 //! - `peer_server` serves chunks to peers on the same network.
 
+pub mod blocked_programs;
 pub mod certificates;
 pub mod credentials;
 pub mod desktop_thumbnails;

@@ -1,6 +1,7 @@
 //! Keeps the mirror of a server's project in sync, by following the server's change feed and
 //! pushing local changes.
 
+use super::blocked_programs::BlockedPrograms;
 use super::credentials::RegisteredServer;
 use super::peer_server::{PeerServer, PeerServerDeps};
 use super::project_url::ProjectUrl;
@@ -146,6 +147,11 @@ impl RemoteSession {
             random: deps.random,
         };
         let fetcher = Fetcher::start(origin.clone(), &fetch_deps, settings.fetch)?;
+        match BlockedPrograms::load() {
+            Ok(blocked) => fetcher.set_blocked_programs(&blocked.names()),
+            // Unsent changes must stay reachable, so the default list has to do.
+            Err(error) => tracing::warn!(%error, "cannot read the list of blocked programs"),
+        }
         let drive = Drive::open_remote(deps, settings.drive, fetcher, placements)?;
         // Assigned only here, so it cannot fail.
         let _ = drive_cell.set(Arc::downgrade(&drive));

@@ -58,8 +58,8 @@ impl Fetcher {
     ///
     /// # Errors
     /// `Unavailable` on timeout or after fetching has stopped; `Corrupt` if the server sends wrong
-    /// data; `Denied` if the reader is a file indexer, which may not trigger downloads. Failing to
-    /// store a chunk is not an error.
+    /// data; `Denied` if the reader is blocked from downloading. Failing to store a chunk
+    /// is not an error.
     pub(crate) fn request(&self, missing: MissingChunks, callback: ReadCallback) {
         let is_blocking = false;
         self.start_read(missing, is_blocking, callback);
@@ -182,7 +182,7 @@ impl FetchState {
     /// known.
     ///
     /// # Errors
-    /// `Denied` if the process is a file indexer, such as a desktop search service, which may only
+    /// `Denied` if the process is blocked, such as a desktop search service, and may therefore only
     /// read local chunks. Indexers treat this error as an unreadable file and move on. A "try
     /// again" error would make some of them retry immediately, and an I/O error would alarm users.
     pub(super) fn permitted_reader(
@@ -192,9 +192,9 @@ impl FetchState {
         let Some(process) = context.process() else {
             return Ok(None);
         };
-        if process.is_one_of(&self.indexers.read()) {
+        if process.is_one_of(&self.blocked_programs.read()) {
             return Err(Error::denied(format!(
-                "{} is an indexer and may read only what is on this device",
+                "{} is blocked and may read only what is on this device",
                 process.name
             )));
         }

@@ -68,6 +68,7 @@ use larder_store::workers::WaitQueue;
 use larder_store::{Catalog, ChunkStore};
 use parking_lot::{Mutex, RwLock};
 use prefetcher::PrefetchQueue;
+use readers::Reader;
 use records::RecordWriter;
 use scheduler::Scheduler;
 use source::ServerChunks;
@@ -116,9 +117,8 @@ struct FetchState {
     deadline: Duration,
     started: Instant,
     scheduler: Mutex<Scheduler>,
-    /// Names of file indexers, such as desktop search services. These processes may read only local
-    /// chunks, and nothing is fetched for them.
-    indexers: RwLock<Vec<String>>,
+    /// Names of the programs that may read only local chunks. Nothing is fetched for them.
+    blocked_programs: RwLock<Vec<String>>,
     sending_schedule: RwLock<SendingSchedule>,
     causes: Mutex<Causes>,
     records: RecordWriter,
@@ -173,7 +173,7 @@ impl Fetcher {
             deadline: settings.deadline,
             started: Instant::now(),
             scheduler: Mutex::new(scheduler),
-            indexers: RwLock::new(INDEXERS.map(str::to_owned).to_vec()),
+            blocked_programs: RwLock::new(INDEXERS.map(str::to_owned).to_vec()),
             sending_schedule: RwLock::new(Box::new(|| None)),
             causes: Mutex::default(),
             records: RecordWriter::new(deps),
@@ -219,9 +219,27 @@ impl Fetcher {
         })
     }
 
-    /// Replaces the list of indexers (by default [`INDEXERS`]), whose reads never trigger a fetch.
-    pub fn set_indexers(&self, names: Vec<String>) {
-        *self.shared.indexers.write() = names;
+    /// Replaces the list of programs whose reads never trigger a fetch, which is [`INDEXERS`] by
+    /// default. The waiting and held reads of these programs fail.
+    pub fn set_blocked_programs(&self, names: &[String]) {
+        let shared = &*self.shared;
+        *shared.blocked_programs.write() = names.to_vec();
+
+        let error = Error::denied("the program is blocked from downloading");
+        let is_blocked = |reader: &Reader| {
+            let process = reader.process.as_ref();
+            process.is_some_and(|process| process.is_one_of(names))
+        };
+        let mut scheduler = shared.scheduler.lock();
+        let (reads, mut events) = scheduler.readers.interrupt(is_blocked);
+        events.extend(scheduler.prefetches.cancel(is_blocked));
+        for event in events {
+            scheduler.dispatch(shared.now(), event);
+        }
+
+        scheduler.fail_pending(reads, &error);
+        scheduler.fail_held_reads(&error, |process| process.is_one_of(names));
+        shared.pump(&mut scheduler);
     }
 
     /// Stops fetching. Pending and future reads of missing chunks fail.

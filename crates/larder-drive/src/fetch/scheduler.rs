@@ -1,7 +1,7 @@
 //! Drives the planner: feeds it events, and hands the calls that it starts to worker threads.
 
 use super::downloads::Downloads;
-use super::readers::Readers;
+use super::readers::{PendingRead, Readers};
 use super::reading_process::ReadingProcess;
 use super::requested_files::RequestedFiles;
 use super::{CHUNKS_PER_CALL, FetchSettings, FetchState};
@@ -161,7 +161,13 @@ impl Scheduler {
         error: &Error,
         is_selected: impl Fn(&ReadingProcess) -> bool,
     ) {
-        for read in self.downloads.release(is_selected) {
+        let reads = self.downloads.release(is_selected);
+        self.fail_pending(reads, error);
+    }
+
+    /// Fails reads that have no job with `error`.
+    pub(super) fn fail_pending(&mut self, reads: Vec<PendingRead>, error: &Error) {
+        for read in reads {
             let error = Error::new(error.kind(), error.to_string());
             self.readers.complete(read.callback, Err(error));
         }

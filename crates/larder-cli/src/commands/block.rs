@@ -1,0 +1,85 @@
+//! `larder block` and `larder unblock`: choose which programs may download by reading files.
+
+use crate::context::CliContext;
+use crate::target;
+use clap::Args;
+use larder_core::{Error, Result, existing};
+use larder_daemon::control::client;
+use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::remote::blocked_programs::BlockedPrograms;
+use serde_json::json;
+use std::process::ExitCode;
+
+/// Keep a program from downloading files, or list the blocked programs
+#[derive(Args, Debug)]
+pub struct BlockArgs {
+    /// Name of the program, as shown by `larder status`. It can still read cached files
+    #[arg(value_parser = parse_name)]
+    program: Option<String>,
+}
+
+/// Let a blocked program download files again
+#[derive(Args, Debug)]
+pub struct UnblockArgs {
+    /// Name of the program, as shown by `larder block`
+    #[arg(value_parser = parse_name)]
+    program: String,
+}
+
+impl BlockArgs {
+    /// Blocks the program in all current and future mounts, or prints the list.
+    pub fn run(self, context: &CliContext) -> Result<ExitCode> {
+        let Some(program) = self.program else {
+            let names = BlockedPrograms::load()?.names();
+            context.print(&names.join("\n"), &json!({ "blocked": names }));
+            return Ok(ExitCode::SUCCESS);
+        };
+
+        let blocked = BlockedPrograms::update(|blocked| {
+            blocked.block(&program);
+            Ok(())
+        })?;
+        let line = format!("Blocked {program}, which can now read only cached files");
+        apply_and_print(context, &blocked, &line)
+    }
+}
+
+impl UnblockArgs {
+    /// Unblocks the program in all current and future mounts.
+    pub fn run(self, context: &CliContext) -> Result<ExitCode> {
+        let blocked = BlockedPrograms::update(|blocked| blocked.unblock(&self.program))?;
+        apply_and_print(context, &blocked, &format!("Unblocked {}", self.program))
+    }
+}
+
+/// Sends the list to all running mounts, and prints `line` once they all have it.
+fn apply_and_print(
+    context: &CliContext,
+    blocked: &BlockedPrograms,
+    line: &str,
+) -> Result<ExitCode> {
+    let names = blocked.names();
+    let request = ControlRequest::BlockPrograms {
+        names: names.clone(),
+    };
+
+    let mounts = existing(target::mounted())?.unwrap_or_default();
+    target::for_each_drive(mounts, |(data, dir)| {
+        // A dead mount reads the list when it is mounted again.
+        let sent = client::send_to_running(&context.store_in(Some(data))?, &request);
+        sent.map(drop).map_err(|error| error.context(dir.display()))
+    })?;
+
+    context.print(line, &json!({ "blocked": names }));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Accepts a program's name, or the path of its executable.
+fn parse_name(text: &str) -> Result<String> {
+    match text.rsplit('/').next() {
+        Some(name) if !name.is_empty() => Ok(name.to_owned()),
+        _ => Err(Error::invalid(
+            "expected the name of a program, such as restic",
+        )),
+    }
+}
