@@ -114,12 +114,20 @@ const EXAMPLES: &[(&str, &str)] = &[
         "larder unpin ~/Shared/home/Documents",
     ),
     (
+        "Hide a folder on this device",
+        "larder exclude ~/Shared/home/Videos",
+    ),
+    (
+        "Show the folder again",
+        "larder include ~/Shared/home/Videos",
+    ),
+    (
         "List the rules of one mounted project",
         "larder rules list --in ~/Shared/home",
     ),
     (
-        "Hide a folder on this device",
-        "larder rules add exclude Videos",
+        "Hide all disk images on this device",
+        "larder rules add exclude \"*.iso\"",
     ),
     ("Remove the second rule", "larder rules remove 2"),
     ("Load the rules from a file", "larder rules set rules.txt"),

@@ -24,8 +24,8 @@ pub const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Manage this device",
         &[
-            "pin", "unpin", "rules", "free", "fetch", "push", "pause", "resume", "limit", "block",
-            "unblock",
+            "pin", "unpin", "exclude", "include", "rules", "free", "fetch", "push", "pause",
+            "resume", "limit", "block", "unblock",
         ],
     ),
     (

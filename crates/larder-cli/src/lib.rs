@@ -70,7 +70,7 @@ use commands::notify::NotifyArgs;
 use commands::pause::TransferSelection;
 use commands::publish::PublishArgs;
 use commands::push::PushArgs;
-use commands::rules::{PinArgs, RulesArgs, UnpinArgs};
+use commands::rules::{ExcludeArgs, IncludeArgs, PinArgs, RulesArgs, UnpinArgs};
 use commands::status::StatusArgs;
 use commands::stop::StopArgs;
 use commands::store::{GcArgs, RebuildArgs, ScrubArgs, StatsArgs};
@@ -132,6 +132,8 @@ enum EverydayCommand {
     Conflicts(ConflictsArgs),
     Pin(PinArgs),
     Unpin(UnpinArgs),
+    Exclude(ExcludeArgs),
+    Include(IncludeArgs),
     Rules(RulesArgs),
     Free(FreeArgs),
     Fetch(FetchArgs),
@@ -291,6 +293,8 @@ impl EverydayCommand {
             EverydayCommand::Conflicts(args) => args.run(context),
             EverydayCommand::Pin(args) => args.run(context),
             EverydayCommand::Unpin(args) => args.run(context),
+            EverydayCommand::Exclude(args) => args.run(context),
+            EverydayCommand::Include(args) => args.run(context),
             EverydayCommand::Rules(args) => args.run(context),
             EverydayCommand::Free(args) => args.run(context),
             EverydayCommand::Fetch(args) => args.run(context),

@@ -7,7 +7,7 @@ use crate::support;
 use crate::support::http::Client;
 use crate::support::remote::{MIB, RemoteWorld, errno, names};
 use rustix::io::Errno;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
 
@@ -318,6 +318,63 @@ fn excluding_a_file_cancels_its_fetch() {
         support::eventually(|| fetches()[0]["state"] == "cancelled"),
         "{}",
         fetches()
+    );
+    world.shut_down(device);
+}
+
+#[test]
+fn exclude_and_include_take_paths_on_this_machine() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    for folder in ["Work", "Work/Old", "Work/New"] {
+        world.send("MKCOL", folder, &[]);
+    }
+    let device = world.mount();
+    let run = |command: &str, name: &str| {
+        let path = world.file(name).display().to_string();
+        world.device.json(&[command, &path], 30)["rules"].clone()
+    };
+
+    assert_eq!(run("exclude", "Work/Old"), json!(["exclude /Work/Old"]));
+    wait_until(&world, || names(&world.file("Work")) == ["New"]);
+    assert_eq!(run("include", "Work/Old"), json!([]));
+    wait_until(&world, || names(&world.file("Work")) == ["New", "Old"]);
+
+    // A path can be included although its parent stays excluded.
+    run("exclude", "Work");
+    assert_eq!(
+        run("include", "Work/Old"),
+        json!(["exclude /Work", "on-demand /Work/Old"])
+    );
+    wait_until(&world, || {
+        world.file("Work").exists() && names(&world.file("Work")) == ["Old"]
+    });
+
+    let missing = world.file("Typo").display().to_string();
+    assert_eq!(world.device.run(&["exclude", &missing], 30).code(), 1);
+    world.shut_down(device);
+}
+
+#[test]
+fn rule_that_matches_nothing_is_pointed_out() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    world.send("MKCOL", "Videos", &[]);
+    let device = world.mount();
+    let add = |path: &str| world.device.run(&["rules", "add", "exclude", path], 30);
+
+    let local_path = add(&world.file("Videos").display().to_string());
+    assert!(
+        local_path.code() == 2 && local_path.stderr.contains("run `larder exclude "),
+        "{local_path}"
+    );
+    assert_eq!(add("Videos").ok().stderr, "");
+    let typo = add("Vidoes").ok();
+    assert!(
+        typo.stderr.contains("`exclude Vidoes` matches nothing"),
+        "{typo}"
     );
     world.shut_down(device);
 }

@@ -1,7 +1,8 @@
-//! `larder pin`, `larder unpin` and `larder rules`, handled by `control::rules`. `larder-policy`
-//! parses the rules.
+//! `larder rules`, `larder pin`, `larder exclude` and their opposites, handled by `control::rules`.
+//! `larder-policy` parses the rules.
 
 use crate::context::CliContext;
+use crate::escape;
 use crate::output::size;
 use crate::target::{only_remote, remote};
 use clap::{Args, Subcommand};
@@ -9,8 +10,9 @@ use larder_core::{Error, ErrorKind, Result};
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::rules::RulesResponse;
+use larder_daemon::notify::shell_quote;
 use larder_daemon::time::to_local;
-use larder_policy::selective_sync::RulesChange;
+use larder_policy::selective_sync::{Placement, Rule, RulesChange};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -76,6 +78,20 @@ pub struct UnpinArgs {
     path: PathBuf,
 }
 
+/// Hide a file or folder on this device; it stays on the server
+#[derive(Args, Debug)]
+pub struct ExcludeArgs {
+    /// File or folder in a mounted project
+    path: PathBuf,
+}
+
+/// Show an excluded file or folder on this device again
+#[derive(Args, Debug)]
+pub struct IncludeArgs {
+    /// Excluded file or folder
+    path: PathBuf,
+}
+
 impl RulesArgs {
     /// Applies the subcommand's change, if any, and prints the rules.
     ///
@@ -87,6 +103,13 @@ impl RulesArgs {
             Some(command) => command.change()?,
             None => None,
         };
+        if let Some(RulesChange::Add(line)) = &change
+            && self.place.is_none()
+            && self.device.is_none()
+        {
+            reject_local_path(line)?;
+        }
+
         let data = match (&self.place, &context.options.data) {
             (Some(path), _) => {
                 let (data, _) = remote(path)?;
@@ -140,6 +163,30 @@ impl UnpinArgs {
     }
 }
 
+impl ExcludeArgs {
+    /// Adds an exclude rule and prints all rules.
+    ///
+    /// # Errors
+    /// `Invalid` if the path is not in a remote mount; errors from applying the change.
+    pub fn run(self, context: &CliContext) -> Result<ExitCode> {
+        let (data, target) = remote(&self.path)?;
+        let path = target.bytes();
+        send_and_print(context, Some(data), ControlRequest::Exclude { path })
+    }
+}
+
+impl IncludeArgs {
+    /// Changes the rules so that the path is shown, and prints them.
+    ///
+    /// # Errors
+    /// `Invalid` if the path is not in a remote mount; errors from applying the change.
+    pub fn run(self, context: &CliContext) -> Result<ExitCode> {
+        let (data, target) = remote(&self.path)?;
+        let path = target.bytes();
+        send_and_print(context, Some(data), ControlRequest::Include { path })
+    }
+}
+
 impl RulesCommand {
     /// Returns the change to make; `None` for `list`.
     fn change(self) -> Result<Option<RulesChange>> {
@@ -165,8 +212,51 @@ fn send_and_print(
     request: ControlRequest,
 ) -> Result<ExitCode> {
     let response = client::execute(&context.store_in(data)?, request, &|_| {})?;
-    context.print(&format_rules(&client::decode(&response)?), &response);
+    let rules: RulesResponse = client::decode(&response)?;
+    context.print(&format_rules(&rules), &response);
+
+    for rule in &rules.unmatched {
+        eprintln!(
+            "larder: the rule `{}` matches nothing; its path starts at the top of the project",
+            escape::line(rule)
+        );
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Rejects a rule whose path names a file on this machine, but means another one in the project.
+/// An example is `exclude Old` in a subfolder that contains `Old`.
+fn reject_local_path(line: &str) -> Result<()> {
+    // A malformed rule is reported when it is applied.
+    let Ok(rule) = line.parse::<Rule>() else {
+        return Ok(());
+    };
+    let Some(rule_path) = rule.path().filter(|path| !path.is_root()) else {
+        return Ok(());
+    };
+
+    let local_path = Path::new(rule.pattern.as_str());
+    let Ok((_, target)) = remote(local_path) else {
+        return Ok(());
+    };
+    if target.path == rule_path || local_path.symlink_metadata().is_err() {
+        return Ok(());
+    }
+
+    let command = match rule.placement {
+        Placement::Pinned => "pin",
+        Placement::OnDemand => "include",
+        Placement::Excluded => "exclude",
+    };
+    let message = format!(
+        "a rule's path starts at the top of the project, where this path is {}",
+        target.path
+    );
+    let hint = format!(
+        "run `larder {command} {}`",
+        shell_quote(rule.pattern.as_str())
+    );
+    Err(Error::invalid(message).with_hint(hint))
 }
 
 /// Returns the data directory of the remote mount that contains the current directory, or else of

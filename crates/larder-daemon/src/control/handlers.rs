@@ -7,7 +7,7 @@
 use super::fetches::FetchOptions;
 use super::phases::report_phases;
 use super::protocol::{ControlRequest, MountPoint, StoreRequest, Unmounted, encode};
-use super::rules::{RulesEditor, RulesResponse};
+use super::rules::{self, RulesEditor, RulesResponse};
 use super::store::{self, GcResponse, RebuildResponse, ScrubResponse};
 use super::{backup, conflicts, fetches, residency, workers};
 use crate::actor;
@@ -21,7 +21,7 @@ use crate::notify::Notifier;
 use larder_core::{DrivePath, Error, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_drive::{Audience, Drive, Stoppable};
-use larder_policy::selective_sync::{Rule, RulesChange};
+use larder_policy::selective_sync::{Placement, Rule, RulesChange};
 use larder_server::bandwidth::limiter::Limiter;
 use larder_server::tls::Tls;
 use larder_sync::UnsentFiles;
@@ -172,6 +172,12 @@ impl RequestHandler {
             }
             ControlRequest::Pin { path } => encode(self.pin(path)),
             ControlRequest::Unpin { path } => encode(self.change_pin(path, RulesChange::Remove)),
+            ControlRequest::Exclude { path } => {
+                encode(rules::exclude(opened, &DrivePath::parse(path)?))
+            }
+            ControlRequest::Include { path } => {
+                encode(rules::include(opened, &DrivePath::parse(path)?))
+            }
             ControlRequest::WhyFetched { path } => {
                 encode(fetches::causes(drive, &DrivePath::parse(path)?))
             }
@@ -253,10 +259,14 @@ impl RequestHandler {
 
     fn rules(&self, device: Option<&str>, change: Option<RulesChange>) -> Result<RulesResponse> {
         let editor = RulesEditor::open(&self.opened, device)?;
-        match change {
-            Some(change) => editor.change(&change),
-            None => editor.current(),
-        }
+        let response = match change {
+            Some(change) => editor.change(&change)?,
+            None => editor.current()?,
+        };
+        Ok(RulesResponse {
+            unmatched: rules::find_unmatched(&self.opened, &response.rules),
+            ..response
+        })
     }
 
     /// Pins a file or folder, and reports how many bytes still need to be fetched.
@@ -284,7 +294,9 @@ impl RequestHandler {
         // Fail if the path does not exist.
         self.drive().resolve(&path)?;
         let editor = RulesEditor::open(&self.opened, None)?;
-        editor.change(&change(Rule::pin(&path)?.to_string()))
+        editor.change(&change(
+            Rule::for_path(&path, Placement::Pinned)?.to_string(),
+        ))
     }
 
     fn mount(

@@ -123,6 +123,16 @@ pub enum ControlRequest {
         /// The file or folder to unpin.
         path: Vec<u8>,
     },
+    /// Add an `exclude` rule for a path.
+    Exclude {
+        /// The file or folder to hide.
+        path: Vec<u8>,
+    },
+    /// Change the rules so that an excluded path is shown.
+    Include {
+        /// The file or folder to show.
+        path: Vec<u8>,
+    },
     /// Show what caused the files at or under a path to be fetched.
     WhyFetched {
         /// The file or folder to report on.

@@ -1,14 +1,15 @@
-//! Implements `rules`, `pin` and `unpin`, which show and change a device's selective sync rules.
-//! The rules are stored on the server, so a device sends its changes there.
+//! Implements `rules`, `pin`, `exclude` and their opposites, which show and change a device's
+//! selective sync rules. The rules are stored on the server, so a device sends its changes there.
 
+use super::fetches::not_remote_error;
 use crate::actor;
 use crate::drive::open_drive::OpenDrive;
 use crate::remote::session::RemoteSession;
 use larder_api_common::rules::{self, RuleAuthor};
-use larder_core::{Error, ErrorKind, Result, Timestamp};
+use larder_core::{DrivePath, Error, ErrorKind, Result, Timestamp};
 use larder_device_proto::{RulesRecord, WireRulesUpdate};
 use larder_drive::Drive;
-use larder_policy::selective_sync::RulesChange;
+use larder_policy::selective_sync::{Placement, Rule, Rules, RulesChange};
 use larder_services::{Services, Token};
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +37,9 @@ pub struct RulesResponse {
     /// After pinning a file or folder, the number of bytes that still need to be fetched.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing_bytes: Option<u64>,
+    /// The rules whose path does not exist. Patterns with wildcards are not checked.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unmatched: Vec<String>,
 }
 
 /// Reads and updates one device's rules, wherever they are stored.
@@ -175,6 +179,70 @@ impl<'a> RulesEditor<'a> {
     }
 }
 
+/// Hides a file or folder on this device.
+///
+/// # Errors
+/// `NotFound` if the path does not exist, and errors from [`RulesEditor::change`].
+pub fn exclude(opened: &OpenDrive, path: &DrivePath) -> Result<RulesResponse> {
+    require_session(opened, path)?.find_unfiltered(path)?;
+    let rule = Rule::for_path(path, Placement::Excluded)?;
+    RulesEditor::open(opened, None)?.change(&RulesChange::Add(rule.to_string()))
+}
+
+/// Shows an excluded file or folder on this device again. Removes the rules that exclude exactly
+/// this path, and overrides any broader rule that still hides it.
+///
+/// # Errors
+/// `NotFound` if the path does not exist, and errors from [`RulesEditor::change`].
+pub fn include(opened: &OpenDrive, path: &DrivePath) -> Result<RulesResponse> {
+    let node = require_session(opened, path)?.find_unfiltered(path)?;
+    let on_demand = Rule::for_path(path, Placement::OnDemand)?;
+    let editor = RulesEditor::open(opened, None)?;
+
+    let mut response = editor.current()?;
+    for rule in Rules::parse_stored(&response.text)?.rules() {
+        if rule.placement == Placement::Excluded && rule.path() == on_demand.path() {
+            response = editor.change(&RulesChange::Remove(rule.to_string()))?;
+        }
+    }
+
+    let decision = Rules::parse_stored(&response.text)?.placement(path, node.kind);
+    if decision.placement == Placement::Excluded {
+        response = editor.change(&RulesChange::Add(on_demand.to_string()))?;
+    }
+    Ok(response)
+}
+
+/// Returns the `rules` whose path is known not to exist in the mirrored project. Returns none on a
+/// server, where a device's rules are not about one project.
+pub fn find_unmatched(opened: &OpenDrive, rules: &[String]) -> Vec<String> {
+    let Some(session) = opened.remote_session() else {
+        return Vec::new();
+    };
+    // Listing the rules must not wait for a server that is gone.
+    if session.connection_error().is_some() {
+        return Vec::new();
+    }
+
+    let mut unmatched = Vec::new();
+    for text in rules {
+        let Some(path) = text.parse::<Rule>().ok().and_then(|rule| rule.path()) else {
+            continue;
+        };
+        match session.find_unfiltered(&path).map_err(|error| error.kind()) {
+            Err(ErrorKind::NotFound | ErrorKind::NotADirectory) => unmatched.push(text.clone()),
+            Err(_) => break,
+            Ok(_) => {}
+        }
+    }
+    unmatched
+}
+
+fn require_session<'a>(opened: &'a OpenDrive, path: &DrivePath) -> Result<&'a RemoteSession> {
+    let session = opened.remote_session();
+    session.ok_or_else(|| not_remote_error(&path.to_string()))
+}
+
 /// Finds a device by its ID or, failing that, by its name.
 fn find_device(services: &Services, device: &str) -> Result<Token> {
     match services.tokens().find(&actor::operator(), device) {
@@ -212,5 +280,6 @@ fn to_response(record: &RulesRecord) -> RulesResponse {
             .ok()
             .map(|ns| crate::time::rfc3339(Timestamp(ns))),
         missing_bytes: None,
+        unmatched: Vec::new(),
     }
 }

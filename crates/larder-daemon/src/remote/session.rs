@@ -9,7 +9,7 @@ use super::shared_settings::SharedSettings;
 use crate::remote::meter::BandwidthMeter;
 use crate::{actor, random};
 use larder_client::{CallCounts, CountedOrigin, HttpOrigin, PeerSocket, PeersStatus};
-use larder_core::{Error, NodeId, Result, Timestamp};
+use larder_core::{DrivePath, Error, Node, NodeId, Result, Timestamp, existing};
 use larder_device_proto::{Origin, RulesRecord};
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{
@@ -366,6 +366,20 @@ impl RemoteSession {
     /// Returns the unfiltered local catalog of the project, including entries hidden by rules.
     pub fn unfiltered_catalog(&self) -> &dyn Catalog {
         self.mirror.local()
+    }
+
+    /// Returns the node at `path`, even if a rule hides it.
+    ///
+    /// # Errors
+    /// `NotFound` if the path does not exist. `Unavailable` if a folder on the path has not been
+    /// listed yet, and the server is unreachable.
+    pub fn find_unfiltered(&self, path: &DrivePath) -> Result<Node> {
+        let mut node = self.mirror.node(NodeId::ROOT)?;
+        for name in path.names() {
+            node = existing(self.mirror.lookup(node.id, name))?
+                .ok_or_else(|| Error::not_found(format!("{path} does not exist")))?;
+        }
+        Ok(node)
     }
 
     /// Returns the client for the server.

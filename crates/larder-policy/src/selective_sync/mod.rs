@@ -62,16 +62,16 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Returns the rule that pins `path` and everything below it.
+    /// Returns the rule that gives `path` and everything below it this placement.
     ///
     /// # Errors
     /// `Invalid` if the path is too long for a rule.
-    pub fn pin(path: &DrivePath) -> Result<Self> {
+    pub fn for_path(path: &DrivePath, placement: Placement) -> Result<Self> {
         let pattern = Pattern::from_path(path)?;
         Ok(Self {
             pattern,
             include_subfolders: true,
-            placement: Placement::Pinned,
+            placement,
         })
     }
 
