@@ -90,6 +90,7 @@ mod devices {
     mod one_device;
     mod peers;
     mod pinning;
+    mod problems;
     mod pushing;
     mod random_kills;
     mod rules;

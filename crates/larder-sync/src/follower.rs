@@ -6,7 +6,7 @@ use crate::conflict::recover_lost_files;
 use crate::crawler::NamespaceCrawler;
 use crate::document_locks::DocumentLocks;
 use crate::{Mirror, SyncDeps};
-use larder_core::{Error, ErrorKind, NodeId, Result, Timestamp};
+use larder_core::{Error, ErrorCode, ErrorKind, NodeId, Result, Timestamp};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::Tick;
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Maximum number of changes applied in one commit.
 const CHANGES_PER_COMMIT: usize = 1000;
@@ -35,6 +35,17 @@ pub struct FeedFollower {
     id_worker: Option<Worker<FollowTask>>,
 }
 
+/// A series of failed attempts to get the server's changes.
+#[derive(Clone, Debug)]
+pub struct FeedFailure {
+    /// Why the last attempt failed.
+    pub message: String,
+    /// True if the server rejected this device's token in the last attempt.
+    pub needs_login: bool,
+    /// When the first attempt failed.
+    pub since: Instant,
+}
+
 struct FollowTask {
     deps: SyncDeps,
     crawler: NamespaceCrawler,
@@ -45,8 +56,8 @@ struct FollowTask {
     disconnects: AtomicU64,
     /// The time at which the mirror was last known to have all of the server's changes.
     synced_at: Mutex<Option<Timestamp>>,
-    /// Why the last attempt to get changes failed; `None` after a success.
-    last_error: Mutex<Option<String>>,
+    /// `None` after a successful attempt to get changes.
+    failure: Mutex<Option<FeedFailure>>,
     /// Why the last attempt to get the first ids failed; `None` after a success.
     last_id_error: Mutex<Option<String>>,
 }
@@ -65,7 +76,7 @@ impl FeedFollower {
             wake: WaitQueue::new(),
             disconnects,
             synced_at: Mutex::default(),
-            last_error: Mutex::default(),
+            failure: Mutex::default(),
             last_id_error: Mutex::default(),
         });
         let worker = Worker::spawn("larder-follow", &shared, FollowTask::run)?;
@@ -88,7 +99,7 @@ impl FeedFollower {
     /// Clears the last errors and retries immediately, skipping any backoff. Call this when the
     /// cause of a failure may have been resolved.
     pub fn retry_now(&self) {
-        *self.shared.last_error.lock() = None;
+        *self.shared.failure.lock() = None;
         *self.shared.last_id_error.lock() = None;
         self.skip_backoff();
     }
@@ -111,8 +122,8 @@ impl FeedFollower {
 
     /// Returns why the last attempt to fetch the server's changes failed, or `None` after a
     /// success.
-    pub fn last_error(&self) -> Option<String> {
-        self.shared.last_error.lock().clone()
+    pub fn failure(&self) -> Option<FeedFailure> {
+        self.shared.failure.lock().clone()
     }
 
     /// Returns why the server has not granted the initial node ids, or `None` once it has. Without
@@ -159,7 +170,7 @@ impl FollowTask {
             self.document_locks.check(false);
 
             has_rules = false;
-            *self.last_error.lock() = Some(error.to_string());
+            self.record_failure(&error);
             let mut stopped = self.stopped.lock();
             if *stopped {
                 return;
@@ -189,6 +200,20 @@ impl FollowTask {
         }
     }
 
+    fn record_failure(&self, error: &Error) {
+        // An untrusted certificate has only the generic code. It usually means a captive portal,
+        // where logging in again would be the wrong advice.
+        let needs_login = error.kind() == ErrorKind::Denied && error.code() != ErrorCode::Denied;
+
+        let mut failure = self.failure.lock();
+        let since = failure.as_ref().map_or_else(Instant::now, |old| old.since);
+        *failure = Some(FeedFailure {
+            message: error.to_string(),
+            needs_login,
+            since,
+        });
+    }
+
     /// Applies all pending changes, then waits for more.
     ///
     /// Unless `has_rules` is set, this also fetches the rules, even if their version number is
@@ -202,7 +227,7 @@ impl FollowTask {
         if !has_rules {
             self.refresh_rules()?;
         }
-        *self.last_error.lock() = None;
+        *self.failure.lock() = None;
 
         let rules_version = self
             .deps

@@ -66,7 +66,7 @@ mod watcher;
 pub use conflict::{ConflictPolicy, ResolveOptions, RetryStage};
 pub use download::Download;
 pub use evictor::Evictor;
-pub use follower::{FeedFollower, catch_up};
+pub use follower::{FeedFailure, FeedFollower, catch_up};
 pub use mirror::{Mirror, MirrorPush};
 pub use parallel::{group_by_size, parallel_for_each};
 pub use part_file::{PartFile, supports_syncfs};

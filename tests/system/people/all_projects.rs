@@ -234,7 +234,7 @@ fn work_in_a_vanished_project_is_reported_and_can_be_exported() {
         .stdout
         .contains("out of the mount")));
     let line = run(&["status", "--line", &format!("{dir}/photos")]).ok();
-    assert!(line.stdout.contains("1 unavailable project"), "{line}");
+    assert!(line.stdout.contains("project gone"), "{line}");
     mounted.stop();
 
     let mounted = team.mount();

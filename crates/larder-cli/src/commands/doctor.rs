@@ -37,7 +37,7 @@ pub struct DoctorArgs {}
 /// The result of one check.
 #[derive(Serialize)]
 struct Finding {
-    /// The name of the check, or the code of one of the server's problems.
+    /// The name of the check, or of a problem of the server or the device.
     check: &'static str,
     /// True if the check passed.
     ok: bool,
@@ -122,7 +122,7 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
     findings.extend(
         mounts
             .iter()
-            .filter_map(|mount| check_connection(settings, mount)),
+            .flat_map(|mount| check_remote_mount(settings, mount)),
     );
     Ok(findings)
 }
@@ -475,14 +475,23 @@ fn reported_hidden_entries(
     Some(hidden_by_dir.get(mount.dir.to_str()?).copied().unwrap_or(0))
 }
 
-/// Reports a remote mount that cannot reach its server.
-fn check_connection(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Option<Finding> {
-    let status = mount_status(settings, mount)?;
+/// Lists the problems of a remote mount, and reports if it cannot reach its server right now.
+fn check_remote_mount(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Vec<Finding> {
+    let status = mount_status(settings, mount).unwrap_or_default();
     let dir = mount.dir.display();
-    let error = status.limits.server_error?;
-    let message =
-        format!("{dir}: {error}: check that the server is running and that this machine is online");
-    Some(Finding::problem("connection", message))
+
+    let mut findings = Vec::new();
+    for problem in &status.device_problems {
+        let message = format!("{dir}: {}. {}", problem.summary, problem.next_step);
+        findings.push(Finding::problem(problem.code.label(), message));
+    }
+    if let Some(error) = status.limits.server_error {
+        let message = format!(
+            "{dir}: {error}: check that the server is running and that this machine is online"
+        );
+        findings.push(Finding::problem("connection", message));
+    }
+    findings
 }
 
 /// Returns the status of a mount's drive, if the mount is trusted and its process responds.

@@ -86,6 +86,11 @@ fn format_event(event: &DriveEvent) -> String {
             let reason = prefixed(": ", error.as_ref());
             ("push", format!("{changes} not sent{reason}"))
         }
+        DriveEvent::Problems { problems } if problems.is_empty() => ("problems", "none".to_owned()),
+        DriveEvent::Problems { problems } => {
+            let summaries: Vec<&str> = problems.iter().map(|problem| &*problem.summary).collect();
+            ("problems", summaries.join("; "))
+        }
         DriveEvent::Link { link } => ("network", link.as_str().to_owned()),
     };
     format!("{label:10}  {details}").trim_end().to_owned()

@@ -11,6 +11,7 @@ use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::{PushResponse, UnsentChanges};
+use larder_daemon::remote::problems::DeviceProblem;
 use larder_sync::HeldChanges;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -211,6 +212,7 @@ fn merge(first: PushResponse, second: PushResponse) -> PushResponse {
             project_gone: a.project_gone || b.project_gone,
         },
         not_stored: (!not_stored.is_empty()).then_some(not_stored),
+        device_problems: [first.device_problems, second.device_problems].concat(),
     }
 }
 
@@ -243,14 +245,24 @@ fn format_response(response: &PushResponse, verbose: bool) -> String {
     }
     add_changes(&mut fields, &response.unsent, verbose);
     fields.add_each("Not stored", response.not_stored.iter().flatten());
-    let is_sent = response.unsent.is_all_sent() && response.not_stored.is_none();
+    add_device_problems(&mut fields, &response.device_problems);
+
+    let is_sent = response.unsent.is_all_sent() && response.device_problems.is_empty();
     format!(
         "{}{fields}",
         if is_sent { "All changes sent\n" } else { "" }
     )
 }
 
-/// Adds fields for unsent changes, and for the outcome of changes that the server rejected.
+/// Adds a device's problems, each with its next step.
+pub fn add_device_problems(fields: &mut Fields, problems: &[DeviceProblem]) {
+    for problem in problems {
+        fields.add("Problem", &problem.summary);
+        fields.add("", &problem.next_step);
+    }
+}
+
+/// Adds fields for unsent changes, and with `verbose`, for the changes since startup.
 pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
     let UnsentChanges {
         changes,
@@ -258,21 +270,12 @@ pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
         error,
         sent_bytes,
         rejected,
-        conflicts,
-        recovered,
-        project_gone,
+        ..
     } = unsent;
 
     if *changes > 0 {
         let reason = prefixed(": ", error.as_ref());
         fields.add("Not sent", format!("{}{reason}", count(*changes, "change")));
-    }
-    if *project_gone {
-        fields.add(
-            "Problem",
-            "a project is no longer available on the server: copy its cached and unsent files \
-             out of the mount, or export them if it is not mounted",
-        );
     }
     let open_files = being_written
         .iter()
@@ -283,18 +286,6 @@ pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
             "Next",
             "close the application, or run `sync FILE` to send an open file as it is now",
         );
-    }
-    if *conflicts > 0 {
-        let conflicts = count(*conflicts, "conflict");
-        let description =
-            format!("{conflicts} since startup: list unresolved ones with `larder conflicts`");
-        fields.add("Conflicts", description);
-    }
-    if *recovered > 0 {
-        let items = count(*recovered, "item");
-        let description =
-            format!("{items} since startup: list unresolved ones with `larder conflicts`");
-        fields.add("Recovered", description);
     }
 
     if verbose {

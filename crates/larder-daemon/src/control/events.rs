@@ -7,6 +7,7 @@
 
 use super::fetches::{self, TransferResponse};
 use crate::drive::open_drive::OpenDrive;
+use crate::remote::problems::{self, DeviceProblem};
 use larder_core::{DrivePath, Name, NodeId, Result};
 use larder_drive::fetch::FileFetch;
 use larder_drive::{Drive, Frontend};
@@ -49,6 +50,11 @@ pub enum DriveEvent {
     Fetch(Box<TransferResponse>),
     /// The outbox changed.
     Push(PushEvent),
+    /// The device's list of problems changed.
+    Problems {
+        /// The whole list, most urgent first.
+        problems: Vec<DeviceProblem>,
+    },
     /// The network mode changed.
     Link {
         /// The new network mode.
@@ -216,6 +222,7 @@ fn change_to_event(
 struct ReportedState {
     fetches: HashMap<NodeId, FileFetch>,
     push: Option<PushEvent>,
+    problems: Vec<DeviceProblem>,
     network_mode: Option<NetworkMode>,
 }
 
@@ -262,6 +269,12 @@ impl ReportedState {
                 self.push = Some(push.clone());
                 events.push(DriveEvent::Push(push));
             }
+        }
+
+        let problems = problems::list(&opened.drive, session);
+        if self.problems != problems {
+            self.problems = problems.clone();
+            events.push(DriveEvent::Problems { problems });
         }
 
         let network_mode = session.network_mode();

@@ -131,7 +131,8 @@ impl RequestHandler {
         let table = self.limiter_or_temporary()?.table();
         let session = self.opened().remote_session();
         let link = session.map(RemoteSession::network_mode);
-        let server_error = session.and_then(RemoteSession::connection_error);
+        let failure = session.and_then(RemoteSession::connection_failure);
+        let server_error = failure.map(|failure| failure.message);
         Ok(LimitsResponse {
             link,
             server_error,

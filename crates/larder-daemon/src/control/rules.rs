@@ -220,7 +220,7 @@ pub fn find_unmatched(opened: &OpenDrive, rules: &[String]) -> Vec<String> {
         return Vec::new();
     };
     // Listing the rules must not wait for a server that is gone.
-    if session.connection_error().is_some() {
+    if session.connection_failure().is_some() {
         return Vec::new();
     }
 

@@ -9,6 +9,7 @@ use super::store::project_name;
 use crate::backup::status::BackupResponse;
 use crate::clock::tick;
 use crate::health;
+use crate::remote::problems::{self, DeviceProblem};
 use crate::remote::session::RemoteSession;
 use crate::time::rfc3339;
 use larder_client::PeersStatus;
@@ -113,6 +114,9 @@ pub struct StatusResponse {
     /// The server's problems, most urgent first. `None` if the drive is a mirror.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problems: Option<Vec<ServerProblem>>,
+    /// A mirror's problems, most urgent first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub device_problems: Vec<DeviceProblem>,
     /// The bandwidth limits.
     pub limits: LimitsResponse,
     /// The status of a mirror's fetches.
@@ -187,6 +191,9 @@ pub struct PushResponse {
     pub unsent: UnsentChanges,
     /// Files that could not be stored, as in [`StatusResponse`].
     pub not_stored: Option<Vec<String>>,
+    /// The problems of the mirror, as in [`StatusResponse`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub device_problems: Vec<DeviceProblem>,
 }
 
 /// The status of a path.
@@ -343,6 +350,9 @@ impl RequestHandler {
             backup: BackupResponse::read(self.opened()),
             notify: self.notify_status(),
             problems: self.problems(),
+            device_problems: session
+                .map(|session| problems::list(self.drive(), session))
+                .unwrap_or_default(),
             limits: self.limits(None)?,
             transfers: fetches::transfers(self.drive(), NodeId::ROOT),
         })
@@ -505,6 +515,7 @@ impl RequestHandler {
             held,
             unsent: self.unsent()?.unwrap_or_default(),
             not_stored: self.not_stored(),
+            device_problems: problems::list(self.drive(), session),
         })
     }
 

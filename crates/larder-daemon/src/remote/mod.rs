@@ -9,6 +9,7 @@
 //! - `recent_login` caches a password login for a few minutes, for commands that require one.
 //! - `session` keeps the mirror in sync, and `meter` applies its rate limits.
 //! - `shared_settings` stores the limits and pauses of a mount of all projects.
+//! - `problems` lists what needs the user's attention.
 //! - `blocked_programs` lists the programs that may not download.
 //! - `desktop_thumbnails` shows the server's thumbnails in file managers.
 //! - `peer_server` serves chunks to peers on the same network.
@@ -21,6 +22,7 @@ pub mod discovery;
 pub mod login;
 pub mod meter;
 mod peer_server;
+pub mod problems;
 pub mod project_url;
 mod recent_login;
 pub mod session;

@@ -22,8 +22,8 @@ use larder_server::system::clock::format_day;
 use larder_store::kv_catalog::Transactional;
 use larder_store::{Catalog, ChunkStore};
 use larder_sync::{
-    ConflictPolicy, ConflictSettings, FeedFollower, HeldChanges, LabelFn, Mirror, Pinner,
-    Publication, PublishSettings, PublishStatus, Pusher, ServedChunks, SyncDeps,
+    ConflictPolicy, ConflictSettings, FeedFailure, FeedFollower, HeldChanges, LabelFn, Mirror,
+    Pinner, Publication, PublishSettings, PublishStatus, Pusher, ServedChunks, SyncDeps,
 };
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
@@ -320,13 +320,13 @@ impl RemoteSession {
         self.follower.synced_at()
     }
 
-    /// Returns why the last attempt to reach the server failed. Returns `None` if it succeeded, or
-    /// in offline mode.
-    pub fn connection_error(&self) -> Option<String> {
+    /// Returns why attempts to reach the server are failing. Returns `None` if the last one
+    /// succeeded, or in offline mode.
+    pub fn connection_failure(&self) -> Option<FeedFailure> {
         if self.network_mode() == NetworkMode::Offline {
             None
         } else {
-            self.follower.last_error()
+            self.follower.failure()
         }
     }
 

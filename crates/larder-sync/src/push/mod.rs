@@ -27,7 +27,7 @@ use crate::outbox::QueueState;
 use crate::{ConflictPolicy, LabelFn, Mirror, SyncDeps};
 use arrivals::QueueTimes;
 use chunk_upload::ChunkUploader;
-use larder_core::{Error, Result};
+use larder_core::{Error, ErrorKind, Result};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::push::{BATCH_WINDOW, PushEvent};
 use larder_store::workers::WaitQueue;
@@ -54,6 +54,10 @@ pub struct PushStatus {
     pub oldest_age: Option<Duration>,
     /// The reason that the changes are stalled, if they are.
     pub stall_reason: Option<String>,
+    /// The kind of the error that has stalled the changes, if an error has.
+    pub stall_kind: Option<ErrorKind>,
+    /// True if the changes wait for the user's decision. See [`Mirror::set_device`].
+    pub is_held: bool,
     /// Bytes of content uploaded since startup.
     pub sent_bytes: u64,
     /// The number of rejected changes that have been resolved since startup.
@@ -99,7 +103,8 @@ struct PushState {
     /// Whether the next step should send everything without delay.
     flush_requested: bool,
     queue_times: QueueTimes,
-    stall_reason: Option<String>,
+    /// The kind and the message of the error that has stalled the changes.
+    stall: Option<(ErrorKind, String)>,
 }
 
 impl Pusher {
@@ -151,16 +156,19 @@ impl Pusher {
             .first()
             .and_then(|entry| state.queue_times.arrival_time(entry.number))
             .map(|at| at.elapsed());
-        let stall_reason = if self.shared.mirror.is_held()? {
-            Some(HELD_REASON.to_owned())
+        let is_held = self.shared.mirror.is_held()?;
+        let (stall_kind, stall_reason) = if is_held {
+            (None, Some(HELD_REASON.to_owned()))
         } else {
-            state.stall_reason.clone()
+            state.stall.clone().unzip()
         };
 
         Ok(PushStatus {
             entries,
             oldest_age,
             stall_reason,
+            stall_kind,
+            is_held,
             sent_bytes,
             resolved,
             conflicts,
@@ -215,7 +223,7 @@ impl Pusher {
         self.shared.wakeup.notify_all();
         loop {
             let is_sent = self.shared.mirror.queue_state()?.len == 0;
-            let is_stalled = state.stall_reason.is_some() || self.shared.mirror.is_held()?;
+            let is_stalled = state.stall.is_some() || self.shared.mirror.is_held()?;
             if is_sent || state.stopped || is_stalled {
                 return Ok(false);
             }
@@ -234,7 +242,7 @@ impl Pusher {
             self.shared.mirror.send_held()?;
         }
         // The last failure was that of the previous login.
-        self.shared.state.lock().stall_reason = None;
+        self.shared.state.lock().stall = None;
         self.retry_now();
         Ok(())
     }
@@ -312,13 +320,13 @@ impl PushTask {
             match uploader.step(Instant::now()) {
                 StepOutcome::Sent => {
                     if uploader.schedule.deferral_reason().is_none() {
-                        self.state.lock().stall_reason = None;
+                        self.state.lock().stall = None;
                     }
                     self.wakeup.notify_all();
                 }
                 StepOutcome::Skipped => {}
                 StepOutcome::Idle => {
-                    self.state.lock().stall_reason = None;
+                    self.state.lock().stall = None;
                     self.wakeup.notify_all();
                     self.wait_for_change(UNSAVED_RETRY_INTERVAL);
                 }
@@ -398,10 +406,10 @@ impl PushTask {
 
     fn record_stall(&self, error: &Error) {
         let mut state = self.state.lock();
-        let stall_reason = error.to_string();
-        if !state.stopped && state.stall_reason.as_ref() != Some(&stall_reason) {
+        let stall = Some((error.kind(), error.to_string()));
+        if !state.stopped && state.stall != stall {
             tracing::warn!(%error, "upload stalled");
-            state.stall_reason = Some(stall_reason);
+            state.stall = stall;
             self.wakeup.notify_all();
         }
     }

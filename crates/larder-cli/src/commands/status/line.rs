@@ -3,8 +3,10 @@
 use crate::output::{count, size};
 use larder_daemon::control::fetches::{TransferResponse, Transfers};
 use larder_daemon::control::status::StatusResponse;
+use larder_daemon::remote::problems::DeviceProblemCode;
 use larder_drive::fetch::PauseFlags;
 use larder_policy::{NetworkMode, TransferState};
+use std::collections::BTreeSet;
 
 /// Summarizes the combined activity of the drives, such as `↓ 2.1 MiB/s 37 % · ↑ 3 waiting`, or `✓`
 /// when idle and without problems. `dead_mounts` is the number of mounts whose process has died,
@@ -17,11 +19,15 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize, vanished: usiz
         parts.push(count(problems as u64, "problem"));
     }
 
-    let queues = statuses.iter().flat_map(|status| &status.unsent);
-    let gone = vanished + queues.filter(|queue| queue.project_gone).count();
-    if gone > 0 {
-        parts.push(count(gone as u64, "unavailable project"));
+    let mut codes = BTreeSet::new();
+    for status in statuses {
+        codes.extend(status.device_problems.iter().map(|problem| problem.code));
     }
+    if vanished > 0 {
+        codes.insert(DeviceProblemCode::ProjectGone);
+    }
+    parts.extend(codes.iter().map(|code| code.label().to_owned()));
+
     if dead_mounts > 0 {
         parts.push(count(dead_mounts as u64, "dead mount"));
     }
@@ -33,10 +39,17 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize, vanished: usiz
             parts.push(mode.as_str().to_owned());
         }
     }
-    if statuses
+    let has_connection_error = statuses
         .iter()
-        .any(|status| status.limits.server_error.is_some())
-    {
+        .any(|status| status.limits.server_error.is_some());
+    let is_explained = [
+        DeviceProblemCode::LoginNeeded,
+        DeviceProblemCode::ProjectGone,
+        DeviceProblemCode::Unreachable,
+    ]
+    .iter()
+    .any(|code| codes.contains(code));
+    if has_connection_error && !is_explained {
         parts.push("no server".to_owned());
     }
 
@@ -109,6 +122,10 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize, vanished: usiz
         .sum();
     if waiting > 0 {
         parts.push(format!("↑ {waiting} waiting"));
+    }
+    let mut queues = statuses.iter().flat_map(|status| &status.unsent);
+    if queues.any(|queue| !queue.being_written.is_empty()) {
+        parts.push("↑ still open".to_owned());
     }
 
     if parts.is_empty() {

@@ -3,7 +3,7 @@
 
 use crate::backup;
 use crate::commands::limit::{mode, summary};
-use crate::commands::push::add_changes;
+use crate::commands::push::{add_changes, add_device_problems};
 use crate::output::{self, Fields, Table, count, duration, files, number, prefixed, size};
 use larder_client::PeersStatus;
 use larder_daemon::control::fetches::{
@@ -120,11 +120,12 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     }
 
     if let Some(unsent) = &status.unsent {
-        if unsent.is_all_sent() && status.not_stored.is_none() {
+        if unsent.is_all_sent() && status.device_problems.is_empty() {
             fields.add("Changes", "all sent");
         }
         add_changes(&mut fields, unsent, detail.verbose);
     }
+    add_device_problems(&mut fields, &status.device_problems);
     if let Some(problems) = &status.problems {
         add_problems(&mut fields, problems);
     }

@@ -165,7 +165,7 @@ fn remote_changes_arrive_while_id_requests_are_rejected() {
     wait_for("the feed is not followed", &|| {
         server.request_count() > requests + 1000
     });
-    assert_eq!((follower.disconnects(), follower.last_error()), (0, None));
+    assert!(follower.disconnects() == 0 && follower.failure().is_none());
     assert!(
         mirror.new_id().is_err(),
         "the server has asked the device to wait for an hour"

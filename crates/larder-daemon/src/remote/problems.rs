@@ -1,0 +1,281 @@
+//! The list of problems on a device: everything about a mirrored project that needs a person.
+//!
+//! `status`, `push`, `doctor` and the event stream show this list, and decide nothing themselves.
+//! A problem's text has no times or rates in it, so that an unchanged problem causes no new event.
+
+use super::session::RemoteSession;
+use crate::notify::shell_quote;
+use larder_core::{DrivePath, ErrorKind, NodeId, Result};
+use larder_drive::Drive;
+use larder_drive::fetch::Download;
+use larder_sync::conflict::conflicts_below;
+use larder_sync::{FeedFailure, PushStatus};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// How long the server may be unreachable, or a change unsent, before that is a problem.
+const PATIENCE: Duration = Duration::from_secs(3600);
+/// A program is downloading everything once it has received this many bytes in at least
+/// [`BULK_DOWNLOAD_FILES`] files.
+const BULK_DOWNLOAD_BYTES: u64 = 1 << 30;
+/// A media player downloads more than [`BULK_DOWNLOAD_BYTES`], but from few files.
+const BULK_DOWNLOAD_FILES: usize = 100;
+
+/// Something on a device that needs the user's attention.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceProblem {
+    /// The kind of problem.
+    pub code: DeviceProblemCode,
+    /// What is wrong, in English.
+    pub summary: String,
+    /// What to do, in English. Commands are enclosed in backticks.
+    pub next_step: String,
+}
+
+/// The kinds of problem, most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DeviceProblemCode {
+    /// The server rejects this device's token.
+    LoginNeeded,
+    /// The server no longer has the project, or no longer shows it to this user.
+    ProjectGone,
+    /// The disk of this device or of the server is full.
+    DiskFull,
+    /// The unsent changes exceed a quota.
+    QuotaFull,
+    /// Changes from before a new login wait for the user's decision.
+    Held,
+    /// The server did not accept a change, which is now in a recovery folder.
+    Rejected,
+    /// A file was changed in two places.
+    Conflict,
+    /// The server has been unreachable for an hour.
+    Unreachable,
+    /// A change has not been sent for an hour.
+    Unsent,
+    /// A program is downloading a large part of the project.
+    BulkDownload,
+    /// An error kept the device from checking for one of the other problems.
+    CheckFailed,
+}
+
+impl DeviceProblemCode {
+    /// Returns one or two words for a status bar.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::LoginNeeded => "login needed",
+            Self::ProjectGone => "project gone",
+            Self::DiskFull => "disk full",
+            Self::QuotaFull => "quota full",
+            Self::Held => "changes held",
+            Self::Rejected => "change rejected",
+            Self::Conflict => "conflict",
+            Self::Unreachable => "no server",
+            Self::Unsent => "uploads stuck",
+            Self::BulkDownload => "bulk download",
+            Self::CheckFailed => "not checked",
+        }
+    }
+}
+
+impl DeviceProblem {
+    fn new(
+        code: DeviceProblemCode,
+        summary: impl Into<String>,
+        next_step: impl Into<String>,
+    ) -> Self {
+        Self {
+            code,
+            summary: summary.into(),
+            next_step: next_step.into(),
+        }
+    }
+}
+
+/// Returns the problems of a mirror, most urgent first. Sends no request to the server.
+pub fn list(drive: &Drive, session: &RemoteSession) -> Vec<DeviceProblem> {
+    let mut problems = Vec::new();
+    if session.is_project_gone() {
+        problems.push(DeviceProblem::new(
+            DeviceProblemCode::ProjectGone,
+            "the project is no longer available on the server",
+            "Copy its cached and unsent files out of the mount, or export them if it is not \
+             mounted.",
+        ));
+    } else if let Some(failure) = session.connection_failure() {
+        problems.extend(connection_problem(&failure, session.server()));
+    }
+
+    if !drive.unsaved().is_empty() {
+        problems.push(DeviceProblem::new(
+            DeviceProblemCode::DiskFull,
+            "some files could not be stored on this device",
+            "Free up space on its disk, and keep the mount running until they are stored.",
+        ));
+    }
+    if let Some(fetcher) = drive.fetcher() {
+        let downloads = fetcher.downloads(NodeId::ROOT);
+        problems.extend(downloads.iter().filter_map(download_problem));
+    }
+
+    if let Err(error) = add_stored_problems(drive, session, &mut problems) {
+        problems.push(DeviceProblem::new(
+            DeviceProblemCode::CheckFailed,
+            format!("cannot check for conflicts and unsent changes: {error}"),
+            "Run `larder doctor`.",
+        ));
+    }
+
+    problems.sort_by_key(|problem| problem.code);
+    problems
+}
+
+/// Adds the problems that are read from the outbox and from the conflict records.
+fn add_stored_problems(
+    drive: &Drive,
+    session: &RemoteSession,
+    problems: &mut Vec<DeviceProblem>,
+) -> Result<()> {
+    problems.extend(upload_problem(&session.pusher.status()?));
+
+    let conflicts = conflicts_below(drive, &DrivePath::default())?;
+    let (rejected, both_kept): (Vec<_>, Vec<_>) = conflicts
+        .iter()
+        .partition(|paths| paths.conflict.old_path().is_some());
+    for (code, found, state) in [
+        (
+            DeviceProblemCode::Rejected,
+            rejected,
+            "could not be saved in its place",
+        ),
+        (
+            DeviceProblemCode::Conflict,
+            both_kept,
+            "has an unresolved conflict",
+        ),
+    ] {
+        let summary = match &found[..] {
+            [] => continue,
+            [only] => format!("{} {state}", only.theirs),
+            [first, rest @ ..] => format!("{} {state}, and {} more", first.theirs, rest.len()),
+        };
+        let next_step = "Run `larder conflicts`, and choose what to keep.";
+        problems.push(DeviceProblem::new(code, summary, next_step));
+    }
+    Ok(())
+}
+
+fn connection_problem(failure: &FeedFailure, server: &str) -> Option<DeviceProblem> {
+    if failure.needs_login {
+        return Some(DeviceProblem::new(
+            DeviceProblemCode::LoginNeeded,
+            "the server no longer accepts this device",
+            format!("Run `larder login {server}`."),
+        ));
+    }
+    if failure.since.elapsed() < PATIENCE {
+        return None;
+    }
+    Some(DeviceProblem::new(
+        DeviceProblemCode::Unreachable,
+        format!("{server} has been unreachable for more than an hour"),
+        "Check that the server is running, and that this machine is online.",
+    ))
+}
+
+fn upload_problem(status: &PushStatus) -> Option<DeviceProblem> {
+    if status.is_held {
+        return Some(DeviceProblem::new(
+            DeviceProblemCode::Held,
+            "changes from before the last login are held",
+            "Review them with `larder push`.",
+        ));
+    }
+
+    let is_late = status.oldest_age.is_some_and(|age| age >= PATIENCE);
+    match status.stall_kind {
+        Some(ErrorKind::QuotaExceeded) => Some(DeviceProblem::new(
+            DeviceProblemCode::QuotaFull,
+            "the unsent changes exceed the quota",
+            "Delete files, or ask for a larger quota.",
+        )),
+        Some(ErrorKind::NoSpace) => Some(DeviceProblem::new(
+            DeviceProblemCode::DiskFull,
+            "changes cannot be sent because a disk is full",
+            "Run `larder push` to see which disk, and free up space there.",
+        )),
+        _ if is_late => Some(DeviceProblem::new(
+            DeviceProblemCode::Unsent,
+            "some changes have not been sent for more than an hour",
+            "Run `larder push` to see why.",
+        )),
+        _ => None,
+    }
+}
+
+fn download_problem(download: &Download) -> Option<DeviceProblem> {
+    let is_bulk = download.received_bytes >= BULK_DOWNLOAD_BYTES
+        && download.file_count >= BULK_DOWNLOAD_FILES;
+    if !is_bulk {
+        return None;
+    }
+
+    let program = &download.process.name;
+    Some(DeviceProblem::new(
+        DeviceProblemCode::BulkDownload,
+        format!("{program} is downloading file after file"),
+        format!(
+            "If you do not want that, run `larder block {}`.",
+            shell_quote(program)
+        ),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use larder_drive::fetch::ReadingProcess;
+
+    #[test]
+    fn uploads_are_a_problem_if_they_need_a_person_or_are_late() {
+        let code = |stall_kind, age_s| {
+            let status = PushStatus {
+                stall_kind,
+                oldest_age: Some(Duration::from_secs(age_s)),
+                ..PushStatus::default()
+            };
+            upload_problem(&status).map(|problem| problem.code)
+        };
+
+        assert_eq!(code(Some(ErrorKind::Unavailable), 3599), None);
+        assert_eq!(code(None, 3600), Some(DeviceProblemCode::Unsent));
+        assert_eq!(
+            code(Some(ErrorKind::QuotaExceeded), 0),
+            Some(DeviceProblemCode::QuotaFull)
+        );
+    }
+
+    #[test]
+    fn a_backup_program_is_a_problem_and_a_film_is_not() {
+        let problem = |file_count| {
+            let process = ReadingProcess {
+                pid: 7,
+                name: "restic".to_owned(),
+                executable: None,
+            };
+            download_problem(&Download {
+                process: process.into(),
+                files: vec![NodeId(2)],
+                is_paused: false,
+                speed_bytes_per_s: 1,
+                received_bytes: 4 << 30,
+                file_count,
+            })
+        };
+
+        assert_eq!(problem(2), None);
+        let next_step = problem(500).expect("there is a problem").next_step;
+        assert!(next_step.contains("`larder block restic`"), "{next_step}");
+    }
+}
