@@ -69,7 +69,7 @@ fn mount_and_webdav_show_the_same_files() {
     let server = env.start();
     let mut client = server.client();
 
-    fs::write(env.mount_point().join("written"), "in the mount").expect("the file is written");
+    fs::write(env.project_root().join("written"), "in the mount").expect("the file is written");
     assert_eq!(
         client.ok("GET", "/dav/home/written", &[], b"").text(),
         "in the mount"
@@ -77,7 +77,7 @@ fn mount_and_webdav_show_the_same_files() {
 
     client.ok("PUT", "/dav/home/uploaded", &[], b"over WebDAV");
     assert_eq!(
-        fs::read(env.mount_point().join("uploaded")).expect("the file is read"),
+        fs::read(env.project_root().join("uploaded")).expect("the file is read"),
         b"over WebDAV"
     );
     server.stop();
@@ -94,7 +94,7 @@ fn device_fetches_a_file_when_it_is_opened() {
     world.put("untouched", &world.random_bytes(2 * MIB));
     let device = world.mount();
 
-    assert_eq!(names(&world.device.mount_point()), ["opened", "untouched"]);
+    assert_eq!(names(&world.device.project_root()), ["opened", "untouched"]);
     assert!(
         world.proxy.bytes_to_devices() < METADATA_BYTES,
         "a listing transferred {} bytes",
@@ -156,7 +156,7 @@ fn device_stays_below_its_download_limit() {
     world.device.json(
         &[
             "limit",
-            &world.device.mount_point().display().to_string(),
+            &world.device.project_root().display().to_string(),
             "--down",
             "1MiB/s",
         ],

@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
@@ -117,6 +118,8 @@ pub struct TestEnv {
     namespace: Option<Namespace>,
     memory_group: Option<MemoryGroup>,
     env_vars: Vec<(&'static str, &'static str)>,
+    /// True on a device, unless its last mount was of all projects.
+    mounts_one_project: AtomicBool,
     _temp_dir: tempfile::TempDir,
 }
 
@@ -141,6 +144,7 @@ impl TestEnv {
             namespace: None,
             memory_group: None,
             env_vars: Vec::new(),
+            mounts_one_project: AtomicBool::new(false),
             _temp_dir: folder,
         }
     }
@@ -256,6 +260,16 @@ impl TestEnv {
         self.path("mount")
     }
 
+    /// Returns the root of the mounted project. That is the folder `home` if all projects are
+    /// mounted, as they are on a server.
+    pub fn project_root(&self) -> PathBuf {
+        if self.mounts_one_project.load(Ordering::Relaxed) {
+            self.mount_point()
+        } else {
+            self.mount_point().join("home")
+        }
+    }
+
     /// Returns the command `larder …` for this environment's data directory.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(binary());
@@ -325,6 +339,7 @@ impl TestEnv {
     /// Logs in to the server at `address` with the given user name and password.
     #[track_caller]
     pub fn log_in_as(&self, address: SocketAddr, [user, password]: [&str; 2]) {
+        self.mounts_one_project.store(true, Ordering::Relaxed);
         let login = &[
             "login",
             &format!("http://{address}"),
@@ -338,6 +353,22 @@ impl TestEnv {
             .feed(password.as_bytes())
             .finish(60)
             .ok();
+    }
+
+    /// Returns the token of a device that has logged in to one server.
+    pub fn token(&self) -> String {
+        let login = std::fs::read_dir(self.path("home/.config/larder/servers"))
+            .expect("the folder is listed")
+            .map(|entry| entry.expect("the entry is readable").path())
+            .find(|path| path.extension().is_some_and(|suffix| suffix == "json"))
+            .expect("the device is logged in");
+
+        let login = std::fs::read(login).expect("the login is read");
+        let login: serde_json::Value = serde_json::from_slice(&login).expect("the JSON is valid");
+        login["token"]
+            .as_str()
+            .expect("there is a token")
+            .to_owned()
     }
 
     /// Mounts the `home` project of the server at `address`, and waits until the mount is ready.
@@ -366,6 +397,9 @@ impl TestEnv {
     }
 
     fn mount_command(&self, project: &str) -> Command {
+        let is_server_url = project.ends_with('/');
+        self.mounts_one_project
+            .store(!is_server_url, Ordering::Relaxed);
         let point = self
             .watchdog
             .as_ref()

@@ -86,7 +86,7 @@ impl World {
         let mut device = Device { env, process: None };
         device.mount(self);
         // List the folder once, so that the device has its entries cached whatever happens next.
-        fs::read_dir(device.env.mount_point())
+        fs::read_dir(device.env.project_root())
             .expect("the folder is listed")
             .for_each(drop);
         device
@@ -165,7 +165,7 @@ impl Device {
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.env.mount_point().join(name)
+        self.env.project_root().join(name)
     }
 
     pub fn write(&self, name: &str, content: &[u8]) {
@@ -185,7 +185,7 @@ impl Device {
 
     /// Returns the output of `larder push`.
     pub fn push_status(&self) -> Value {
-        let mount = self.env.mount_point().display().to_string();
+        let mount = self.env.project_root().display().to_string();
         self.env.json(&["push", &mount], 30)
     }
 
@@ -197,7 +197,7 @@ impl Device {
 
     /// Returns the names in the mount, sorted.
     pub fn names(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.env.mount_point()).expect("the folder is listed");
+        let entries = fs::read_dir(self.env.project_root()).expect("the folder is listed");
         let name = |entry: std::io::Result<fs::DirEntry>| {
             entry.expect("the entry is readable").file_name()
         };
@@ -221,7 +221,7 @@ impl Device {
 /// Waits until a device has sent all changes.
 #[track_caller]
 pub fn push(device: &TestEnv) {
-    let mount = device.mount_point().display().to_string();
+    let mount = device.project_root().display().to_string();
     let pushed = device.run(
         &["push", &mount, "--wait", "--timeout", PUSH_TIMEOUT_SECS],
         PUSH_PROCESS_TIMEOUT_SECS,

@@ -53,6 +53,7 @@ mod people {
     pub mod team;
     mod team_workflow;
     mod tokens;
+    mod trash;
     mod watchers;
 }
 mod mounts {
@@ -72,6 +73,7 @@ mod mounts {
     mod underlying_folder;
 }
 mod devices {
+    mod addresses;
     mod bandwidth;
     mod cache_size;
     mod clock_jumps;
@@ -88,6 +90,7 @@ mod devices {
     mod lost_cache;
     mod on_demand;
     mod one_device;
+    mod opened_files;
     mod peers;
     mod pinning;
     mod problems;

@@ -11,7 +11,6 @@ use larder_daemon::config::{Config, StoreSettings, logging};
 use larder_daemon::control::client::decode;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::publication;
-use larder_daemon::drive::mount_table::MountEntry;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -55,11 +54,9 @@ impl CliContext {
     /// # Errors
     /// Errors from [`target::projects_in`] and [`Config::store`].
     pub fn projects_in(&self, folder: &Path) -> Result<Vec<StoreSettings>> {
-        let mounts = target::projects_in(folder)?
-            .into_iter()
-            .filter(MountEntry::is_trusted);
-        mounts
-            .map(|mount| self.store_in(Some(mount.source)))
+        let projects = target::projects_in(folder)?.into_iter();
+        projects
+            .map(|(source, _)| self.store_in(Some(source)))
             .collect()
     }
 
@@ -81,7 +78,7 @@ impl CliContext {
         if self.options.data.is_some() || is_set_up(&store.data) {
             return Ok(store);
         }
-        match target::only_remote() {
+        match target::devices().and_then(|devices| target::only(&devices)) {
             Ok(data) => self.store_in(Some(data)),
             Err(error) if error.kind() == ErrorKind::Invalid => Err(error),
             // With no remote mount either, use the default drive, whose error explains what to do.
@@ -89,7 +86,8 @@ impl CliContext {
         }
     }
 
-    /// Returns the settings of the store in `data`, or of the default one.
+    /// Returns the settings of the store and project that the source `data` selects, or of the
+    /// default store.
     ///
     /// # Errors
     /// Errors from [`Config::store`].
@@ -133,14 +131,29 @@ impl CliContext {
     /// remote mount, then the root of the only remote mount.
     ///
     /// # Errors
-    /// Errors from [`CliContext::resolve`] and [`target::only_remote`].
+    /// Errors from [`CliContext::resolve`] and [`target::only`].
     pub fn resolve_on_device(&self, path: Option<&Path>) -> Result<(StoreSettings, Vec<u8>)> {
         let current_dir = Path::new(".");
         match path {
             Some(path) => self.resolve(path),
             None if self.options.data.is_some() => Ok((self.store()?, Vec::new())),
             None if target::remote(current_dir).is_ok() => self.resolve(current_dir),
-            None => Ok((self.store_in(Some(target::only_remote()?))?, Vec::new())),
+            None => Ok((
+                self.store_in(Some(target::only(&target::mounted()?)?))?,
+                Vec::new(),
+            )),
+        }
+    }
+
+    /// Returns the settings of the drive whose projects are mounted at `path`, or else of the
+    /// project that contains `path`.
+    ///
+    /// # Errors
+    /// Errors from [`CliContext::resolve`].
+    pub fn store_at(&self, path: &Path) -> Result<StoreSettings> {
+        match target::all_projects_at(path)? {
+            Some(mount) => self.store_in(Some(mount.data())),
+            None => Ok(self.resolve(path)?.0),
         }
     }
 

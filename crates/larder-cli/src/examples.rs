@@ -30,7 +30,7 @@ const EXAMPLES: &[(&str, &str)] = &[
         "larder logout https://drive.lan:4918",
     ),
     (
-        "Mount all your projects at ~/Shared",
+        "Mount all your projects at ~/Larder",
         "larder mount drive.lan",
     ),
     (
@@ -39,12 +39,12 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
     (
         "Upload all changes, then unmount",
-        "larder umount ~/Shared --wait",
+        "larder umount ~/Larder --wait",
     ),
     ("Watch the transfers of all mounts", "larder status --watch"),
     (
         "Show whether a file is on this device",
-        "larder status ~/Shared/home/trip.mkv",
+        "larder status ~/Larder/home/trip.mkv",
     ),
     ("Find out why mounting fails", "larder doctor"),
     (
@@ -82,15 +82,15 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
     (
         "List the versions of a file",
-        "larder versions ~/Larder/plan.odt",
+        "larder versions ~/Larder/home/plan.odt",
     ),
     (
         "List the files that were deleted from a folder",
-        "larder deleted ~/Larder/Documents",
+        "larder deleted ~/Larder/home/Documents",
     ),
     (
         "Bring back a deleted file",
-        "larder restore ~/Larder/plan.odt",
+        "larder restore ~/Larder/home/plan.odt",
     ),
     (
         "Restore version 3 next to the current file",
@@ -103,27 +103,27 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("List all conflicts", "larder conflicts"),
     (
         "Keep the local version of a file",
-        "larder conflicts ~/Shared/home/plan.odt --keep copy",
+        "larder conflicts ~/Larder/home/plan.odt --keep copy",
     ),
     (
         "Keep a folder available offline",
-        "larder pin ~/Shared/home/Documents",
+        "larder pin ~/Larder/home/Documents",
     ),
     (
         "Let the folder be evicted from the cache again",
-        "larder unpin ~/Shared/home/Documents",
+        "larder unpin ~/Larder/home/Documents",
     ),
     (
         "Hide a folder on this device",
-        "larder exclude ~/Shared/home/Videos",
+        "larder exclude ~/Larder/home/Videos",
     ),
     (
         "Show the folder again",
-        "larder include ~/Shared/home/Videos",
+        "larder include ~/Larder/home/Videos",
     ),
     (
         "List the rules of one mounted project",
-        "larder rules list --in ~/Shared/home",
+        "larder rules list --in ~/Larder/home",
     ),
     (
         "Hide all disk images on this device",
@@ -133,18 +133,18 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Load the rules from a file", "larder rules set rules.txt"),
     (
         "Remove the local copies of videos",
-        "larder free ~/Shared/home/Videos",
+        "larder free ~/Larder/home/Videos",
     ),
     (
         "Download a folder before other queued fetches",
-        "larder fetch ~/Shared/photos/2026 --priority 10",
+        "larder fetch ~/Larder/photos/2026 --priority 10",
     ),
     (
         "Wait until the server has all changes",
         "larder push --wait",
     ),
     ("Pause all transfers", "larder pause"),
-    ("Pause only uploads", "larder pause --up"),
+    ("Hold one download", "larder pause ~/Larder/home/film.mkv"),
     ("Resume all transfers", "larder resume"),
     (
         "Limit downloads during office hours",
@@ -335,27 +335,31 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
     (
         "Cancel the fetches of a folder",
-        "larder admin cancel ~/Shared/photos/2026",
+        "larder admin cancel ~/Larder/photos/2026",
     ),
     (
         "Watch the downloads from a project",
         "larder admin transfers photos --watch",
     ),
     (
+        "Remove a project that the server no longer has",
+        "larder admin forget ~/Larder/Trip",
+    ),
+    (
         "Find out why a folder is hidden",
-        "larder admin why ~/Shared/home/Videos",
+        "larder admin why ~/Larder/home/Videos",
     ),
     (
         "List local files as JSON",
-        "larder admin manifest ~/Shared/home --json",
+        "larder admin manifest ~/Larder/home --json",
     ),
     (
         "Follow the changes in a folder",
-        "larder admin events ~/Larder/Documents",
+        "larder admin events ~/Larder/home/Documents",
     ),
     (
         "Release a lock that a crashed editor left behind",
-        "larder admin unlock ~/Larder/plan.odt",
+        "larder admin unlock ~/Larder/home/plan.odt",
     ),
     ("Check that notifications reach you", "larder admin notify"),
     (

@@ -31,7 +31,6 @@ mod screen;
 mod sync_state;
 mod systemd;
 mod target;
-mod vanished;
 mod version_times;
 
 use api::audit::AuditArgs;
@@ -58,6 +57,7 @@ use commands::doctor::DoctorArgs;
 use commands::events::EventsArgs;
 use commands::export::ExportArgs;
 use commands::fetch::FetchArgs;
+use commands::forget::ForgetArgs;
 use commands::free::FreeArgs;
 use commands::history::{DeletedArgs, RestoreArgs, VersionsArgs};
 use commands::limit::LimitArgs;
@@ -165,6 +165,7 @@ enum AdminCommand {
     Cancel(TransferSelection),
     Transfers(TransfersArgs),
     Why(WhyArgs),
+    Forget(ForgetArgs),
     Manifest(ManifestArgs),
     Events(EventsArgs),
     Unlock(UnlockArgs),
@@ -326,6 +327,7 @@ impl AdminCommand {
             AdminCommand::Schedule(args) => args.run(context),
             AdminCommand::Cancel(transfers) => transfers.run(context, FetchCommand::Cancel),
             AdminCommand::Transfers(args) => args.run(context),
+            AdminCommand::Forget(args) => args.run(context),
             AdminCommand::Why(args) => args.run(context),
             AdminCommand::Manifest(args) => args.run(context),
             AdminCommand::Events(args) => args.run(context),

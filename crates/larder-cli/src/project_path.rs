@@ -2,6 +2,7 @@
 
 use super::target::DriveTarget;
 use larder_core::{Error, Result};
+use larder_daemon::config::source::{MountSource, Scope};
 use larder_daemon::remote::project_url::ProjectUrl;
 use larder_services::HOME;
 use std::path::{Path, PathBuf};
@@ -44,12 +45,15 @@ impl ProjectPath {
         {
             let path = String::from_utf8(target.bytes())
                 .map_err(|_| Error::invalid(format!("{argument}: its name is not UTF-8")))?;
-            let (source, project) = match ProjectUrl::read(&data)? {
-                Some(url) => (
-                    ProjectSource::Server(url.server.clone()),
-                    url.stable_id().to_owned(),
-                ),
-                None => (ProjectSource::Drive(data), HOME.to_owned()),
+            let (source, project) = match ProjectUrl::of_source(&data)? {
+                Some(url) => (ProjectSource::Server(url.server), url.project),
+                None => match MountSource::parse(&data) {
+                    MountSource {
+                        data,
+                        scope: Scope::Project(project),
+                    } => (ProjectSource::Drive(data), project),
+                    MountSource { data, .. } => (ProjectSource::Drive(data), HOME.to_owned()),
+                },
             };
             return Ok(Self {
                 source: Some(source),

@@ -6,12 +6,14 @@
 
 use larder_core::{DrivePath, Error, Result};
 use larder_daemon::actor::user_name;
+use larder_daemon::config::data_directory::is_device;
+use larder_daemon::config::source::{self, MountSource, Scope};
 use larder_daemon::control::fetches::not_remote_error;
 use larder_daemon::control::publication;
 use larder_daemon::drive::mount_table::{self, MountEntry};
-use larder_daemon::drive::projects_folder::ProjectsFolder;
 use larder_daemon::remote::credentials::{RegisteredServer, parse_server_url};
-use larder_daemon::remote::project_url::ProjectUrl;
+use larder_daemon::remote::known_projects::KnownProjects;
+use larder_daemon::remote::origin_file::OriginFile;
 use larder_server::tls::FINGERPRINT_PREFIX;
 use larder_services::HOME;
 use std::ffi::OsStr;
@@ -21,7 +23,8 @@ use std::path::{Component, Path, PathBuf};
 /// The drive and path that a PATH argument refers to.
 #[derive(Debug, PartialEq, Eq)]
 pub struct DriveTarget {
-    /// Data directory of the mount that contains the path; `None` for a path in the drive itself.
+    /// The [source](larder_daemon::config::source) of the mounted project that contains the path;
+    /// `None` for a path in the drive itself.
     pub source: Option<PathBuf>,
     pub path: DrivePath,
 }
@@ -34,7 +37,6 @@ impl DriveTarget {
     /// `Invalid` for a malformed path or a folder with all projects of a server; `Denied` inside
     /// another user's mount; errors from reading the mount table.
     pub fn resolve(argument: &Path) -> Result<Self> {
-        reject_projects_folder(argument)?;
         Self::in_mounts(
             &mount_table::all()?,
             argument,
@@ -57,16 +59,17 @@ impl DriveTarget {
         let Some(Component::Normal(project)) = names.next() else {
             return Ok(target);
         };
-        let mounted = mount_table::list()?
-            .into_iter()
-            .find(|mount| has_project(mount, project));
-        let Some(mount) = mounted else {
+        let mounts = mount_table::list()?;
+        let Some(source) = mounts
+            .iter()
+            .find_map(|mount| named_project(mount, project))
+        else {
             return Ok(target);
         };
 
         let path = DrivePath::parse(names.as_path().as_os_str().as_bytes())?;
         Ok(Self {
-            source: Some(mount.source),
+            source: Some(source),
             path,
         })
     }
@@ -88,7 +91,8 @@ impl DriveTarget {
                 let relative_path = absolute
                     .strip_prefix(&mount.dir)
                     .map_err(|_| Error::invalid("the path is not below its mount"))?;
-                (Some(mount.source.clone()), relative_path)
+                let (source, relative_path) = split_project(mount, relative_path)?;
+                (Some(source), relative_path)
             }
             None if argument
                 .components()
@@ -120,83 +124,118 @@ impl DriveTarget {
     }
 }
 
-/// Returns true if `mount` is a mount of the project at `project_url`.
-pub fn is_mount_of(mount: &MountEntry, project_url: &ProjectUrl) -> bool {
-    mirrors(&mount.source, &project_url.server) && has_project(mount, project_url.project.as_ref())
-}
-
-/// Returns true if the data directory `data` mirrors a project of the server at `url`.
-pub fn mirrors(data: &Path, url: &str) -> bool {
-    ProjectUrl::read(data)
-        .ok()
-        .flatten()
-        .is_some_and(|project_url| project_url.server == url)
-}
-
-/// Returns true if `mount` is a mount of the project that the user knows as `name`.
-fn has_project(mount: &MountEntry, name: &OsStr) -> bool {
-    match ProjectUrl::read(&mount.source) {
-        Ok(Some(project_url))
-            if name == &*project_url.project || name == project_url.stable_id() =>
-        {
-            true
-        }
-        // When a whole server is mounted, each mount only records the project ID, but its folder
-        // carries the name.
-        Ok(Some(_)) => {
-            let parent = mount.dir.parent().and_then(ProjectsFolder::find);
-            parent.is_some() && mount.dir.file_name() == Some(name)
-        }
-        // A mount of a local drive shows the home project.
-        Ok(None) => name == HOME,
-        Err(_) => false,
+/// Splits a path in `mount` into the source of its project and the path in that project.
+///
+/// # Errors
+/// `Invalid` for the top folder of a mount of all projects.
+fn split_project<'a>(mount: &MountEntry, path: &'a Path) -> Result<(PathBuf, &'a Path)> {
+    if !mount.shows_all_projects() {
+        return Ok((mount.source.clone(), path));
     }
+
+    let mut names = path.components();
+    let Some(folder) = names.next() else {
+        let message = format!("{} contains several projects", mount.dir.display());
+        return Err(Error::invalid(message).with_hint(choose_hint(&projects_of(mount))));
+    };
+
+    // A device's project is selected by ID, because its name could be the ID of another one.
+    let name = folder.as_os_str().to_string_lossy();
+    let known = KnownProjects::read(&mount.data())
+        .unwrap_or_default()
+        .projects;
+    let project = match known.iter().find(|known| known.name == name) {
+        Some(known) => known.id.as_str(),
+        None => &name,
+    };
+    Ok((source::one_project(&mount.data(), project), names.as_path()))
 }
 
-/// Returns the mounts in a folder with all projects of a server. The list is empty for any other
-/// folder, including a path inside a mount.
+fn choose_hint(mounted: &[(PathBuf, PathBuf)]) -> String {
+    let dirs: Vec<String> = mounted
+        .iter()
+        .map(|(_, dir)| dir.display().to_string())
+        .collect();
+    format!("choose one of {}", dirs.join(", "))
+}
+
+/// Returns true if `source` is on a device that mirrors the server at `url`.
+pub fn mirrors(source: &Path, url: &str) -> bool {
+    let origin = OriginFile::read(&MountSource::parse(source).data);
+    origin.is_ok_and(|origin| {
+        origin.is_some_and(|origin| origin.server == RegisteredServer::first_url(url))
+    })
+}
+
+/// Returns the source of the project that the user knows as `name`, if `mount` shows it.
+fn named_project(mount: &MountEntry, name: &OsStr) -> Option<PathBuf> {
+    let MountSource { data, scope } = MountSource::parse(&mount.source);
+    let name = name.to_str()?;
+    let Some(origin) = OriginFile::read(&data).ok()? else {
+        // On a server, any other first name is a folder of the home project.
+        let shows_home = matches!(scope, Scope::Default | Scope::AllProjects);
+        return (shows_home && name == HOME).then_some(data);
+    };
+
+    let known = KnownProjects::read(&data).ok()?;
+    let project = known
+        .find(name)
+        .or_else(|| known.find(origin.id_of(name)?))?;
+    let is_shown = match scope {
+        Scope::AllProjects => project.is_shown(),
+        Scope::Project(id) => id == project.id,
+        Scope::Default => true,
+    };
+    is_shown.then(|| source::one_project(&data, &project.id))
+}
+
+/// Returns the source and the local path of each project that `mount` shows. For a mount of all
+/// projects of a local drive, this blocks if the mount does not respond.
+fn projects_of(mount: &MountEntry) -> Vec<(PathBuf, PathBuf)> {
+    if !mount.shows_all_projects() {
+        return vec![(mount.source.clone(), mount.dir.clone())];
+    }
+
+    let data = mount.data();
+    let entry =
+        |project: &str, name: &str| (source::one_project(&data, project), mount.dir.join(name));
+    if is_device(&data) {
+        let known = KnownProjects::read(&data).unwrap_or_default().projects;
+        let shown = known.iter().filter(|known| known.is_shown());
+        return shown.map(|known| entry(&known.id, &known.name)).collect();
+    }
+
+    let folders = std::fs::read_dir(&mount.dir)
+        .into_iter()
+        .flatten()
+        .flatten();
+    let names = folders.filter_map(|folder| folder.file_name().into_string().ok());
+    let names = names.filter(|name| !name.starts_with('.'));
+    names.map(|name| entry(&name, &name)).collect()
+}
+
+/// Returns the mount of all projects whose top folder is `folder`, if this user can trust it.
 ///
 /// # Errors
 /// `Invalid` for an empty path; errors from reading the mount table.
-pub fn projects_in(folder: &Path) -> Result<Vec<MountEntry>> {
+pub fn all_projects_at(folder: &Path) -> Result<Option<MountEntry>> {
     let path = normalize(&absolute(folder)?);
-    // Do not look inside a mount, because that blocks if its process is unresponsive.
-    if mount_table::all()?
-        .iter()
-        .any(|mount| path.starts_with(&mount.dir))
-    {
-        return Ok(Vec::new());
-    }
-    match ProjectsFolder::find(folder) {
-        Some(folder) => folder.mounts(),
-        None => Ok(Vec::new()),
-    }
+    let mount = mount_table::all()?
+        .into_iter()
+        .rfind(|mount| mount.dir == path);
+    Ok(mount.filter(|mount| mount.is_trusted() && mount.shows_all_projects()))
 }
 
-/// Returns the data directory and mount point of each of this user's mounts among [`projects_in`].
+/// Returns the source and the local path of each project in the top folder of a mount of all
+/// projects. The list is empty for any other folder.
 ///
 /// # Errors
-/// Same as [`projects_in`].
-pub fn remotes_in(folder: &Path) -> Result<Vec<(PathBuf, PathBuf)>> {
-    let mounts = projects_in(folder)?
-        .into_iter()
-        .filter(MountEntry::is_trusted);
-    Ok(mounts.map(|mount| (mount.source, mount.dir)).collect())
-}
-
-/// Rejects a folder with all projects of a server, suggesting the individual project folders
-/// instead.
-fn reject_projects_folder(path: &Path) -> Result<()> {
-    let mounts = projects_in(path)?;
-    if mounts.is_empty() {
-        return Ok(());
-    }
-    let dirs: Vec<String> = mounts
-        .iter()
-        .map(|mount| mount.dir.display().to_string())
-        .collect();
-    let message = format!("{} contains several projects", path.display());
-    Err(Error::invalid(message).with_hint(format!("choose one of {}", dirs.join(", "))))
+/// Same as [`all_projects_at`].
+pub fn projects_in(folder: &Path) -> Result<Vec<(PathBuf, PathBuf)>> {
+    Ok(all_projects_at(folder)?
+        .as_ref()
+        .map(projects_of)
+        .unwrap_or_default())
 }
 
 /// Makes `path` absolute. The file does not need to exist.
@@ -212,7 +251,7 @@ pub fn absolute(path: &Path) -> Result<PathBuf> {
 /// # Errors
 /// `Invalid` for a folder in a mount; errors from [`DriveTarget::resolve`].
 pub fn check_outside_mounts(dir: &Path) -> Result<()> {
-    if DriveTarget::resolve(dir)?.source.is_some() {
+    if all_projects_at(dir)?.is_some() || DriveTarget::resolve(dir)?.source.is_some() {
         let message = format!(
             "{} is inside a Larder mount, which is already kept in sync",
             dir.display()
@@ -243,8 +282,7 @@ pub fn resolve_in_same_drive(argument: &Path, other: &Path) -> Result<DrivePath>
     Ok(second.path)
 }
 
-/// Returns the data directory of the remote mount that contains `path`, and the path within its
-/// drive.
+/// Returns the source of the remote project that contains `path`, and the path within it.
 ///
 /// # Errors
 /// `Invalid` if the path is not in a remote mount; errors from reading the mount table.
@@ -256,19 +294,31 @@ pub fn remote(path: &Path) -> Result<(PathBuf, DriveTarget)> {
             path.display()
         )));
     };
-    match ProjectUrl::read(&source)? {
-        Some(_) => Ok((source, target)),
-        None => Err(not_remote_error(&path.display().to_string())),
+    if !is_device(&MountSource::parse(&source).data) {
+        return Err(not_remote_error(&path.display().to_string()));
+    }
+    Ok((source, target))
+}
+
+/// Returns the data directory of the device whose mount contains `path`, or is at `path`.
+///
+/// # Errors
+/// Same as [`remote`].
+pub fn device_at(path: &Path) -> Result<PathBuf> {
+    match all_projects_at(path)? {
+        Some(mount) if is_device(&mount.data()) => Ok(mount.data()),
+        Some(_) => Err(not_remote_error(&path.display().to_string())),
+        None => Ok(MountSource::parse(&remote(path)?.0).data),
     }
 }
 
-/// Returns the data directory and local path of each remote mount and each published folder.
+/// Returns the data directory and local path of each mounted device and each published folder.
 ///
 /// # Errors
 /// `NotFound` if there are none; errors from reading the mount table.
 pub fn remotes() -> Result<Vec<(PathBuf, PathBuf)>> {
     let published = publication::running();
-    match mounted() {
+    match devices() {
         Err(error) if published.is_empty() => Err(error),
         mounted => Ok(mounted
             .unwrap_or_default()
@@ -278,33 +328,54 @@ pub fn remotes() -> Result<Vec<(PathBuf, PathBuf)>> {
     }
 }
 
-/// Returns the data directory and mount point of each remote mount.
+/// Returns the data directory and a mount point of each mounted device.
 ///
 /// # Errors
 /// `NotFound` if there are none; errors from reading the mount table.
-pub fn mounted() -> Result<Vec<(PathBuf, PathBuf)>> {
+pub fn devices() -> Result<Vec<(PathBuf, PathBuf)>> {
     let mut mounts = all_mounts()?;
-    mounts
-        .retain(|(data, _)| ProjectUrl::read(data).is_ok_and(|project_url| project_url.is_some()));
+    mounts.retain(|(data, _)| is_device(data));
     if mounts.is_empty() {
-        return Err(Error::not_found("no project is mounted from a server"));
+        return Err(nothing_mounted_error());
     }
     Ok(mounts)
 }
 
-/// Returns the data directory and mount point of every mount that this user can query, including
-/// mounts of local drives.
+/// Returns the source and local path of each project that is mounted from a server.
+///
+/// # Errors
+/// `NotFound` if there are none; errors from reading the mount table.
+pub fn mounted() -> Result<Vec<(PathBuf, PathBuf)>> {
+    let mounts = mount_table::list()?;
+    let remote = mounts.iter().filter(|mount| is_device(&mount.data()));
+    let mut projects: Vec<_> = remote.flat_map(projects_of).collect();
+    // A project with several mount points is listed once.
+    projects.sort_unstable();
+    projects.dedup_by(|(source, _), (other_source, _)| source == other_source);
+    projects.sort_by(|(_, dir), (_, other_dir)| dir.cmp(other_dir));
+
+    if projects.is_empty() {
+        return Err(nothing_mounted_error());
+    }
+    Ok(projects)
+}
+
+fn nothing_mounted_error() -> Error {
+    Error::not_found("no project is mounted from a server")
+}
+
+/// Returns the data directory and a mount point of every mounted drive that this user can query,
+/// including local drives. A mount of all projects is preferred.
 pub fn all_mounts() -> Result<Vec<(PathBuf, PathBuf)>> {
-    let mut mounts: Vec<_> = mount_table::list()?
-        .into_iter()
-        .map(|mount| (mount.source, mount.dir))
-        .collect();
-    mounts.sort_unstable();
-    // A drive with several mount points is listed once.
-    mounts.dedup_by(|(data, _), (other_data, _)| data == other_data);
+    let mut mounts = mount_table::list()?;
+    mounts.sort_by_key(|mount| (mount.data(), !mount.shows_all_projects(), mount.dir.clone()));
+    mounts.dedup_by_key(|mount| mount.data());
     // Skip the data directories that this user cannot read.
-    mounts.retain(|(data, _)| ProjectUrl::read(data).is_ok());
-    Ok(mounts)
+    mounts.retain(|mount| OriginFile::read(&mount.data()).is_ok());
+    Ok(mounts
+        .into_iter()
+        .map(|mount| (mount.data(), mount.dir))
+        .collect())
 }
 
 /// Calls `action` for each drive, continuing after failures, and combines the errors.
@@ -327,24 +398,17 @@ pub fn for_each_drive<T>(drives: Vec<T>, mut action: impl FnMut(T) -> Result<()>
     })
 }
 
-/// Returns the data directory of the only remote mount.
+/// Returns the source of the only entry in a list from [`mounted`] or [`devices`].
 ///
 /// # Errors
-/// `Invalid` if there are several, `NotFound` if there is none; errors from reading the mount
-/// table.
-pub fn only_remote() -> Result<PathBuf> {
-    match &mounted()?[..] {
-        [(data, _)] => Ok(data.clone()),
-        several => {
-            let dirs: Vec<String> = several
-                .iter()
-                .map(|(_, dir)| dir.display().to_string())
-                .collect();
-            Err(Error::invalid(format!(
-                "several projects are mounted: choose one of {}",
-                dirs.join(", ")
-            )))
-        }
+/// `Invalid` if there are several.
+pub fn only(mounted: &[(PathBuf, PathBuf)]) -> Result<PathBuf> {
+    match mounted {
+        [(source, _)] => Ok(source.clone()),
+        several => Err(Error::invalid(format!(
+            "several projects are mounted: {}",
+            choose_hint(several)
+        ))),
     }
 }
 

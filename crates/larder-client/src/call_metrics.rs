@@ -59,29 +59,32 @@ pub struct CallCounts {
     pub failed: AtomicU64,
 }
 
+/// The counters of each kind of call, which several origins may share.
+#[derive(Default)]
+pub struct CallMetrics([CallCounts; CALL_NAMES.len()]);
+
+impl CallMetrics {
+    /// Returns the name and the counters of each kind of call.
+    pub fn calls(&self) -> impl Iterator<Item = (&'static str, &CallCounts)> {
+        CALL_NAMES.into_iter().zip(&self.0)
+    }
+}
+
 /// An `Origin` wrapper that records metrics for each call.
 pub struct CountedOrigin {
     origin: Arc<dyn Origin>,
-    calls: [CallCounts; CALL_NAMES.len()],
+    calls: Arc<CallMetrics>,
 }
 
 impl CountedOrigin {
     /// Wraps `origin`.
-    pub fn new(origin: Arc<dyn Origin>) -> Self {
-        Self {
-            origin,
-            calls: Default::default(),
-        }
-    }
-
-    /// Returns the name and the counters of each kind of call.
-    pub fn calls(&self) -> impl Iterator<Item = (&'static str, &CallCounts)> {
-        CALL_NAMES.into_iter().zip(&self.calls)
+    pub fn new(origin: Arc<dyn Origin>, calls: Arc<CallMetrics>) -> Self {
+        Self { origin, calls }
     }
 
     /// Counts a call that began at `start`.
     fn record(&self, call: Call, start: Instant, failed: bool) {
-        let counts = &self.calls[call as usize];
+        let counts = &self.calls.0[call as usize];
         counts.durations.record(start.elapsed());
         if failed {
             counts.failed.fetch_add(1, Ordering::Relaxed);
@@ -242,7 +245,7 @@ mod tests {
     #[test]
     fn calls_and_their_failures_are_counted_by_kind() {
         let server = Server::new();
-        let counted = CountedOrigin::new(server.clone());
+        let counted = CountedOrigin::new(server.clone(), Arc::default());
         let name = Name::new("letter").expect("the name is valid");
         counted
             .lookup(NodeId::ROOT, &name)
@@ -259,6 +262,7 @@ mod tests {
             )
         };
         let counts: Vec<_> = counted
+            .calls
             .calls()
             .map(|(call, call_counts)| (call, count(call_counts)))
             .collect();

@@ -27,6 +27,8 @@ use tokio::runtime::Runtime;
 /// The maximum number of idle connections, which matches the number that a device uses
 /// concurrently.
 const MAX_IDLE_CONNECTIONS: usize = 8;
+/// The maximum number of connections that are opened ahead of time.
+const MAX_PREPARED_CONNECTIONS: usize = 2;
 /// How long to wait for a response to start on a reused connection. The request is then resent on a
 /// new connection, because the network may have changed. While the server is silent, callers
 /// abandon and repeat their requests. This timeout must be shorter than their retry interval, or no
@@ -110,7 +112,11 @@ impl<'a> ChunkFetch<'a> {
 
 /// A pool of idle connections.
 #[derive(Default)]
-pub(crate) struct ChunkConnections(Mutex<Vec<ChunkConnection>>);
+pub(crate) struct ChunkConnections {
+    idle: Mutex<Vec<ChunkConnection>>,
+    /// Held while a connection is opened in advance.
+    preparing: Mutex<()>,
+}
 
 /// A connection to reuse, if any, and the pool of other idle connections.
 struct IdleSockets<'a> {
@@ -122,6 +128,8 @@ struct IdleSockets<'a> {
 struct ChunkConnection {
     /// `None` only in `drop`.
     runtime: Option<Runtime>,
+    /// The server's address when `socket` was opened.
+    address: String,
     socket: Option<Socket>,
 }
 
@@ -133,6 +141,7 @@ impl ChunkConnection {
         let runtime = runtime.map_err(|e| Error::io("start a connection", e))?;
         Ok(Self {
             runtime: Some(runtime),
+            address: String::new(),
             socket: None,
         })
     }
@@ -159,11 +168,25 @@ impl ChunkConnections {
         wanted: &ChunkFetch<'_>,
         on_chunk: ChunkCallback<'_>,
     ) -> Result<()> {
-        let idle = self.0.lock().pop();
+        // Probes use the client's pool, so they must run on the client's runtime.
+        connection.block_on(async {
+            tokio::select! {
+                biased;
+                () = connection.choose_address() => Ok(()),
+                () = wanted.cancelled() => Err(Error::unavailable("the request was canceled")),
+            }
+        })?;
+
+        let idle = self.idle.lock().pop();
         let mut chunk_connection = match idle {
             Some(idle) => idle,
             None => ChunkConnection::new()?,
         };
+        let address = connection.address();
+        if chunk_connection.address != address {
+            chunk_connection.socket = None;
+            chunk_connection.address = address;
+        }
         let reusable = IdleSockets {
             socket: chunk_connection.socket.take(),
             idle: self,
@@ -196,6 +219,14 @@ impl ChunkConnections {
 
     /// Opens a connection ahead of time. If this fails, the next call opens its own.
     pub(crate) fn prepare(&self, connection: &ApiClient) {
+        // Every project of a device asks for this.
+        let Some(_guard) = self.preparing.try_lock() else {
+            return;
+        };
+        if self.idle.lock().len() >= MAX_PREPARED_CONNECTIONS {
+            return;
+        }
+
         let open = async {
             let uri = connection.uri("")?;
             connection.open(&uri).await
@@ -205,6 +236,7 @@ impl ChunkConnections {
             && let Ok(socket) = runtime.block_on(connection.unless_shut_down(open))
         {
             chunk_connection.socket = Some(socket);
+            chunk_connection.address = connection.address();
             self.release(chunk_connection);
         }
     }
@@ -212,12 +244,12 @@ impl ChunkConnections {
     /// Closes all idle connections.
     pub(crate) fn drop_idle(&self) {
         // The binding makes the connections close only after the lock is released.
-        let _closed = std::mem::take(&mut *self.0.lock());
+        let _closed = std::mem::take(&mut *self.idle.lock());
     }
 
     /// Keeps a connection for the next call, if it is open.
     fn release(&self, chunk_connection: ChunkConnection) {
-        let mut idle = self.0.lock();
+        let mut idle = self.idle.lock();
         if chunk_connection.socket.is_some() && idle.len() < MAX_IDLE_CONNECTIONS {
             idle.push(chunk_connection);
         }

@@ -2,10 +2,13 @@
 //!
 //! The API is blocking, but the implementation is async so that requests can be canceled.
 
+use crate::addresses::Addresses;
 use crate::rate_limits::{Flow, PacedBody, RateLimiter, ResponsePacer, Unlimited};
 use crate::response_timeout::{RESPONSE_TIMEOUT, ResponseLimits, ResponseTimeout};
 use crate::server::{Credentials, PROBLEM_JSON, RemoteServer, TokenSource, has_media_type};
 use bytes::{Bytes, BytesMut};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use http::{HeaderName, Method, Request, StatusCode, header};
 use larder_core::{Error, Result};
 use larder_http::client::{
@@ -28,6 +31,12 @@ const MAX_JSON_BYTES: usize = 64 << 20;
 pub(crate) const JSON: &str = "application/json";
 /// The content coding that a server may use for long listings. Source: RFC 8878.
 const ZSTD: &str = "zstd";
+/// A page that every server serves without credentials.
+const PROBE_PATH: &str = "/status.php";
+/// How long an address has to answer a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long better addresses still have once one has answered. Source: RFC 8305 § 5.
+const PROBE_HEAD_START: Duration = Duration::from_millis(250);
 /// The connection options for servers and peers.
 const OPTIONS: ClientOptions = ClientOptions {
     idle_timeout: Duration::from_secs(60),
@@ -49,15 +58,23 @@ pub struct ApiClient {
     network_mode: watch::Sender<NetworkMode>,
     /// A counter that increases whenever data is received.
     received: Arc<AtomicU64>,
+    /// The value of `received` when the server last stopped responding.
+    silent_at: Arc<AtomicU64>,
     /// The timeouts for receiving chunks from the remote machine.
     pub(crate) chunk_timeouts: ResponseLimits,
     /// See [`ApiClient::with_body_timeout`].
     body_timeout: Duration,
     /// Set to true to abort all calls.
     shutdown: watch::Sender<bool>,
-    /// The thread that drives the connections, and the signal that stops it. `None` for a peer's
-    /// client, which shares the thread of the server's client.
-    thread: Option<(watch::Sender<bool>, JoinHandle<()>)>,
+    /// The thread that drives the connections. `None` for a peer's client, which shares the thread
+    /// of the server's client.
+    thread: Option<Arc<RuntimeThread>>,
+}
+
+/// A thread that drives connections until it is dropped.
+struct RuntimeThread {
+    stop: watch::Sender<bool>,
+    thread: Option<JoinHandle<()>>,
 }
 
 /// Options that describe how a call is used.
@@ -115,20 +132,52 @@ impl ApiClient {
         let shutdown = watch::Sender::new(false);
         let stop = watch::Sender::new(false);
         let (runtime, thread) = spawn_runtime(stop.subscribe())?;
-        let thread = Some((stop, thread));
+        let thread = Some(Arc::new(RuntimeThread {
+            stop,
+            thread: Some(thread),
+        }));
         Ok(Self {
             http,
             verifier,
-            server: RemoteServer::new(server, credentials),
+            server: RemoteServer::new(Arc::new(Addresses::new(server)), credentials),
             runtime,
             rate_limiter: Arc::new(Unlimited),
             network_mode: watch::Sender::default(),
             received: Arc::default(),
+            silent_at: Arc::new(AtomicU64::new(u64::MAX)),
             chunk_timeouts: ResponseLimits::SERVER,
             body_timeout: RESPONSE_TIMEOUT,
             shutdown,
             thread,
         })
+    }
+
+    /// Creates another client of the same server, which shares this client's connections and
+    /// network mode. It has its own credentials and rate limiter, and is shut down separately.
+    pub fn sibling(&self, credentials: &Credentials<'_>) -> Self {
+        Self {
+            http: self.http.clone(),
+            verifier: self.verifier.clone(),
+            server: self.server.with_credentials(credentials),
+            runtime: self.runtime.clone(),
+            rate_limiter: Arc::new(Unlimited),
+            network_mode: self.network_mode.clone(),
+            received: self.received.clone(),
+            silent_at: self.silent_at.clone(),
+            chunk_timeouts: self.chunk_timeouts,
+            body_timeout: self.body_timeout,
+            shutdown: watch::Sender::new(false),
+            thread: self.thread.clone(),
+        }
+    }
+
+    /// Returns a sibling without credentials for a task on this client's own thread, which must not
+    /// keep that thread alive.
+    pub(crate) fn detached(&self) -> Self {
+        Self {
+            thread: None,
+            ..self.sibling(&Credentials::Guest)
+        }
     }
 
     /// Creates a client for a peer on the same network. It shares this client's rate limits,
@@ -148,11 +197,15 @@ impl ApiClient {
         Ok(Self {
             http,
             verifier,
-            server: RemoteServer::new(server, &Credentials::Token(peer_token)),
+            server: RemoteServer::new(
+                Arc::new(Addresses::new(server)),
+                &Credentials::Token(peer_token),
+            ),
             runtime: self.runtime.clone(),
             rate_limiter: self.rate_limiter.clone(),
             network_mode: self.network_mode.clone(),
             received: self.received.clone(),
+            silent_at: Arc::new(AtomicU64::new(u64::MAX)),
             chunk_timeouts: ResponseLimits::PEER,
             body_timeout: self.body_timeout,
             shutdown: self.shutdown.clone(),
@@ -188,8 +241,78 @@ impl ApiClient {
         self
     }
 
-    /// Sets the network mode. Going offline aborts the calls in progress.
-    pub(crate) fn set_network_mode(&self, mode: NetworkMode) {
+    /// Sets the URLs of the server, for this client and its siblings. The first one that answers
+    /// with the trusted certificate is used, preferring those on the local network.
+    pub fn set_addresses(&self, urls: &[String]) {
+        self.server.addresses.set(urls);
+    }
+
+    /// Returns the URL that is in use.
+    pub fn address(&self) -> String {
+        self.server.base_url()
+    }
+
+    /// Switches to a better address if one has become reachable.
+    pub fn reconsider_address(&self) {
+        self.server.addresses.doubt_unless_best();
+        let _ = self.block_on(async {
+            self.choose_address().await;
+            Ok(())
+        });
+    }
+
+    /// Probes all addresses if the current one is in doubt.
+    pub(crate) async fn choose_address(&self) {
+        let addresses = &self.server.addresses;
+        let Some((urls, round)) = addresses.to_probe() else {
+            return;
+        };
+        let _probing = addresses.probing.lock().await;
+        if addresses
+            .to_probe()
+            .is_none_or(|(_, current)| current != round)
+        {
+            // Another call has just done it.
+            return;
+        }
+
+        let probe = async |index: usize| (index, self.answers(&urls[index]).await);
+        let mut probes: FuturesUnordered<_> = (0..urls.len()).map(probe).collect();
+        let mut deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;
+        let mut best: Option<usize> = None;
+        while let Ok(Some((index, has_answered))) =
+            tokio::time::timeout_at(deadline, probes.next()).await
+        {
+            if has_answered && best.is_none_or(|best| index < best) {
+                best = Some(index);
+                deadline = deadline.min(tokio::time::Instant::now() + PROBE_HEAD_START);
+            }
+            if best == Some(0) {
+                break;
+            }
+        }
+        addresses.finish_round(best.map(|index| urls[index].as_str()));
+    }
+
+    /// Returns true if a server at `url` answers with the trusted certificate. Sends no secrets.
+    async fn answers(&self, url: &str) -> bool {
+        let (body, _) = PacedBody::new(Vec::new(), true, Unlimited.stream(Flow::Up));
+        let Ok(request) = Request::get(format!("{url}{PROBE_PATH}")).body(RequestBody::new(body))
+        else {
+            return false;
+        };
+        let response = self.http.send(request).await;
+        response.is_ok_and(|response| has_media_type(response.headers(), JSON))
+    }
+
+    /// Records that the server has stopped responding. Until it sends something, the calls that an
+    /// application is waiting for fail at once.
+    pub(crate) fn record_silence(&self) {
+        self.silent_at.store(self.received(), Ordering::Relaxed);
+    }
+
+    /// Sets the network mode, which restricts background calls.
+    pub fn set_network_mode(&self, mode: NetworkMode) {
         self.network_mode.send_replace(mode);
     }
 
@@ -286,7 +409,7 @@ impl ApiClient {
         self.shutdown.send_replace(true);
     }
 
-    /// Blocks on `work`, aborting it if the client shuts down or goes offline.
+    /// Blocks on `work`, aborting it if the client shuts down.
     pub(crate) fn block_on<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         self.runtime.block_on(self.unless_shut_down(work))
     }
@@ -296,24 +419,23 @@ impl ApiClient {
         &self.runtime
     }
 
-    /// Returns false after shutdown, and while offline.
+    /// Returns false after shutdown.
     pub(crate) fn may_call(&self) -> bool {
-        !*self.shutdown.borrow() && *self.network_mode.borrow() != NetworkMode::Offline
+        !*self.shutdown.borrow()
     }
 
-    /// Runs `work`, aborting it if the client shuts down or goes offline.
+    /// Runs `work`, aborting it if the client shuts down or the user logs in at another address.
     pub(crate) async fn unless_shut_down<T>(
         &self,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let mut shutdown = self.shutdown.subscribe();
-        let mut mode = self.network_mode.subscribe();
         tokio::select! {
             biased;
             _ = shutdown.wait_for(|shutdown| *shutdown) => {
                 Err(Error::unavailable("this mount is shutting down"))
             }
-            _ = mode.wait_for(|mode| *mode == NetworkMode::Offline) => Err(offline_error()),
+            error = self.server.addresses.replaced() => Err(error),
             result = work => result,
         }
     }
@@ -363,9 +485,17 @@ impl ApiClient {
             body,
             options,
         } = request;
-        if let Some(rejection) = self.network_mode.borrow().rejection(options.is_background) {
+        if options.is_background
+            && let Some(rejection) = self.network_mode.borrow().rejection(true)
+        {
             return Err(rejection);
         }
+
+        // Only the calls that an application is waiting for have a deadline.
+        if options.deadline.is_some() && self.silent_at.load(Ordering::Relaxed) == self.received() {
+            return Err(self.server.timed_out());
+        }
+        self.choose_address().await;
 
         let is_urgent = !options.is_background;
         let (body, upload_progress) =
@@ -389,7 +519,14 @@ impl ApiClient {
         };
         let response = loop {
             match tokio::time::timeout(timeout, &mut response).await {
-                Ok(response) => break response.map_err(|e| self.server.unreachable(e))?,
+                Ok(Ok(response)) => break response,
+                Ok(Err(cause)) => {
+                    let error = self.server.unreachable(cause);
+                    if error.is_timeout() {
+                        self.record_silence();
+                    }
+                    return Err(error);
+                }
                 // Keep waiting for as long as the request body is still being sent.
                 Err(_) if upload_progress.is_progressing(&mut last_progress) => {}
                 Err(_) => {
@@ -513,13 +650,6 @@ fn decompress(compressed: &[u8]) -> std::io::Result<Vec<u8>> {
     Ok(text)
 }
 
-fn offline_error() -> Error {
-    let is_background = false;
-    NetworkMode::Offline
-        .rejection(is_background)
-        .expect("offline mode rejects every request")
-}
-
 /// Starts a thread that drives connections until `stop` becomes true, so that callers do not need a
 /// runtime of their own.
 fn spawn_runtime(mut stop: watch::Receiver<bool>) -> Result<(Handle, JoinHandle<()>)> {
@@ -540,10 +670,10 @@ fn spawn_runtime(mut stop: watch::Receiver<bool>) -> Result<(Handle, JoinHandle<
     Ok((handle, thread))
 }
 
-impl Drop for ApiClient {
+impl Drop for RuntimeThread {
     fn drop(&mut self) {
-        if let Some((stop, thread)) = self.thread.take() {
-            stop.send_replace(true);
+        self.stop.send_replace(true);
+        if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
     }

@@ -6,6 +6,7 @@
 //! A rate limit can delay sending. Reading must continue in the meantime, because the server uses
 //! this connection to announce which peers have lost access.
 
+use crate::channels::Channels;
 use crate::origin::HttpOrigin;
 use crate::rate_limits::{Flow, ResponsePacer};
 use crate::socket::{Received, Socket, SocketReader, SocketWriter};
@@ -48,6 +49,8 @@ pub(crate) struct HostSession<'a> {
     pub(crate) origin: &'a HttpOrigin,
     /// The endpoint to connect to, relative to the project.
     pub(crate) path: &'a str,
+    /// The shared connection to use, if any.
+    pub(crate) channels: Option<&'a Channels>,
     pub(crate) read_chunk: ReadChunk<'a>,
     pub(crate) pause: CurrentPause<'a>,
     /// Adds any updates that the server does not have yet to a state message.
@@ -68,6 +71,8 @@ impl HttpOrigin {
         let session = HostSession {
             origin: self,
             path: "/holder",
+            // A published folder sends a lot of data, which must not delay notifications.
+            channels: None,
             read_chunk,
             pause,
             add_updates: &mut |_| {},
@@ -87,9 +92,16 @@ impl HostSession<'_> {
         let connection = self.origin.connection();
         let max_message_bytes = MAX_PEER_LIST_BYTES.max(ChunkCall::MAX_BYTES);
         let path = self.origin.path(self.path);
-        let mut socket = match Socket::open(connection, &path, &[], max_message_bytes).await? {
-            Ok(socket) => socket,
-            Err(head) => return Err(Socket::rejection(connection, head).await),
+        let channel = match self.channels {
+            Some(channels) => channels.open(connection, &path).await?,
+            None => None,
+        };
+        let mut socket = match channel {
+            Some(channel) => channel,
+            None => match Socket::open(connection, &path, &[], max_message_bytes).await? {
+                Ok(socket) => socket,
+                Err(head) => return Err(Socket::rejection(connection, head).await),
+            },
         };
         socket.reader.max_silence = MAX_SILENCE;
         let calls = Calls::default();

@@ -10,8 +10,7 @@
 //!   what to fetch or when to retry. [`CountedOrigin`] adds metrics, and [`Peers`] fetches chunks
 //!   from other devices.
 //! - [`transfer`] uploads and downloads files and folders without a mirror.
-//! - [`scheduled`] runs this device's schedules, and [`ProjectFollower`] tracks its user's
-//!   projects.
+//! - [`scheduled`] runs this device's schedules.
 //! - [`room`] sends files from one person to another.
 //!
 //! # Example
@@ -34,7 +33,9 @@
 //! ```
 
 mod account;
+mod addresses;
 mod call_metrics;
+mod channels;
 mod chunk_connection;
 mod connection;
 mod frames;
@@ -59,13 +60,11 @@ mod socket;
 mod state_file;
 pub mod transfer;
 
-pub use account::{
-    KnownProjects, NewCredentials, OwnProject, ProjectFollower, register_in_browser,
-};
-pub use call_metrics::{CallCounts, CountedOrigin};
+pub use account::{NewCredentials, OwnProject, register_in_browser};
+pub use call_metrics::{CallCounts, CallMetrics, CountedOrigin};
 pub use connection::ApiClient;
 pub use larder_http::client::{TrustAnchor, TrustSource, UntrustedCertificate};
-pub use origin::HttpOrigin;
+pub use origin::{HttpOrigin, SharedConnections};
 pub use peer_socket::PeerSocket;
 pub use peers::{Peer, PeerStatus, Peers, PeersStatus};
 pub use rate_limits::{Flow, RateLimiter, StreamLimiter, Unlimited};

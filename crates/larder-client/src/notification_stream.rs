@@ -57,13 +57,7 @@ impl NotificationStream {
         let mut head = None;
         if !use_sse {
             match Socket::open(connection, path, &[], MAX_MESSAGE_BYTES).await? {
-                Ok(Socket { reader, .. }) => {
-                    return Ok(NotificationStream {
-                        transport: Transport::Socket(reader),
-                        rules_version,
-                        has_received: false,
-                    });
-                }
+                Ok(socket) => return Ok(Self::over_socket(socket, rules_version)),
                 // A proxy has rejected the upgrade, so request the event stream below.
                 Err(rejection) if NO_WEBSOCKET_STATUSES.contains(&rejection.response.status()) => {}
                 // If a proxy has ignored the upgrade, this response is already the event stream.
@@ -88,6 +82,15 @@ impl NotificationStream {
             rules_version,
             has_received: false,
         })
+    }
+
+    /// Uses a WebSocket that was opened for a device whose rules have version `rules_version`.
+    pub(crate) fn over_socket(socket: Socket, rules_version: u64) -> Self {
+        Self {
+            transport: Transport::Socket(socket.reader),
+            rules_version,
+            has_received: false,
+        }
     }
 
     /// Returns true if the stream can be reused by a device whose rules have version

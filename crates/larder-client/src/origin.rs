@@ -1,5 +1,6 @@
 //! Implements [`Origin`] over HTTP. Source: crates/larder-device-proto/PROTOCOL.md.
 
+use crate::channels::Channels;
 use crate::chunk_connection::{BINARY, ChunkConnections, ChunkFetch};
 use crate::connection::{ApiClient, ApiRequest, CallOptions};
 use crate::known_hosts::KnownHosts;
@@ -26,6 +27,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -33,10 +35,28 @@ use tokio::sync::watch;
 /// The first project of each server.
 pub(crate) const HOME_PROJECT: &str = "home";
 
+/// The connections that all projects of a device share, besides the pool of their
+/// [sibling clients](ApiClient::sibling).
+#[derive(Default)]
+pub struct SharedConnections {
+    chunks: Arc<ChunkConnections>,
+    channels: Arc<Channels>,
+}
+
+impl SharedConnections {
+    /// Waits until the server says that the user's projects may have changed. It does so only while
+    /// a project is waiting for notifications.
+    pub async fn projects_changed(&self) {
+        self.channels.projects_changed.notified().await;
+    }
+}
+
 /// A project on a server, accessed as one device.
 pub struct HttpOrigin {
     connection: ApiClient,
-    chunk_connections: ChunkConnections,
+    chunk_connections: Arc<ChunkConnections>,
+    /// Carries this project's WebSockets. `None` if each has its own connection.
+    channels: Option<Arc<Channels>>,
     /// The peers that can serve chunks instead of the server.
     peers: Peers,
     known_hosts: KnownHosts,
@@ -57,14 +77,24 @@ impl HttpOrigin {
     pub fn new(connection: ApiClient, project: &str) -> Self {
         Self {
             connection,
-            chunk_connections: ChunkConnections::default(),
-            peers: Peers::new(),
+            chunk_connections: Arc::default(),
+            channels: None,
+            peers: Peers::new(percent::encoded(project)),
             known_hosts: KnownHosts::default(),
             project: percent::encoded(project),
             notification_stream: Mutex::new(None),
             use_sse: AtomicBool::new(false),
             report_requests: watch::Sender::default(),
             deadline: None,
+        }
+    }
+
+    /// Uses `shared` instead of connections of its own.
+    pub fn sharing(self, shared: &SharedConnections) -> Self {
+        Self {
+            chunk_connections: shared.chunks.clone(),
+            channels: Some(shared.channels.clone()),
+            ..self
         }
     }
 
@@ -105,7 +135,12 @@ impl HttpOrigin {
         self.connection.call(Method::PATCH, &path, change)
     }
 
-    /// Sets the network mode. Going offline aborts the calls in progress.
+    /// Returns the client, which selects the server's address.
+    pub fn client(&self) -> &ApiClient {
+        &self.connection
+    }
+
+    /// Sets the network mode, which restricts background calls.
     pub fn set_network_mode(&self, mode: NetworkMode) {
         self.connection.set_network_mode(mode);
     }
@@ -195,6 +230,11 @@ impl HttpOrigin {
 
     pub(crate) fn connection(&self) -> &ApiClient {
         &self.connection
+    }
+
+    /// Returns the shared connection for WebSockets, if there is one.
+    pub(crate) fn channels(&self) -> Option<&Channels> {
+        self.channels.as_deref()
     }
 
     /// Returns the API path for `path`, which is relative to the project.
@@ -293,7 +333,6 @@ impl Origin for HttpOrigin {
         let project: WireProject = self.get_with_deadline("")?;
         Ok(RemoteProject {
             root: project.root.decode()?,
-            keeps_history: project.keeps_history,
             cursor: parse_cursor(&project.cursor)?,
         })
     }
@@ -526,8 +565,17 @@ impl Origin for HttpOrigin {
             let after = encode_cursor(after);
             let path = self.path(&format!("/news?after={after}&rules={rules_version}"));
             let use_sse = self.use_sse.load(Ordering::Relaxed);
-            let stream =
-                NotificationStream::open(&self.connection, &path, rules_version, use_sse).await?;
+            let stream = match self.channels().filter(|_| !use_sse) {
+                Some(channels) => channels.open(&self.connection, &path).await?,
+                None => None,
+            };
+            let stream = match stream {
+                Some(channel) => NotificationStream::over_socket(channel, rules_version),
+                None => {
+                    NotificationStream::open(&self.connection, &path, rules_version, use_sse)
+                        .await?
+                }
+            };
             self.next_outcome(stream, timeout).await
         };
         self.connection.block_on(listen)

@@ -124,6 +124,7 @@ impl SocketTask {
         let session = HostSession {
             origin: &self.origin,
             path: "/peers",
+            channels: self.origin.channels(),
             read_chunk: &mut |file, id: &ChunkId, buffer| {
                 if let Some(served_chunks) = served_chunks {
                     served_chunks.find(file, id, buffer);

@@ -1,6 +1,7 @@
 //! The server's URL and this device's credentials, along with the errors that refer to them. This
 //! module maps rejected requests to the error kinds that callers use to decide whether to retry.
 
+use crate::addresses::Addresses;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::response::Parts;
@@ -9,6 +10,7 @@ use larder_core::{Error, ErrorCode, ErrorKind, hex};
 use larder_device_proto::WireProblem;
 use larder_http::client::{UntrustedCertificate, is_not_http, is_not_tls};
 use parking_lot::RwLock;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The media type of error responses. Source: RFC 9457.
@@ -19,6 +21,9 @@ const CODE_HEADER: HeaderName = HeaderName::from_static("larder-code");
 /// The header that carries the CSRF token, which is required for requests that change something and
 /// authenticate with a session.
 const CSRF_HEADER: HeaderName = HeaderName::from_static("x-csrf-token");
+
+/// Stands for the server's current address in a message.
+const URL: &str = "\0";
 
 /// Returns this device's current token, which changes when the user logs in again.
 pub type TokenSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
@@ -48,8 +53,7 @@ pub struct Session {
 
 /// A server, and the credentials for it.
 pub(crate) struct RemoteServer {
-    /// `https://host:port` with an optional path, and no trailing slash.
-    base_url: String,
+    pub(crate) addresses: Arc<Addresses>,
     authorization: RwLock<String>,
     /// The second factor code to send with the password.
     second_factor_code: Option<String>,
@@ -57,7 +61,7 @@ pub(crate) struct RemoteServer {
     session: Option<Session>,
     /// Supplies a new token if the server rejects the current one.
     token_source: Option<TokenSource>,
-    /// The error message for rejected credentials.
+    /// The error message for rejected credentials, with the placeholder [`URL`].
     rejected_message: String,
     /// The error kind to use if something other than a Larder server responds. For a user who is
     /// logging in, this means that the URL is wrong. A device retries later, because something on
@@ -66,30 +70,22 @@ pub(crate) struct RemoteServer {
 }
 
 impl RemoteServer {
-    pub(crate) fn new(base_url: &str, credentials: &Credentials<'_>) -> Self {
-        let base_url = base_url.trim_end_matches('/').to_owned();
+    pub(crate) fn new(addresses: Arc<Addresses>, credentials: &Credentials<'_>) -> Self {
         let (authorization, rejected_message) = match credentials {
-            Credentials::Token(token) => {
-                let rejected_message = format!(
-                    "{base_url} rejected this device's token: run `larder login {base_url}`"
-                );
-                (format!("Bearer {token}"), rejected_message)
-            }
+            Credentials::Token(token) => (
+                format!("Bearer {token}"),
+                format!("{URL} rejected this device's token: run `larder login {URL}`"),
+            ),
             Credentials::Password(user, password) => {
                 let pair = STANDARD.encode(format!("{user}:{password}"));
                 (
                     format!("Basic {pair}"),
-                    format!("{base_url} rejected user {user} or the password"),
+                    format!("{URL} rejected user {user} or the password"),
                 )
             }
-            Credentials::Session(_) => {
-                (String::new(), format!("{base_url}: the login has expired"))
-            }
-            Credentials::Browser => (
-                "Bearer ".to_owned(),
-                format!("{base_url} rejected the login"),
-            ),
-            Credentials::Guest => (String::new(), format!("{base_url} rejected this guest")),
+            Credentials::Session(_) => (String::new(), format!("{URL}: the login has expired")),
+            Credentials::Browser => ("Bearer ".to_owned(), format!("{URL} rejected the login")),
+            Credentials::Guest => (String::new(), format!("{URL} rejected this guest")),
         };
 
         let foreign_error_kind = match credentials {
@@ -105,7 +101,7 @@ impl RemoteServer {
 
         let authorization = RwLock::new(authorization);
         Self {
-            base_url,
+            addresses,
             authorization,
             second_factor_code: None,
             session,
@@ -113,6 +109,11 @@ impl RemoteServer {
             rejected_message,
             foreign_error_kind,
         }
+    }
+
+    /// Returns the same server with other credentials.
+    pub(crate) fn with_credentials(&self, credentials: &Credentials<'_>) -> Self {
+        Self::new(self.addresses.clone(), credentials)
     }
 
     /// Sets the second factor code to send with the password.
@@ -144,6 +145,12 @@ impl RemoteServer {
         self.token_source = Some(token_source);
     }
 
+    /// Returns the address in use: `https://host:port` with an optional path, and no trailing
+    /// slash.
+    pub(crate) fn base_url(&self) -> String {
+        self.addresses.current()
+    }
+
     /// Returns the URL for a call. `path` is relative to `/api/v1/` unless it starts with a slash.
     pub(crate) fn url(&self, path: &str) -> String {
         let prefix = if path.starts_with('/') {
@@ -151,7 +158,7 @@ impl RemoteServer {
         } else {
             "/api/v1/"
         };
-        format!("{}{prefix}{path}", self.base_url)
+        format!("{}{prefix}{path}", self.base_url())
     }
 
     /// Returns the value of the Authorization header.
@@ -168,7 +175,7 @@ impl RemoteServer {
         sent_authorization: &str,
     ) -> Error {
         // Recognize a redirect from http:// to https:// at the same address.
-        if let Some(address) = self.base_url.strip_prefix("http://")
+        if let Some(address) = self.base_url().strip_prefix("http://")
             && let Some(location) = head.headers.get(header::LOCATION)
             && location
                 .as_bytes()
@@ -213,7 +220,7 @@ impl RemoteServer {
             _ => ErrorKind::from_name(&problem.kind).unwrap_or(ErrorKind::Unavailable),
         };
 
-        let mut error = Error::new(kind, format!("{}: {}", self.base_url, problem.detail))
+        let mut error = Error::new(kind, format!("{}: {}", self.base_url(), problem.detail))
             .with_code(code.unwrap_or(kind.into()))
             .with_retry_after(retry_after);
         if let Some(params) = problem.params {
@@ -240,18 +247,19 @@ impl RemoteServer {
             *self.authorization.write() = renewed;
             return Error::unavailable(format!(
                 "{}: the login was renewed, try again",
-                self.base_url
+                self.base_url()
             ));
         }
-        Error::denied(self.rejected_message.clone())
+        Error::denied(self.rejected_message.replace(URL, &self.base_url()))
     }
 
     /// Returns the error for a response from something other than a Larder server, such as a proxy
     /// or a captive portal.
     fn foreign_response(&self, status: StatusCode) -> Error {
+        self.addresses.doubt();
         let message = format!(
             "{}: the response is not from a Larder server: {status}",
-            self.base_url
+            self.base_url()
         );
         let is_busy = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
         if is_busy || self.foreign_error_kind == ErrorKind::Unavailable {
@@ -259,7 +267,7 @@ impl RemoteServer {
         }
         // A path in the URL may be a project name that was included by mistake. It may also be the
         // server's base path, so this is only a hint.
-        let has_path = self.base_url.matches('/').count() > 2;
+        let has_path = self.base_url().matches('/').count() > 2;
         let hint = if has_path {
             "if this is the URL of a project, leave out the project name"
         } else {
@@ -269,7 +277,8 @@ impl RemoteServer {
     }
 
     pub(crate) fn timed_out(&self) -> Error {
-        Error::unavailable(format!("{} is not responding", self.base_url))
+        self.addresses.doubt();
+        Error::unavailable(format!("{} is not responding", self.base_url()))
             .with_source(std::io::Error::from(std::io::ErrorKind::TimedOut))
     }
 
@@ -277,6 +286,7 @@ impl RemoteServer {
         &self,
         source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
     ) -> Error {
+        self.addresses.doubt();
         let source = source.into();
         if let Some(untrusted_certificate) = UntrustedCertificate::from_transport_error(&*source) {
             return self.untrusted_certificate(untrusted_certificate);
@@ -285,14 +295,14 @@ impl RemoteServer {
             let hint = "use http:// in its URL, or start it with `larder up --listen 0.0.0.0`";
             return Error::new(
                 self.foreign_error_kind,
-                format!("{} does not use TLS", self.base_url),
+                format!("{} does not use TLS", self.base_url()),
             )
             .with_hint(hint);
         }
-        if is_not_http(&*source) && self.base_url.starts_with("http://") {
+        if is_not_http(&*source) && self.base_url().starts_with("http://") {
             return self.requires_tls();
         }
-        Error::unavailable(format!("{} cannot be reached", self.base_url))
+        Error::unavailable(format!("{} cannot be reached", self.base_url()))
             .with_source(source)
             .with_hint("check the URL and that the server is running, or try again later")
     }
@@ -301,14 +311,14 @@ impl RemoteServer {
     fn requires_tls(&self) -> Error {
         Error::new(
             self.foreign_error_kind,
-            format!("{} does not use plain HTTP", self.base_url),
+            format!("{} does not use plain HTTP", self.base_url()),
         )
         .with_hint("use https:// in its URL")
     }
 
     /// Returns the error for a certificate that is not trusted.
     fn untrusted_certificate(&self, certificate: &UntrustedCertificate) -> Error {
-        let base_url = &self.base_url;
+        let base_url = self.base_url();
         let hash = hex::encode(&certificate.fingerprint);
         let hint = format!(
             "if `larder status` on the server's machine shows the same fingerprint, run `larder \
@@ -322,11 +332,11 @@ impl RemoteServer {
     }
 
     pub(crate) fn invalid_response(&self, message: &str) -> Error {
-        Error::corrupt(format!("{} sent {message}", self.base_url))
+        Error::corrupt(format!("{} sent {message}", self.base_url()))
     }
 
     pub(crate) fn invalid_url(&self, source: http::Error) -> Error {
-        Error::invalid(format!("invalid URL {}", self.base_url)).with_source(source)
+        Error::invalid(format!("invalid URL {}", self.base_url())).with_source(source)
     }
 }
 

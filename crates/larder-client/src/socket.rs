@@ -8,7 +8,11 @@ use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use larder_core::{Error, Result};
+use larder_device_proto::{ChannelEvent, ChannelMessage};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -89,13 +93,34 @@ impl Socket {
 
         let (sink, stream) = stream.split();
         let reader = SocketReader {
-            stream,
+            source: Source::Connection(stream),
             max_silence: RESPONSE_TIMEOUT,
         };
         Ok(Ok(Self {
             reader,
-            writer: SocketWriter(sink),
+            writer: SocketWriter(Sink::Connection(sink)),
         }))
+    }
+
+    /// Creates a socket whose messages travel over a channel of another connection.
+    pub(crate) fn over_channel(
+        end: ChannelEnd,
+        incoming: mpsc::Receiver<Received>,
+        failure: ChannelFailure,
+    ) -> Self {
+        let end = Arc::new(end);
+        let reader = SocketReader {
+            source: Source::Channel {
+                incoming,
+                failure: failure.clone(),
+                _end: end.clone(),
+            },
+            max_silence: RESPONSE_TIMEOUT,
+        };
+        Self {
+            reader,
+            writer: SocketWriter(Sink::Channel(end, failure)),
+        }
     }
 
     /// Returns the error for a response that did not upgrade to a WebSocket.
@@ -108,9 +133,77 @@ impl Socket {
     }
 }
 
+/// A message that waits for the connection that carries its channel.
+pub(crate) struct Outgoing {
+    pub(crate) message: ChannelMessage,
+    pub(crate) on_sent: oneshot::Sender<()>,
+}
+
+/// This device's end of a channel. Dropping it closes the channel.
+pub(crate) struct ChannelEnd {
+    number: u32,
+    /// Needs no bound, because each sender waits for its message.
+    outgoing: mpsc::UnboundedSender<Outgoing>,
+}
+
+impl ChannelEnd {
+    pub(crate) fn new(number: u32, outgoing: mpsc::UnboundedSender<Outgoing>) -> Self {
+        Self { number, outgoing }
+    }
+
+    /// Sends an event. Returns false if the connection has ended.
+    pub(crate) async fn send(&self, event: ChannelEvent) -> bool {
+        self.enqueue(event).await.is_ok()
+    }
+
+    fn enqueue(&self, event: ChannelEvent) -> oneshot::Receiver<()> {
+        let (on_sent, sent) = oneshot::channel();
+        let message = ChannelMessage {
+            channel: self.number,
+            event,
+        };
+        // If the connection has ended, `sent` reports that.
+        let _ = self.outgoing.send(Outgoing { message, on_sent });
+        sent
+    }
+}
+
+impl Drop for ChannelEnd {
+    fn drop(&mut self) {
+        drop(self.enqueue(ChannelEvent::Close(CloseCode::Normal.into())));
+    }
+}
+
+/// Why the connection that carries a channel has ended: whether it timed out.
+#[derive(Clone, Default)]
+pub(crate) struct ChannelFailure(Arc<AtomicBool>);
+
+impl ChannelFailure {
+    pub(crate) fn record(&self, error: &Error) {
+        self.0.store(error.is_timeout(), Ordering::SeqCst);
+    }
+
+    pub(crate) fn error(&self, client: &ApiClient) -> Error {
+        if self.0.load(Ordering::SeqCst) {
+            client.server.timed_out()
+        } else {
+            client.server.unreachable("the connection was closed")
+        }
+    }
+}
+
+enum Source {
+    Connection(SplitStream<Stream>),
+    Channel {
+        incoming: mpsc::Receiver<Received>,
+        failure: ChannelFailure,
+        _end: Arc<ChannelEnd>,
+    },
+}
+
 /// The receiving half, which also responds to heartbeats.
 pub(crate) struct SocketReader {
-    stream: SplitStream<Stream>,
+    source: Source,
     /// How long the server may be silent before it is considered gone. It sends a heartbeat every
     /// 15 s.
     pub(crate) max_silence: Duration,
@@ -119,7 +212,15 @@ pub(crate) struct SocketReader {
 impl SocketReader {
     /// Waits for a message or a heartbeat. Fails if the server is silent for too long.
     pub(crate) async fn receive(&mut self, client: &ApiClient) -> Result<Received> {
-        let message = tokio::time::timeout(self.max_silence, self.stream.next()).await;
+        let stream = match &mut self.source {
+            Source::Connection(stream) => stream,
+            // The connection that carries the channel watches for silence.
+            Source::Channel {
+                incoming, failure, ..
+            } => return incoming.recv().await.ok_or_else(|| failure.error(client)),
+        };
+
+        let message = tokio::time::timeout(self.max_silence, stream.next()).await;
         let message = message.map_err(|_| client.server.timed_out())?.transpose();
         let message = message.map_err(|error| client.server.unreachable(error))?;
         client.record_received();
@@ -135,8 +236,13 @@ impl SocketReader {
     }
 }
 
+enum Sink {
+    Connection(SplitSink<Stream, Message>),
+    Channel(Arc<ChannelEnd>, ChannelFailure),
+}
+
 /// The sending half.
-pub(crate) struct SocketWriter(SplitSink<Stream, Message>);
+pub(crate) struct SocketWriter(Sink);
 
 impl SocketWriter {
     /// Sends a `String` as text, or a `Vec<u8>` as bytes.
@@ -145,9 +251,22 @@ impl SocketWriter {
         client: &ApiClient,
         message: impl Into<Message>,
     ) -> Result<()> {
-        self.0
-            .send(message.into())
-            .await
-            .map_err(|error| client.server.unreachable(error))
+        let (end, failure) = match &mut self.0 {
+            Sink::Connection(sink) => {
+                let sent = sink.send(message.into()).await;
+                return sent.map_err(|error| client.server.unreachable(error));
+            }
+            Sink::Channel(end, failure) => (end, failure),
+        };
+
+        let event = match message.into() {
+            Message::Text(text) => ChannelEvent::Text(text.as_str().to_owned()),
+            other => ChannelEvent::Binary(other.into_data()),
+        };
+        if end.send(event).await {
+            Ok(())
+        } else {
+            Err(failure.error(client))
+        }
     }
 }

@@ -5,8 +5,9 @@
 //! opening a drive and its services relies on records that may be lost.
 
 use crate::config::StoreSettings;
-use crate::config::data_directory::{ORIGIN_FILE, contains_drive, create_private};
+use crate::config::data_directory::{contains_drive, create_private, is_device};
 use crate::drive::open_drive::log_deps;
+use crate::remote::known_projects::KnownProjects;
 use larder_core::{
     ChunkId, Error, ManifestCursor, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind,
     ProjectNumber, Result, SECOND_NS, Timestamp, existing,
@@ -105,13 +106,12 @@ pub fn export(
     let scratch = target.join(SCRATCH_FOLDER);
     let open = || LogStore::open_read_only(&settings.data, &scratch, &log_deps(settings)?);
     let exported = crate::startup::with_progress("Reading the log", open).and_then(|store| {
-        let exported = export_projects(&store, target, progress);
+        let exported = export_projects(&store, settings, target, progress);
         let closed = store.close();
         closed.and(exported)
     });
     let removed = fs::remove_dir_all(&scratch);
-    let mut report = exported?;
-    report.is_device = settings.data.join(ORIGIN_FILE).exists();
+    let report = exported?;
     removed.map_err(|e| Error::io(format!("remove {}", scratch.display()), e))?;
 
     File::open(target)
@@ -138,22 +138,35 @@ fn restrict_target(target: &Path) {
 
 fn export_projects(
     store: &Arc<LogStore>,
+    settings: &StoreSettings,
     target: &Path,
     progress: &dyn Fn(&TaskProgress),
 ) -> Result<ExportReport> {
     let is_log_incomplete = store.check_complete().is_err();
     let mut report = ExportReport {
         is_log_incomplete,
+        is_device: is_device(&settings.data),
         ..ExportReport::default()
     };
     let home = Arc::new(KvCatalog::open_for_salvage(store.kv()));
     let projects = Projects::open(home.clone(), store.clone(), store.leases().clone())?;
 
-    for (number, name) in project_names(store, &home, &mut report)? {
+    // The data directory of an earlier version holds its one project as a server holds `home`.
+    let is_cache = report.is_device && !projects.numbers()?.is_empty();
+    let mut names = if is_cache {
+        mirror_names(settings, projects.numbers()?)?
+    } else {
+        project_names(store, &home, &mut report)?
+    };
+    if !is_cache && let Some(project) = &settings.project {
+        names.retain(|_, name| name == project);
+    }
+
+    for (number, name) in names {
         let mut project = ProjectExport {
             catalog: &KvCatalog::open_for_salvage(ProjectKv::new(store.kv(), number)),
             store,
-            possesses: &|id| projects.possesses(number, id),
+            possesses: &|id| Ok(is_cache || projects.possesses(number, id)?),
             target,
             progress,
             report: &mut report,
@@ -165,6 +178,34 @@ fn export_projects(
         project.skip_on_error(written, &path)?;
     }
     Ok(report)
+}
+
+/// Returns the projects to export from a device, whose store has catalogs with these `numbers`.
+fn mirror_names(
+    settings: &StoreSettings,
+    numbers: Vec<ProjectNumber>,
+) -> Result<BTreeMap<ProjectNumber, String>> {
+    // The files matter more than the names of their projects.
+    let mut known = KnownProjects::read(&settings.data).unwrap_or_default();
+    known.add_orphans(&numbers);
+
+    let wanted = match &settings.project {
+        Some(project) => {
+            let missing = || Error::not_found(format!("this device has no project {project}"));
+            vec![known.find(project).ok_or_else(missing)?]
+        }
+        None => known
+            .projects
+            .iter()
+            .filter(|known| !known.is_past())
+            .collect(),
+    };
+    let stored = wanted
+        .into_iter()
+        .filter(|known| numbers.contains(&known.number));
+    Ok(stored
+        .map(|known| (known.number, known.name.clone()))
+        .collect())
 }
 
 /// Returns the projects to export, including those that have lost their record.

@@ -13,7 +13,7 @@ use axum::Router;
 use larder_api_common::{Api, ApiSettings};
 use larder_core::{Error, ErrorKind, Result};
 use larder_dav::DavService;
-use larder_device_api::DeviceApi;
+use larder_device_api::{AddressSource, DeviceApi};
 use larder_drive::Drive;
 use larder_http::MemoryBudget;
 use larder_rest_api::{HealthSource, NetworkUrlSource, Rest, RestDeps};
@@ -203,7 +203,9 @@ impl HttpServer {
             auth,
             rate_limiter: RateLimiter::new(http.requests_per_user, counters.clone()),
             dav: DavProjects::new(services, api.clone(), home, metrics.opened.restore_token()),
-            devices: DeviceApi::new(api.clone()).with_limits(limiter.clone()),
+            devices: DeviceApi::new(api.clone())
+                .with_limits(limiter.clone())
+                .with_addresses(device_addresses(http, address)),
             rest,
             api,
             shares,
@@ -397,6 +399,19 @@ fn listen_error(address: SocketAddr, error: io::Error) -> Error {
     Error::new(kind, format!("cannot listen on {address}"))
         .with_source(error)
         .with_hint(hint)
+}
+
+/// Returns the source of the addresses that devices learn. The address on the network is looked up
+/// each time, because it can change.
+fn device_addresses(http: &ServerSettings, address: ServerAddress) -> AddressSource {
+    let public_url = http.public_url.as_ref().map(ToString::to_string);
+    Arc::new(move || {
+        address
+            .network_url()
+            .into_iter()
+            .chain(public_url.clone())
+            .collect()
+    })
 }
 
 #[cfg(test)]

@@ -72,6 +72,7 @@ mod memory;
 mod metrics;
 pub mod notify;
 pub mod process;
+mod project_changes;
 pub mod qr;
 pub mod random;
 pub mod ready;

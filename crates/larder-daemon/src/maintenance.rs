@@ -4,7 +4,7 @@
 //! A server also removes expired records, hashes large files, and scrubs once a month. Tasks
 //! scheduled by admins are run by `scheduler`.
 
-use super::{reports, scheduler};
+use super::{project_changes, scheduler};
 use crate::control::handlers::RequestHandler;
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{Error, Result, Stop};
@@ -78,7 +78,7 @@ pub fn start(
     tasks.push(tokio::spawn(collect_daily(handler.clone(), is_server)));
     tasks.push(tokio::spawn(collect_when_disk_full(handler.clone())));
     tasks.push(tokio::spawn(retry_unsaved(handler.clone())));
-    tasks.push(tokio::spawn(reports::run(handler.clone())));
+    tasks.push(tokio::spawn(project_changes::follow(handler.clone())));
     if let Some(counters) = counters {
         tasks.push(tokio::spawn(sweep_hourly(handler.clone())));
         tasks.push(tokio::spawn(remove_expired_links(handler.clone())));
@@ -302,7 +302,7 @@ impl Traffic {
 /// Reclaims the space of failed and aborted writes whenever the disk is full.
 async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
     // A mirror evicts chunks instead.
-    if handler.opened().is_mirror() {
+    if handler.opened().is_device() {
         return;
     }
     loop {
@@ -326,7 +326,7 @@ async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
 /// quota was full.
 async fn retry_unsaved(handler: Arc<RequestHandler>) {
     // On a device, the pusher thread does this.
-    if handler.opened().is_mirror() {
+    if handler.opened().is_device() {
         return;
     }
     let mut pause = UNSAVED_RETRY_INTERVAL;
@@ -336,8 +336,21 @@ async fn retry_unsaved(handler: Arc<RequestHandler>) {
         let started = Instant::now();
         // Ignore a panic. It cannot block the other files, because the next attempt starts with a
         // different file.
-        let _ = tokio::task::spawn_blocking(move || handler.opened().drive.unsaved().retry()).await;
+        let _ = tokio::task::spawn_blocking(move || retry_unsaved_files(handler.opened())).await;
         pause = UNSAVED_RETRY_INTERVAL.max(started.elapsed() * UNSAVED_PAUSE_FACTOR);
+    }
+}
+
+fn retry_unsaved_files(opened: &OpenDrive) {
+    match opened.open_services() {
+        Some(services) => {
+            for drive in services.drives().open_drives() {
+                drive.unsaved().retry();
+            }
+        }
+        None => {
+            opened.drive.unsaved().retry();
+        }
     }
 }
 

@@ -36,6 +36,8 @@ pub struct Ready {
     pub shown: Vec<String>,
     /// Number of projects mounted under the mount point, if it shows a whole server.
     pub projects: Option<usize>,
+    /// The folder of the project `home`, if a server's mount shows all projects.
+    pub home: Option<PathBuf>,
     /// True if the mount is read-only.
     pub is_read_only: bool,
     /// True if the mount shows a server's project.
@@ -210,7 +212,7 @@ impl Ready {
             "copy files to"
         };
         let mut suggestions = Vec::new();
-        if let Some(dir) = &self.mount {
+        if let Some(dir) = self.home.as_ref().or(self.mount.as_ref()) {
             suggestions.push(format!("{verb} {}", dir.display()));
         }
         if self.url.is_some() {
@@ -419,6 +421,11 @@ mod tests {
             .concat()
         };
         assert_eq!(next_steps(Ready::default()), "Next     copy files to /m");
+        let server = Ready {
+            home: Some("/m/home".into()),
+            ..Ready::default()
+        };
+        assert_eq!(next_steps(server), "Next     copy files to /m/home");
         let is_remote = true;
         assert_eq!(
             next_steps(Ready {

@@ -4,18 +4,19 @@
 //! The device only sends reports unprompted while it is fetching files for the server. A remote
 //! command does the same as the corresponding local one, and must never lose content.
 
-use crate::control::conflicts;
 use crate::control::handlers::RequestHandler;
-use crate::drive::open_drive::OpenDrive;
+use crate::control::{conflicts, fetches, residency};
+use crate::drive::projects::OpenProject;
+use crate::remote::problems::{self, DeviceProblem};
 use crate::remote::session::RemoteSession;
 use crate::wanted_files::WantedFiles;
-use larder_core::{DrivePath, Error, NodeId, Result};
-use larder_drive::fetch::{FetchCommand, FileFetch, PauseFlags};
+use larder_core::{DrivePath, NodeId, Result};
+use larder_drive::fetch::{FetchCommand, FileFetch};
 use larder_drive::{Drive, Fetcher};
-use larder_policy::TransferScope;
+use larder_policy::NetworkMode;
 use larder_rest_proto::{
     DeviceAction, DeviceCommand, DeviceCommands, DeviceReport, MAX_REPORTED_FILES,
-    MAX_REPORTED_TEXT_BYTES, ReportedConflict, ReportedFetch,
+    MAX_REPORTED_TEXT_BYTES, ReportedConflict, ReportedFetch, ReportedProblem,
 };
 use larder_store::workers::Activity;
 use larder_sync::conflict::{ConflictPaths, Keep};
@@ -30,11 +31,8 @@ const MAX_ROUNDS: usize = 16;
 /// The file that names the operating system. Source: os-release(5).
 const OS_RELEASE: &str = "/etc/os-release";
 
-/// Responds to the server's requests for reports. Returns immediately if the drive is not a mirror.
-pub async fn run(handler: Arc<RequestHandler>) {
-    let Some(session) = handler.opened().remote_session() else {
-        return;
-    };
+/// Responds to the server's requests for reports about one project.
+pub async fn run(handler: Arc<RequestHandler>, session: Arc<RemoteSession>) {
     let mut requests = session.http().report_requests();
     // The first request may have arrived while the drive was being mounted.
     requests.mark_changed();
@@ -56,9 +54,11 @@ pub async fn run(handler: Arc<RequestHandler>) {
         let started = Instant::now();
         let handler = handler.clone();
         let activity = activity.clone();
+        let session = session.clone();
         let round = tokio::task::spawn_blocking(move || {
+            let project = OpenProject::mirror(handler.opened(), session);
             let reported =
-                activity.run(|| report_and_execute(handler.opened(), stream_number, &mut wanted));
+                activity.run(|| report_and_execute(&project, stream_number, &mut wanted));
             if let Err(error) = reported {
                 tracing::debug!(%error, "failed to report device status");
             }
@@ -71,15 +71,15 @@ pub async fn run(handler: Arc<RequestHandler>) {
 
 /// Sends a report. If the response contains commands, executes them and reports again.
 fn report_and_execute(
-    opened: &OpenDrive,
+    project: &OpenProject<'_>,
     stream_number: u64,
     fetching: &mut WantedFiles,
 ) -> Result<()> {
-    let (Some(session), Some(fetcher)) = (opened.remote_session(), opened.drive.fetcher()) else {
+    let (Some(session), Some(fetcher)) = (project.remote_session(), project.drive.fetcher()) else {
         return Ok(());
     };
     let device = MirroredProject {
-        opened,
+        project,
         session,
         fetcher,
     };
@@ -89,8 +89,8 @@ fn report_and_execute(
         let DeviceCommands { commands, wanted } = session.http().report(&report)?;
         // Fetch the wanted files only if this mirror also fetches pinned files. For example, the
         // mirror behind a published folder sends reports too, but keeps no fetched files.
-        if opened.settings.fetch_pinned {
-            fetching.update(&opened.drive, fetcher, session.http(), wanted);
+        if project.opened.settings.fetch_pinned {
+            fetching.update(&project.drive, fetcher, session.http(), wanted);
         }
 
         if commands.is_empty() {
@@ -107,27 +107,33 @@ fn report_and_execute(
 
 /// The parts of a drive that mirrors a server's project.
 struct MirroredProject<'a> {
-    opened: &'a OpenDrive,
+    project: &'a OpenProject<'a>,
     session: &'a RemoteSession,
     fetcher: &'a Fetcher,
 }
 
 impl MirroredProject<'_> {
     fn report(&self, stream_number: u64) -> Result<DeviceReport> {
-        let drive = &*self.opened.drive;
+        let drive = &*self.project.drive;
         let conflicts = larder_sync::conflict::conflicts_below(drive, &DrivePath::default())?;
         let mut fetches = self.fetcher.report(NodeId::ROOT);
         fetches
             .files
             .retain(|file| !file.progress.state.is_finished());
+        let unsent =
+            self.session.pusher.status()?.entries + drive.unpublished_files()?.len() as u64;
+        let problems = match self.project.opened.device() {
+            Some(device) => problems::list(device, None),
+            None => Vec::new(),
+        };
 
         Ok(DeviceReport {
             number: stream_number,
             system: os_name(&std::fs::read_to_string(OS_RELEASE).unwrap_or_default()).to_owned(),
-            kept_bytes: self.opened.store.log_bytes()?,
+            kept_bytes: self.project.opened.store.log_bytes()?,
             free_bytes: drive.chunks().available_bytes()?.unwrap_or_default(),
-            unsent: self.session.pusher.status()?.entries,
-            paused: fetches.paused != PauseFlags::default(),
+            unsent,
+            paused: self.session.network_mode() == NetworkMode::Paused,
             conflicts: conflicts.len() as u64,
             conflict_files: conflicts
                 .iter()
@@ -141,39 +147,49 @@ impl MirroredProject<'_> {
                 .take(MAX_REPORTED_FILES)
                 .filter_map(|file| reported_fetch(drive, file))
                 .collect(),
+            problems: problems
+                .into_iter()
+                .take(MAX_REPORTED_FILES)
+                .map(reported_problem)
+                .collect(),
         })
     }
 
     fn execute(&self, command: DeviceCommand) -> Result<()> {
         let file = command.file.map(NodeId);
         let path = || match file {
-            Some(file) => self.opened.drive.path_of(file),
+            Some(file) => self.project.drive.path_of(file),
             None => Ok(DrivePath::default()),
         };
-        let resolve = |keep| conflicts::resolve(self.opened, &path()?, keep).map(drop);
-        let control_transfers = |command| {
-            let scope = file.map_or(TransferScope::All, TransferScope::Only);
-            self.fetcher.command(command, scope)?;
-            // If the command was `Resume`, it may also have resumed pushes to the server.
-            self.session.pusher.retry_now();
-            Ok(())
+        let resolve = |keep| conflicts::resolve(self.project, &path()?, keep).map(drop);
+        let control_transfers = |command| match (file, self.project.opened.device()) {
+            (None, Some(device)) => fetches::apply_to_device(device, command).map(drop),
+            (file, _) => self
+                .fetcher
+                .command(command, file.unwrap_or(NodeId::ROOT))
+                .map(drop),
         };
 
         match command.action {
             DeviceAction::Pause => control_transfers(FetchCommand::Pause),
             DeviceAction::Resume => control_transfers(FetchCommand::Resume),
             DeviceAction::Cancel => control_transfers(FetchCommand::Cancel),
-            DeviceAction::Free => {
-                let evictor = self
-                    .opened
-                    .evictor()
-                    .ok_or_else(|| Error::internal("a mirror has no evictor"))?;
-                evictor.free(&path()?).map(drop)
-            }
+            DeviceAction::Free => residency::free(self.project, &path()?).map(drop),
             DeviceAction::KeepLocal => resolve(Keep::Copy),
             DeviceAction::KeepServer => resolve(Keep::File),
             DeviceAction::KeepBoth => resolve(Keep::Both),
         }
+    }
+}
+
+fn reported_problem(problem: DeviceProblem) -> ReportedProblem {
+    let shortened =
+        |text: &str| text[..text.floor_char_boundary(MAX_REPORTED_TEXT_BYTES)].to_owned();
+    let code = serde_json::json!(problem.code);
+    ReportedProblem {
+        code: code.as_str().unwrap_or_default().to_owned(),
+        summary: shortened(&problem.summary),
+        next_step: shortened(&problem.next_step),
     }
 }
 

@@ -9,7 +9,9 @@ use super::signals::{Signals, WakeReason};
 use super::{maintenance, sd_notify};
 use crate::config::StoreSettings;
 use crate::config::audited::audited_settings;
+use crate::config::listen_record;
 use crate::config::server::ServerSettings;
+use crate::config::source::{MountSource, Scope};
 use crate::control::handlers::{DaemonDeps, RequestHandler};
 use crate::control::{client, rest, server};
 use crate::drive::mounts::{
@@ -19,7 +21,6 @@ use crate::drive::open_drive::OpenDrive;
 use crate::drive::shown_folders;
 use crate::metrics::Metrics;
 use crate::notify::{self, Notifier};
-use crate::remote::desktop_thumbnails::DesktopThumbnails;
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::{Stoppable, Worker};
 use larder_server::listener::HttpListener;
@@ -170,10 +171,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     back_up_certificate(&opened).await?;
     let tls = tls.map(Arc::new);
 
-    let thumbnails = opened
-        .remote_session()
-        .map(|session| DesktopThumbnails::new(&opened.drive, session.http()));
-    let mounts = Mounts::new(rest::handle_mount_request, thumbnails);
+    let mounts = Mounts::new(rest::handle_mount_request);
     let metrics = Metrics {
         opened: opened.clone(),
         mounts: mounts.request_metrics().clone(),
@@ -196,6 +194,12 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
                 notifier.clone(),
                 &ready.command_prefix,
             )?;
+            if http.remembers_listen
+                && let Err(error) = listen_record::save(&data, http.listen)
+            {
+                tracing::warn!(%error, "cannot remember the address to listen on");
+            }
+
             let services = opened.services()?;
             services
                 .audit()
@@ -220,11 +224,17 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     let publishes = plan.publish.is_some();
     if let Some(settings) = plan.publish {
         ready.published = Some(settings.dir.clone());
-        opened.publish(settings)?;
+        publish(&opened, plan.store.project.as_deref(), settings)?;
     }
-    opened.start_peer_exchange()?;
+    if let (Some(device), Some(port)) = (opened.device(), plan.store.peer_port) {
+        device.start_peer_exchange(port);
+    }
+    if http_server.is_some() {
+        opened.identify_owner()?;
+    }
     if let Some(mount) = &plan.mount {
-        create_mount(mount, &opened, &mounts, &mut ready)?;
+        // A device may wait for its server.
+        tokio::task::block_in_place(|| create_mount(mount, &opened, &mounts, &mut ready))?;
     }
     // The drive may have been mounted before a crash, even if it is not mounted now.
     opened.drive.recover_open_files();
@@ -258,9 +268,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
         let opened = task_handler.opened();
         let is_standalone_server = is_server && opened.primary_lease().is_none();
         match task_handler.mounts() {
-            Some(mounts) if is_standalone_server => {
-                remount_dead_mounts(mounts, &opened.drive, &data)
-            }
+            Some(mounts) if is_standalone_server => remount_dead_mounts(mounts, opened),
             _ => warn_about_dead_mounts(&data),
         }
     };
@@ -303,6 +311,16 @@ async fn open(store: StoreSettings) -> Result<OpenDrive> {
     opened.unwrap_or_else(|_| Err(Error::internal("opening the drive failed")))
 }
 
+/// Publishes a local folder in a project of a device, until the drive is closed.
+fn publish(opened: &OpenDrive, project: Option<&str>, settings: PublishSettings) -> Result<()> {
+    let (Some(device), Some(project)) = (opened.device(), project) else {
+        return Err(Error::invalid(
+            "this drive is not a mirror of a server's project",
+        ));
+    };
+    device.add(project)?.publish(settings)
+}
+
 /// Creates the planned mount and records the result in `ready`. Failure of an optional mount is not
 /// an error.
 fn create_mount(
@@ -311,20 +329,27 @@ fn create_mount(
     mounts: &Mounts,
     ready: &mut Ready,
 ) -> Result<()> {
-    let options = opened.mount_options(&mount.options);
     let created = if mount.is_optional {
         create_mount_point(&mount.dir)
     } else {
         Ok(())
     };
     let mounted =
-        created.and_then(|()| mounts.add(&opened.drive, &mount.source, &mount.dir, &options));
+        created.and_then(|()| mounts.add(opened, &mount.source, &mount.dir, &mount.options));
 
     match mounted {
-        Ok(()) => {
+        Ok(is_read_only) => {
             ready.mount = Some(mount.dir.clone());
-            ready.is_read_only = options.iter().any(|option| option == "ro");
-            ready.is_remote = opened.is_mirror();
+            ready.is_read_only = is_read_only;
+            if MountSource::parse(&mount.source).scope == Scope::AllProjects {
+                if let Some(device) = opened.device() {
+                    let known = device.known().projects;
+                    ready.projects = Some(known.iter().filter(|known| known.is_shown()).count());
+                } else {
+                    ready.home = Some(mount.dir.join(larder_services::HOME));
+                }
+            }
+            ready.is_remote = opened.is_device();
         }
         Err(error) if mount.is_optional => {
             // The denial can come from fusermount3 or from the kernel.
@@ -548,7 +573,8 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    /// Returns when the process should exit. SIGHUP reloads the certificate.
+    /// Returns when the process should exit. SIGHUP reloads the certificate, or a device's list of
+    /// projects.
     pub(super) async fn wait_for_stop(&self, signals: &mut Signals) {
         let is_mount_only = self
             .handler
@@ -562,6 +588,9 @@ impl Daemon {
                         return;
                     }
                     reload_certificate(self.tls.as_deref());
+                    if let Some(device) = self.handler.opened().device() {
+                        device.request_list();
+                    }
                 }
                 _ = checks.tick(), if is_mount_only => {
                     if self.handler.should_exit() {

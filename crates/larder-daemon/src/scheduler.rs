@@ -152,7 +152,7 @@ fn execute(handler: &RequestHandler, task: ServerTask, since: Timestamp) -> Resu
         },
     };
 
-    let response = handler.execute(request, &|_| {})?;
+    let response = handler.execute(None, request, &|_| {})?;
     Ok(RunOutcome::from_response(&response))
 }
 

@@ -8,8 +8,8 @@ use larder_client::HttpOrigin;
 use larder_core::{DrivePath, Error, NodeId, Result};
 use larder_drive::fetch::{FetchCommand, FileFetch};
 use larder_drive::{Drive, Fetcher};
+use larder_policy::TransferState;
 use larder_policy::plan::Priority;
-use larder_policy::{TransferScope, TransferState};
 use larder_rest_proto::{TransferChange, WantedFile};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -68,8 +68,7 @@ impl WantedFiles {
                 && !wanted.iter().any(|file| file.file == old.file)
             {
                 // This fails if the fetch has already finished.
-                let _ =
-                    fetcher.command(FetchCommand::Cancel, TransferScope::Only(NodeId(old.file)));
+                let _ = fetcher.command(FetchCommand::Cancel, NodeId(old.file));
             }
         }
         self.fetches
@@ -107,7 +106,7 @@ impl Fetch {
         let node = NodeId(file.file);
         if file.paused {
             // This fails if the fetch has not started, or has already finished.
-            let _ = fetcher.command(FetchCommand::Pause, TransferScope::Only(node));
+            let _ = fetcher.command(FetchCommand::Pause, node);
         } else {
             if drive.path_of(node).is_err() {
                 // The mirror has not listed the file's folder yet. Resolving the path lists it.

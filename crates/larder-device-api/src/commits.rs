@@ -21,7 +21,7 @@ use larder_device_proto::{
 use larder_drive::{Actor, Drive, Frontend, is_in_tree};
 use larder_services::{Caller, ServerRole};
 use larder_store::catalog::{
-    HostDevice, HostedContent, Op, OutboxEntry, OutboxStep, backup_preconditions,
+    Cursor, HostDevice, HostedContent, Op, OutboxEntry, OutboxStep, backup_preconditions,
 };
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -197,7 +197,7 @@ fn apply_entries(
             continue;
         }
 
-        let outcome = commit(drive, actor, allowed, batch, remaining);
+        let outcome = commit(service, actor, allowed, batch, remaining);
         if count > 1 && outcome.is_err() {
             // Smaller batches will find the rejected entry, and apply the ones before it.
             max_count = count / 2;
@@ -280,12 +280,13 @@ impl Rejection {
 /// Validates `entries` and applies them in one commit. A batch that was already applied in part is
 /// rejected, which makes the caller split it. `later` holds the remaining entries of the request.
 fn commit(
-    drive: &Drive,
+    service: &Service,
     actor: &Actor,
     allowed: &AllowedReferences<'_>,
     entries: &[OutboxEntry],
     later: &[OutboxEntry],
 ) -> Result<(), Rejection> {
+    let drive = &service.drive;
     let mut applied = 0;
     for entry in entries {
         if drive.catalog().is_applied(entry.op_id)? {
@@ -332,6 +333,13 @@ fn commit(
     let committed = drive
         .commits()
         .commit_once(actor, entries[0].op_id, preconditions, ops)?;
+
+    // The entries are applied either way, and whatever stays in a trash can still be restored.
+    let history = drive.history();
+    let decode = |cursor: &Cursor| service.decode_cursor(cursor);
+    if let Err(error) = history.keep_later_work(actor, entries, &committed.changes, decode) {
+        tracing::warn!(%error, "failed to take changed files out of the trash");
+    }
 
     // A device that gets no response retries while its original request may still be running. If
     // the other request has applied the first entry in the meantime, this commit was a no-op, and

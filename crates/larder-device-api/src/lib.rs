@@ -32,6 +32,7 @@
 #![warn(unreachable_pub)]
 
 mod changes;
+mod channels;
 mod chunk_lists;
 mod chunks;
 mod commits;
@@ -53,11 +54,11 @@ mod upload;
 use chunk_lists::ChunkListCache;
 use futures_util::future::BoxFuture;
 use hosts::ServedFrom;
-use http::{Request, Response, request};
+use http::{Request, Response, StatusCode, request};
 use larder_api_common::{
     AcceptedCredentials, Api, AuthError, Body, Failure, Incoming, ProjectAccess, Query, response,
 };
-use larder_device_proto::WireLimits;
+use larder_device_proto::{WireDrive, WireLimits};
 use larder_drive::Audience;
 use larder_services::{Caller, Credentials, ProjectAction};
 use ranges::RangeQuotas;
@@ -65,6 +66,11 @@ use route::Route;
 use std::ops::Deref;
 use std::sync::Arc;
 use tokio::sync::watch;
+
+/// The path of the endpoint that describes the drive.
+const DRIVE_PATH: &str = "/api/v1/drive";
+/// Keeps the identifiers of accounts apart from everything else that the drive's key encrypts.
+const ACCOUNT_CONTEXT: &str = "account of a device";
 
 /// Serves a server's projects to devices. Clones share all state.
 #[derive(Clone)]
@@ -74,7 +80,11 @@ pub struct DeviceApi {
     chunk_lists: Arc<ChunkListCache>,
     range_quotas: Arc<RangeQuotas>,
     limits: Option<Arc<dyn DeviceLimits>>,
+    addresses: AddressSource,
 }
+
+/// Returns the URLs at which devices may currently reach the server.
+pub type AddressSource = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
 
 /// The bandwidth limits of devices, which the server passes on so that they also apply between
 /// peers.
@@ -119,7 +129,13 @@ impl DeviceApi {
             chunk_lists: Arc::default(),
             range_quotas: Arc::default(),
             limits: None,
+            addresses: Arc::new(Vec::new),
         }
+    }
+
+    /// Sets the addresses that devices are told about. By default, there are none.
+    pub fn with_addresses(self, addresses: AddressSource) -> Self {
+        Self { addresses, ..self }
     }
 
     /// Sets the limits that devices are told to apply. By default, there are none.
@@ -158,6 +174,13 @@ impl DeviceApi {
         body: Incoming,
         caller: Result<Caller, AuthError>,
     ) -> Result<Response<Body>, Failure> {
+        if head.uri.path() == channels::PATH {
+            return self.open_channels(head, caller);
+        }
+        if head.uri.path() == DRIVE_PATH {
+            return self.describe_drive(head, caller).await;
+        }
+
         let (route, caller, service) = self.authorize(head, caller).await?;
         let service = Arc::new(service);
         let bytes = route.memory_bytes(response::max_length(&body));
@@ -204,6 +227,49 @@ impl DeviceApi {
         result.map(|response| response::with_reservation(response, reservation))
     }
 
+    /// Returns the identity and the addresses of the drive.
+    async fn describe_drive(
+        &self,
+        head: &request::Parts,
+        caller: Result<Caller, AuthError>,
+    ) -> Result<Response<Body>, Failure> {
+        Route::Project.check_method(&head.method)?;
+        let caller = check_credentials(caller, AcceptedCredentials::Token)?;
+        // A token for one project may be in other hands.
+        caller.require_all_projects()?;
+
+        let services = self.api.services().clone();
+        let addresses = self.addresses.clone();
+        let queue = self.api.queue(&caller);
+        let describe = move || -> larder_core::Result<WireDrive> {
+            let account = services
+                .cipher()?
+                .encrypt(ACCOUNT_CONTEXT, caller.user.as_bytes());
+            Ok(WireDrive {
+                account,
+                addresses: addresses(),
+            })
+        };
+        Ok(response::json(StatusCode::OK, &queue.call(describe).await?))
+    }
+
+    /// Opens the connection for a device's channels, which belongs to no project.
+    fn open_channels(
+        &self,
+        head: &request::Parts,
+        caller: Result<Caller, AuthError>,
+    ) -> Result<Response<Body>, Failure> {
+        Route::Notifications.check_method(&head.method)?;
+        let caller = check_credentials(caller, AcceptedCredentials::Token)?;
+
+        let this = self.clone();
+        let handler: channels::Handler = Box::new(move |request, caller| {
+            let this = this.clone();
+            Box::pin(async move { drop(this.handle(request, Ok(caller)).await) })
+        });
+        channels::open(&self.api, caller, head, handler)
+    }
+
     /// Parses the route and checks that the caller may use it.
     async fn authorize(
         &self,
@@ -217,17 +283,7 @@ impl DeviceApi {
         };
         route.check_method(&head.method)?;
 
-        let caller = caller.map_err(|rejection| Failure::from_auth_error(rejection, accepted))?;
-        let is_accepted = match &caller.credentials {
-            Credentials::Password(_) | Credentials::Session(_) => {
-                accepted == AcceptedCredentials::Either
-            }
-            Credentials::Token(_) | Credentials::Operator => true,
-            Credentials::Link(_) => false,
-        };
-        if !is_accepted {
-            return Err(Failure::from_auth_error(AuthError::Unknown, accepted));
-        }
+        let caller = check_credentials(caller, accepted)?;
 
         let action = route.action();
         let changes_rules = matches!(route, Route::Rules(_)) && !head.method.is_safe();
@@ -247,4 +303,23 @@ impl DeviceApi {
         };
         Ok((route, caller, service))
     }
+}
+
+/// Returns the caller if it has authenticated with one of the `accepted` credentials.
+fn check_credentials(
+    caller: Result<Caller, AuthError>,
+    accepted: AcceptedCredentials,
+) -> Result<Caller, Failure> {
+    let caller = caller.map_err(|rejection| Failure::from_auth_error(rejection, accepted))?;
+    let is_accepted = match &caller.credentials {
+        Credentials::Password(_) | Credentials::Session(_) => {
+            accepted == AcceptedCredentials::Either
+        }
+        Credentials::Token(_) | Credentials::Operator => true,
+        Credentials::Link(_) => false,
+    };
+    if !is_accepted {
+        return Err(Failure::from_auth_error(AuthError::Unknown, accepted));
+    }
+    Ok(caller)
 }

@@ -41,11 +41,9 @@ pub(crate) async fn project(service: Arc<Service>) -> Result<Response<Body>, Fai
         // read.
         let cursor = shared.encode_cursor(&drive.catalog().latest_cursor()?)?;
         let root = describe(&drive, &linked_node(&drive, NodeId::ROOT)?)?;
-        let keeps_history = drive.retention().history_ns() > 0;
         Ok(WireProject {
             root,
             role: shared.role.name().to_owned(),
-            keeps_history,
             cursor,
         })
     };

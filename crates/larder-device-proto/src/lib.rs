@@ -29,6 +29,8 @@
 #![warn(unreachable_pub)]
 
 mod cancel;
+mod channels;
+mod drive;
 mod entry;
 mod file_chunk;
 mod frame;
@@ -47,6 +49,10 @@ mod step;
 mod text;
 
 pub use cancel::Cancel;
+pub use channels::{
+    ChannelEvent, ChannelMessage, MAX_CHANNEL_MESSAGE_BYTES, MAX_CHANNELS, PROJECTS_CHANGED,
+};
+pub use drive::WireDrive;
 pub use entry::{WireOutboxEntry, WireTimes};
 pub use file_chunk::FileChunk;
 pub use frame::FrameHeader;

@@ -13,8 +13,6 @@ pub struct WireProject {
     pub root: WireNode,
     /// The caller's role: owner, editor or viewer.
     pub role: String,
-    /// True if deleted files can be restored.
-    pub keeps_history: bool,
     /// The position in the change feed.
     pub cursor: String,
 }

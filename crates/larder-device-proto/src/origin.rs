@@ -31,8 +31,6 @@ pub enum SplitProject {
 pub struct RemoteProject {
     /// The root folder.
     pub root: NodeWithXattrs,
-    /// True if deleted files can be restored.
-    pub keeps_history: bool,
     /// The current position in the change feed. Anything read afterward is at least this recent.
     pub cursor: Cursor,
 }

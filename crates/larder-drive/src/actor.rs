@@ -4,6 +4,7 @@ use larder_core::OpId;
 use larder_store::Op;
 use larder_store::catalog::Author;
 use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// A frontend through which clients access the drive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -85,10 +86,30 @@ impl Actor {
     }
 }
 
+/// The account of the person who runs a server. History attributes their changes in a mount to this
+/// account instead of their local user name. Clones share the setting.
+#[derive(Clone, Debug, Default)]
+pub struct OwnerAccount(Arc<Mutex<Option<(u32, String)>>>);
+
+impl OwnerAccount {
+    /// Records that the local user `uid` has the account `name`.
+    pub fn set(&self, uid: u32, name: String) {
+        *self.0.lock() = Some((uid, name));
+    }
+
+    fn name_of(&self, uid: u32) -> Option<String> {
+        match &*self.0.lock() {
+            Some((owner, name)) if *owner == uid => Some(name.clone()),
+            _ => None,
+        }
+    }
+}
+
 /// Determines the author that history records for each commit.
 pub(crate) struct Authors {
     /// Resolves a local uid to a user name.
     local_name: fn(u32) -> String,
+    owner: OwnerAccount,
     /// The most recently resolved uid and name. Lookups are slow, and consecutive changes in a
     /// mount usually come from the same user.
     last_resolved: Mutex<Option<(u32, String)>>,
@@ -97,9 +118,14 @@ pub(crate) struct Authors {
 }
 
 impl Authors {
-    pub(crate) fn new(local_name: fn(u32) -> String, is_enabled: bool) -> Self {
+    pub(crate) fn new(
+        local_name: fn(u32) -> String,
+        owner: OwnerAccount,
+        is_enabled: bool,
+    ) -> Self {
         Self {
             local_name,
+            owner,
             last_resolved: Mutex::default(),
             is_enabled,
         }
@@ -128,6 +154,10 @@ impl Authors {
     }
 
     fn user_name(&self, uid: u32) -> String {
+        if let Some(name) = self.owner.name_of(uid) {
+            return name;
+        }
+
         let mut last_resolved = self.last_resolved.lock();
         if let Some((last_uid, name)) = &*last_resolved
             && *last_uid == uid

@@ -4,6 +4,7 @@
 //! [`Drive::commit`](crate::Drive::commit), which enforces locks, privileges and quotas.
 
 use crate::Clock;
+use crate::actor::OwnerAccount;
 use larder_core::DAY_NS;
 use larder_store::{Catalog, ChunkStore};
 use std::path::PathBuf;
@@ -35,6 +36,8 @@ pub struct DriveSettings {
     pub chunk_cache_bytes: usize,
     /// Resolves a local uid to the user name that history shows for changes made in a mount.
     pub local_name: fn(u32) -> String,
+    /// Takes precedence over `local_name` for the user who runs the server.
+    pub owner: OwnerAccount,
     /// Memory limit in bytes for the manifests of a mount's open files. A single file can need up
     /// to 384 MiB.
     pub manifest_memory_bytes: usize,
@@ -51,6 +54,7 @@ impl Default for DriveSettings {
             history_ns: DEFAULT_HISTORY_NS,
             chunk_cache_bytes: 64 << 20,
             local_name: |uid| format!("uid {uid}"),
+            owner: OwnerAccount::default(),
             manifest_memory_bytes: 512 << 20,
             data_dir: None,
             staging_dir: None,

@@ -1,23 +1,100 @@
-//! Recognizes the trash folders of desktops. Moving a file there deletes it, so that it appears in
-//! the drive's deleted files and is no longer shared. When in doubt, the file is really moved,
-//! which loses nothing. The history then lists it as deleted, and [`hide_in`] hides it from share
-//! links.
+//! The trash folders of desktops.
 //!
-//! See the FreeDesktop.org Trash specification, and `docs/decisions/0706-desktop-trash-deletes.md`.
+//! Moving something to a trash is an ordinary rename, so a file manager can undo it, also offline.
+//! Before the rename, the frontend stores the node's [`Origin`]. The history then treats the entry
+//! as a deleted file, and [`hide_in`] hides it from share links.
+//!
+//! See the FreeDesktop.org Trash specification, and `docs/decisions/0706-desktop-trash.md`.
 
 use crate::names::{is_trash_name, is_uid};
-use crate::{Actor, Drive, Frontend, Placements};
-use larder_core::{Location, Name, Node, Result, existing};
-use larder_device_proto::RulesRecord;
-use larder_store::catalog::Unlink;
-use larder_store::{Catalog, Op};
+use crate::{Actor, Drive, Placements};
+use larder_core::{DrivePath, Location, Name, Node, NodeId, Result, existing, percent};
+use larder_device_proto::{RulesRecord, encode_cursor, parse_cursor};
+use larder_store::catalog::{Cursor, XattrMode};
+use larder_store::{Catalog, Durability, Op};
+use serde::{Deserialize, Serialize};
 use std::sync::{Arc, LazyLock};
 
-/// Maximum number of nodes that one move examines. A larger folder is really moved.
-const MAX_CHECKED_NODES: usize = 10_000;
+pub use crate::names::trash_layout::{ENTRY_FOLDERS, ORIGIN_XATTR, is_entry_folder};
 
 /// The suffix of the file in which a desktop records where a trashed file came from.
-pub(crate) const INFO_SUFFIX: &[u8] = b".trashinfo";
+pub const INFO_SUFFIX: &[u8] = b".trashinfo";
+/// The number of digits with which a device's number starts the name of its trash. No uid has as
+/// many.
+const DEVICE_DIGITS: usize = 12;
+
+/// Where an entry of a trash came from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The path of the entry before it was trashed.
+    pub path: DrivePath,
+    /// The folder that held the entry. Another folder may have its path by now.
+    pub folder: NodeId,
+    /// The position in the server's change feed up to which the deleter knew the entry. `None` if
+    /// the entry was trashed on the server itself.
+    pub seen: Option<Cursor>,
+}
+
+/// The stored form of an [`Origin`].
+#[derive(Serialize, Deserialize)]
+struct OriginRecord {
+    path: String,
+    folder: NodeId,
+    seen: Option<String>,
+}
+
+impl Origin {
+    /// Returns the origin of a trashed node, or `None` if the node has no valid record.
+    ///
+    /// # Errors
+    /// Catalog errors.
+    pub fn read(catalog: &dyn Catalog, node: NodeId) -> Result<Option<Self>> {
+        let value = existing(catalog.xattr(node, ORIGIN_XATTR))?;
+        Ok(value.and_then(|value| Self::decode(&value)))
+    }
+
+    fn decode(value: &[u8]) -> Option<Self> {
+        let record: OriginRecord = serde_json::from_slice(value).ok()?;
+        let path = DrivePath::from_text(&record.path).ok()?;
+        if path.is_root() || is_in_trash(&path) {
+            return None;
+        }
+
+        let seen = record.seen.and_then(|text| parse_cursor(&text).ok());
+        Some(Self {
+            path,
+            folder: record.folder,
+            seen,
+        })
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let record = OriginRecord {
+            path: self.path.to_text(),
+            folder: self.folder,
+            seen: self.seen.as_ref().map(encode_cursor),
+        };
+        serde_json::to_vec(&record).expect("plain values always serialize")
+    }
+
+    /// Returns the contents of the `.trashinfo` file for `entry`, in a mount that shows the entry's
+    /// project as the folder `project`.
+    pub fn trash_info(&self, project: &Name, entry: &Node) -> Vec<u8> {
+        let mut text = b"[Trash Info]\nPath=".to_vec();
+        percent::encode(project.as_bytes(), &mut text);
+        for name in self.path.names() {
+            text.push(b'/');
+            percent::encode(name.as_bytes(), &mut text);
+        }
+
+        let time = jiff::Timestamp::from_second(entry.ctime.secs()).unwrap_or_default();
+        let local_time = time
+            .to_zoned_datetime(jiff::tz::TimeZone::system())
+            .datetime();
+        text.extend(format!("\nDeletionDate={local_time}\n").as_bytes());
+        text
+    }
+}
 
 /// Returns a view of `drive` without any trash folder, for a single request.
 pub fn hide_in(drive: &Drive) -> Arc<Drive> {
@@ -32,126 +109,54 @@ pub fn hide_in(drive: &Drive) -> Arc<Drive> {
     drive.filtered_for_request(RULES.clone())
 }
 
-/// Returns true if a move puts a node into a trash, and deleting the node instead is safe.
-/// `may_empty` returns whether the actor may remove the entries of a folder. On a device, this may
-/// wait for the server.
-pub fn should_delete(
-    drive: &Drive,
-    actor: &Actor,
-    from: &Location,
-    to: &Location,
-    may_empty: impl Fn(&Node) -> bool,
-) -> bool {
-    is_move_to_trash(drive, actor, from, to).unwrap_or(false)
-        && is_safe_to_delete(drive, actor, from, may_empty).unwrap_or(false)
+/// Returns the name of the trash that the local user `uid` of a device has in each project. Most
+/// users have uid 1000, so the name starts with a random number that identifies the device.
+pub(crate) fn device_trash_name(device: u64, uid: u32) -> Result<Name> {
+    let device = device % 10_u64.pow(DEVICE_DIGITS as u32);
+    Name::new(format!(".Trash-{device:0DEVICE_DIGITS$}{uid}"))
 }
 
-/// Returns true for a move from outside any trash to a new name in `.Trash-UID/files`,
-/// `.Trash/UID/files` or `.Trashes/UID`.
-fn is_move_to_trash(drive: &Drive, actor: &Actor, from: &Location, to: &Location) -> Result<bool> {
+/// Returns true for the name of a device's trash in a project's root. Mounts hide these folders.
+pub fn is_device_trash(name: &Name) -> bool {
+    let number = name.as_bytes().strip_prefix(b".Trash-");
+    number.is_some_and(|number| number.len() > DEVICE_DIGITS && is_uid(number))
+}
+
+/// Stores the [`Origin`] of the node at `from`, if a move to the folder `to` puts the node into a
+/// trash. Call this before every move. Never waits for the server, unless the move would.
+///
+/// # Errors
+/// `NotFound`; `Locked`; catalog errors.
+pub fn record_origin(drive: &Drive, actor: &Actor, from: &Location, to: NodeId) -> Result<()> {
     let catalog = drive.catalog();
-
-    // Rule out most renames without reading a path.
-    if from.0 == to.0 {
-        return Ok(false);
+    let (parent, name) = from;
+    if *parent == to || !is_entry_folder(catalog, to)? {
+        return Ok(());
     }
-    let folder_name = catalog.node(to.0)?.name;
-    if !folder_name.is_some_and(|name| name.as_bytes() == b"files" || is_uid(name.as_bytes())) {
-        return Ok(false);
+    let path = drive.path_of(*parent)?.join(name.clone());
+    if is_in_trash(&path) {
+        return Ok(());
     }
 
-    let path = drive.path_of(to.0)?;
-    let names: Vec<&[u8]> = path.names().iter().map(Name::as_bytes).collect();
-    // Linux desktops write an info file before they move a file to the trash. macOS does not.
-    let (volume, uid, is_linux_trash) = match names.as_slice() {
-        [volume @ .., b".Trash", uid, b"files"] => (volume, *uid, true),
-        [volume @ .., trash, b"files"] => {
-            let uid = trash.strip_prefix(b".Trash-").unwrap_or_default();
-            (volume, uid, true)
-        }
-        [volume @ .., b".Trashes", uid] => (volume, *uid, false),
-        _ => return Ok(false),
+    let seen = match catalog.outbox() {
+        Some(outbox) => Some(outbox.server_cursor()?),
+        None => None,
     };
-
-    // In a mount, only the caller's own Linux trash in the root folder counts. Elsewhere any trash
-    // counts, because a WebDAV client can mount any folder, and its uid is unknown.
-    let is_own_trash = actor.frontend != Frontend::Mount
-        || (is_linux_trash && volume.is_empty() && uid == actor.uid.to_string().as_bytes());
-    if !is_uid(uid) || !is_own_trash {
-        return Ok(false);
-    }
-    let is_name_taken = existing(catalog.lookup(to.0, &to.1))?.is_some();
-    if is_name_taken {
-        return Ok(false);
-    }
-
-    let source = drive.path_of(from.0)?;
-    let is_in_trash = source
-        .names()
-        .iter()
-        .any(|name| is_trash_name(name.as_bytes()));
-    if is_in_trash {
-        return Ok(false);
-    }
-
-    if !is_linux_trash {
-        return Ok(true);
-    }
-    let info = info_location(catalog, to)?;
-    Ok(info.is_some_and(|(folder, name)| catalog.lookup(folder, &name).is_ok()))
+    let folder = *parent;
+    let op = Op::SetXattr {
+        node: catalog.lookup(*parent, name)?.id,
+        name: ORIGIN_XATTR.to_vec(),
+        value: Some(Origin { path, folder, seen }.encode()),
+        mode: XattrMode::Any,
+    };
+    drive.commit(actor, Vec::new(), vec![op], Durability::Process)?;
+    Ok(())
 }
 
-/// Returns true if the actor may delete everything at and below `from`, and the server could
-/// restore it.
-fn is_safe_to_delete(
-    drive: &Drive,
-    actor: &Actor,
-    from: &Location,
-    may_empty: impl Fn(&Node) -> bool,
-) -> Result<bool> {
-    // Only a device has an outbox.
-    let outbox = drive.catalog().outbox();
-    let keeps_history = match outbox {
-        Some(outbox) => outbox.server_keeps_history()?,
-        None => drive.retention().history_ns() > 0,
-    };
-    if !keeps_history {
-        return Ok(false);
-    }
-
-    let mut pending = vec![drive.catalog().lookup(from.0, &from.1)?];
-    let mut count = 1;
-    while let Some(node) = pending.pop() {
-        let is_unsent = match outbox {
-            Some(outbox) => outbox.is_queued(node.id)?,
-            None => false,
-        };
-        if is_unsent || node.draft || drive.unsaved().contains(node.id) {
-            return Ok(false);
-        }
-        if node.is_folder() {
-            for entry in drive.tree().entries(node.id) {
-                count += 1;
-                if count > MAX_CHECKED_NODES || !may_empty(&node) {
-                    return Ok(false);
-                }
-                pending.push(entry?.node);
-            }
-        }
-    }
-
-    // Check as another frontend would, to find files that are still being written through this
-    // mount.
-    let other = Actor {
-        frontend: Frontend::Api,
-        ..actor.clone()
-    };
-    let unlink = Op::Unlink {
-        parent: from.0,
-        name: from.1.clone(),
-        mode: Unlink::Tree,
-    };
-    Ok(drive.commits().check_locks(&other, &[unlink]).is_ok())
+/// Returns true if `path` leads to or through a trash.
+pub(crate) fn is_in_trash(path: &DrivePath) -> bool {
+    let mut names = path.names().iter();
+    names.any(|name| is_trash_name(name.as_bytes()))
 }
 
 /// Returns where a Linux desktop keeps its record of the file `trashed`, if the trash has such

@@ -6,6 +6,8 @@ use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
 
 type LockProbe = Box<dyn Fn(NodeId) -> bool + Send + Sync>;
+/// Returns whether a mount has a file open for writing, or `None` once that mount is gone.
+type WriterProbe = Box<dyn Fn(NodeId) -> Option<bool> + Send + Sync>;
 
 /// The files in use, as the mounts report them.
 #[derive(Default)]
@@ -13,6 +15,8 @@ pub struct FilesInUse {
     writers: Arc<Mutex<RefCounts<NodeId>>>,
     unpublished: Arc<Mutex<RefCounts<NodeId>>>,
     lock_probes: RwLock<Vec<LockProbe>>,
+    /// The mounts, by number.
+    mounts: RwLock<Vec<(u64, WriterProbe)>>,
 }
 
 /// Marks a file as open for writing, or as having unpublished changes, until it is dropped.
@@ -49,6 +53,25 @@ impl FilesInUse {
     /// another frontend modifies the file, and must not call into the drive.
     pub fn add_probe(&self, probe: impl Fn(NodeId) -> bool + Send + Sync + 'static) {
         self.lock_probes.write().push(Box::new(probe));
+    }
+
+    /// Registers the mount with this number. `has_writer` returns `None` once the mount is gone.
+    pub(crate) fn add_mount(
+        &self,
+        mount: u64,
+        has_writer: impl Fn(NodeId) -> Option<bool> + Send + Sync + 'static,
+    ) {
+        let mut mounts = self.mounts.write();
+        mounts.retain(|(_, probe)| probe(NodeId::ROOT).is_some());
+        mounts.push((mount, Box::new(has_writer)));
+    }
+
+    /// Returns true if a mount other than `mount` has `node` open for writing.
+    pub(crate) fn is_written_elsewhere(&self, node: NodeId, mount: u64) -> bool {
+        let mounts = self.mounts.read();
+        mounts
+            .iter()
+            .any(|(number, has_writer)| *number != mount && has_writer(node) == Some(true))
     }
 
     /// Returns true if no mount exists and no file is open for writing, in which case no file can

@@ -87,6 +87,7 @@ pub use drive::hosted::{AvailabilityEstimator, ChunkFinder, HostedContents};
 pub use drive::losses::{LossObserver, Losses};
 pub use drive::media::timeline::Timeline;
 pub use drive::media::{Media, MediaInfo, is_media_name};
+pub use drive::opened::OpenedFiles;
 pub use drive::purge::{Purged, Retention};
 pub use drive::quota::{
     Audience, NO_QUOTA, Quota, QuotaExcess, SharedQuota, UploadReservation, Usage,
@@ -114,8 +115,8 @@ pub use keyed_locks::{KeyedLock, KeyedLocks};
 pub use larder_policy::selective_sync::Placement;
 pub use locks::{Lock, LockRequest, Locks, MAX_LOCK_OWNER_BYTES};
 pub use mount::{
-    Allocate, FileOffset, Handle, Inode, InodeTarget, Inodes, MakeKind, Mount, NewMode, OpenFlags,
-    PartialRead, RenameFlags, Seek, StartedRead, Xattr,
+    Allocate, FileOffset, Handle, Inode, InodeTarget, Inodes, MakeKind, Mount, MountGroup, NewMode,
+    OpenFlags, PartialRead, RenameFlags, Seek, StartedRead, TOP_FOLDER, Xattr, has_autosaves,
 };
 pub use names::{is_clutter, is_trash_name};
 pub use node_snapshot::NodeSnapshot;

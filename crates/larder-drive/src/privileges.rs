@@ -27,6 +27,7 @@ pub(crate) use restored::RestoredPrivileges;
 
 use crate::acl::{self, Acl};
 use crate::conflict::CONFLICT_XATTR;
+use crate::names::trash_layout::ORIGIN_XATTR;
 use crate::reachability::is_in_tree;
 use crate::{Actor, Frontend};
 use larder_core::{Error, Node, NodeContent, NodeId, NodeKind, Result, existing};
@@ -174,7 +175,7 @@ fn check_name(op: &Op) -> Result<()> {
         .any(|namespace| name.len() > namespace.len() && name.starts_with(namespace))
         && !name.starts_with(VIRTUAL_PREFIX);
     let is_acl = (name == acl::ACCESS || name == acl::DEFAULT) && Acl::decode(value).is_ok();
-    let is_hidden = name == CONFLICT_XATTR || name == REVIVED_XATTR;
+    let is_hidden = [CONFLICT_XATTR, REVIVED_XATTR, ORIGIN_XATTR].contains(&name.as_slice());
     if is_plain || is_acl || is_hidden || is_dead_property(name, value) {
         return Ok(());
     }

@@ -29,21 +29,19 @@ pub(crate) struct Adapter(pub(crate) Dispatcher);
 
 impl Filesystem for Adapter {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        kernel::configure(
-            config,
-            self.0.view.owners.are_checked(),
-            self.0.view.allows_idmap,
-        );
+        let shared = &self.0.views.top.shared;
+        kernel::configure(config, shared.owners.are_checked(), shared.allows_idmap);
         Ok(())
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let owned_name = name.to_owned();
+        let entry = self.0.name_args(req, parent, name);
         let op = self.0.operation(Op::Lookup, parent, req);
         let fast_path = |view: &View| view.try_look_up(parent.0, name);
         self.0
             .reply_with_fast_path(op, reply, fast_path, move |view| {
-                view.look_up(parent.0, &owned_name)
+                view.create_trash_on_lookup(&entry)?;
+                view.look_up(parent.0, &entry.name)
             });
     }
 
@@ -96,7 +94,7 @@ impl Filesystem for Adapter {
             atime,
             mtime,
         };
-        let caller = self.0.caller(req);
+        let caller = self.0.caller(req, ino);
         let fh = fh.map(u64::from);
         let op = self.0.operation(Op::Setattr, ino, req);
         self.0.reply(op, reply, move |view| {
@@ -169,7 +167,7 @@ impl Filesystem for Adapter {
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let entry = self.0.name_args(req, parent, name);
-        let op = self.0.operation(Op::Link, parent, req);
+        let op = self.0.operation_between(Op::Link, parent, ino, req);
         self.0
             .reply(op, reply, move |view| view.link(&entry, ino.0));
     }
@@ -199,15 +197,16 @@ impl Filesystem for Adapter {
     ) {
         let entry = self.0.name_args(req, from, name).owned_by(owner);
         let new_name = new_name.to_owned();
+        let target = self.0.view(to);
         let op = self.0.operation(Op::Rename, from, req);
         let flags = flags.bits();
         self.0.reply(op, reply, move |view| {
-            view.rename(&entry, to.0, &new_name, flags)
+            view.rename_into(&entry, &target, (to.0, &new_name), flags)
         });
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        let caller = self.0.caller(req);
+        let caller = self.0.caller(req, ino);
         let op = self.0.operation(Op::Open, ino, req);
         self.0.open(op, flags.0, move |view, op| {
             reply.send(op.run(|| view.open(&caller, ino.0, flags.0)));
@@ -216,7 +215,7 @@ impl Filesystem for Adapter {
 
     fn access(&self, req: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         // The kernel sends this request only if it does not check permissions itself.
-        let actor = self.0.actor(req);
+        let actor = self.0.actor(req, ino);
         let op = self.0.operation(Op::Access, ino, req);
         self.0.reply(op, reply, move |view| {
             if mask.contains(AccessFlags::W_OK) {
@@ -280,7 +279,7 @@ impl Filesystem for Adapter {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let caller = self.0.caller(req);
+        let caller = self.0.caller(req, ino);
         let write = WriteRequest {
             ino: ino.0,
             at: Handle(fh.0).at(offset),
@@ -381,9 +380,8 @@ impl Filesystem for Adapter {
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let op = self.0.operation(Op::Statfs, ino, req);
-        self.0.run(op, |view, op| {
-            reply.send(op.run(|| Ok(view.mount.stats()?)))
-        });
+        self.0
+            .run(op, |view, op| reply.send(op.run(|| Ok(view.usage()?))));
     }
 
     fn setxattr(
@@ -396,7 +394,7 @@ impl Filesystem for Adapter {
         _: u32,
         reply: ReplyEmpty,
     ) {
-        let caller = self.0.caller(req);
+        let caller = self.0.caller(req, ino);
         let args = SetxattrArgs {
             name: name.to_owned(),
             value: data.to_vec(),
@@ -410,7 +408,7 @@ impl Filesystem for Adapter {
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let op = self.0.operation(Op::for_xattr(name), ino, req);
         let name = name.to_owned();
-        let caller = self.0.caller(req);
+        let caller = self.0.caller(req, ino);
         self.0.run(op, move |view, op| {
             reply_to_xattr(reply, size, op.run(|| view.xattr(&caller, ino.0, &name)))
         });
@@ -418,7 +416,7 @@ impl Filesystem for Adapter {
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let op = self.0.operation(Op::Listxattr, ino, req);
-        let is_root = self.0.actor(req).uid == 0;
+        let is_root = self.0.actor(req, ino).uid == 0;
         self.0.run(op, move |view, op| {
             reply_to_xattr(reply, size, op.run(|| view.xattrs(ino.0, is_root)))
         });
@@ -470,7 +468,7 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         from: FileHandle,
         from_offset: u64,
-        _: INodeNo,
+        to_ino: INodeNo,
         to: FileHandle,
         to_offset: u64,
         len: u64,
@@ -479,7 +477,9 @@ impl Filesystem for Adapter {
     ) {
         let from = Handle(from.0).at(from_offset);
         let to = Handle(to.0).at(to_offset);
-        let op = self.0.operation(Op::CopyFileRange, ino, req);
+        let op = self
+            .0
+            .operation_between(Op::CopyFileRange, ino, to_ino, req);
         self.0
             .reply(op, reply, move |view| view.copy(from, to, len));
     }

@@ -4,7 +4,7 @@
 
 use crate::errno::FuseResult;
 use crate::procfs;
-use crate::view::View;
+use crate::view::{Access, View};
 use fuser::{Errno, FileAttr, Request, TimeOrNow};
 use larder_core::{ErrorKind, NodeId, Timestamp};
 use larder_drive::{Actor, Handle, Inode, InodeTarget, privileges};
@@ -101,10 +101,14 @@ impl View {
         }
     }
 
-    /// Fails with EACCES for a file that is locked or has no write bit, unless the kernel checks
-    /// permissions. As on a local disk, root needs no write bit.
+    /// Fails with EROFS in a read-only project. Fails with EACCES for a file that is locked or has
+    /// no write bit, unless the kernel checks permissions. As on a local disk, root needs no write
+    /// bit.
     pub(crate) fn check_writable(&self, actor: &Actor, ino: u64) -> FuseResult<()> {
-        if self.owners.are_checked() {
+        if self.access_at(ino) == Access::ReadOnly {
+            return Err(Errno::EROFS.into());
+        }
+        if self.shared.owners.are_checked() {
             return Ok(());
         }
 
@@ -152,7 +156,7 @@ impl View {
         };
         // If this mount does not check owners, ignore owner changes instead of rejecting them.
         // When run as root, `cp -a` and `tar -x` set the owner, and that must not fail.
-        if !self.owners.are_checked() {
+        if !self.shared.owners.are_checked() {
             attrs.uid = None;
             attrs.gid = None;
         }

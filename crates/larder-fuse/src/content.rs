@@ -273,6 +273,7 @@ impl View {
 mod tests {
     use super::*;
     use crate::FuseOptions;
+    use crate::view::{Place, SharedState};
     use larder_core::{DrivePath, ErrorKind, Timestamp};
     use larder_drive::{
         Actor, Clock, CommitEvent, Drive, DriveDeps, DriveSettings, Frontend, MakeKind, WriteTarget,
@@ -432,7 +433,9 @@ mod tests {
             random: |_| {},
         };
         let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
-        (View::new(drive, &FuseOptions::default()), faults)
+        let mount = drive.mount();
+        let shared = SharedState::new(&FuseOptions::default());
+        (View::new(drive, mount, shared, Place::Alone), faults)
     }
 
     /// Returns `NameArgs` for `/file`, as uid 0.

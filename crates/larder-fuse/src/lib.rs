@@ -48,15 +48,17 @@ mod running_executables;
 mod session;
 mod stat;
 mod threads;
+mod trash;
+mod trash_folders;
 mod unlinked_inodes;
 mod view;
+mod views;
 mod xattrs;
 
 pub use mount::attach::{is_available, may_mount};
 pub use mount::bind::bind_mount;
 pub use mount::mount_stack::{
-    MAX_HIDDEN_ENTRIES, count_hidden_entries, is_abandoned, is_cover, mount_cover,
-    resolve_mount_point,
+    MAX_HIDDEN_ENTRIES, count_hidden_entries, is_abandoned, resolve_mount_point,
 };
 pub use mount::mountinfo::{FS_TYPE, unescape_path};
 pub use mount::passed_mount::{MountRequest, PassedMount, credentials};
@@ -64,6 +66,7 @@ pub use mount::supervisor::supervise;
 pub use procfs::is_stopped;
 pub use requests::{OperationCounts, RequestMetrics};
 pub use session::{FuseMount, serve_passed, spawn};
+pub use views::{MountContent, ProjectFolder, ProjectFolders};
 
 use larder_core::{Node, NodeId};
 use larder_drive::Drive;

@@ -4,10 +4,10 @@
 use crate::dir_cursor::{DOT_COOKIES, DirCursor, DirectoryReply, Folder, cookie};
 use crate::errno::FuseResult;
 use crate::mount::kernel;
-use crate::stat::file_type;
+use crate::names::is_hidden;
 use crate::view::View;
-use fuser::{FileType, FopenFlags};
-use larder_core::{Name, Node, NodeId};
+use fuser::{FileAttr, FileType, FopenFlags};
+use larder_core::{Name, NodeId};
 use larder_drive::{Handle, Inode};
 use larder_store::DirEntry;
 use std::ffi::OsStr;
@@ -27,7 +27,9 @@ impl View {
     pub(crate) fn open_folder(&self, ino: u64) -> (Handle, FopenFlags) {
         self.invalidator.on_open(Inode(ino));
         let folder = self.folder(ino);
-        let is_listing_current = self.invalidator.mark_listed(folder);
+        // The trashes in the top folder change without a commit in its drive.
+        let is_listing_current =
+            self.invalidator.mark_listed(folder) && self.top_folder().is_none();
         let flags = kernel::folder_flags(is_listing_current);
         (Handle(self.folders.open(folder)), flags)
     }
@@ -49,6 +51,7 @@ impl View {
         let mut cursor = folder.cursor.lock();
         if after == 0 {
             *cursor = DirCursor::default();
+            self.add_trash_records(folder.id, None)?;
         }
         let is_full = self.add_dots(&folder, after, sink)?;
         if is_full {
@@ -68,8 +71,13 @@ impl View {
         'reply: loop {
             let entries = self.entries(folder.id, after_name.as_ref(), batch_size)?;
             let is_last_batch = entries.len() < batch_size;
-            for DirEntry { name, node } in entries {
-                let is_full = self.add_entry(sink, &name, &node);
+            after_name = entries.last().map(|(name, _)| name.clone());
+            for (name, stat) in entries {
+                if is_hidden(folder.id, &name) {
+                    continue;
+                }
+                let os_name = OsStr::from_bytes(name.as_bytes());
+                let is_full = sink.add(cookie(&name), os_name, stat.kind, &stat);
                 if is_full {
                     break 'reply;
                 }
@@ -79,7 +87,6 @@ impl View {
                 break;
             }
 
-            after_name = names.last().cloned();
             // The reply still has room. If it already has more entries than the previous reply, it
             // is nearly full, so add small batches. The size of a first reply is unknown.
             batch_size = if has_previous_reply {
@@ -91,13 +98,6 @@ impl View {
 
         cursor.record_reply(names);
         Ok(())
-    }
-
-    /// Adds an entry. Returns true if the reply is full and the entry was not added.
-    fn add_entry(&self, sink: &mut dyn DirectoryReply, name: &Name, node: &Node) -> bool {
-        let stat = self.attr(node);
-        let os_name = OsStr::from_bytes(name.as_bytes());
-        sink.add(cookie(name), os_name, file_type(node.kind), &stat)
     }
 
     /// Adds `.` and `..` if the listing starts before them. Returns true if the reply is complete.
@@ -124,7 +124,11 @@ impl View {
                 return Ok(true);
             }
         }
-        stat.ino = fuser::INodeNo(self.mount.inodes().current(folder_node.parent).0);
+        stat.ino = match self.parent_attr(&folder_node) {
+            Ok(parent) => parent.ino,
+            // The parent of a removed folder may be gone too.
+            Err(_) => fuser::INodeNo(self.mount.inodes().current(folder_node.parent).0),
+        };
         Ok(sink.add(dot_dot_cookie, OsStr::new(".."), FileType::Directory, &stat))
     }
 
@@ -134,13 +138,13 @@ impl View {
         let mut after = None;
         loop {
             let entries = self.entries(folder, after.as_ref(), MAX_BATCH)?;
-            if let Some(found) = entries.iter().find(|entry| cookie(&entry.name) == target) {
-                return Ok(Some(found.name.clone()));
+            if let Some((name, _)) = entries.iter().find(|(name, _)| cookie(name) == target) {
+                return Ok(Some(name.clone()));
             }
             if entries.len() < MAX_BATCH {
                 return Ok(None);
             }
-            after = entries.into_iter().next_back().map(|entry| entry.name);
+            after = entries.into_iter().next_back().map(|(name, _)| name);
         }
     }
 
@@ -156,11 +160,17 @@ impl View {
         folder: NodeId,
         after: Option<&Name>,
         limit: usize,
-    ) -> FuseResult<Vec<DirEntry>> {
-        match self.mount.list(folder, after, limit) {
-            Ok(entries) => Ok(entries),
-            Err(_) if self.is_removed(folder) => Ok(Vec::new()),
-            Err(error) => Err(error.into()),
+    ) -> FuseResult<Vec<(Name, FileAttr)>> {
+        if let Some(joined) = self.joined(folder) {
+            return Ok(self.list_trashed(&joined, after, limit)?);
         }
+
+        let entries = match self.mount.list(folder, after, limit) {
+            Ok(entries) => entries,
+            Err(_) if self.is_removed(folder) => Vec::new(),
+            Err(error) => return Err(error.into()),
+        };
+        let with_attr = |DirEntry { name, node }| (name, self.attr(&node));
+        Ok(entries.into_iter().map(with_attr).collect())
     }
 }

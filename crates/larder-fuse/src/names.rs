@@ -7,10 +7,9 @@ use crate::owners::Owners;
 use crate::replies::negative_entry;
 use crate::view::View;
 use fuser::{FileAttr, Owner};
-use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId};
-use larder_drive::desktop_trash::should_delete;
-use larder_drive::{Actor, CommitEvent, Frontend, MakeKind, NewMode, RenameFlags};
-use larder_store::CatalogChange;
+use larder_core::{ErrorKind, Name, Node, NodeContent, NodeId};
+use larder_drive::desktop_trash::is_device_trash;
+use larder_drive::{Actor, MakeKind, NewMode, RenameFlags};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
@@ -64,6 +63,12 @@ fn is_dot(name: &OsStr) -> bool {
     matches!(name.as_bytes(), b"." | b"..")
 }
 
+/// Returns true for the names that mounts do not show: the trashes of devices, whose entries appear
+/// in the top folder instead.
+pub(crate) fn is_hidden(parent: NodeId, name: &Name) -> bool {
+    parent == NodeId::ROOT && is_device_trash(name)
+}
+
 impl View {
     /// Looks up `name`. Returns [`negative_entry`] if it does not exist.
     pub(crate) fn look_up(&self, parent: u64, name: &OsStr) -> FuseResult<FileAttr> {
@@ -72,17 +77,22 @@ impl View {
             return self.attributes(parent);
         }
         let parent = self.folder(parent);
-        let found = match name.as_bytes() {
-            b".." => self
-                .mount
-                .node(parent)
-                .and_then(|node| self.mount.node(node.parent)),
-            _ => self.mount.lookup(parent, &to_name(name)?),
-        };
-        match found {
+        if name.as_bytes() == b".." {
+            return Ok(self.parent_attr(&self.mount.node(parent)?)?);
+        }
+
+        let name = to_name(name)?;
+        if is_hidden(parent, &name) {
+            return Ok(negative_entry());
+        }
+        if let Some(joined) = self.joined(parent) {
+            return self.look_up_trashed(&joined, &name);
+        }
+        self.add_trash_records(parent, Some(&name))?;
+
+        match self.mount.lookup(parent, &name) {
             Ok(node) => Ok(self.attr(&node)),
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
-            Err(error) if is_dot(name) => Err(error.into()),
             Err(_) if self.is_outdated_folder(parent) => Err(fuser::Errno::ESTALE.into()),
             Err(_) => Ok(negative_entry()),
         }
@@ -94,22 +104,29 @@ impl View {
         if is_dot(name) {
             return None;
         }
-        let node = self
-            .mount
-            .lookup_local(self.folder(parent), &to_name(name).ok()?)?;
+        let parent = self.folder(parent);
+        let name = to_name(name).ok()?;
+        if is_hidden(parent, &name) {
+            return None;
+        }
+        let node = self.mount.lookup_local(parent, &name)?;
         Some(self.attr(&node))
     }
 
     /// Returns the actor who creates a node, and the mode that the node gets.
     pub(crate) fn creator_and_mode(&self, args: &NameArgs, mode: NewMode) -> (Actor, NewMode) {
-        if self.owners == Owners::Stored {
+        if self.shared.owners == Owners::Stored {
             return (args.actor.clone(), mode);
         }
         match (
             self.mount.node(self.folder(args.ino)),
             self.mount.node(NodeId::ROOT),
         ) {
-            (Ok(folder), Ok(root)) => self.owners.for_new_node(&args.actor, mode, &folder, &root),
+            (Ok(folder), Ok(root)) => {
+                self.shared
+                    .owners
+                    .for_new_node(&args.actor, mode, &folder, &root)
+            }
             // The creation itself will fail and report the error.
             _ => (args.actor.clone(), mode),
         }
@@ -167,6 +184,11 @@ impl View {
     }
 
     pub(crate) fn unlink(&self, args: &NameArgs) -> FuseResult<()> {
+        if let Some(joined) = self.joined(self.folder(args.ino)) {
+            let (project, args) = self.redirect(&joined, args)?;
+            return project.unlink(&args);
+        }
+
         let removed =
             self.mount
                 .unlink(&args.actor, self.folder(args.ino), &to_name(&args.name)?)?;
@@ -175,6 +197,11 @@ impl View {
     }
 
     pub(crate) fn rmdir(&self, args: &NameArgs) -> FuseResult<()> {
+        if let Some(joined) = self.joined(self.folder(args.ino)) {
+            let (project, args) = self.redirect(&joined, args)?;
+            return project.rmdir(&args);
+        }
+
         let removed =
             self.mount
                 .rmdir(&args.actor, self.folder(args.ino), &to_name(&args.name)?)?;
@@ -201,16 +228,6 @@ impl View {
 
         let from = (self.folder(args.ino), to_name(&args.name)?);
         let to = (self.folder(new_parent), to_name(new_name)?);
-        let is_plain_move = matches!(flags, RenameFlags::Replace | RenameFlags::NoReplace);
-        let is_move_to_trash = is_plain_move
-            && should_delete(&self.drive, &args.actor, &from, &to, |folder| {
-                self.owners
-                    .may_empty(args.actor.uid, folder.uid, folder.mode)
-            });
-        if is_move_to_trash {
-            return self.trash(&args.actor, &from, to);
-        }
-
         let (parent, name) = to.clone();
         let replaced = if flags.replace() {
             self.mount.lookup(parent, &name).ok()
@@ -231,25 +248,6 @@ impl View {
         let may_have_moved_folder = !is_file || flags == RenameFlags::Exchange;
         if may_have_moved_folder {
             self.invalidator.on_folder_moved();
-        }
-        Ok(())
-    }
-
-    /// Deletes a file instead of moving it to a desktop's trash. The kernel assumes that the move
-    /// took place, so it is notified as if another frontend had then emptied the trash.
-    fn trash(&self, actor: &Actor, from: &Location, to: Location) -> FuseResult<()> {
-        for ((parent, name), node) in self.mount.trash(actor, from, to)? {
-            let changes = [CatalogChange::Unlinked {
-                parent,
-                name,
-                node: node.id,
-            }];
-            self.invalidator.record_commit(&CommitEvent {
-                frontend: Frontend::Api,
-                mount: 0,
-                changes: &changes,
-            });
-            self.remember_unlinked(node);
         }
         Ok(())
     }

@@ -8,21 +8,22 @@ use crate::errno::{self, FuseResult};
 use crate::names::NameArgs;
 use crate::procfs::PROCFS;
 use crate::replies::ReplyWith;
-use crate::requests::{Op, RequestMetrics};
+use crate::requests::Op;
 use crate::threads::blocking_pool::BlockingPool;
 use crate::threads::poller::Poller;
 use crate::threads::request_readers::RequestReaders;
-use crate::view::View;
+use crate::view::{Access, View};
+use crate::views::Views;
 use bytes::Bytes;
 use fuser::{Errno, INodeNo, Request};
 use larder_core::Error;
 use larder_drive::fetch::{ProcessLookup, ReadContext};
-use larder_drive::{Actor, Clock, FileOffset, Inode, Mount, StartedRead};
+use larder_drive::{Actor, FileOffset, Inode, Mount, StartedRead};
 use std::any::Any;
 use std::ffi::OsStr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A kernel request that has not been replied to yet.
@@ -34,12 +35,11 @@ pub(crate) struct Operation {
     user: u32,
     /// The thread that made the system call; 0 if the kernel acts on its own.
     pid: u32,
-    requests: Arc<RequestMetrics>,
-    clock: Clock,
+    view: Arc<View>,
+    /// The error that the request gets instead of being run.
+    rejection: Option<Errno>,
     /// Arrival time on the monotonic clock.
     arrived_at: Duration,
-    /// See [`View::is_disconnected`].
-    is_disconnected: Arc<AtomicBool>,
 }
 
 impl Operation {
@@ -61,7 +61,12 @@ impl Operation {
     /// Runs `work` unless the mount is disconnected. Files can still be closed, which releases
     /// their locks.
     fn while_connected<R>(&self, work: impl FnOnce() -> FuseResult<R>) -> FuseResult<R> {
-        let is_rejected = || self.op != Op::Release && self.is_disconnected.load(Ordering::SeqCst);
+        if let Some(errno) = self.rejection {
+            return Err(errno.into());
+        }
+
+        let is_disconnected = &self.view.shared.is_disconnected;
+        let is_rejected = || self.op != Op::Release && is_disconnected.load(Ordering::SeqCst);
         if is_rejected() {
             return Err(Errno::ENOTCONN.into());
         }
@@ -92,8 +97,8 @@ impl Operation {
         let pid = self.pid;
 
         let outcome = catch_unwind(AssertUnwindSafe(|| self.while_connected(work)));
-        let counts = self.requests.counts_for(self.op);
-        let now = self.clock.monotonic();
+        let counts = self.view.shared.requests.counts_for(self.op);
+        let now = self.view.drive.clock().monotonic();
         counts.durations.record(now.saturating_sub(self.arrived_at));
 
         match outcome {
@@ -101,7 +106,7 @@ impl Operation {
             Ok(Err(error)) if error.is_fault() => {
                 counts.failed.fetch_add(1, Ordering::Relaxed);
                 let should_log = if error.errno == Errno::ETIMEDOUT {
-                    self.requests.should_log_timeout(now)
+                    self.view.shared.requests.should_log_timeout(now)
                 } else {
                     true
                 };
@@ -140,14 +145,14 @@ fn panic_message(panic: &(dyn Any + Send)) -> &str {
 
 impl Drop for Operation {
     fn drop(&mut self) {
-        self.requests.finish();
+        self.view.shared.requests.finish();
     }
 }
 
 /// The interface between fuser's callbacks and the drive. Callbacks go through [`Dispatcher::run`]
 /// and its variants, so that a request reader thread never waits for a server.
 pub(crate) struct Dispatcher {
-    pub(crate) view: Arc<View>,
+    pub(crate) views: Arc<Views>,
     readers: Arc<RequestReaders>,
     poller: Option<Poller>,
 }
@@ -155,12 +160,12 @@ pub(crate) struct Dispatcher {
 impl Dispatcher {
     /// Creates the dispatcher for a mount whose requests are read by `readers`.
     pub(crate) fn new(
-        view: Arc<View>,
+        views: Arc<Views>,
         readers: Arc<RequestReaders>,
         poller: Option<Poller>,
     ) -> Self {
         Self {
-            view,
+            views,
             readers,
             poller,
         }
@@ -170,53 +175,91 @@ impl Dispatcher {
     /// below as the last step of the callback. They return when the thread should read the next
     /// request.
     pub(crate) fn operation(&self, op: Op, ino: INodeNo, req: &Request) -> Operation {
-        let requests = self.view.requests.clone();
-        let clock = self.view.drive.clock().clone();
-        requests.begin();
+        let (view, access) = match self.views.find(ino.0) {
+            Some(view) => {
+                let access = view.access_at(ino.0);
+                (view, Some(access))
+            }
+            None => (self.views.top.clone(), None),
+        };
+        let rejection = match access {
+            // The entries of a trash can be removed, if their project allows it.
+            Some(Access::ReadOnly)
+                if matches!(op, Op::Unlink | Op::Rmdir | Op::Rename)
+                    && view.joined(view.folder(ino.0)).is_some() =>
+            {
+                None
+            }
+            Some(Access::ReadOnly) if op.changes_metadata() => Some(Errno::EROFS),
+            Some(Access::Hidden) if matches!(op, Op::Release | Op::Releasedir) => None,
+            Some(Access::Hidden) | None => Some(Errno::ESTALE),
+            Some(Access::ReadWrite | Access::ReadOnly) => None,
+        };
+
+        view.shared.requests.begin();
         self.readers.begin();
-        let arrived_at = clock.monotonic();
-        let user = req.uid().unwrap_or(u32::MAX);
-        let is_disconnected = self.view.is_disconnected.clone();
         Operation {
             op,
             ino: ino.0,
-            user,
+            user: req.uid().unwrap_or(u32::MAX),
             pid: req.pid(),
-            requests,
-            clock,
-            arrived_at,
-            is_disconnected,
+            arrived_at: view.drive.clock().monotonic(),
+            view,
+            rejection,
         }
+    }
+
+    /// Like [`Dispatcher::operation`], for a request that also concerns the inode `other`. If that
+    /// is in another project, the request fails with EXDEV, and the caller copies the data instead.
+    pub(crate) fn operation_between(
+        &self,
+        op: Op,
+        ino: INodeNo,
+        other: INodeNo,
+        req: &Request,
+    ) -> Operation {
+        let mut operation = self.operation(op, ino, req);
+        if !Arc::ptr_eq(&operation.view, &self.view(other)) {
+            operation.rejection.get_or_insert(Errno::EXDEV);
+        }
+        operation
+    }
+
+    /// Returns the view of an inode. A request for an unknown inode is rejected, so any view will
+    /// do for its arguments.
+    pub(crate) fn view(&self, ino: INodeNo) -> Arc<View> {
+        let found = self.views.find(ino.0);
+        found.unwrap_or_else(|| self.views.top.clone())
     }
 
     /// Records that the kernel forgot an inode. This request has no reply.
     pub(crate) fn forget(&self, ino: INodeNo) {
-        self.view.forget(ino.0);
+        self.view(ino).forget(ino.0);
     }
 
-    /// Returns the user who makes the request.
-    pub(crate) fn actor(&self, req: &Request) -> Actor {
-        self.view.actor(req)
+    /// Returns the user who makes a request about `ino`.
+    pub(crate) fn actor(&self, req: &Request, ino: INodeNo) -> Actor {
+        self.view(ino).actor(req)
     }
 
     /// Copies the arguments of a request for `name` in `ino`, so that the request can run on
     /// another thread.
     pub(crate) fn name_args(&self, req: &Request, ino: INodeNo, name: &OsStr) -> NameArgs {
         NameArgs {
-            actor: self.actor(req),
+            actor: self.actor(req, ino),
             ino: ino.0,
             name: name.to_owned(),
         }
     }
 
-    /// Returns the process that makes the request.
-    pub(crate) fn caller(&self, req: &Request) -> CallingProcess {
-        self.view.caller(req)
+    /// Returns the process that makes a request about `ino`.
+    pub(crate) fn caller(&self, req: &Request, ino: INodeNo) -> CallingProcess {
+        self.view(ino).caller(req)
     }
 
     /// Records a pending read. Drop the returned guard after sending the reply.
     pub(crate) fn begin_read(&self, ino: INodeNo) -> PendingRead {
-        self.view.invalidator.pages.begin_read(Inode(ino.0))
+        self.view(ino).invalidator.pages.begin_read(Inode(ino.0))
     }
 
     /// Runs a request on this thread if it never needs another machine, and in a pool otherwise.
@@ -226,16 +269,17 @@ impl Dispatcher {
     }
 
     fn dispatch(&self, op: Operation, work: impl FnOnce(&View, Operation) + Send + 'static) {
-        if !self.view.may_fetch() {
-            return work(&self.view, op);
+        let view = op.view.clone();
+        if !view.may_fetch() {
+            return work(&view, op);
         }
 
-        let names_pool = &self.view.names_pool;
-        let content_pool = &self.view.content_pool;
+        let names_pool = &view.shared.names_pool;
+        let content_pool = &view.shared.content_pool;
         match op.op {
             // With selective sync rules, a hidden node may already have the name, and checking that
             // may require the server.
-            Op::Create | Op::Mkdir | Op::Mknod | Op::Symlink if self.view.drive.has_rules() => {
+            Op::Create | Op::Mkdir | Op::Mknod | Op::Symlink if view.drive.has_rules() => {
                 self.run_in(names_pool, op, work);
             }
             // These need only local data, so they are served even when all pool threads are
@@ -255,7 +299,7 @@ impl Dispatcher {
             | Op::Symlink
             | Op::Opendir
             | Op::Releasedir
-            | Op::Fsyncdir => work(&self.view, op),
+            | Op::Fsyncdir => work(&view, op),
             Op::Lookup
             | Op::Readdir
             | Op::Readdirplus
@@ -301,8 +345,8 @@ impl Dispatcher {
     ) {
         // Try the fast path only if the drive may fetch. Otherwise `dispatch` runs `work` on this
         // thread anyway.
-        if self.view.may_fetch()
-            && let Ok(Some(response)) = op.begin(|| Ok(fast_path(&self.view)))
+        if op.view.may_fetch()
+            && let Ok(Some(response)) = op.begin(|| Ok(fast_path(&op.view)))
         {
             reply.send(op.run(|| Ok(response)));
         } else {
@@ -320,7 +364,7 @@ impl Dispatcher {
         work: impl FnOnce(&View, Operation) + Send + 'static,
     ) {
         if is_read_only(flags) {
-            work(&self.view, op)
+            work(&op.view.clone(), op)
         } else {
             self.dispatch(op, work)
         }
@@ -344,7 +388,7 @@ impl Dispatcher {
         let reply = self.with_thumbnail(&op, reply);
 
         let started = op.begin(|| {
-            self.view
+            op.view
                 .mount
                 .start_read(handle, offset, len, context)
                 .map_err(errno::from_read_error)
@@ -377,7 +421,7 @@ impl Dispatcher {
         reply: F,
     ) -> impl FnOnce(Result<Vec<Bytes>, Errno>) + Send + use<F> {
         let Operation { ino, user, pid, .. } = *op;
-        let view = Arc::downgrade(&self.view);
+        let view = Arc::downgrade(&op.view);
         move |result: Result<Vec<Bytes>, Errno>| {
             let is_denied = result.as_ref().is_err_and(|errno| *errno == Errno::EACCES);
             let is_denied_thumbnailer = is_denied
@@ -387,10 +431,10 @@ impl Dispatcher {
                     .is_some_and(|process| process.is_thumbnailer());
             if is_denied_thumbnailer
                 && let Some(view) = view.upgrade()
-                && let Some(thumbnails) = view.thumbnails.clone()
+                && let Some(thumbnails) = view.thumbnails.lock().clone()
                 && let Ok(file) = view.node_id(ino)
             {
-                view.content_pool.run(Box::new(move || {
+                view.shared.content_pool.run(Box::new(move || {
                     thumbnails.provide(file);
                     reply(result);
                 }));
@@ -408,12 +452,12 @@ impl Dispatcher {
         data: &[u8],
         work: impl FnOnce(&View, Operation, &[u8]) + Send + 'static,
     ) {
-        if self.view.may_fetch() && may_wait(&self.view.mount) {
+        if op.view.may_fetch() && may_wait(&op.view.mount) {
             // fuser reuses the buffer of `data` for the next request.
             let data = data.to_vec();
             self.dispatch(op, move |view, op| work(view, op, &data));
         } else {
-            work(&self.view, op, data);
+            work(&op.view.clone(), op, data);
         }
         self.finish();
     }
@@ -432,7 +476,7 @@ impl Dispatcher {
         op: Operation,
         work: impl FnOnce(&View, Operation) + Send + 'static,
     ) {
-        let view = self.view.clone();
+        let view = op.view.clone();
         pool.run(Box::new(move || work(&view, op)));
     }
 }
@@ -440,7 +484,12 @@ impl Dispatcher {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::view::{Place, SharedState};
+    use crate::{FuseOptions, RequestMetrics};
     use larder_core::{Error, Timestamp};
+    use larder_drive::{Clock, Drive, DriveDeps, DriveSettings};
+    use larder_store::KvCatalog;
+    use larder_store::memory::{MemoryChunks, MemoryKv};
     use larder_testkit::log::capture_logs;
     use tracing::Level;
 
@@ -452,30 +501,51 @@ mod tests {
     }
 
     fn read_with(requests: &Arc<RequestMetrics>, clock: &Clock) -> Operation {
+        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0));
+        let deps = DriveDeps {
+            chunks: Arc::new(MemoryChunks::default()),
+            catalog: Arc::new(catalog.expect("the catalog opens")),
+            clock: clock.clone(),
+            random: |bytes| bytes.fill(7),
+        };
+        let drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
+        let shared = SharedState::new(&FuseOptions {
+            requests: requests.clone(),
+            ..FuseOptions::default()
+        });
+
         requests.begin();
         Operation {
             op: Op::Read,
             ino: 7,
             user: 1000,
             pid: 42,
-            requests: requests.clone(),
-            clock: clock.clone(),
+            view: Arc::new(View::new(
+                drive.clone(),
+                drive.mount(),
+                shared,
+                Place::Alone,
+            )),
+            rejection: None,
             arrived_at: clock.monotonic(),
-            is_disconnected: Arc::default(),
         }
     }
 
     #[test]
     fn nothing_is_acknowledged_after_a_disconnect() {
         let (running, ..) = read();
-        let is_disconnected = running.is_disconnected.clone();
+        let is_disconnected = running.view.shared.is_disconnected.clone();
         let work = || {
             is_disconnected.store(true, Ordering::SeqCst);
             Ok(())
         };
         assert_eq!(running.run(work), Err(Errno::ENOTCONN));
         let (later, ..) = read();
-        later.is_disconnected.store(true, Ordering::SeqCst);
+        later
+            .view
+            .shared
+            .is_disconnected
+            .store(true, Ordering::SeqCst);
         assert_eq!(
             later.run(|| -> FuseResult<()> { panic!("must not run") }),
             Err(Errno::ENOTCONN)

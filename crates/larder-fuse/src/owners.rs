@@ -17,8 +17,6 @@ const GROUP_WRITE: u16 = 0o020;
 const GROUP_SEARCH: u16 = 0o010;
 /// The write permission bits of the owner, the group and others.
 const ANY_WRITE: u16 = 0o222;
-/// The owner's read, write and search permission bits.
-const OWNER_ALL: u16 = 0o700;
 
 /// The owners that a mount shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,14 +51,6 @@ impl Owners {
     /// Returns true if the kernel checks owners, modes and ACLs.
     pub(crate) fn are_checked(self) -> bool {
         !matches!(self, Self::Mounter { .. })
-    }
-
-    /// Returns true if `caller` may certainly remove all entries of a folder with this owner and
-    /// mode. Rights from groups and ACLs do not count, because only the kernel evaluates them.
-    pub(crate) fn may_empty(self, caller: u32, owner: u32, mode: u16) -> bool {
-        let is_root = caller == 0;
-        let is_owner_with_full_access = caller == owner && mode & OWNER_ALL == OWNER_ALL;
-        !self.are_checked() || is_root || is_owner_with_full_access
     }
 
     /// Returns the attributes of a stored node as the mount shows them.
@@ -130,17 +120,4 @@ fn own_ids() -> (u32, u32) {
         rustix::process::getuid().as_raw(),
         rustix::process::getgid().as_raw(),
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn users_may_empty_only_their_own_writable_folders() {
-        assert!(Owners::Stored.may_empty(7, 7, 0o700));
-        assert!(!Owners::Stored.may_empty(7, 8, 0o700));
-        assert!(!Owners::Stored.may_empty(7, 7, 0o500));
-        assert!(Owners::Mounter { uid: 7, gid: 7 }.may_empty(7, 8, 0o700));
-    }
 }

@@ -72,6 +72,28 @@ impl Op {
         }
     }
 
+    /// Returns true if the operation changes a name or an attribute.
+    pub(crate) fn changes_metadata(self) -> bool {
+        use Op::{
+            Create, Link, Mkdir, Mknod, Removexattr, Rename, Rmdir, Setattr, Setxattr, Symlink,
+            Unlink,
+        };
+        matches!(
+            self,
+            Create
+                | Link
+                | Mkdir
+                | Mknod
+                | Removexattr
+                | Rename
+                | Rmdir
+                | Setattr
+                | Setxattr
+                | Symlink
+                | Unlink
+        )
+    }
+
     /// Returns the name of the operation as it appears in the log and in metrics.
     pub(crate) fn name(self) -> &'static str {
         NAMES[self as usize]

@@ -2,8 +2,6 @@
 
 use crate::FuseOptions;
 use crate::adapter::Adapter;
-use crate::cache::invalidator::DriveAccess;
-use crate::cache::notifier::KernelNotifier;
 use crate::mount::mount_point::MountPoint;
 use crate::mount::mount_stack::Attached;
 use crate::mount::mountinfo::DeviceNumber;
@@ -14,11 +12,11 @@ use crate::operation::Dispatcher;
 use crate::owners::Owners;
 use crate::threads::poller::Poller;
 use crate::threads::request_readers::RequestReaders;
-use crate::view::View;
+use crate::view::SharedState;
+use crate::views::{MountContent, ProjectFolders, Views, thread};
 use fuser::Session;
 use larder_core::{Error, Result};
-use larder_drive::{CommitEvent, Drive, InodeTarget, Subscription};
-use larder_store::Catalog;
+use larder_drive::{InodeTarget, Mount};
 use parking_lot::{Condvar, Mutex};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -35,12 +33,6 @@ const BUSY_GRACE_PERIOD: Duration = Duration::from_secs(2);
 const IDLE_GRACE_PERIOD: Duration = Duration::from_millis(200);
 /// How long to wait for the threads to exit after the connection is aborted.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a commit from another frontend waits for the kernel to be notified of names and
-/// attributes, and again for pages. A notification normally takes about 20 µs, so a longer delay
-/// means that a process is blocking it.
-const NOTIFY_TIMEOUT: Duration = Duration::from_millis(100);
-/// Maximum number of root entries to invalidate individually when all caches are dropped.
-const MAX_ROOT_NAMES: usize = 100_000;
 
 /// A mounted drive. It can have several mount points. Dropping it unmounts all of them.
 pub struct FuseMount {
@@ -52,11 +44,11 @@ pub struct FuseMount {
     /// The folder that the mount hides; `None` if it is unknown.
     underlying: Option<OwnedFd>,
     supervisor: Option<Arc<Supervisor>>,
-    view: Arc<View>,
+    views: Arc<Views>,
     readers: Arc<RequestReaders>,
     closed: Arc<ClosedFlag>,
-    threads: Vec<JoinHandle<()>>,
-    subscription: Option<Subscription>,
+    /// The thread that waits for the connection to close. `None` once the mount has shut down.
+    thread: Option<JoinHandle<()>>,
 }
 
 /// Set when the connection closes, whether through [`FuseMount::unmount`], umount(8) or an abort.
@@ -90,36 +82,43 @@ impl ClosedFlag {
     }
 }
 
-/// Mounts `drive` at the folder `mountpoint` and serves it on its own threads.
+/// Mounts `content` at the folder `mountpoint` and serves it on its own threads.
 ///
 /// # Errors
 /// `Unsupported` if FUSE is not available (see [`crate::is_available`]); `Exists` if a live mount
 /// is there; `NotEmpty` if the mount would hide files; errors of mount(2).
-pub fn spawn(drive: &Arc<Drive>, mountpoint: &Path, options: &FuseOptions) -> Result<FuseMount> {
+pub fn spawn(
+    content: impl Into<MountContent>,
+    mountpoint: &Path,
+    options: &FuseOptions,
+) -> Result<FuseMount> {
     let point = MountPoint::for_mount(mountpoint)?;
     let attached = mount_stack::mount(&point, options)?;
     let mountpoint = point.path().to_path_buf();
     drop(point);
 
-    let view = View::new(drive.clone(), options);
-    let served = serve(attached, None, view, mountpoint.clone(), options);
+    let served = serve(attached, None, content.into(), mountpoint.clone(), options);
     if served.is_err() {
         let _ = attach::unmount_lazily(&mountpoint);
     }
     served
 }
 
-/// Serves a mount of `drive` that root made at `mountpoint`, a path without symbolic links.
+/// Serves a mount of `content` that root made at `mountpoint`, a path without symbolic links.
 pub fn serve_passed(
-    drive: &Arc<Drive>,
+    content: impl Into<MountContent>,
     passed: PassedMount,
     mountpoint: PathBuf,
     options: &FuseOptions,
 ) -> Result<FuseMount> {
-    let mut view = View::new(drive.clone(), options);
-    view.owners = Owners::shared();
     let (attached, supervisor) = passed.into_parts();
-    serve(attached, Some(supervisor), view, mountpoint, options)
+    serve(
+        attached,
+        Some(supervisor),
+        content.into(),
+        mountpoint,
+        options,
+    )
 }
 
 /// Serves a connection. If root made the mount, `root_supervisor` is the supervisor that root
@@ -127,7 +126,7 @@ pub fn serve_passed(
 fn serve(
     attached: Attached,
     root_supervisor: Option<Supervisor>,
-    view: View,
+    content: MountContent,
     mountpoint: PathBuf,
     options: &FuseOptions,
 ) -> Result<FuseMount> {
@@ -135,11 +134,17 @@ fn serve(
         connection,
         underlying,
     } = attached;
-    let view = Arc::new(view);
+    let is_passed = root_supervisor.is_some();
+    let mut shared = SharedState::new(options);
+    if is_passed {
+        shared.owners = Owners::shared();
+    }
+    let views = Arc::new(Views::new(&content, shared, options)?);
+
     let to_error = |e| Error::io(format!("serve the mount at {}", mountpoint.display()), e);
     let readers = Arc::new(RequestReaders::new(options.threads));
     let adapter = Adapter(Dispatcher::new(
-        view.clone(),
+        views.clone(),
         readers.clone(),
         Poller::new(&connection),
     ));
@@ -149,15 +154,11 @@ fn serve(
     let (device, source) = entry
         .map(|entry| (entry.device, entry.source))
         .unwrap_or_default();
-    let notifier = KernelNotifier::new(session.notifier(), view.mount.inodes().clone(), device);
-    view.invalidator.connect(notifier.clone());
+    let started = views
+        .connect(session.notifier(), device, content)
+        .and_then(|()| session.spawn().map_err(to_error));
+    let session = started.inspect_err(|_| views.shut_down())?;
 
-    // Subscribe before handling the first request, because the kernel caches replies until it is
-    // notified.
-    let subscription = Some(subscribe(&view));
-    let session = session.spawn().map_err(to_error)?;
-
-    let is_passed = root_supervisor.is_some();
     let mut supervisor = root_supervisor.map(Arc::new);
     if !is_passed {
         attach::raise_read_ahead(device);
@@ -175,14 +176,14 @@ fn serve(
 
     let closed = Arc::new(ClosedFlag::default());
     let closed_flag = closed.clone();
-    let session_view = view.clone();
+    let session_views = views.clone();
     let session_supervisor = supervisor.clone();
     let path = mountpoint.clone();
-    let mut threads = vec![thread("larder-mount", move || {
+    let session_thread = thread("larder-mount", move || {
         if let Err(error) = session.join() {
             tracing::error!(%error, "mount connection failed");
         }
-        session_view.shut_down();
+        session_views.shut_down();
         if let Some(supervisor) = session_supervisor {
             supervisor.shut_down();
         }
@@ -193,9 +194,7 @@ fn serve(
             mount_stack::remove_dead_mounts(&path);
         }
         closed_flag.set();
-    })?];
-    threads.extend(start_notifiers(&view, notifier)?);
-    register_lock_probe(&view, device);
+    })?;
 
     Ok(FuseMount {
         mountpoint,
@@ -203,11 +202,10 @@ fn serve(
         source,
         underlying,
         supervisor,
-        view,
+        views,
         readers,
         closed,
-        threads,
-        subscription,
+        thread: Some(session_thread),
     })
 }
 
@@ -223,88 +221,6 @@ fn open_session(
     Session::from_fd(adapter, connection, fuser::SessionACL::All, config)
 }
 
-/// Subscribes the invalidator to commits. Commits from other frontends then wait until the kernel
-/// has been notified.
-fn subscribe(view: &View) -> Subscription {
-    let recording_invalidator = view.invalidator.clone();
-    let flushing_invalidator = view.invalidator.clone();
-    let settle = move || {
-        if !flushing_invalidator.flush(NOTIFY_TIMEOUT) {
-            tracing::debug!("kernel notification timed out");
-        }
-    };
-    let on_commit =
-        Box::new(move |event: &CommitEvent<'_>| recording_invalidator.record_commit(event));
-    view.drive
-        .subscribers()
-        .subscribe(on_commit, Some(Arc::new(settle)))
-}
-
-/// Starts the threads that notify the kernel of changes from other frontends.
-fn start_notifiers(view: &Arc<View>, notifier: KernelNotifier) -> Result<[JoinHandle<()>; 2]> {
-    let notify_view = view.clone();
-    let pages_view = view.clone();
-    Ok([
-        thread("larder-notify", move || notify_view.notify_kernel())?,
-        thread("larder-pages", move || pages_view.drop_pages(&notifier))?,
-    ])
-}
-
-fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>> {
-    let started = std::thread::Builder::new()
-        .name(name.to_owned())
-        .spawn(work);
-    started.map_err(|e| Error::io(format!("start thread {name}"), e))
-}
-
-/// Lets other frontends check whether a process holds a lock on a file. The kernel manages these
-/// locks and lists them in /proc/locks.
-fn register_lock_probe(view: &Arc<View>, device: DeviceNumber) {
-    let invalidator = Arc::downgrade(&view.invalidator);
-    let inodes = view.mount.inodes().clone();
-    view.drive.files_in_use().add_probe(move |id| {
-        let Some(invalidator) = invalidator.upgrade() else {
-            return false;
-        };
-        // A lock on replaced content does not cover the current content.
-        let inode = inodes.current(id);
-        invalidator.is_open(inode) && mountinfo::is_locked(device, inode.0)
-    });
-}
-
-impl View {
-    /// Stops the background threads after the connection has closed.
-    fn shut_down(&self) {
-        self.invalidator.shut_down();
-        self.names_pool.shut_down();
-        self.content_pool.shut_down();
-    }
-
-    /// Notifies the kernel of changes from other frontends, until unmount.
-    fn notify_kernel(&self) {
-        let catalog: &dyn Catalog = self.drive.catalog();
-        let find = |id| catalog.node(id).ok();
-        let refresh = |id| self.mount.refresh(id);
-        let entries = |id| {
-            let listed = catalog.list(id, None, MAX_ROOT_NAMES).unwrap_or_default();
-            listed.into_iter().map(|entry| entry.name).collect()
-        };
-        self.invalidator.run(&DriveAccess {
-            find: &find,
-            entries: &entries,
-            refresh: &refresh,
-        });
-    }
-
-    /// Drops stale pages from the kernel's cache, until unmount.
-    fn drop_pages(&self, notifier: &KernelNotifier) {
-        self.invalidator.pages.run(
-            |id| self.mount.inodes().current(id),
-            |inode| notifier.invalidate_pages(inode),
-        );
-    }
-}
-
 impl FuseMount {
     /// Returns the first mount point, without symbolic links.
     pub fn mountpoint(&self) -> &Path {
@@ -316,6 +232,12 @@ impl FuseMount {
     pub fn mount_points(&self) -> Result<Vec<PathBuf>> {
         mountinfo::mount_points(self.device, &self.source)
             .map_err(|e| Error::io("read /proc/self/mountinfo", e))
+    }
+
+    /// Returns the list of projects, or `None` if the mount shows a single drive.
+    pub fn project_folders(&self) -> Option<ProjectFolders> {
+        let has_projects = self.views.has_projects();
+        has_projects.then(|| ProjectFolders(self.views.clone()))
     }
 
     /// Returns true if root made the mount for this process.
@@ -351,12 +273,23 @@ impl FuseMount {
     /// Waits until the kernel has been notified of every earlier commit from other frontends.
     /// Returns false if `timeout` passes first.
     pub fn wait_notified(&self, timeout: Duration) -> bool {
-        self.view.invalidator.flush(timeout)
+        let views = self.views.all();
+        views.iter().all(|view| view.invalidator.flush(timeout))
     }
 
     /// Commits everything written so far.
     pub fn save(&self) -> Result<()> {
-        self.view.mount.sync_all()
+        self.for_each_mount(Mount::sync_all)
+    }
+
+    /// Runs `save` for each drive, even after a failure, and returns the first error.
+    fn for_each_mount(&self, save: fn(&Mount) -> Result<()>) -> Result<()> {
+        let mut outcome = Ok(());
+        for view in self.views.all() {
+            let saved = save(&view.mount);
+            outcome = outcome.and(saved);
+        }
+        outcome
     }
 
     /// Unmounts, and commits everything that was written. If processes still use the mount, it
@@ -366,11 +299,11 @@ impl FuseMount {
     }
 
     fn shut_down(&mut self) -> Result<()> {
-        let Some(subscription) = self.subscription.take() else {
+        let Some(session_thread) = self.thread.take() else {
             // `unmount` has already shut down, and the mount is now being dropped.
             return Ok(());
         };
-        drop(subscription);
+        self.views.unsubscribe();
         self.readers.shut_down();
         if !self.closed.is_set() {
             self.detach();
@@ -379,15 +312,16 @@ impl FuseMount {
             supervisor.shut_down();
         }
 
-        if self.view.is_disconnected.load(Ordering::SeqCst) {
+        if self.views.top.shared.is_disconnected.load(Ordering::SeqCst) {
             // The connection could not be aborted, so its threads keep running and cannot be
             // joined. Only wait for pending notifications, because this process cannot exit while
             // a thread is notifying the kernel.
-            self.view.invalidator.flush(ABORT_TIMEOUT);
+            self.wait_notified(ABORT_TIMEOUT);
         } else if self.closed.wait(Some(ABORT_TIMEOUT)) {
-            let pools = [&self.view.names_pool, &self.view.content_pool];
-            let pooled = pools.into_iter().flat_map(|pool| pool.take_threads());
-            for thread in self.threads.drain(..).chain(pooled) {
+            for thread in [session_thread]
+                .into_iter()
+                .chain(self.views.take_threads())
+            {
                 if thread.join().is_err() {
                     tracing::error!("mount thread panicked");
                 }
@@ -396,7 +330,7 @@ impl FuseMount {
             tracing::error!(mountpoint = %self.mountpoint.display(), "mount threads did not stop");
         }
 
-        self.view.mount.final_sync()
+        self.for_each_mount(Mount::final_sync)
     }
 
     /// Unmounts. If the mount is still in use after a grace period, aborts the connection. It may
@@ -415,17 +349,15 @@ impl FuseMount {
             }
         }
 
-        let open_inodes = self.view.invalidator.open_inodes();
-        let grace_period = if open_inodes.is_empty() {
-            IDLE_GRACE_PERIOD
-        } else {
-            BUSY_GRACE_PERIOD
-        };
-        for inode in open_inodes {
-            // Dropping a file's pages makes the kernel send the changes that were made through
-            // mmap(2).
-            if let InodeTarget::Current(id) = self.view.mount.inodes().find(inode) {
-                self.view.invalidator.pages.push(id);
+        let mut grace_period = IDLE_GRACE_PERIOD;
+        for view in self.views.all() {
+            for inode in view.invalidator.open_inodes() {
+                grace_period = BUSY_GRACE_PERIOD;
+                // Dropping a file's pages makes the kernel send the changes that were made through
+                // mmap(2).
+                if let InodeTarget::Current(id) = view.mount.inodes().find(inode) {
+                    view.invalidator.pages.push(id);
+                }
             }
         }
 
@@ -436,7 +368,11 @@ impl FuseMount {
             abort_file.abort();
         } else if !self.is_passed() {
             // Nobody can abort the connection, so reject its further requests instead.
-            self.view.is_disconnected.store(true, Ordering::SeqCst);
+            self.views
+                .top
+                .shared
+                .is_disconnected
+                .store(true, Ordering::SeqCst);
         }
     }
 }

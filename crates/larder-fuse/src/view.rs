@@ -1,4 +1,4 @@
-//! The state shared by all requests of a mount. `names`, `content`, `attributes`, `listing` and
+//! The state shared by all requests for one drive. `names`, `content`, `attributes`, `listing` and
 //! `xattrs` implement the request handlers as methods on `View`.
 
 use crate::cache::invalidator::Invalidator;
@@ -9,15 +9,16 @@ use crate::requests::RequestMetrics;
 use crate::running_executables::RunningExecutables;
 use crate::stat::to_file_attr;
 use crate::threads::blocking_pool::{self, BlockingPool};
+use crate::trash_folders::Trashes;
 use crate::unlinked_inodes::UnlinkedInodes;
 use crate::{FolderCommand, FuseOptions, ThumbnailProvider};
 use fuser::{FileAttr, INodeNo};
-use larder_core::{Error, ErrorKind, Node, NodeId};
-use larder_drive::{Drive, Inode, InodeTarget, Mount, privileges};
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashSet};
-use std::sync::Arc;
+use larder_core::{Error, ErrorKind, Name, Node, NodeId};
+use larder_drive::{Drive, Inode, InodeTarget, Mount, Usage, privileges};
+use parking_lot::{Mutex, RwLock};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 /// A command that a user has sent to a folder.
 pub(crate) struct SentCommand {
@@ -25,20 +26,13 @@ pub(crate) struct SentCommand {
     pub(crate) command: Vec<u8>,
 }
 
-/// A mounted drive plus its FUSE-specific state.
-pub(crate) struct View {
-    pub(crate) drive: Arc<Drive>,
-    pub(crate) mount: Mount,
-    pub(crate) folders: OpenFolders,
-    pub(crate) unlinked_inodes: UnlinkedInodes,
-    pub(crate) invalidator: Arc<Invalidator>,
+/// What all views of a connection share.
+#[derive(Clone)]
+pub(crate) struct SharedState {
     /// The threads for requests about names that may wait for a server.
     pub(crate) names_pool: Arc<BlockingPool>,
     /// The threads for requests about content that may wait for another machine.
     pub(crate) content_pool: Arc<BlockingPool>,
-    pub(crate) running_executables: RunningExecutables,
-    /// Threads whose last open was rejected because the content had been replaced.
-    pub(crate) rejected_threads: Mutex<HashSet<u32>>,
     pub(crate) requests: Arc<RequestMetrics>,
     /// True if this process had to abort the connection but lacked permission. Requests then fail
     /// as if the connection had been aborted.
@@ -48,50 +42,181 @@ pub(crate) struct View {
     pub(crate) allows_idmap: bool,
     /// The handler for user commands.
     pub(crate) command: Option<FolderCommand>,
-    pub(crate) thumbnails: Option<Arc<dyn ThumbnailProvider>>,
+}
+
+impl SharedState {
+    pub(crate) fn new(options: &FuseOptions) -> Self {
+        Self {
+            names_pool: BlockingPool::new(blocking_pool::MAX_NAME_THREADS),
+            content_pool: BlockingPool::new(blocking_pool::MAX_CONTENT_THREADS),
+            requests: options.requests.clone(),
+            is_disconnected: Arc::default(),
+            owners: Owners::from_options(options),
+            allows_idmap: options.allow_idmap,
+            command: options.command,
+        }
+    }
+}
+
+/// Where a view's root is in its mount.
+pub(crate) enum Place {
+    /// At the root of a mount of one drive.
+    Alone,
+    /// At the root of a mount of these projects.
+    Top(TopFolder),
+    /// In this top folder.
+    Project(Weak<View>),
+}
+
+/// The contents of the root of a mount of several projects.
+pub(crate) struct TopFolder {
+    pub(crate) projects: RwLock<Vec<(Name, Arc<View>)>>,
+    pub(crate) trashes: Trashes,
+}
+
+/// What processes may do in a view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    ReadWrite,
+    /// Nothing can be changed, except through files that are already open for writing.
+    ReadOnly,
+    /// The project is no longer shown. Its files can only be closed.
+    Hidden,
+}
+
+/// A mounted drive plus its FUSE-specific state.
+pub(crate) struct View {
+    pub(crate) drive: Arc<Drive>,
+    pub(crate) mount: Mount,
+    pub(crate) shared: SharedState,
+    pub(crate) place: Place,
+    access: RwLock<Access>,
+    pub(crate) folders: OpenFolders,
+    pub(crate) unlinked_inodes: UnlinkedInodes,
+    pub(crate) invalidator: Arc<Invalidator>,
+    pub(crate) running_executables: RunningExecutables,
+    /// Threads whose last open was rejected because the content had been replaced.
+    pub(crate) rejected_threads: Mutex<HashSet<u32>>,
+    pub(crate) thumbnails: Mutex<Option<Arc<dyn ThumbnailProvider>>>,
     /// Commands whose responses have not been read yet, keyed by uid and thread.
     pub(crate) commands: Mutex<BTreeMap<(u32, u32), SentCommand>>,
+    /// The folders of this project's trashes, each with the folder that shows it in the top folder.
+    pub(crate) trash_parts: Mutex<HashMap<NodeId, NodeId>>,
     /// True once a file with set-id bits or capabilities was found. Until then, writes need not
     /// check for them.
     has_privileges: AtomicBool,
 }
 
 impl View {
-    /// Creates the state of a mount of `drive`.
-    pub(crate) fn new(drive: Arc<Drive>, options: &FuseOptions) -> Self {
-        let mut mount = drive.mount();
+    /// Creates the view of `mount`, which is a mount of `drive`.
+    pub(crate) fn new(
+        drive: Arc<Drive>,
+        mut mount: Mount,
+        shared: SharedState,
+        place: Place,
+    ) -> Self {
         mount.start_autosaving();
         let invalidator = Arc::new(Invalidator::new(mount.number()));
         Self {
             drive,
             mount,
+            shared,
+            place,
+            access: RwLock::new(Access::ReadWrite),
             folders: OpenFolders::default(),
             unlinked_inodes: UnlinkedInodes::default(),
             invalidator,
-            names_pool: BlockingPool::new(blocking_pool::MAX_NAME_THREADS),
-            content_pool: BlockingPool::new(blocking_pool::MAX_CONTENT_THREADS),
             running_executables: RunningExecutables::default(),
             rejected_threads: Mutex::default(),
-            requests: options.requests.clone(),
-            is_disconnected: Arc::default(),
-            owners: Owners::from_options(options),
-            allows_idmap: options.allow_idmap,
-            command: options.command,
-            thumbnails: options.thumbnails.clone(),
+            thumbnails: Mutex::default(),
             commands: Mutex::default(),
+            trash_parts: Mutex::default(),
             has_privileges: AtomicBool::new(false),
         }
     }
 
+    pub(crate) fn access(&self) -> Access {
+        *self.access.read()
+    }
+
+    /// Returns the access to an inode. The top folder is read-only, except for records in a trash.
+    pub(crate) fn access_at(&self, ino: u64) -> Access {
+        if let Some(top) = self.top_folder()
+            && self
+                .node_id(ino)
+                .is_ok_and(|id| top.trashes.is_writable(id))
+        {
+            return Access::ReadWrite;
+        }
+        self.access()
+    }
+
+    pub(crate) fn set_access(&self, access: Access) {
+        *self.access.write() = access;
+    }
+
+    pub(crate) fn top_folder(&self) -> Option<&TopFolder> {
+        match &self.place {
+            Place::Top(top) => Some(top),
+            Place::Alone | Place::Project(_) => None,
+        }
+    }
+
+    /// Returns the projects in this view's root, which only the top folder has.
+    pub(crate) fn projects(&self) -> Vec<(Name, Arc<View>)> {
+        match self.top_folder() {
+            Some(top) => top.projects.read().clone(),
+            None => Vec::new(),
+        }
+    }
+
+    /// Returns the project that `node` stands for, if it is an entry of the top folder.
+    fn project_at(&self, node: &Node) -> Option<Arc<View>> {
+        if node.parent != NodeId::ROOT {
+            return None;
+        }
+        let projects = self.top_folder()?.projects.read();
+        let name = node.name.as_ref()?;
+        let (_, view) = projects.iter().find(|(listed, _)| listed == name)?;
+        Some(view.clone())
+    }
+
+    /// Returns the attributes of the folder that contains `folder`.
+    pub(crate) fn parent_attr(&self, folder: &Node) -> larder_core::Result<FileAttr> {
+        if folder.id == NodeId::ROOT
+            && let Place::Project(top) = &self.place
+            && let Some(top) = top.upgrade()
+        {
+            return Ok(top.attr(&top.mount.node(NodeId::ROOT)?));
+        }
+        Ok(self.attr(&self.mount.node(folder.parent)?))
+    }
+
+    /// Returns the used and available space. The top folder reports that of its first project.
+    pub(crate) fn usage(&self) -> larder_core::Result<Usage> {
+        match self.projects().first() {
+            Some((_, project)) => project.mount.stats(),
+            None => self.mount.stats(),
+        }
+    }
+
     /// Returns true if some of the drive's data may be on other machines. On a server, this becomes
-    /// true once the project has device-hosted content.
+    /// true once the project has device-hosted content. The top folder's trashes show the data of
+    /// the projects.
     pub(crate) fn may_fetch(&self) -> bool {
-        self.drive.is_remote() || self.drive.hosted().is_enabled()
+        self.drive.is_remote() || self.drive.hosted().is_enabled() || self.top_folder().is_some()
     }
 
     /// Returns the attributes of `node`, to be sent to the kernel.
     pub(crate) fn attr(&self, node: &Node) -> FileAttr {
-        self.attr_with_inode(node, self.mount.inodes().current(node.id))
+        let Some(project) = self.project_at(node) else {
+            return self.attr_with_inode(node, self.mount.inodes().current(node.id));
+        };
+
+        // If the project's root cannot be read, the requests for its inode report the error.
+        let root = project.mount.node(NodeId::ROOT);
+        let inode = project.mount.inodes().current(NodeId::ROOT);
+        project.attr_with_inode(root.as_ref().unwrap_or(node), inode)
     }
 
     /// Returns the attributes of `node`, reported with the inode number `inode`.
@@ -100,7 +225,7 @@ impl View {
         if has_set_id_bits && !self.may_have_privileges() {
             self.has_privileges.store(true, Ordering::Relaxed);
         }
-        self.owners.apply(FileAttr {
+        self.shared.owners.apply(FileAttr {
             ino: INodeNo(inode.0),
             ..to_file_attr(node)
         })

@@ -74,7 +74,7 @@ impl View {
         if name == COMMAND_XATTR {
             return self.run_command(caller, ino);
         }
-        let name = check_supported(name, self.owners.are_checked())?;
+        let name = check_supported(name, self.shared.owners.are_checked())?;
         if let Some(virtual_name) = name.strip_prefix(VIRTUAL_PREFIX) {
             return self.virtual_xattr(Inode(ino), virtual_name);
         }
@@ -98,7 +98,7 @@ impl View {
     pub(crate) fn xattrs(&self, ino: u64, is_root: bool) -> FuseResult<Vec<u8>> {
         let names = self.mount.xattrs(self.node_id(ino)?)?;
         let is_shown = |name: &[u8]| {
-            check_supported(OsStr::from_bytes(name), self.owners.are_checked()).is_ok()
+            check_supported(OsStr::from_bytes(name), self.shared.owners.are_checked()).is_ok()
         };
         let mut listing = Vec::new();
         for name in names.iter().filter(|name| is_shown(name)) {
@@ -126,7 +126,7 @@ impl View {
         if args.name == COMMAND_XATTR {
             return self.store_command(caller, ino, &args.value);
         }
-        let name = check_settable(&args.name, self.owners.are_checked())?;
+        let name = check_settable(&args.name, self.shared.owners.are_checked())?;
         if name == acl::ACCESS {
             return self.set_acl(caller, ino, &args.value);
         }
@@ -180,7 +180,7 @@ impl View {
             .commands
             .lock()
             .remove(&(caller.actor.uid, caller.thread));
-        match (self.command, sent) {
+        match (self.shared.command, sent) {
             (Some(handler), Some(sent)) if sent.folder == folder => {
                 let may_read = |node: &Node| self.may_read(caller, node);
                 Ok(handler(
@@ -198,7 +198,7 @@ impl View {
     /// deleted or anywhere in the tree. ACLs are not evaluated, so only the owner is granted access
     /// to a node that has an ACL.
     fn may_read(&self, caller: &CallingProcess, node: &Node) -> bool {
-        if !self.owners.are_checked() || caller.actor.uid == 0 {
+        if !self.shared.owners.are_checked() || caller.actor.uid == 0 {
             return true;
         }
         if !self.has_permission(caller, node, READ) {
@@ -221,7 +221,7 @@ impl View {
     }
 
     fn has_permission(&self, caller: &CallingProcess, node: &Node, permission: u16) -> bool {
-        let FileAttr { perm, uid, gid, .. } = self.owners.apply(to_file_attr(node));
+        let FileAttr { perm, uid, gid, .. } = self.shared.owners.apply(to_file_attr(node));
         let (owner_bits, group_bits, other_bits) = (perm >> 6, perm >> 3, perm);
         if uid == caller.actor.uid {
             return owner_bits & permission != 0;
@@ -278,7 +278,7 @@ impl View {
         let removed = self.mount.remove_xattr(
             actor,
             self.node_for_write(ino)?,
-            check_settable(name, self.owners.are_checked())?,
+            check_settable(name, self.shared.owners.are_checked())?,
         );
         removed.map_err(errno::from_xattr_error)
     }

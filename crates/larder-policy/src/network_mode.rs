@@ -12,8 +12,10 @@ pub enum NetworkMode {
     Online,
     /// Only requests that an application is waiting for are sent. Everything else is deferred.
     Metered,
-    /// No network access.
-    Offline,
+    /// No content moves in either direction. Names stay up to date, so that the device can still be
+    /// resumed from the web app.
+    #[serde(alias = "offline")]
+    Paused,
 }
 
 impl NetworkMode {
@@ -22,16 +24,16 @@ impl NetworkMode {
         match self {
             NetworkMode::Online => "online",
             NetworkMode::Metered => "metered",
-            NetworkMode::Offline => "offline",
+            NetworkMode::Paused => "paused",
         }
     }
 
-    /// Returns an error if this mode forbids a request. `can_wait` is true if no application is
-    /// waiting for the response.
+    /// Returns an error if this mode forbids transferring content. `can_wait` is true if no
+    /// application is waiting for it.
     pub fn rejection(self, can_wait: bool) -> Option<Error> {
         match self {
-            NetworkMode::Offline => Some(Error::unavailable(
-                "this mount is set to offline: run `larder limit --online`",
+            NetworkMode::Paused => Some(Error::unavailable(
+                "this device is paused: run `larder resume`",
             )),
             NetworkMode::Metered if can_wait => {
                 let message =

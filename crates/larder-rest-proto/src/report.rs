@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-/// The maximum length of each list (conflicts and fetches) in a report.
+/// The maximum length of each list (conflicts, fetches and problems) in a report.
 pub const MAX_REPORTED_FILES: usize = 10;
 /// The maximum length of a string in a report, in bytes. Files with longer paths are counted but
 /// not listed.
@@ -19,13 +19,14 @@ pub struct DeviceReport {
     pub number: u64,
     /// The operating system, such as `Debian GNU/Linux 13 (trixie)`.
     pub system: String,
-    /// How much of the project is stored on the device, in bytes.
+    /// The size of the device's cache, which all projects share, in bytes.
     pub kept_bytes: u64,
     /// The free disk space on the device, in bytes.
     pub free_bytes: u64,
-    /// The number of local changes that have not been uploaded yet.
+    /// The number of local changes that have not been uploaded yet, including files that are still
+    /// being written.
     pub unsent: u64,
-    /// True if uploads, downloads or both are paused.
+    /// True if the device's transfers are paused.
     pub paused: bool,
     /// The number of files that were changed both on this device and elsewhere.
     pub conflicts: u64,
@@ -35,6 +36,20 @@ pub struct DeviceReport {
     pub fetches: u64,
     /// Up to 10 of the files being downloaded.
     pub fetch_files: Vec<ReportedFetch>,
+    /// The 10 most urgent problems of the whole device.
+    #[serde(default)]
+    pub problems: Vec<ReportedProblem>,
+}
+
+/// Something on a device that needs its user's attention.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReportedProblem {
+    /// The kind of problem, such as `conflict`, `quota_full` or `project_gone`.
+    pub code: String,
+    /// What is wrong, in English.
+    pub summary: String,
+    /// What to do on the device, in English. Commands are enclosed in backticks.
+    pub next_step: String,
 }
 
 /// A file that was changed both on a device and elsewhere.
@@ -150,8 +165,21 @@ impl DeviceReport {
             .fetch_files
             .iter()
             .flat_map(|file| [&file.id, &file.path]);
-        let mut texts = conflicts.chain(fetches).chain([&self.system]);
-        self.conflict_files.len().max(self.fetch_files.len()) <= MAX_REPORTED_FILES
+        let problems = self
+            .problems
+            .iter()
+            .flat_map(|problem| [&problem.code, &problem.summary, &problem.next_step]);
+        let mut texts = conflicts
+            .chain(fetches)
+            .chain(problems)
+            .chain([&self.system]);
+
+        let lengths = [
+            self.conflict_files.len(),
+            self.fetch_files.len(),
+            self.problems.len(),
+        ];
+        lengths.iter().all(|len| *len <= MAX_REPORTED_FILES)
             && texts.all(|text| text.len() <= MAX_REPORTED_TEXT_BYTES)
     }
 }

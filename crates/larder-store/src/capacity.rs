@@ -9,6 +9,7 @@
 use crate::chunks::{ChunkStore, Lease, PutOutcome};
 use crate::log::{EvictionTarget, LogStore};
 use crate::lru_clock::LruClock;
+use crate::projects::ReceivedChunks;
 use crate::workers::WaitQueue;
 use bytes::Bytes;
 use larder_core::{ChunkId, Result};
@@ -255,6 +256,7 @@ pub struct CapacityStore {
     store: Arc<LogStore>,
     capacity: Arc<Capacity>,
     is_for_fetches: bool,
+    received: Option<Arc<ReceivedChunks>>,
 }
 
 impl CapacityStore {
@@ -265,6 +267,7 @@ impl CapacityStore {
             store,
             capacity,
             is_for_fetches: false,
+            received: None,
         }
     }
 
@@ -274,6 +277,15 @@ impl CapacityStore {
             store,
             capacity,
             is_for_fetches: true,
+            received: None,
+        }
+    }
+
+    /// Reports every chunk that is stored through this store to `received`.
+    pub fn reporting_to(self, received: Arc<ReceivedChunks>) -> Self {
+        Self {
+            received: Some(received),
+            ..self
         }
     }
 
@@ -325,7 +337,12 @@ impl ChunkStore for CapacityStore {
         if self.is_for_fetches {
             self.capacity.wait_for_capacity(|| self.store.log_bytes())?;
         }
-        self.with_eviction(body.len() as u64, || self.store.put(lease, id, body))
+        let outcome = self.with_eviction(body.len() as u64, || self.store.put(lease, id, body))?;
+
+        if let Some(received) = &self.received {
+            received.add([*id]);
+        }
+        Ok(outcome)
     }
 
     fn put_all(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
@@ -336,7 +353,12 @@ impl ChunkStore for CapacityStore {
             self.capacity.wait_for_capacity(|| self.store.log_bytes())?;
         }
         let len: u64 = chunks.iter().map(|(_, body)| body.len() as u64).sum();
-        self.with_eviction(len, || self.store.put_all(lease, chunks))
+        self.with_eviction(len, || self.store.put_all(lease, chunks))?;
+
+        if let Some(received) = &self.received {
+            received.add(chunks.iter().map(|(id, _)| *id));
+        }
+        Ok(())
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {

@@ -16,7 +16,7 @@ pub struct WriteBatch {
 
 impl WriteBatch {
     /// Creates a batch that adds nothing to the change feed.
-    pub(crate) fn from_edits(edits: Vec<(Vec<u8>, Option<Vec<u8>>)>) -> Self {
+    pub fn from_edits(edits: Vec<(Vec<u8>, Option<Vec<u8>>)>) -> Self {
         Self {
             edits,
             changes: Vec::new(),

@@ -1,4 +1,4 @@
-//! Keeps a device's local cache within its size limit.
+//! Keeps a device's cache, which all its projects share, within its size limit.
 //!
 //! Only chunks that the server also has are evicted, so unsent changes are never lost. Eviction
 //! runs on a single thread, and never at the same time as a maintenance job.
@@ -6,12 +6,14 @@
 use crate::outbox::MirrorStore;
 use larder_core::{ChunkId, DrivePath, Error, ErrorKind, MINUTE_NS, NodeId, NodeKind, Result};
 use larder_drive::maintenance::{Maintenance, MaintenanceLock};
-use larder_drive::{DeviceRules, Drive, PinOutcome, Stoppable, Subtree, Worker};
+use larder_drive::{
+    DeviceRules, Drive, Fetcher, PinOutcome, Placements, Stoppable, Subtree, Worker,
+};
 use larder_policy::selective_sync::{Decision, Placement};
 use larder_store::capacity::EvictionReason;
 use larder_store::catalog::{CatalogFeed, Cursor};
 use larder_store::log::{self, EvictionStats, EvictionTarget, LogStore};
-use larder_store::{Capacity, CatalogChange, ChunkStore, KvCatalog};
+use larder_store::{Capacity, Catalog, CatalogChange, ChunkStore, KvCatalog};
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -89,6 +91,21 @@ pub struct FreeReport {
     pub fetching_files: u64,
 }
 
+/// A project whose chunks are in the cache.
+#[derive(Clone)]
+pub struct CachedProject {
+    /// The project's mirror and outbox.
+    pub catalog: Arc<KvCatalog>,
+    /// The project's drive, or `None` while the project is not open.
+    pub drive: Option<Arc<Drive>>,
+    /// True if the server no longer has the project. None of its chunks are evicted.
+    pub is_last_copy: bool,
+}
+
+/// Returns all projects in the cache. If it fails, nothing is evicted, because any chunk could
+/// belong to an unsent change.
+pub type CachedProjects = Box<dyn Fn() -> Result<Vec<CachedProject>> + Send + Sync>;
+
 /// Evicts chunks in the background until it is stopped.
 pub struct Evictor {
     task: Arc<EvictionTask>,
@@ -98,51 +115,43 @@ pub struct Evictor {
 struct EvictionTask {
     capacity: Arc<Capacity>,
     store: Arc<LogStore>,
-    catalog: Arc<KvCatalog>,
-    outbox: MirrorStore,
-    drive: Arc<Drive>,
+    projects: CachedProjects,
     lock: Arc<MaintenanceLock>,
     history_ns: i64,
 }
 
-/// The data that an eviction must not remove. If this data keeps the log above its limit, another
-/// attempt is pointless until the set changes.
-#[derive(Clone, Debug, Default)]
+/// The data of one project that an eviction must not remove. If such data keeps the log above its
+/// limit, another attempt is pointless until the set changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ProtectedSet {
     outbox_len: u64,
     fetching_count: usize,
     in_use: HashSet<NodeId>,
-    /// The position in the catalog's change feed just before the set was computed.
+    is_everything: bool,
+}
+
+/// A project as an eviction sees it.
+struct ProjectSnapshot {
+    project: CachedProject,
+    protected: ProtectedSet,
+    /// The position in the catalog's change feed just before `protected` was computed.
     cursor: Cursor,
 }
 
-impl ProtectedSet {
-    /// Returns true if both sets protect the same data.
-    fn is_same(&self, other: &Self) -> bool {
-        (self.outbox_len, self.fetching_count, &self.in_use)
-            == (other.outbox_len, other.fetching_count, &other.in_use)
-    }
-}
-
 impl Evictor {
-    /// Starts a thread that keeps a mirror within the capacity `capacity`. `jobs` are the mirror's
-    /// maintenance jobs. History is retained for `history_ns`, space permitting.
-    pub fn start(capacity: Arc<Capacity>, jobs: &Maintenance, history_ns: i64) -> Result<Self> {
-        let Maintenance {
-            drive,
-            store,
-            catalog,
-            lock,
-            ..
-        } = jobs.clone();
-        let outbox = MirrorStore::new(catalog.clone());
+    /// Starts a thread that keeps the store of `jobs` within `capacity`. History is retained for
+    /// `history_ns`, space permitting.
+    pub fn start(
+        capacity: Arc<Capacity>,
+        jobs: &Maintenance,
+        projects: CachedProjects,
+        history_ns: i64,
+    ) -> Result<Self> {
         let task = Arc::new(EvictionTask {
             capacity,
-            store,
-            catalog,
-            outbox,
-            drive,
-            lock,
+            store: jobs.store.clone(),
+            projects,
+            lock: jobs.lock.clone(),
             history_ns,
         });
         let worker = Worker::spawn("larder-evict", &task, EvictionTask::run)?;
@@ -151,14 +160,18 @@ impl Evictor {
 
     /// Drops the local copy of the file at `path`, or of all files under the folder at `path`.
     /// Files that are pinned, unsent or in use are kept. Before dropping anything, this confirms
-    /// that the server still has the changes that this device sent.
+    /// that the server still has the changes that this device sent. `local_catalog` is the
+    /// unfiltered catalog of `drive`.
     ///
     /// # Errors
     /// `Denied` if the path is pinned, `Conflict` if the server may be missing changes from this
     /// device, or any error from the server or the store.
-    pub fn free(&self, path: &DrivePath) -> Result<FreeReport> {
-        let drive = &*self.task.drive;
-        let local_catalog = &*self.task.catalog;
+    pub fn free(
+        &self,
+        drive: &Drive,
+        local_catalog: &dyn Catalog,
+        path: &DrivePath,
+    ) -> Result<FreeReport> {
         let (Some(placements), Some(fetcher)) = (drive.placements(), drive.fetcher()) else {
             return Ok(FreeReport::default());
         };
@@ -221,8 +234,8 @@ impl Evictor {
     fn release(&self, chunks: &HashSet<ChunkId>) -> Result<()> {
         let task = &*self.task;
         let _guard = task.lock.acquire();
-        let protected_set = task.protected_set()?;
-        let mark = |live: log::MarkFn<'_>| task.mark_protected(&protected_set, live);
+        let snapshots = task.snapshots()?;
+        let mark = |live: log::MarkFn<'_>| task.mark_protected(&snapshots, live);
         let should_continue = || !task.capacity.is_shut_down();
         check_readable(task.store.evict_chunks(
             chunks,
@@ -230,7 +243,9 @@ impl Evictor {
             mark,
             &should_continue,
         )?)?;
-        task.refetch_pinned(&protected_set)
+        snapshots
+            .iter()
+            .try_for_each(ProjectSnapshot::refetch_pinned)
     }
 
     /// Stops the thread.
@@ -248,7 +263,7 @@ impl Stoppable for EvictionTask {
 /// What the eviction thread remembers, to avoid scans that cannot free anything.
 struct LastEviction {
     /// What the last eviction had to keep; `None` if it has to be repeated in any case.
-    protected_set: Option<ProtectedSet>,
+    protected_sets: Option<Vec<ProtectedSet>>,
     /// Until this time, only a writer's request starts an eviction.
     idle_until: Instant,
 }
@@ -256,7 +271,7 @@ struct LastEviction {
 impl EvictionTask {
     fn run(&self) {
         let mut last = LastEviction {
-            protected_set: None,
+            protected_sets: None,
             idle_until: Instant::now(),
         };
 
@@ -265,7 +280,7 @@ impl EvictionTask {
             if let Err(error) = self.evict_if_needed(reason, &mut last) {
                 tracing::warn!(%error, "eviction failed");
                 self.capacity.finish_eviction(None);
-                last.protected_set = None;
+                last.protected_sets = None;
                 last.idle_until = Instant::now() + CHECK_INTERVAL * IDLE_FACTOR;
             }
         }
@@ -281,52 +296,35 @@ impl EvictionTask {
             return Ok(());
         }
 
-        let protected_set = self.protected_set()?;
-        let is_unchanged = last
-            .protected_set
-            .as_ref()
-            .is_some_and(|last| protected_set.is_same(last));
+        let snapshots = self.snapshots()?;
+        let protected_sets: Vec<ProtectedSet> = snapshots
+            .iter()
+            .map(|snapshot| snapshot.protected.clone())
+            .collect();
+        let is_unchanged = last.protected_sets.as_ref() == Some(&protected_sets);
         // An unchanged protected set is not enough to skip the eviction. A fetch checks the log's
         // size before it stores its chunks, so it can exceed the limit without making a request.
         if !is_requested && is_unchanged && !self.capacity.needs_eviction(log_bytes) {
             return Ok(());
         }
 
-        let is_complete = self.free_space(reason, &protected_set)?;
-        last.protected_set = is_complete.then_some(protected_set);
+        let is_complete = self.free_space(reason, &snapshots)?;
+        last.protected_sets = is_complete.then_some(protected_sets);
         last.idle_until = Instant::now() + start.elapsed() * IDLE_FACTOR;
         Ok(())
     }
 
-    fn protected_set(&self) -> Result<ProtectedSet> {
-        // Take the cursor first, so that it covers any changes that the reads below miss.
-        let cursor = self.catalog.latest_cursor()?;
-        let fetching = self
-            .drive
-            .fetcher()
-            .map(|fetch| fetch.unfinished())
-            .unwrap_or_default();
-        let outbox_len = self.outbox.queue_state()?.len;
-
-        let mut in_use = HashSet::from_iter(self.drive.files_in_use().writers());
-        in_use.extend(fetching.iter().copied());
-        if let Some(placements) = self.drive.placements() {
-            in_use.extend(placements.pinned(&*self.catalog)?);
-        }
-        Ok(ProtectedSet {
-            outbox_len,
-            fetching_count: fetching.len(),
-            in_use,
-            cursor,
-        })
+    fn snapshots(&self) -> Result<Vec<ProjectSnapshot>> {
+        let projects = (self.projects)()?;
+        projects.into_iter().map(ProjectSnapshot::take).collect()
     }
 
     /// Frees space. Returns false if the eviction has to wait for another maintenance job, or for
     /// the recovery of files after a restore. On a full disk, first waits a while for the other job
     /// to finish.
-    fn free_space(&self, reason: EvictionReason, protected_set: &ProtectedSet) -> Result<bool> {
+    fn free_space(&self, reason: EvictionReason, snapshots: &[ProjectSnapshot]) -> Result<bool> {
         let is_full = matches!(reason, EvictionReason::DiskFull { .. });
-        if !self.may_evict(reason) {
+        if !self.may_evict(reason, snapshots) {
             self.capacity.finish_eviction(None);
             return Ok(false);
         }
@@ -344,7 +342,7 @@ impl EvictionTask {
 
         let before = self.store.log_bytes()?;
         let target = self.capacity.target(reason, before);
-        let mut evicted = self.evict(reason, target, protected_set)?;
+        let mut evicted = self.evict(reason, target, snapshots)?;
 
         let goal_bytes = if is_full {
             target.log_bytes
@@ -360,16 +358,30 @@ impl EvictionTask {
         // Local history is expendable, because the server has its own, and a purge keeps unsent
         // changes. A file that is being fetched is allowed to push the cache over its limit, so
         // during a fetch, history is purged only if the disk is full.
-        let may_purge_history = is_full || protected_set.fetching_count == 0;
-        while may_purge_history && age_ns > 0 && needs_more_space()? && self.may_evict(reason) {
+        let is_fetching = snapshots
+            .iter()
+            .any(|snapshot| snapshot.protected.fetching_count > 0);
+        let may_purge_history = is_full || !is_fetching;
+        while may_purge_history
+            && age_ns > 0
+            && needs_more_space()?
+            && self.may_evict(reason, snapshots)
+        {
             age_ns = if age_ns > MIN_HISTORY_NS {
                 age_ns / HISTORY_DIVISOR
             } else {
                 0
             };
-            let purged = self.drive.retention().purge_history_older_than(age_ns)?;
-            if purged.count > 0 {
-                evicted = self.evict(reason, target, protected_set)?;
+
+            let mut purged_count = 0;
+            for drive in snapshots
+                .iter()
+                .filter_map(ProjectSnapshot::expendable_drive)
+            {
+                purged_count += drive.retention().purge_history_older_than(age_ns)?.count;
+            }
+            if purged_count > 0 {
+                evicted = self.evict(reason, target, snapshots)?;
             }
         }
 
@@ -385,18 +397,17 @@ impl EvictionTask {
         };
         self.capacity.finish_eviction(Some(remaining_bytes));
         // `evict` stops early once `may_evict` turns false.
-        let is_complete = self.may_evict(reason);
+        let is_complete = self.may_evict(reason, snapshots);
         Ok(is_complete)
     }
 
     /// Returns false after a shutdown, and while files are being recovered after a restore. A full
     /// disk cannot wait for the recovery, because the recovery needs some space too.
-    fn may_evict(&self, reason: EvictionReason) -> bool {
-        let is_recovering = self
-            .drive
-            .catalog()
-            .outbox()
-            .is_some_and(|outbox| outbox.is_recovering());
+    fn may_evict(&self, reason: EvictionReason, snapshots: &[ProjectSnapshot]) -> bool {
+        let is_recovering = snapshots
+            .iter()
+            .filter_map(|snapshot| snapshot.expendable_drive()?.catalog().outbox())
+            .any(|outbox| outbox.is_recovering());
         let is_full = matches!(reason, EvictionReason::DiskFull { .. });
         let waits_for_recovery = is_recovering && !is_full;
         !self.capacity.is_shut_down() && !waits_for_recovery
@@ -406,10 +417,10 @@ impl EvictionTask {
         &self,
         reason: EvictionReason,
         target: EvictionTarget,
-        protected_set: &ProtectedSet,
+        snapshots: &[ProjectSnapshot],
     ) -> Result<EvictionStats> {
-        let should_continue = || self.may_evict(reason);
-        let mark_protected = |live: log::MarkFn<'_>| self.mark_protected(protected_set, live);
+        let should_continue = || self.may_evict(reason, snapshots);
+        let mark_protected = |live: log::MarkFn<'_>| self.mark_protected(snapshots, live);
         let evicted = check_readable(self.store.evict(
             target,
             self.capacity.lru(),
@@ -417,43 +428,124 @@ impl EvictionTask {
             &should_continue,
         )?)?;
         if evicted.gc.chunks > 0 {
-            self.refetch_pinned(protected_set)?;
+            for snapshot in snapshots {
+                snapshot.refetch_pinned()?;
+            }
         }
         Ok(evicted)
     }
 
+    /// Marks the chunks that must stay, and returns the number of unreadable manifest pages.
+    fn mark_protected(&self, snapshots: &[ProjectSnapshot], live: log::MarkFn<'_>) -> Result<u64> {
+        let mut unreadable_pages = 0;
+        for snapshot in snapshots {
+            unreadable_pages += snapshot.mark_protected(&self.store, live)?;
+        }
+
+        // A project that was added in the meantime may have finished a write before marking began.
+        for project in (self.projects)()? {
+            let is_known =
+                |known: &ProjectSnapshot| Arc::ptr_eq(&known.project.catalog, &project.catalog);
+            if !snapshots.iter().any(is_known) {
+                let snapshot = ProjectSnapshot::take(project)?;
+                unreadable_pages += snapshot.mark_protected(&self.store, live)?;
+            }
+        }
+        Ok(unreadable_pages)
+    }
+}
+
+impl ProjectSnapshot {
+    fn take(project: CachedProject) -> Result<Self> {
+        // Take the cursor first, so that it covers any changes that the reads below miss.
+        let catalog = &*project.catalog;
+        let cursor = catalog.latest_cursor()?;
+        let mut protected = ProtectedSet {
+            outbox_len: MirrorStore::new(project.catalog.clone()).queue_state()?.len,
+            is_everything: project.is_last_copy,
+            ..ProtectedSet::default()
+        };
+
+        let drive = project.drive.as_deref();
+        if let Some(drive) = drive {
+            let fetching = drive.fetcher().map(Fetcher::unfinished).unwrap_or_default();
+            protected.fetching_count = fetching.len();
+            protected.in_use.extend(fetching);
+            protected.in_use.extend(drive.files_in_use().writers());
+        }
+        protected
+            .in_use
+            .extend(match drive.and_then(Drive::placements) {
+                Some(placements) => placements.pinned(catalog)?,
+                None => Placements::load(catalog)?.pinned(catalog)?,
+            });
+
+        Ok(Self {
+            project,
+            protected,
+            cursor,
+        })
+    }
+
+    /// Returns the project's drive, if it is open and its server still has the project.
+    fn expendable_drive(&self) -> Option<&Drive> {
+        if self.project.is_last_copy {
+            return None;
+        }
+        self.project.drive.as_deref()
+    }
+
+    fn mark_protected(&self, store: &LogStore, live: log::MarkFn<'_>) -> Result<u64> {
+        let catalog = &self.project.catalog;
+        if self.protected.is_everything {
+            return catalog.mark(store, |id| live(id));
+        }
+
+        let mut protected_nodes = MirrorStore::new(catalog.clone())
+            .dirty_nodes()
+            .collect::<Result<HashSet<NodeId>>>()?;
+        protected_nodes.extend(&self.protected.in_use);
+        catalog.mark_mirror(store, &protected_nodes, |id| live(id))
+    }
+
     /// Refetches the pinned files that may have been evicted: files that were not in the protected
     /// set, and files that changed after that set was computed.
-    fn refetch_pinned(&self, protected_set: &ProtectedSet) -> Result<()> {
-        let (Some(placements), Some(fetcher)) = (self.drive.placements(), self.drive.fetcher())
-        else {
+    fn refetch_pinned(&self) -> Result<()> {
+        let Some(drive) = self.expendable_drive() else {
             return Ok(());
         };
-        let Some(changed) = self.changed_since(&protected_set.cursor)? else {
+        let (Some(placements), Some(fetcher)) = (drive.placements(), drive.fetcher()) else {
+            return Ok(());
+        };
+        let Some(changed) = self.changed_nodes()? else {
             // Too much has changed, so wake the pinner, which checks all pinned files.
-            self.drive.subscribers().notify_records();
+            drive.subscribers().notify_records();
             return Ok(());
         };
 
-        for id in placements.pinned(&*self.catalog)? {
-            let was_protected = protected_set.in_use.contains(&id) && !changed.contains(&id);
+        for id in placements.pinned(&*self.project.catalog)? {
+            let was_protected = self.protected.in_use.contains(&id) && !changed.contains(&id);
             if was_protected {
                 continue;
             }
             let outcome = fetcher.pin(id);
             if !matches!(outcome, Ok(PinOutcome::Local | PinOutcome::Fetching)) {
                 // Leave this file and the remaining files to the pinner.
-                self.drive.subscribers().notify_records();
+                drive.subscribers().notify_records();
                 return Ok(());
             }
         }
         Ok(())
     }
 
-    /// Returns the nodes that got a name or new content since `cursor`, or `None` if there are too
-    /// many.
-    fn changed_since(&self, cursor: &Cursor) -> Result<Option<HashSet<NodeId>>> {
-        let changes = match self.catalog.changes(cursor, MAX_TRACKED_CHANGES) {
+    /// Returns the nodes that got a name or new content since the snapshot, or `None` if there are
+    /// too many.
+    fn changed_nodes(&self) -> Result<Option<HashSet<NodeId>>> {
+        let changes = match self
+            .project
+            .catalog
+            .changes(&self.cursor, MAX_TRACKED_CHANGES)
+        {
             Ok((changes, _)) => changes,
             Err(error) if error.kind() == ErrorKind::Conflict => return Ok(None),
             Err(error) => return Err(error),
@@ -469,16 +561,6 @@ impl EvictionTask {
             | CatalogChange::Lock(_) => None,
         };
         Ok(Some(changes.into_iter().filter_map(node).collect()))
-    }
-
-    fn mark_protected(&self, protected_set: &ProtectedSet, live: log::MarkFn<'_>) -> Result<u64> {
-        let mut protected_nodes = self
-            .outbox
-            .dirty_nodes()
-            .collect::<Result<HashSet<NodeId>>>()?;
-        protected_nodes.extend(&protected_set.in_use);
-        self.catalog
-            .mark_mirror(&*self.store, &protected_nodes, |id| live(id))
     }
 }
 

@@ -96,14 +96,6 @@ impl FeedFollower {
         })
     }
 
-    /// Clears the last errors and retries immediately, skipping any backoff. Call this when the
-    /// cause of a failure may have been resolved.
-    pub fn retry_now(&self) {
-        *self.shared.failure.lock() = None;
-        *self.shared.last_id_error.lock() = None;
-        self.skip_backoff();
-    }
-
     /// Retries immediately if the last attempt failed. Its error stays until an attempt succeeds.
     pub fn skip_backoff(&self) {
         self.shared.wake.notify_all();
@@ -182,7 +174,7 @@ impl FollowTask {
             }
             if let Some(fetcher) = self.deps.drive.fetcher() {
                 fetcher.record_unreachable(is_first_failure);
-                if is_timeout(&error) {
+                if error.is_timeout() {
                     fetcher.record_unresponsive();
                 }
             }
@@ -297,13 +289,6 @@ impl FollowTask {
         let record = self.deps.origin.rules(None)?;
         update.apply(&record, self.deps.mirror.local())
     }
-}
-
-/// Returns true if the server did not respond in time, as opposed to refusing the connection.
-fn is_timeout(error: &Error) -> bool {
-    let source = std::error::Error::source(error);
-    let io_error = source.and_then(|source| source.downcast_ref::<std::io::Error>());
-    io_error.is_some_and(|error| error.kind() == std::io::ErrorKind::TimedOut)
 }
 
 /// Applies all pending changes from the server. Commits made before an error are kept.

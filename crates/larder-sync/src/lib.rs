@@ -65,7 +65,7 @@ mod watcher;
 
 pub use conflict::{ConflictPolicy, ResolveOptions, RetryStage};
 pub use download::Download;
-pub use evictor::Evictor;
+pub use evictor::{CachedProject, Evictor};
 pub use follower::{FeedFailure, FeedFollower, catch_up};
 pub use mirror::{Mirror, MirrorPush};
 pub use parallel::{group_by_size, parallel_for_each};
@@ -77,7 +77,7 @@ pub use push::{
 };
 pub use receiver::{ReceiveControl, Receiver};
 pub use residency::PathResidency;
-pub use served_chunks::ServedChunks;
+pub use served_chunks::{ServedChunks, ServedProject};
 pub use shared_ids::SharedIds;
 pub use sync_deps::{LabelFn, SyncDeps};
 pub use watcher::{ChangedFolders, FolderChanges, FolderWatcher};

@@ -1,11 +1,12 @@
-//! Fetches pinned files, and stops fetching files that the device's rules exclude.
+//! Fetches pinned files and new versions of recently opened files, and stops fetching files that
+//! the device's rules exclude.
 //!
 //! The whole tree is scanned at startup and whenever the rules change. Otherwise only changed nodes
 //! are examined. A failed task never delays the others.
 
 use larder_core::{DrivePath, Error, ErrorKind, Name, NodeId, Result, existing};
 use larder_drive::{
-    CommitEvent, Drive, NodePath, PinOutcome, Placements, Stoppable, Subscription, Worker,
+    CommitEvent, Drive, Frontend, NodePath, PinOutcome, Placements, Stoppable, Subscription, Worker,
 };
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
 use larder_policy::selective_sync::Placement;
@@ -97,15 +98,16 @@ impl ScanQueue {
         }
     }
 
-    fn on_event(&self, event: &CommitEvent<'_>, placements: &Placements) {
+    fn on_event(&self, event: &CommitEvent<'_>, placements: &Placements, may_replace_opened: bool) {
         let mut state = self.state.lock();
         // An event without changes means that records, such as the rules, have changed.
         if event.changes.is_empty() {
             state.needs_full_scan = true;
-        } else if placements
-            .current()
-            .rules
-            .may_pin_below(&DrivePath::default())
+        } else if may_replace_opened
+            || placements
+                .current()
+                .rules
+                .may_pin_below(&DrivePath::default())
         {
             for change in event.changes {
                 match change {
@@ -223,10 +225,17 @@ impl Pinner {
         let queue = Arc::new(ScanQueue::new());
         let notified = queue.clone();
         let rules = placements.clone();
-        let changes = drive.subscribers().subscribe(
-            Box::new(move |event| notified.on_event(event, &rules)),
-            None,
-        );
+        let weak_drive = Arc::downgrade(&drive);
+        let on_event = move |event: &CommitEvent<'_>| {
+            // What is written through a mount is already on this device.
+            let may_replace_opened = event.frontend != Frontend::Mount
+                && weak_drive
+                    .upgrade()
+                    .is_some_and(|drive| !drive.opened_files().is_empty());
+            notified.on_event(event, &rules, may_replace_opened);
+        };
+        let changes = drive.subscribers().subscribe(Box::new(on_event), None);
+
         let shared = Arc::new(PinTask {
             drive,
             placements,
@@ -259,7 +268,7 @@ impl PinTask {
             let _span = tracing::debug_span!("pin").entered();
             let outcome = match &task {
                 // `next` has already queued the root folder, which starts the scan itself.
-                ScanTask::FullScan => self.cancel_unwanted_fetches(),
+                ScanTask::FullScan => self.start_full_scan(),
                 ScanTask::Node(id) => self.scan_node(*id, &mut pending_folders),
                 ScanTask::Folder(cursor) => self.scan_page(cursor, &mut pending_folders),
             };
@@ -267,6 +276,10 @@ impl PinTask {
                 Err(ScanAbort::Failed(error)) => self.retry_later(task, &error),
                 Ok(()) | Err(ScanAbort::Restart) => self.queue.succeeded(),
             }
+        }
+
+        if let Err(error) = self.drive.opened_files().save() {
+            tracing::debug!(%error, "failed to store the recently opened files");
         }
     }
 
@@ -278,16 +291,20 @@ impl PinTask {
     }
 
     /// Stops fetching excluded files, even if a user requested them, and files that were being
-    /// fetched only for a pin that no longer applies.
-    fn cancel_unwanted_fetches(&self) -> Result<(), ScanAbort> {
+    /// fetched only for a pin that no longer applies. Then queues the recently opened files that
+    /// have changed.
+    fn start_full_scan(&self) -> Result<(), ScanAbort> {
         let Some(fetcher) = self.drive.fetcher() else {
             return Ok(());
         };
+        let newer_versions = self.drive.opened_files().newer_versions();
         fetcher.retain(|id, is_only_for_pin| match self.placement(id) {
             Ok(Placement::Excluded) => false,
-            Ok(Placement::OnDemand) => !is_only_for_pin,
+            Ok(Placement::OnDemand) => !is_only_for_pin || newer_versions.contains(&id),
             Ok(Placement::Pinned) | Err(_) => true,
         })?;
+
+        self.queue.state.lock().nodes.extend(newer_versions);
         Ok(())
     }
 
@@ -307,18 +324,23 @@ impl PinTask {
     ) -> Result<(), ScanAbort> {
         let node = existing(self.drive.catalog().node(id))?.filter(|node| node.nlink > 0);
         let Some(node) = node else { return Ok(()) };
-        if node.is_folder() {
+        let rules = &self.placements.current().rules;
+        let has_pins = rules.may_pin_below(&DrivePath::default());
+        if node.is_folder() && has_pins {
             pending_folders.push(FolderCursor {
                 folder: id,
                 after: None,
             });
+        }
+
+        let is_newer_version = self.drive.opened_files().is_newer_version(&node);
+        if !node.is_file() || !(has_pins || is_newer_version) {
             return Ok(());
         }
-        let is_pinned = node.is_file() && self.placement(id)? == Placement::Pinned;
-        if is_pinned {
-            self.queue_file(id)
-        } else {
-            Ok(())
+        match self.placement(id)? {
+            Placement::Pinned => self.queue_file(id),
+            Placement::OnDemand if is_newer_version => self.queue_file(id),
+            Placement::OnDemand | Placement::Excluded => Ok(()),
         }
     }
 

@@ -3,31 +3,44 @@
 //!
 //! A chunk that belongs only to an unsent change must never be served or advertised, because a peer
 //! could use that to confirm a guess about its content. Only chunks on an explicit list are
-//! therefore served, and the list is rebuilt after changes. Each mirror has its own store, so all
-//! of these chunks belong to one project.
+//! therefore served, and the list is rebuilt after changes. All projects share one store, so the
+//! list has only the chunks that this project has received.
 
 use crate::Publication;
 use crate::outbox::MirrorStore;
 use crate::publish::{FindChunk, published_files};
 use bytes::Bytes;
-use larder_core::{ChunkId, NodeId, Result};
+use larder_core::{ChunkId, NodeId, ProjectNumber, Result};
 use larder_device_proto::{SendingPause, SliceCipher, SliceRequest, file_marker};
 use larder_drive::Drive;
 use larder_drive::maintenance::Maintenance;
 use larder_policy::NetworkMode;
 use larder_policy::peers::BloomFilter;
 use larder_store::log::LogStore;
-use larder_store::{ChunkStore, KvCatalog};
+use larder_store::projects::ReceivedChunks;
+use larder_store::{ChunkStore, KvCatalog, Projects};
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The chunks that this device serves to peers.
+/// The project whose chunks are served.
+pub struct ServedProject {
+    /// The project's number in the device's store.
+    pub number: ProjectNumber,
+    /// The project's mirror and outbox.
+    pub catalog: Arc<KvCatalog>,
+    /// The project's drive.
+    pub drive: Arc<Drive>,
+    /// Tracks the chunks that `drive` stores.
+    pub received: Arc<ReceivedChunks>,
+}
+
+/// The chunks that this device serves to its peers in one project.
 pub struct ServedChunks {
     store: Arc<LogStore>,
-    catalog: Arc<KvCatalog>,
-    drive: Arc<Drive>,
+    projects: Arc<Projects<LogStore>>,
+    project: ServedProject,
     find_published: Option<FindChunk>,
     random: fn(&mut [u8]),
     list: Mutex<ChunkList>,
@@ -49,6 +62,8 @@ struct ListAttempt {
     /// The state of the store before the attempt.
     change_token: ChangeToken,
     finished_at: Instant,
+    /// How long it would take to rebuild the lists of all projects, because a write to any project
+    /// makes them all look stale.
     duration: Duration,
 }
 
@@ -62,24 +77,19 @@ struct ChangeToken {
 }
 
 impl ServedChunks {
-    /// Serves the chunks of the mirror that `jobs` maintain, and the chunks of its published
+    /// Serves the chunks of `project` in the store of `jobs`, and the chunks of its published
     /// folder.
     pub fn new(
         jobs: &Maintenance,
+        project: ServedProject,
         publication: Option<&Publication>,
         random: fn(&mut [u8]),
     ) -> Self {
-        let Maintenance {
-            drive,
-            store,
-            catalog,
-            ..
-        } = jobs.clone();
         let find_published = publication.map(Publication::finder);
         Self {
-            store,
-            catalog,
-            drive,
+            store: jobs.store.clone(),
+            projects: jobs.projects.clone(),
+            project,
             find_published,
             random,
             list: Mutex::default(),
@@ -92,9 +102,9 @@ impl ServedChunks {
         self.find_published.is_some()
     }
 
-    /// Returns the current pause, if uploads are paused or the network mode is metered or offline.
+    /// Returns the current pause, if uploads are paused or the network mode is not online.
     pub fn pause(&self) -> Option<SendingPause> {
-        let fetcher = self.drive.fetcher()?;
+        let fetcher = self.project.drive.fetcher()?;
         let is_online = fetcher.network_mode() == NetworkMode::Online;
         if is_online {
             fetcher.sending_pause()
@@ -116,19 +126,27 @@ impl ServedChunks {
             .binary_search(&id.prefix())
             .is_ok();
         // The chunk may have been evicted or be corrupt. The peer then tries another source.
-        if is_listed && let Ok(body) = self.store.get(id) {
+        if is_listed
+            && self.is_received(id)
+            && let Ok(body) = self.store.get(id)
+        {
             buffer.extend_from_slice(&body);
         } else if let Some(find) = &self.find_published {
             find(file, id, buffer);
         }
     }
 
+    fn is_received(&self, id: &ChunkId) -> bool {
+        let possesses = self.projects.possesses(self.project.number, id);
+        possesses.unwrap_or(false)
+    }
+
     /// Returns the cipher for a file and the slices that the peer is missing. Returns `None` if
     /// this device does not have the content, or has not sent it to the server yet.
     pub fn slices(&self, request: &SliceRequest<'_>) -> Option<(SliceCipher, Vec<ChunkId>)> {
-        let found = self.drive.fetcher()?.slices_for(request)?;
+        let found = self.project.drive.fetcher()?.slices_for(request)?;
         // Check this last, because the file may be modified in the meantime.
-        let queued = MirrorStore::new(self.catalog.clone())
+        let queued = MirrorStore::new(self.project.catalog.clone())
             .pending_step_count(request.node)
             .ok()?;
         (queued == 0).then_some(found)
@@ -160,15 +178,19 @@ impl ServedChunks {
             return;
         };
         let start = Instant::now();
+        // This writes to the log, so it must come before the token is read.
+        self.project.received.flush();
         let change_token = self.change_token();
         match self.ids() {
             Ok(ids) => self.replace_list(&ids),
             Err(error) => tracing::debug!(%error, "failed to list chunks"),
         }
+
+        let project_count = self.projects.numbers().unwrap_or_default().len().max(1);
         *last_attempt = Some(ListAttempt {
             change_token,
             finished_at: Instant::now(),
-            duration: start.elapsed(),
+            duration: start.elapsed() * project_count as u32,
         });
     }
 
@@ -203,13 +225,16 @@ impl ServedChunks {
         // not be committed yet. Every listed chunk is therefore committed, and is found below if
         // its commit is unsent.
         let mut ids = self.store.newest_chunks(BloomFilter::MAX_CHUNKS)?;
-        let changed: Result<HashSet<NodeId>> = MirrorStore::new(self.catalog.clone())
+        let changed: Result<HashSet<NodeId>> = MirrorStore::new(self.project.catalog.clone())
             .dirty_nodes()
             .collect();
-        let unsent = self.catalog.unsent_chunks(&*self.store, &changed?)?;
-        ids.retain(|id| !unsent.contains(&id.prefix()));
+        let unsent = self
+            .project
+            .catalog
+            .unsent_chunks(&*self.store, &changed?)?;
+        ids.retain(|id| !unsent.contains(&id.prefix()) && self.is_received(id));
         if self.is_publishing() {
-            for file in published_files(&*self.catalog) {
+            for file in published_files(&*self.project.catalog) {
                 ids.push(file_marker(file?));
             }
         }

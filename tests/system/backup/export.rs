@@ -238,7 +238,7 @@ fn both_exporters_match_the_mount_after_compaction_and_a_kill() -> std::io::Resu
             fs::set_permissions(key, Permissions::from_mode(0o600))?;
             home = home.with_args(&["--encryption-key", text(key)]);
         }
-        let mount = home.mount_point();
+        let mount = home.project_root();
         let server = home.start();
         write_varied_tree(&mount)?;
         put(

@@ -81,7 +81,7 @@ fn drive_ten_times_larger_than_its_disk_works() {
     let files = files - video.len() as u64 / (FILE_MIB << 20);
     (0..files).for_each(|number| put(&mut client, &format!("video-{number}"), &content(number)));
 
-    let disk = rustix::fs::statvfs(home.mount_point()).expect("the mount has a size");
+    let disk = rustix::fs::statvfs(home.project_root()).expect("the mount has a size");
     assert!(
         disk.f_bavail * disk.f_frsize > 1 << 39,
         "`df` should show the drive's size: {}",
@@ -107,7 +107,7 @@ fn drive_ten_times_larger_than_its_disk_works() {
     );
 
     assert_eq!(
-        std::fs::read_dir(home.mount_point())
+        std::fs::read_dir(home.project_root())
             .expect("the mount is listed")
             .count() as u64,
         files + 1
@@ -132,7 +132,7 @@ fn drive_ten_times_larger_than_its_disk_works() {
         .body;
     assert_eq!(part, content(1)[3_000_000..3_000_100]);
     assert!(
-        std::fs::read(home.mount_point().join("video-2")).expect("the file is read") == content(2)
+        std::fs::read(home.project_root().join("video-2")).expect("the file is read") == content(2)
     );
 
     for number in (0..files).filter(|number| number % 8 != 0) {
@@ -240,7 +240,8 @@ fn every_frontend_reads_offloaded_files_with_few_requests() {
         println!("{name}: {gets} requests");
         assert!((1..=max_gets).contains(&gets), "{name}: {gets} requests");
     };
-    let read = |name: &str| std::fs::read(home.mount_point().join(name)).expect("the file is read");
+    let read =
+        |name: &str| std::fs::read(home.project_root().join(name)).expect("the file is read");
     check("mount", 10, &mut || {
         (0..100).for_each(|n| assert!(read(&format!("{n}")) == notes[n]))
     });

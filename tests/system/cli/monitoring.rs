@@ -121,7 +121,7 @@ fn metrics_are_accurate_and_documented() {
         return;
     };
     let device = world.mount();
-    let mount = world.device.mount_point();
+    let mount = world.device.project_root();
     let mount = mount.to_str().expect("the path is UTF-8");
     let on_device = || {
         Exposition::parse(
@@ -211,7 +211,7 @@ fn outbox_metrics_report_count_and_age() {
         return;
     };
     let device = world.mount();
-    let mount = world.device.mount_point();
+    let mount = world.device.project_root();
     // List the folder now, because a folder that was never listed cannot be used offline.
     assert!(names(&mount).is_empty());
     let mount = mount.to_str().expect("the path is UTF-8");

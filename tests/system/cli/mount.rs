@@ -16,7 +16,7 @@ fn commands_resolve_paths_in_a_mount_and_can_remount() {
     let env = TestEnv::new().with_mount(300);
     let server = env.start();
     let mount = env.mount_point();
-    let file = env.mount_point().join("note.txt");
+    let file = env.project_root().join("note.txt");
     for text in ["first", "second"] {
         std::fs::write(&file, text).expect("written through the mount");
     }
@@ -35,13 +35,15 @@ fn commands_resolve_paths_in_a_mount_and_can_remount() {
     std::fs::remove_file(&file).expect("the file is removed");
     let mut command = Command::new(crate::support::server::binary());
     process::run(
-        command.args(["restore", "note.txt"]).current_dir(&mount),
+        command
+            .args(["restore", "home/note.txt"])
+            .current_dir(&mount),
         60,
     )
     .ok();
     assert_eq!(read(), "first");
 
-    let data = env.data_dir().display().to_string();
+    let data = env.data_dir().join("@projects").display().to_string();
     let mount_point = mount.display().to_string();
     env.run(&["umount", &mount_point], 60).ok();
     assert!(!file.exists());

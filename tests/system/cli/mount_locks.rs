@@ -125,7 +125,7 @@ fn webdav_returns_423_for_files_in_use_in_the_mount() {
     let env = TestEnv::new().with_mount(300);
     let server = env.start();
     let mut client = server.client();
-    let file = env.mount_point().join("d/f");
+    let file = env.project_root().join("d/f");
     let open_for_writing = || {
         File::options()
             .read(true)
@@ -230,7 +230,7 @@ fn files_locked_over_webdav_are_busy_in_the_mount() {
     let env = TestEnv::new().with_mount(300);
     let server = env.start();
     let mut client = server.client();
-    let file = env.mount_point().join("d/f");
+    let file = env.project_root().join("d/f");
     // Lock first the file itself, then its folder recursively.
     for root in ["/dav/home/d/f", "/dav/home/d"] {
         prepare(&mut client);
@@ -287,7 +287,7 @@ fn unlock_reports_a_hard_link_by_the_requested_name() {
     let server = env.start();
     let mut client = server.client();
     client.ok("PUT", "/dav/home/first", &[], b"one file");
-    let [first, second] = ["first", "second"].map(|name| env.mount_point().join(name));
+    let [first, second] = ["first", "second"].map(|name| env.project_root().join(name));
     fs::hard_link(first, second).expect("the link is created");
     for name in ["first", "second"] {
         client.ok(

@@ -150,8 +150,8 @@ fn all_attributes_survive_a_killed_server_and_a_lost_index() {
     }
     let env = TestEnv::new().with_mount(300);
     let server = env.start();
-    create_files(&env.mount_point());
-    let before = snapshot_tree(&env.mount_point());
+    create_files(&env.project_root());
+    let before = snapshot_tree(&env.project_root());
     assert!(before.len() >= 10, "{:?}", before.keys());
     server.kill();
     for index in ["kept", "deleted"] {
@@ -159,7 +159,7 @@ fn all_attributes_survive_a_killed_server_and_a_lost_index() {
             fs::remove_dir_all(env.data_dir().join("index")).expect("the index is deleted");
         }
         let server = env.start();
-        let found = snapshot_tree(&env.mount_point());
+        let found = snapshot_tree(&env.project_root());
         for (path, expected) in &before {
             let shown = String::from_utf8_lossy(path);
             assert_eq!(found.get(path), Some(expected), "{shown}, index {index}");

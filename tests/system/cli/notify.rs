@@ -127,7 +127,7 @@ fn a_url_hears_about_bursts_from_every_frontend_and_the_named_command_undoes_the
         assert!(request.contains(expected), "{request}");
     }
 
-    let root = env.mount_point();
+    let root = env.project_root();
     fs::create_dir(root.join("dav")).expect("the folder is created");
     for_each_file(&root.join("dav"), |file| fs::write(file, "good"));
     client.ok("MKCOL", "/dav/home/sync", &[], b"");
@@ -168,11 +168,12 @@ fn a_url_hears_about_bursts_from_every_frontend_and_the_named_command_undoes_the
         assert!(snapshot() == before, "{message}");
     };
 
-    client.ok("DELETE", "/dav/home/dav", &[], b"");
-    undo(" undo home --by=admin --device='' --since ");
-
+    // This comes first, because the server's owner is also the author of every undo.
     for_each_file(&root.join("mount"), |file| fs::write(file, "encrypted"));
     undo(" --device=server ");
+
+    client.ok("DELETE", "/dav/home/dav", &[], b"");
+    undo(" undo home --by=admin --device='' --since ");
 
     let device = world.device_with_role("editor");
     for_each_file(&device.path("device"), |file| {

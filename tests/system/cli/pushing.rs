@@ -196,10 +196,3 @@ fn rejection_names_the_entry_and_the_reason() {
     assert!(server.stop().success());
     env.assert_no_panic();
 }
-
-#[test]
-fn unsent_changes_cannot_be_canceled() {
-    let rejected = TestEnv::new().run(&["admin", "cancel", "--up"], 60);
-    assert_eq!(rejected.code(), 2, "{rejected}");
-    assert!(rejected.stderr.contains("larder pause --up"), "{rejected}");
-}

@@ -98,7 +98,7 @@ fn running_uploads_and_unsynced_writes_survive_shutdown() {
         let server = env.start();
         let log_offset = env.log().len();
         let mut file =
-            std::fs::File::create(env.mount_point().join(&written)).expect("created in the mount");
+            std::fs::File::create(env.project_root().join(&written)).expect("created in the mount");
         file.write_all(&body[..300_000])
             .expect("written and not synced");
         clock.slow_motion(|| upload_during_shutdown(&server, signal_number, &uploaded, &body));

@@ -76,7 +76,7 @@ impl Folder {
                 (login.finish(DEADLINE.as_secs()).code() == 0).then_some(())
             });
             let local = if is_mounted {
-                env.mount_point().join(name)
+                env.project_root().join(name)
             } else {
                 env.path("synced")
             };
@@ -125,7 +125,7 @@ impl Folder {
             } else if random.one_in(10) {
                 let number = archive.random_file(&mut random);
                 let path = archive::path(number);
-                if let Ok(bytes) = fs::read(self.env.mount_point().join(&path)) {
+                if let Ok(bytes) = fs::read(self.env.project_root().join(&path)) {
                     assert_eq!(content_number(&bytes, &path), number, "{}", self.name);
                 }
             }
@@ -245,7 +245,7 @@ impl Folder {
             .iter()
             .filter(|_| matches!(self.frontend, Frontend::Mount(_)))
         {
-            let visible = || files_in(&self.env.mount_point().join(folder.name));
+            let visible = || files_in(&self.env.project_root().join(folder.name));
             eventually(&format!("{} shows {}", self.name, folder.name), || {
                 visible().filter(|f| *f == folder.files)
             });

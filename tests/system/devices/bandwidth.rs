@@ -1,5 +1,5 @@
 //! Tests the bandwidth limits of a device: limits on the mount, on a single fetch, and those set on
-//! the server. Also tests metered and offline mode.
+//! the server. Also tests metered and paused mode.
 
 #![cfg(target_os = "linux")]
 
@@ -223,22 +223,8 @@ fn new_limit_applies_to_a_running_fetch_and_survives_a_restart() {
     world.shut_down(device);
 }
 
-/// Takes the device offline while a read is waiting for the server, which must fail the read.
-fn go_offline_during_a_read(world: &RemoteWorld) {
-    world.proxy.pause_at(Some(world.wait_until_idle()));
-    let file = world.file("elsewhere");
-    let reader = std::thread::spawn(move || errno(fs::read(file)));
-    assert!(eventually(|| world.proxy.is_paused()));
-
-    assert_eq!(limit(world, &["--offline"])["link"], "offline");
-    assert_eq!(reader.join().expect("no panic"), Some(libc::ETIMEDOUT));
-
-    world.proxy.pause_at(None);
-    world.wait_until_idle();
-}
-
 #[test]
-fn an_offline_device_sends_no_request() {
+fn a_paused_device_transfers_no_content() {
     let Some(world) = RemoteWorld::with_mount_args(&ENDLESS_READ_DEADLINE) else {
         return;
     };
@@ -248,8 +234,8 @@ fn an_offline_device_sends_no_request() {
     world.put("elsewhere", &uncached);
     let device = world.mount();
     assert!(world.read("here").expect("the file is read") == cached);
-    go_offline_during_a_read(&world);
-    let requests = world.proxy.requests();
+    world.device.run(&["pause"], 30).ok();
+    let received = world.wait_until_idle();
     assert_eq!(errno(world.read("elsewhere")), Some(libc::ETIMEDOUT));
     run_json(&world, "fetch", "elsewhere", &[]);
     fs::write(world.file("written"), b"later").expect("the file is written");
@@ -264,26 +250,28 @@ fn an_offline_device_sends_no_request() {
         ],
         30,
     );
-    assert!(
-        rejected.stderr.contains("larder limit --online"),
-        "{rejected}"
-    );
+    assert!(rejected.stderr.contains("larder resume"), "{rejected}");
     device.stop();
     let device = world.mount();
     assert_eq!(
         limit(&world, &[])["link"],
-        "offline",
-        "offline mode survives a restart"
+        "paused",
+        "the pause survives a restart"
     );
     assert_eq!(world.read("written").expect("the file is read"), b"later");
     assert!(errno(world.read("elsewhere")).is_some());
-    assert_eq!(
-        world.proxy.requests(),
-        requests,
-        "a request was sent while offline"
-    );
-    // Without a path, the command applies to all mounts of the device.
-    world.device.run(&["limit", "--online"], 30).ok();
+
+    // Names stay up to date.
+    world.put("new", b"news");
+    assert!(eventually(|| world.file("new").exists()));
+    assert!(world.wait_until_idle() - received < 64 << 10);
+    let sent = world
+        .server()
+        .client()
+        .send("GET", "/dav/home/written", &[], b"");
+    assert_eq!(sent.expect("the server responds").status, 404);
+
+    world.device.run(&["resume"], 30).ok();
     assert!(eventually(|| world
         .server()
         .client()

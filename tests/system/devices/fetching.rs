@@ -192,7 +192,6 @@ fn fetch_survives_a_device_crash() {
         "later",
     );
     run_json(&world, &["pause"], "later");
-    world.device.run(&["pause", "--up"], 30).ok();
     device.kill();
     world.proxy.pause_at(None);
     let before = world.proxy.bytes_to_devices();
@@ -216,11 +215,6 @@ fn fetch_survives_a_device_crash() {
         (&"paused".into(), &2.into(), &10_800.0.into(), &0.into()),
         "{later}"
     );
-    let paused = &run_json(&world, &["status"], "")["paused"];
-    assert_eq!(
-        (&paused["up"], &paused["down"], &paused["all"]),
-        (&true.into(), &false.into(), &false.into())
-    );
     run_json(&world, &["resume"], "later");
     wait_for_state(&world, "later", "done");
     world.shut_down(device);
@@ -239,7 +233,7 @@ fn higher_priorities_come_first() {
         (0..40).for_each(|i| world.put(&format!("{folder}/{i}"), &world.random_bytes(MIB / 4)));
     }
     let device = world.mount();
-    world.device.run(&["pause", "--down"], 30).ok();
+    world.device.run(&["limit", "--metered"], 30).ok();
     for (folder, priority) in folders.iter().zip(["1", "5", "10"]) {
         assert_eq!(
             run_json(&world, &["fetch", "--priority", priority], folder)["files"],
@@ -271,7 +265,7 @@ fn higher_priorities_come_first() {
     // file of middle priority.
     for (mib, high, middle) in [(5, 9..=20, 0..=0), (15, 33..=40, 9..=27)] {
         world.proxy.pause_at(Some(mib * MIB));
-        world.device.run(&["resume", "--down"], 30).ok();
+        world.device.run(&["limit", "--online"], 30).ok();
         let has_expected_progress =
             || high.contains(&done("high")) && middle.contains(&done("middle")) && done("low") == 0;
         assert!(

@@ -223,11 +223,11 @@ fn the_status_line_shows_transfers() {
         "{}",
         line()
     );
-    world.device.run(&["limit", "--offline"], 30).ok();
+    world.device.run(&["pause"], 30).ok();
     fs::write(world.file("new"), b"waits").expect("the file is written");
     assert!(
         eventually(
-            || line().starts_with("offline · ↓ paused ") && line().ends_with(" % · ↑ 1 waiting\n")
+            || line().starts_with("paused · ↓ paused ") && line().ends_with(" % · ↑ 1 waiting\n")
         ),
         "{}",
         line()

@@ -270,7 +270,7 @@ fn canceled_focused_sync_keeps_partial_data() {
     let kept = wait_until_idle(&pair);
     assert_eq!(pair.progress("film")["state"], "cancelled");
     // A fetch that makes no progress fails after its TTL.
-    pair.serving.run(&["pause", "--up"], TIMEOUT_S).ok();
+    pair.serving.run(&["pause"], TIMEOUT_S).ok();
     let second_fetch = pair.run(&["fetch", "--ttl", "1s"], "film");
     assert!(
         second_fetch["missing_bytes"].as_u64() <= Some(33 * MIB - kept),
@@ -280,7 +280,7 @@ fn canceled_focused_sync_keeps_partial_data() {
         pair.wait_for_progress("film", |progress| progress["state"] == "failed")["reason"],
         "no progress for 1 s"
     );
-    pair.serving.run(&["resume", "--up"], TIMEOUT_S).ok();
+    pair.serving.run(&["resume"], TIMEOUT_S).ok();
     pair.run(&["fetch", "--priority", "10"], "film");
     pair.wait_until_complete("film", &body);
     assert!(
@@ -322,13 +322,12 @@ fn read_does_not_wait_for_a_focused_sync() {
 fn the_last_percent_takes_three_round_trips() {
     let Some(pair) = Pair::new() else { return };
     let mut body = pair.world.random_bytes(scaled(96).min(1024) * MIB);
-    // Read from the peer. If the device measured the local server now, it would later prefer the
+    // Use the peer. If the device measured the local server now, it would later prefer the
     // server as the faster source.
     pair.seed_peer(&[("disk", &body)]);
-    assert!(eventually(|| pair
-        .world
-        .read("disk")
-        .is_ok_and(|read| read == body)));
+    // Fetch the file without opening it, or the device would fetch its next version by itself.
+    pair.run(&["fetch"], "disk");
+    pair.wait_for_progress("disk", |progress| progress["state"] == "done");
     pair.reconnect();
     // Change one chunk in a hundred. Also change the length, which shows which version a device
     // has.

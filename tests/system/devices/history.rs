@@ -117,7 +117,7 @@ fn post(client: &mut Client, endpoint: &str, body: Value) -> Value {
 /// Waits until the server and `device` agree, and returns the time and the tree.
 fn settle(world: &World, device: &Device) -> (String, Snapshot) {
     device.push();
-    let tree = mounted_tree(&world.server_env.mount_point()).expect("the tree is at rest");
+    let tree = mounted_tree(&world.server_env.project_root()).expect("the tree is at rest");
     assert!(
         eventually(|| mounted_tree(&device.env.mount_point()).as_ref() == Some(&tree)),
         "{tree:?}"
@@ -132,7 +132,7 @@ fn the_past_is_exact_whichever_frontend_made_the_changes() {
     }
     let world = World::start_in(TestEnv::new().with_mount(TIMEOUT_SECS * scaled(1)));
     let device = world.device_with_role("editor");
-    let (server_mount, device_mount) = (world.server_env.mount_point(), device.env.mount_point());
+    let (server_mount, device_mount) = (world.server_env.project_root(), device.env.mount_point());
     let mut client = world.server().client();
     let mut random = Random::seeded();
     let mut moments = vec![settle(&world, &device)];
@@ -230,14 +230,14 @@ fn a_device_uses_the_servers_history_unless_it_is_offline() {
             .feed(PASSWORD.as_bytes())
             .finish(60)
     };
-    device.env.run(&["pause", "--up"], 60).ok();
+    device.env.run(&["limit", "--metered"], 60).ok();
     device.write("unsent", b"this could have been a rename");
     assert_ne!(
         purge().code(),
         0,
         "the server may know a different file by this path"
     );
-    device.env.run(&["resume", "--up"], 60).ok();
+    device.env.run(&["limit", "--online"], 60).ok();
     assert_eq!(
         purge().ok().stdout,
         "Permanently removed 3 earlier versions\n"
@@ -339,7 +339,7 @@ fn the_past_is_a_read_only_drive_in_every_frontend() {
     let Some(world) = RemoteWorld::in_own_network() else {
         return;
     };
-    let present = world.server_env.mount_point();
+    let present = world.server_env.project_root();
     let film = world.random_bytes(4 * MIB);
     world.put("film", &film);
     fs::create_dir_all(present.join("docs/old")).expect("the folders are created");
@@ -354,7 +354,8 @@ fn the_past_is_a_read_only_drive_in_every_frontend() {
     let describe = |root: &Path| {
         snapshot_tree(&root.join("docs"), |stat| {
             let file = (!stat.is_dir()).then(|| (stat.nlink(), stat.mtime(), stat.mtime_nsec()));
-            format!("{} {:o} {file:?}", stat.ino(), stat.mode())
+            // A mount of all projects numbers its inodes in blocks of 65,536.
+            format!("{} {:o} {file:?}", stat.ino() % 65_536, stat.mode())
         })
     };
     let then = describe(&present);

@@ -111,7 +111,7 @@ fn reading_the_start_of_a_100_gb_file_fetches_little() {
     // The file repeats the same 25 MiB, but each page of its manifest starts with a different
     // chunk.
     let prefix = world.random_bytes(25 * MIB);
-    let path = world.server_env.mount_point().join("huge");
+    let path = world.server_env.project_root().join("huge");
     fs::write(&path, &prefix).expect("the file is written");
     let huge = File::options()
         .read(true)

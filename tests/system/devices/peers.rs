@@ -9,6 +9,7 @@ use crate::support::server::TestEnv;
 use crate::support::world::{Device, MIB, World};
 use crate::support::{eventually, within};
 use larder_core::{ChunkId, hex};
+use larder_daemon::remote::known_projects::KnownProjects;
 use larder_device_proto::{FrameHeader, listener_name};
 use larder_http::client::{TrustAnchor, tls_config};
 use larder_policy::peers::BloomFilter;
@@ -88,7 +89,8 @@ impl PeerClient {
     fn known_to(device: &TestEnv) -> Self {
         let read = || {
             let list: Value =
-                serde_json::from_slice(&fs::read(device.path("data/peers.json")).ok()?).ok()?;
+                serde_json::from_slice(&fs::read(device.path("data/peers/1/peers.json")).ok()?)
+                    .ok()?;
             let peer = &list["peers"][0];
             let port = peer["listener"]["addresses"][0]
                 .as_str()?
@@ -132,12 +134,12 @@ impl PeerClient {
 
     /// Returns true if the device's Bloom filter contains the chunk.
     fn advertises(&self, chunk: &[u8]) -> bool {
-        let filter = BloomFilter::from_bytes(&self.request("GET /summary/", b"").body);
+        let filter = BloomFilter::from_bytes(&self.request("GET /home/summary/", b"").body);
         filter.is_some_and(|filter| filter.may_contain(&ChunkId::from_body(chunk)))
     }
 
     fn serves(&self, chunk: &[u8]) -> bool {
-        self.request("POST /chunks/1", &ChunkId::from_body(chunk).0)
+        self.request("POST /home/chunks/1", &ChunkId::from_body(chunk).0)
             .body
             .ends_with(chunk)
     }
@@ -154,7 +156,7 @@ fn device_serves_only_uploaded_data_and_only_to_peers() {
     seeder.write("deleted", &deleted);
     fs::remove_file(seeder.path("deleted")).expect("the file is deleted");
     assert_eq!(
-        peer.request("GET /summary/", b"").status,
+        peer.request("GET /home/summary/", b"").status,
         503,
         "the network is metered"
     );
@@ -174,9 +176,9 @@ fn device_serves_only_uploaded_data_and_only_to_peers() {
     world.proxy.drop_requests_to(None);
     seeder.push();
     assert!(eventually(|| peer.advertises(&secret)) && peer.serves(&secret));
-    run_command(&seeder, &["pause", "--up"]);
+    run_command(&seeder, &["pause"]);
     assert!(!peer.serves(&public));
-    run_command(&seeder, &["resume", "--up"]);
+    run_command(&seeder, &["resume"]);
 
     let connect = || connect_from([127, 0, 0, 2].into(), peer.address).expect("the device listens");
     let _silent_strangers: Vec<_> = (0..250).map(|_| connect()).collect();
@@ -201,7 +203,7 @@ fn device_serves_only_uploaded_data_and_only_to_peers() {
         token: "0".repeat(64),
         ..peer
     };
-    let rejected = stranger.request("POST /chunks/1", &ChunkId::from_body(&public).0);
+    let rejected = stranger.request("POST /home/chunks/1", &ChunkId::from_body(&public).0);
     assert_eq!((rejected.status, rejected.body.len()), (403, 0));
     world.shut_down(vec![seeder, reader]);
 }
@@ -245,8 +247,8 @@ fn peer_does_not_serve_chunks_from_another_project() {
         eventually(|| peer.advertises(&ours)) && peer.serves(&ours),
         peer.serves(&theirs),
     ];
-    let listed =
-        fs::read_to_string(reader.env.path("data/peers.json")).expect("the manifest is stored");
+    let listed = fs::read_to_string(reader.env.path("data/peers/1/peers.json"))
+        .expect("the manifest is stored");
     mounts.signal(libc::SIGTERM);
     mounts.finish(TIMEOUT_SECS).ok();
     assert_eq!(
@@ -321,8 +323,10 @@ fn limits_set_on_the_server_apply_between_peers() {
             .run(&["limit", "--user", "admin", "--up", rate], TIMEOUT_SECS)
             .ok();
         let saved = || {
-            serde_json::from_slice::<Value>(&fs::read(seeder.env.path("data/peers.json")).ok()?)
-                .ok()
+            serde_json::from_slice::<Value>(
+                &fs::read(seeder.env.path("data/peers/1/peers.json")).ok()?,
+            )
+            .ok()
         };
         assert!(
             eventually(|| saved().is_some_and(|list| list["limits"]["up"] == expected)),
@@ -430,6 +434,41 @@ fn devices_stop_fetching_from_a_revoked_peer_within_a_second() {
 }
 
 #[test]
+fn a_peer_gets_no_chunk_of_a_project_that_it_may_not_read() {
+    let Some(world) = World::new() else { return };
+    let mut owner = world.server().client();
+    let json = [("Content-Type", "application/json")];
+    owner.ok("POST", "/api/projects", &json, br#"{"name":"taxes"}"#);
+    let allow_peers = ["project", "change", "home", "--member-peers", "true"];
+    world.server_env.run(&allow_peers, TIMEOUT_SECS).ok();
+    let [public, secret] = [(); 2].map(|()| world.random_bytes(8000));
+    owner.ok("PUT", "/dav/home/public", &[], &public);
+    owner.ok("PUT", "/dav/taxes/secret", &[], &secret);
+
+    let seeder = TestEnv::new().with_mount(TIMEOUT_SECS);
+    seeder.log_in(world.proxy.address());
+    let mounted = seeder.mount_project(&format!("http://{}/", world.proxy.address()));
+    let mounted = mounted.expect("the projects are mounted");
+    for path in ["home/public", "taxes/secret"] {
+        fs::read(seeder.mount_point().join(path)).expect("the file is read");
+    }
+
+    // The guest is a member of `home` only.
+    let guest = world.device_with_role("editor");
+    let peer = PeerClient::known_to(&guest.env);
+    assert!(eventually(|| peer.advertises(&public)) && peer.serves(&public));
+    assert!(!peer.advertises(&secret) && !peer.serves(&secret));
+    let projects = KnownProjects::read(&seeder.data_dir()).expect("the list is read");
+    let taxes = &projects.find("taxes").expect("the project is known").id;
+    let request = format!("POST /{taxes}/chunks/1");
+    let rejected = peer.request(&request, &ChunkId::from_body(&secret).0);
+    assert_eq!((rejected.status, rejected.body.len()), (403, 0));
+
+    mounted.stop();
+    world.shut_down(vec![guest]);
+}
+
+#[test]
 fn peers_send_text_compressed() {
     let Some(world) = World::new() else { return };
     let text = b"a line of text\n".repeat(1000);
@@ -442,7 +481,7 @@ fn peers_send_text_compressed() {
     fetch(&seeder, "text");
     assert!(eventually(|| peer.advertises(&text)));
     let frame = peer
-        .request("POST /chunks/1", &ChunkId::from_body(&text).0)
+        .request("POST /home/chunks/1", &ChunkId::from_body(&text).0)
         .body;
     let (header, payload) = frame.split_first_chunk().expect("the frame has a header");
     assert_eq!(

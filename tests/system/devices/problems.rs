@@ -29,7 +29,7 @@ fn conflict_is_a_problem_everywhere_until_it_is_resolved() {
     let events = LineProcess::start(&mut world.device.command(&["admin", "events"]));
     assert_eq!(events.line(60).trim_end(), "ready");
 
-    output(&world, &["limit", "--offline"]);
+    output(&world, &["pause"]);
     fs::write(world.file("letter"), "ours").expect("the file is written");
     world.put("letter", b"theirs");
     output(&world, &["limit", "--online"]);
@@ -84,6 +84,8 @@ fn an_outage_becomes_a_problem_after_an_hour() {
     wait_for_line(&world, "no server · ↑ 1 waiting");
     assert!(!output(&world, &["status"]).contains("Problem"));
 
+    // The age of a change survives a restart, so it is measured on the wall clock.
+    world.clock().set(3600);
     world.clock().advance(Duration::from_secs(3600));
     wait_for_line(&world, "no server · uploads stuck · ↑ 1 waiting");
     assert!(output(&world, &["status"]).contains("unreachable for more than an hour"));

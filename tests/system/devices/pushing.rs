@@ -312,17 +312,17 @@ fn push_times_out_and_reports_the_reason() {
 fn nothing_is_sent_while_uploads_are_paused() {
     let Some(world) = World::new() else { return };
     let device = world.device();
-    device.env.run(&["pause", "--up"], 30).ok();
+    device.env.run(&["pause"], 30).ok();
     let before = world.proxy.bytes_to_server();
     let body = world.random_bytes(8 * MIB);
     device.write("file", &body);
     assert!(eventually(|| device.push_status()["error"]
         .as_str()
-        .is_some_and(|reason| reason.contains("--up"))));
+        .is_some_and(|reason| reason.contains("larder resume"))));
     let sent = world.proxy.bytes_to_server() - before;
     assert!(sent < 64 << 10, "{sent} bytes were sent");
     assert_eq!(device.pending_changes(), 1);
-    device.env.run(&["resume", "--up"], 30).ok();
+    device.env.run(&["resume"], 30).ok();
     device.push();
     assert!(world.get("file") == body);
     world.shut_down(vec![device]);

@@ -22,22 +22,7 @@ fn rules(world: &RemoteWorld, arguments: &[&str]) -> Value {
 
 /// Returns a WebDAV client with the token of the device.
 fn webdav(world: &RemoteWorld) -> Client {
-    Client::bearer(world.server().address(), &token(world))
-}
-
-fn token(world: &RemoteWorld) -> String {
-    let servers = fs::read_dir(world.device.path("home/.config/larder/servers"))
-        .expect("the device is logged in");
-    let file = servers
-        .map(|entry| entry.expect("the entry is readable").path())
-        .next()
-        .expect("there is a server");
-    let server: Value = serde_json::from_slice(&fs::read(file).expect("the file is read"))
-        .expect("the JSON is valid");
-    server["token"]
-        .as_str()
-        .expect("there is a token")
-        .to_owned()
+    Client::bearer(world.server().address(), &world.device.token())
 }
 
 fn status(client: &mut Client, method: &str, path: &str, body: &[u8]) -> u16 {
@@ -109,7 +94,7 @@ fn excluded_folder_disappears_from_every_frontend() {
     });
     assert_eq!(list_names(&mut client, ""), ["Photos"]);
     // Many clients have a field for a password but none for a token.
-    let mut basic = Client::new(world.server().address(), "any-name", &token(&world));
+    let mut basic = Client::new(world.server().address(), "any-name", &world.device.token());
     assert_eq!(list_names(&mut basic, ""), ["Photos"]);
     assert_eq!(
         status(&mut client, "GET", "/dav/home/Videos/one.bin", b""),

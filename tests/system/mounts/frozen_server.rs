@@ -44,7 +44,7 @@ fn frozen_server_is_reported_and_can_resume() {
     }
     let env = TestEnv::new().with_mount(MOUNT_TIMEOUT_SECS);
     let server = env.start();
-    let file = env.mount_point().join("f");
+    let file = env.project_root().join("f");
     fs::write(&file, "before").expect("the file is written");
     freeze(server.id());
     assert_eq!(run_without_hanging("ls", &[path_str(&env.data_dir())]), 0);
@@ -75,7 +75,7 @@ fn frozen_server_can_be_unmounted() {
     }
     let env = TestEnv::new().with_mount(MOUNT_TIMEOUT_SECS);
     let server = env.start();
-    fs::write(env.mount_point().join("f"), "before").expect("the file is written");
+    fs::write(env.project_root().join("f"), "before").expect("the file is written");
     freeze(server.id());
     assert_eq!(
         run_without_hanging("umount", &["-l", path_str(&env.mount_point())]),
@@ -156,7 +156,7 @@ fn changes_appear_while_reads_wait() {
         .step_by(2)
         .for_each(|number| world.put(&file_name(number), &world.random_bytes(300_000)));
     let device = world.mount();
-    assert_eq!(names(&world.device.mount_point()).len(), CHANGES / 2);
+    assert_eq!(names(&world.device.project_root()).len(), CHANGES / 2);
     let _first_reader = pause_own_reads(&world, &file_name(CHANGES - 2));
     // Many reads wait, each with locked pages in the kernel, while other files are open for
     // writing.
@@ -187,7 +187,7 @@ fn changes_appear_while_reads_wait() {
         std::fs::metadata(world.file(&file_name(number))).map_or(0, |file| file.len())
     };
     let all_visible = || {
-        names(&world.device.mount_point()).len() == CHANGES
+        names(&world.device.project_root()).len() == CHANGES
             && (0..CHANGES).all(|n| size(n) == 1000 + n as u64)
     };
     assert!(
@@ -219,7 +219,7 @@ fn device_exits_while_reads_are_blocked() {
     world.put("f", &world.random_bytes(MIB));
     world.put("g", b"small");
     let device = world.mount();
-    assert_eq!(names(&world.device.mount_point()), ["f", "g"]);
+    assert_eq!(names(&world.device.project_root()), ["f", "g"]);
     assert_eq!(world.read("g").expect("the file is read"), b"small");
     freeze(world.server().id());
     let readers: Vec<_> = (0..4)
@@ -246,7 +246,7 @@ fn waiting_read_fails_once_the_device_knows_that_the_server_is_gone() {
     };
     world.put("f", &world.random_bytes(MIB));
     let device = world.mount();
-    assert_eq!(names(&world.device.mount_point()), ["f"]);
+    assert_eq!(names(&world.device.project_root()), ["f"]);
 
     freeze(world.server().id());
     let started = world.clock().now();
@@ -266,7 +266,7 @@ fn a_device_killed_while_reads_wait_can_mount_again() {
     };
     world.put("f", &world.random_bytes(MIB));
     let device = world.mount();
-    assert_eq!(names(&world.device.mount_point()), ["f"]);
+    assert_eq!(names(&world.device.project_root()), ["f"]);
     let reader = pause_own_reads(&world, "f");
     let len = 2 * MIB;
     world.put("f", &world.random_bytes(len));
@@ -280,7 +280,7 @@ fn a_device_killed_while_reads_wait_can_mount_again() {
         "the change is not visible"
     );
     signal(device.id(), libc::SIGKILL);
-    let mount_point = world.device.mount_point();
+    let mount_point = world.device.project_root();
     assert!(
         support::eventually(|| reader.is_finished()),
         "the reader hangs"
@@ -359,12 +359,12 @@ fn failing_disk_is_reported_and_blocks_nothing() {
     let env = TestEnv::new().with_mount(MOUNT_TIMEOUT_SECS);
     let disk = FailingDisk::mount(env.path("host"), env.data_dir());
     let server = env.start();
-    fs::write(env.mount_point().join("before"), "kept").expect("the file is written");
+    fs::write(env.project_root().join("before"), "kept").expect("the file is written");
     disk.fail();
     // The first writes may still fit into the kernel's memory. But fsync must not succeed once the
     // disk has failed.
     let write_and_sync = |number: u32| {
-        let mut file = std::fs::File::create(env.mount_point().join(format!("f{number}")))?;
+        let mut file = std::fs::File::create(env.project_root().join(format!("f{number}")))?;
         file.write_all(&[7; 100_000])?;
         file.sync_all()
     };
@@ -386,9 +386,9 @@ fn failing_disk_is_reported_and_blocks_nothing() {
         put.status,
         put.text()
     );
-    run_without_hanging("df", &[path_str(&env.mount_point())]);
+    run_without_hanging("df", &[path_str(&env.project_root())]);
     run_without_hanging("df", &[]);
-    run_without_hanging("ls", &["-l", path_str(&env.mount_point())]);
+    run_without_hanging("ls", &["-l", path_str(&env.project_root())]);
     assert_eq!(run_without_hanging("ls", &["/"]), 0);
     assert_eq!(
         run_without_hanging("umount", &["-l", path_str(&env.mount_point())]),
@@ -409,7 +409,7 @@ fn half_written_files_neither_delay_shutdown_nor_get_lost() {
         .iter()
         .for_each(|name| world.put(name, &old));
     let device = world.mount();
-    assert_eq!(names(&world.device.mount_point()), ["changed", "longer"]);
+    assert_eq!(names(&world.device.project_root()), ["changed", "longer"]);
     let open = |name| {
         std::fs::File::options()
             .write(true)
@@ -435,7 +435,7 @@ fn half_written_files_neither_delay_shutdown_nor_get_lost() {
 
     let device = world.mount();
     assert_eq!(
-        names(&world.device.mount_point()),
+        names(&world.device.project_root()),
         ["changed", "changed (incomplete 1)", "longer"]
     );
     let read = |name| world.read(name).expect("the file is read");

@@ -57,12 +57,12 @@ fn exercise(max_file_bytes: u32, max_op_bytes: u32, ops: u64) {
     command
         .arg("-P")
         .arg(env.path(""))
-        .arg(env.mount_point().join("exercised"));
+        .arg(env.project_root().join("exercised"));
     let output = process::run(&mut command, limit_s);
     assert_eq!(output.code(), 0, "seed {seed}: {output}");
     // Other frontends must see the same content, and a scrub must find no damage.
     let final_content =
-        std::fs::read(env.mount_point().join("exercised")).expect("the file is read");
+        std::fs::read(env.project_root().join("exercised")).expect("the file is read");
     assert!(
         server
             .client()

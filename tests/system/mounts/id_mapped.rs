@@ -90,7 +90,7 @@ fn mount_works_as_a_volume_in_a_user_namespace() {
             .with_mount(TIMEOUT_S)
             .with_args(&["-o", "allow_idmap"]),
     );
-    let mount = world.server_env.mount_point();
+    let mount = world.server_env.project_root();
     use_as_volume(&mount);
 
     // With ID mapping allowed, the kernel no longer reports the calling user. Even so, only root

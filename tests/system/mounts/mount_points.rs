@@ -139,7 +139,8 @@ fn unprivileged_second_mount_suggests_a_symlink() {
     chown(other.point(), Some(NOBODY), Some(NOBODY)).expect("owner was changed");
     let mount = |dir: &Path| {
         let mut command = mounter.command(&mounter.program);
-        command.arg("mount").arg(mounter.env.data_dir()).arg(dir);
+        let all_projects = mounter.env.data_dir().join("@projects");
+        command.arg("mount").arg(all_projects).arg(dir);
         process::run(&mut command, 60)
     };
     mount(&mounter.env.mount_point()).ok();

@@ -85,7 +85,7 @@ fn another_users_dead_mount_is_not_revived() {
     }
     let env = TestEnv::new().with_mount(TIME_LIMIT_S);
     let server = env.start();
-    fs::write(env.mount_point().join("letter"), "private").expect("the file is written");
+    fs::write(env.project_root().join("letter"), "private").expect("the file is written");
     assert!(server.stop().success());
     let trap = Watchdog::start(&env.path("trap"), TIME_LIMIT_S);
     fs::create_dir(trap.point()).expect("the folder is created");

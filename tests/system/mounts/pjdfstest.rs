@@ -79,7 +79,7 @@ fn pjdfstest_passes_as_on_ext4() {
     let configuration = env.path("pjdfstest.toml");
     std::fs::write(&configuration, CONFIGURATION).expect("the file is written");
     // The other users need access to these folders.
-    for folder in [env.path(""), env.mount_point()] {
+    for folder in [env.path(""), env.project_root()] {
         std::fs::set_permissions(folder, Permissions::from_mode(0o777)).expect("mode was changed");
     }
     let mut command = Command::new(program);
@@ -101,8 +101,8 @@ fn pjdfstest_passes_as_on_ext4() {
         .arg("-c")
         .arg(configuration)
         .arg("-p")
-        .arg(env.mount_point())
-        .current_dir(env.mount_point());
+        .arg(env.project_root())
+        .current_dir(env.project_root());
     let output = process::run(&mut command, TIMEOUT_S);
     let lines = || {
         output

@@ -33,7 +33,7 @@ fn a_toolchain_survives_copies_edits_and_a_crash() {
     support::copy_toolchain(&source);
     println!("{} files", files_below(&source).len());
     let server = env.start();
-    let mount = env.mount_point();
+    let mount = env.project_root();
 
     timed("cp -a into the mount", || {
         copy(&source, &mount.join("toolchain"))
@@ -220,7 +220,7 @@ fn stored_bytes(env: &TestEnv) -> u64 {
 
 fn check_second_copy_is_free(env: &TestEnv, source: &Path) {
     let before = stored_bytes(env);
-    copy(source, &env.mount_point().join("again"));
+    copy(source, &env.project_root().join("again"));
     let growth_bytes = stored_bytes(env) - before;
     println!("          {before} bytes stored, {growth_bytes} more for the second copy");
     assert!(
@@ -300,7 +300,7 @@ fn build_crate(folder: &Path) {
 }
 
 fn check_one_byte_edit_cost(env: &TestEnv) {
-    let (size, path) = files_below(&env.mount_point().join("again"))
+    let (size, path) = files_below(&env.project_root().join("again"))
         .into_iter()
         .max()
         .expect("there is a file");
@@ -367,7 +367,7 @@ fn open_files(mount: &Path) -> OpenFiles {
 }
 
 fn check_survives_kill(env: &TestEnv, server: Server, source: &Path) {
-    let mount = env.mount_point();
+    let mount = env.project_root();
     let file_count = files_below(source).len() / 2;
     let closed = copy_until_killed(source, &mount, server, file_count);
     let started = Instant::now();

@@ -113,8 +113,8 @@ fn semantics_examples_hold_everywhere() {
         "http://admin:{password}@{}/dav/home",
         world.server().address()
     );
-    let server = world.server_env.mount_point();
-    let remote = device.env.mount_point();
+    let server = world.server_env.project_root();
+    let remote = device.env.project_root();
     let mut targets = vec![
         Target {
             name: "server",

@@ -36,11 +36,11 @@ fn a_mount_works_without_the_clone_ioctl() {
         .env("HOME", env.path("home"));
     let server = LineProcess::start(&mut command);
     while !server.line(TIMEOUT_SECS).starts_with("Ready") {}
-    fs::write(env.mount_point().join("file"), "content").expect("the file is written");
+    fs::write(env.project_root().join("file"), "content").expect("the file is written");
     env.run(&["stop"], TIMEOUT_SECS).ok();
     assert!(server.exit_status().success());
     assert!(
-        !env.mount_point().join("file").exists(),
+        !env.project_root().join("file").exists(),
         "the file went to the drive"
     );
     assert!(

@@ -38,7 +38,7 @@ const WRITER_SCRIPT: &str = r#"
 number=0
 while [ ! -e "$2" ]; do
     number=$((number + 1))
-    if printf %s "$number" | dd of="$1/file $number" conv=fsync status=none 2>/dev/null; then
+    if printf %s "$number" | dd of="$1/home/file $number" conv=fsync status=none 2>/dev/null; then
         echo "$number"
     fi
 done
@@ -192,7 +192,7 @@ fn kill_and_restart(user: u32, kill: impl Fn(i32)) {
     let server = mounter.start();
     for number in synced {
         // A single-user server denies access to all other users, even root.
-        let file = mount_point.join(format!("file {number}"));
+        let file = mount_point.join(format!("home/file {number}"));
         let read = mounter
             .command(Path::new("cat"))
             .arg(&file)
@@ -243,7 +243,7 @@ fn busy_mount_neither_delays_shutdown_nor_loses_writes() {
     // container.
     for user in [NOBODY, 0] {
         let mounter = Mounter::new(user);
-        let mount_point = mounter.env.mount_point();
+        let mount_point = mounter.env.project_root();
         let server = mounter.start();
         let mut python = mounter.command(Path::new("/usr/bin/python3"));
         let writer = LineProcess::start(python.args(["-c", BUSY_SCRIPT]).arg(&mount_point));
@@ -312,7 +312,7 @@ fn dead_mount_fails_until_it_is_unmounted() {
     let mount_point = env.mount_point();
     let dir = env.mount_point().display().to_string();
     let server = env.start();
-    fs::write(mount_point.join("f"), "x").expect("the file is written");
+    fs::write(mount_point.join("home/f"), "x").expect("the file is written");
     env.run(&["admin", "dismiss", "no_backup"], 60).ok();
     server.kill();
     let rejected = || {
@@ -365,7 +365,7 @@ fn restarted_server_replaces_its_dead_mount() {
     let dir = other.point().display().to_string();
     let server = env.start();
     env.run(&["mount", &data, &dir, "-o", "ro,noexec"], 60).ok();
-    fs::write(env.mount_point().join("f"), "x").expect("the file is written");
+    fs::write(env.project_root().join("f"), "x").expect("the file is written");
     server.kill();
     let server = env.start();
     assert_eq!(

@@ -3,15 +3,23 @@
 
 use super::team::{add_project, add_user};
 use crate::support::http::Client;
-use crate::support::process::{self, signal};
+use crate::support::process::{self, ProcessOutput};
 use crate::support::remote::{errno, names};
 use crate::support::server::{LineProcess, Server, TestEnv, binary};
 use crate::support::watchdog::{Watchdog, is_mounted};
-use crate::support::{eventually, is_root, missing_requirement, skip};
+use crate::support::{eventually, missing_requirement, skip};
+use larder_daemon::remote::known_projects::KnownProjects;
+use larder_store::kv::{Kv, WriteBatch};
+use larder_store::log::{LogDeps, LogSettings, LogStore};
+use larder_store::{KvCatalog, ProjectKv};
+use larder_testkit::Random;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Instant;
 
 /// Time limit for a command and for all mounts of a test environment, in seconds.
 const TIMEOUT_SECS: u64 = 300;
@@ -23,6 +31,7 @@ struct Team {
     server: Server,
     device: TestEnv,
     photos_id: String,
+    anna_password: String,
 }
 
 impl Team {
@@ -44,6 +53,7 @@ impl Team {
             server,
             device,
             photos_id,
+            anna_password: password,
         })
     }
 
@@ -71,16 +81,46 @@ impl Team {
         folders
     }
 
-    /// Returns the status of each project's mount, as `larder status` shows it for the folder.
-    /// Returns `None` unless the processes of all mounts respond.
-    fn states(&self) -> Option<Vec<Value>> {
-        let dir = self.device.mount_point().display().to_string();
-        let output = self.device.run(&["status", &dir, "--json"], TIMEOUT_SECS);
-        let states = output
-            .stdout
+    /// Returns the mount point, as an argument for commands.
+    fn dir(&self) -> String {
+        self.device.mount_point().display().to_string()
+    }
+
+    /// Runs a command on the device.
+    fn run(&self, arguments: &[&str]) -> ProcessOutput {
+        self.device.run(arguments, TIMEOUT_SECS)
+    }
+
+    /// Returns the status of the device.
+    fn status(&self) -> Value {
+        let output = self.run(&["status", &self.dir(), "--json"]);
+        serde_json::from_str(&output.stdout).unwrap_or_else(|_| panic!("{output}"))
+    }
+
+    /// Returns the bytes that the device has downloaded since it was mounted.
+    fn downloaded_bytes(&self) -> u64 {
+        self.device.wait_until_idle();
+        let metrics = self
+            .run(&["admin", "stats", "--metrics", &self.dir()])
+            .ok()
+            .stdout;
+        let line = metrics
             .lines()
-            .map(|line| serde_json::from_str(line).expect("the JSON is valid"));
-        (output.code() == 0).then(|| states.collect())
+            .find_map(|line| line.strip_prefix("larder_fetched_bytes_total "));
+        line.and_then(|bytes| bytes.parse().ok())
+            .unwrap_or_else(|| panic!("{metrics}"))
+    }
+
+    /// Adds a project in which anna has this role, and returns its ID.
+    fn add_project(&self, name: &str, role: &str) -> String {
+        let anna = json!({ "user": "anna", "role": role });
+        add_project(&mut self.owner(), name, &anna)
+    }
+
+    #[track_caller]
+    fn wait_for_folders(&self, expected: &[&str]) {
+        let are_shown = eventually(|| self.folders() == expected);
+        assert!(are_shown, "{:?}\n{}", self.folders(), self.device.log());
     }
 
     fn shut_down(self) {
@@ -102,7 +142,7 @@ fn a_mount_of_a_server_shows_each_project_as_a_folder() {
     assert_eq!(team.folders(), ["home", "photos", "private"]);
     assert_eq!(read(&team.file("photos/f")).as_deref(), Some("seen"));
 
-    // Each project is a file system of its own.
+    // `mv` copies the file instead.
     let moved = fs::rename(team.file("photos/f"), team.file("home/f"));
     assert_eq!(errno(moved), Some(libc::EXDEV));
     fs::write(team.file("home/note"), "from anna").expect("the file is written");
@@ -112,23 +152,22 @@ fn a_mount_of_a_server_shows_each_project_as_a_folder() {
     };
     assert!(eventually(is_sent), "{}", team.device.log());
 
-    let states = team.states().expect("all mounts respond");
-    let mount_points: Vec<&str> = states
-        .iter()
-        .filter_map(|state| state["mounts"][0].as_str())
-        .collect();
-    let expected = ["home", "photos", "private"].map(|name| team.file(name).display().to_string());
-    assert_eq!(mount_points, expected);
-
-    let dir = team.device.mount_point().display().to_string();
-    let rejected = team.device.run(&["admin", "manifest", &dir], TIMEOUT_SECS);
-    assert!(
-        rejected.code() == 2 && rejected.stderr.contains(&expected[1]),
-        "{rejected}"
-    );
+    let dir = team.dir();
+    let status = team.status();
     assert_eq!(
-        team.device.json(&["limit", &expected[1]], TIMEOUT_SECS)["mount"],
-        expected[1]
+        (&status["mounts"], &status["pid"]),
+        (&json!([dir]), &json!(mounted.id()))
+    );
+    assert_eq!(errno(fs::create_dir(team.file("new"))), Some(libc::EROFS));
+    assert_eq!(
+        errno(fs::remove_dir(team.file("private"))),
+        Some(libc::EROFS)
+    );
+
+    let rejected = team.run(&["admin", "manifest", &dir]);
+    assert!(
+        rejected.code() == 2 && rejected.stderr.contains(&format!("{dir}/photos")),
+        "{rejected}"
     );
 
     team.device.run(&["umount", &dir], TIMEOUT_SECS).ok();
@@ -152,9 +191,9 @@ fn device_commands_cover_all_projects() {
     }
     let watching =
         LineProcess::start(&mut team.device.command(&["status", "--watch", "--json", &dir]));
-    let states: Value =
+    let status: Value =
         serde_json::from_str(&watching.line(TIMEOUT_SECS)).expect("the JSON is valid");
-    assert_eq!(states.as_array().map(Vec::len), Some(3), "{states}");
+    assert_eq!(status["mounts"], json!([dir]));
     drop(watching);
     let url = format!("http://{}", team.server.address());
     let again = team.device.run(&["mount", &url, &dir], TIMEOUT_SECS).ok();
@@ -186,118 +225,369 @@ fn device_commands_cover_all_projects() {
 }
 
 #[test]
-fn project_stays_mounted_at_its_second_mount_point() {
-    if !is_root() {
-        return skip("only root can mount a drive at a second mount point");
-    }
+fn commands_without_a_project_cover_the_whole_mount() {
+    let Some(team) = Team::start() else { return };
+    team.owner().ok("PUT", "/dav/photos/f", &[], b"seen");
+    let mounted = team.mount();
+    assert_eq!(read(&team.file("photos/f")).as_deref(), Some("seen"));
+    let causes = team.run(&["status", "--why-fetched", &team.dir()]).ok();
+    assert!(causes.stdout.contains("/photos/f"), "{causes}");
+
+    team.run(&["pause"]).ok();
+    fs::write(team.file("photos/new"), "unsent").expect("the file is written");
+    let mut push = Command::new(binary());
+    push.arg("push").env("HOME", team.device.path("home"));
+    let pushed = process::run(push.current_dir(team.file("home")), TIMEOUT_SECS);
+    assert!(pushed.stdout.starts_with("Not sent"), "{pushed}");
+    mounted.stop();
+    team.shut_down();
+}
+
+#[test]
+fn a_project_can_also_be_mounted_alone() {
     let Some(team) = Team::start() else { return };
     let other = Watchdog::start(&team.device.path("second"), TIMEOUT_SECS);
     fs::create_dir(other.point()).expect("the folder is created");
-    let [projects_dir, second] =
-        [&*team.device.mount_point(), other.point()].map(|dir| dir.display().to_string());
-    for stop_by_signal in [false, true] {
-        let mounted = team.mount();
-        let data = team.states().expect("all mounts respond")[0]["data"].clone();
-        let data = data.as_str().expect("the state names the data directory");
-        team.device
-            .run(&["mount", "--daemon", data, &second], TIMEOUT_SECS)
-            .ok();
-        if stop_by_signal {
-            mounted.stop();
-        } else {
-            team.device
-                .run(&["umount", &projects_dir], TIMEOUT_SECS)
-                .ok();
-            mounted.wait();
-        }
-        assert!(names(&team.device.mount_point()).is_empty() && is_mounted(other.point()));
-        fs::write(other.point().join("note"), &projects_dir).expect("the project is still served");
-    }
-    team.device.run(&["umount", &second], TIMEOUT_SECS).ok();
-    assert!(!is_mounted(other.point()));
+    let second = other.point().display().to_string();
+    let mounted = team.mount();
+    let url = format!("http://{}/photos", team.server.address());
+    team.run(&["mount", &url, &second]).ok();
+    assert_eq!(team.status()["mounts"], json!([team.dir(), second]));
+
+    fs::write(other.point().join("note"), "one").expect("the file is written");
+    assert!(eventually(
+        || read(&team.file("photos/note")).as_deref() == Some("one")
+    ));
+
+    // The two mounts share no pages, so a second writer would undo the writes of the first.
+    let append = |path: PathBuf| fs::File::options().append(true).open(path);
+    let writer = append(team.file("photos/note")).expect("the file opens");
+    assert_eq!(errno(append(other.point().join("note"))), Some(libc::EBUSY));
+    drop(writer);
+
+    team.run(&["umount", &team.dir()]).ok();
+    fs::write(other.point().join("later"), "two").expect("the project is still served");
+    team.run(&["umount", &second]).ok();
+    mounted.wait();
+    assert_eq!(
+        team.owner().ok("GET", "/dav/photos/later", &[], b"").text(),
+        "two"
+    );
     team.shut_down();
 }
 
 #[test]
-fn work_in_a_vanished_project_is_reported_and_can_be_exported() {
+fn work_in_a_project_that_is_gone_is_reported_and_can_be_exported() {
     let Some(team) = Team::start() else { return };
     let mounted = team.mount();
-    let dir = team.device.mount_point().display().to_string();
-    let run = |arguments: &[&str]| team.device.run(arguments, TIMEOUT_SECS);
+    let dir = team.dir();
     fs::write(team.file("photos/cached"), "sent").expect("the file is written");
-    run(&["push", &dir, "--wait"]).ok();
+    team.run(&["push", &dir, "--wait"]).ok();
     names(&team.file("photos"));
+    team.run(&["pause", &dir]).ok();
+    fs::write(team.file("photos/unsent"), "only here").expect("the file is written");
     let membership = format!("/api/projects/{}/members/anna", team.photos_id);
     team.owner().ok("DELETE", &membership, &[], b"");
-    fs::write(team.file("photos/unsent"), "only here").expect("the file is written");
-    assert!(eventually(|| run(&["status", &dir])
-        .stdout
-        .contains("out of the mount")));
-    let line = run(&["status", "--line", &format!("{dir}/photos")]).ok();
-    assert!(line.stdout.contains("project gone"), "{line}");
+    team.run(&["resume", &dir]).ok();
+    let line = || team.run(&["status", "--line", &dir]).ok().stdout;
+    assert!(eventually(|| line().contains("project gone")), "{}", line());
     mounted.stop();
 
+    // The project keeps its folder, because that has the only copy of a file.
     let mounted = team.mount();
-    let pushed = run(&["push", &dir]);
-    assert!(
-        pushed.code() == 1 && !pushed.stdout.contains("All changes sent"),
-        "{pushed}"
+    assert_eq!(
+        read(&team.file("photos/unsent")).as_deref(),
+        Some("only here")
     );
-    for command in [&["push", "--wait"][..], &["status"]] {
-        let output = run(&[command, &[&dir, "--json"]].concat());
-        let last_line = output.stdout.lines().last().expect("there is output");
-        let json: serde_json::Value = serde_json::from_str(last_line).expect("the line is JSON");
-        assert_eq!(json["vanished"][0]["name"], "photos", "{output}");
+    for command in ["push", "status"] {
+        let output = team.run(&[command, &dir]);
         assert_eq!(output.code(), 1, "{output}");
+        assert!(
+            output.stdout.contains("project photos is no longer"),
+            "{output}"
+        );
+        assert!(!output.stdout.contains("All changes sent"), "{output}");
     }
 
-    let advice = run(&["status", &dir]).stderr;
-    assert!(advice.contains("project photos"), "{advice}");
-    let data = advice.split_whitespace().last().expect("there is a path");
+    let source = problem_source(&team, "project_gone");
+    mounted.stop();
     let target = team.device.path("exported");
-    run(&["export", data, &target.display().to_string()]);
-    assert_eq!(read(&target.join("home/cached")).as_deref(), Some("sent"));
+    team.run(&["export", &source, &target.display().to_string()]);
+    assert_eq!(names(&target), ["photos"]);
+    assert_eq!(read(&target.join("photos/cached")).as_deref(), Some("sent"));
     assert_eq!(
-        read(&target.join("home/unsent")).as_deref(),
+        read(&target.join("photos/unsent")).as_deref(),
         Some("only here")
     );
 
-    fs::remove_dir_all(data).expect("the directory is deleted");
-    assert_eq!(run(&["push", &dir]).ok().stderr, "");
+    let mounted = team.mount();
+    let rejected = team.run(&["admin", "forget", "--yes", &format!("{dir}/home")]);
+    assert!(rejected.stderr.contains("still available"), "{rejected}");
+    team.run(&["admin", "forget", "--yes", &source]).ok();
+    assert_eq!(team.folders(), ["home", "private"]);
+    assert_eq!(team.run(&["push", &dir]).ok().stdout, "All changes sent\n");
+    mounted.stop();
+    team.shut_down();
+}
+
+/// Returns the path that the device's only problem, which has this code, says to export.
+#[track_caller]
+fn problem_source(team: &Team, code: &str) -> String {
+    let problems = &team.status()["device_problems"];
+    assert_eq!(
+        (&problems[0]["code"], &problems[1]),
+        (&json!(code), &Value::Null)
+    );
+    let next_step = problems[0]["next_step"]
+        .as_str()
+        .expect("there is a next step");
+    let (_, arguments) = next_step
+        .split_once("larder export ")
+        .expect("it names the command");
+    let source = arguments.split(' ').next().expect("the command has a path");
+    source.trim_matches('\'').to_owned()
+}
+
+#[test]
+fn projects_come_and_go_without_a_remount() {
+    let Some(team) = Team::start() else { return };
+    let drafts_id = team.add_project("drafts", "owner");
+    team.owner().ok("PUT", "/dav/drafts/f", &[], b"seen");
+    let mounted = team.mount();
+    let open_file = fs::File::open(team.file("drafts/f")).expect("the file opens");
+
+    let music_id = team.add_project("music", "viewer");
+    team.wait_for_folders(&["drafts", "home", "music", "photos", "private"]);
+    assert_eq!(
+        errno(fs::write(team.file("music/f"), "mine")),
+        Some(libc::EROFS)
+    );
+
+    let json = [("Content-Type", "application/json")];
+    let membership = format!("/api/projects/{music_id}/members/anna");
+    team.owner()
+        .ok("PATCH", &membership, &json, br#"{"role":"editor"}"#);
+    assert!(eventually(
+        || fs::write(team.file("music/f"), "mine").is_ok()
+    ));
+
+    let mut anna = Client::new(team.server.address(), "anna", &team.anna_password);
+    anna.ok(
+        "PATCH",
+        &format!("/api/projects/{drafts_id}"),
+        &json,
+        br#"{"name":"book"}"#,
+    );
+    team.wait_for_folders(&["book", "home", "music", "photos", "private"]);
+    assert_eq!(
+        std::io::read_to_string(open_file).ok().as_deref(),
+        Some("seen")
+    );
+
+    let membership = format!("/api/projects/{}/members/anna", team.photos_id);
+    team.owner().ok("DELETE", &membership, &[], b"");
+    team.wait_for_folders(&["book", "home", "music", "private"]);
+    assert_eq!(errno(fs::read_dir(team.file("photos"))), Some(libc::ENOENT));
     mounted.stop();
     team.shut_down();
 }
 
 #[test]
-fn mount_follows_project_membership_changes() {
+fn inode_numbers_are_distinct_small_and_stable() {
     let Some(team) = Team::start() else { return };
+    let paths = [
+        "",
+        "home",
+        "photos",
+        "home/f",
+        "photos/f",
+        "photos/made here",
+    ];
+    let numbers = || paths.map(|path| fs::metadata(team.file(path)).expect(path).ino());
+    for project in ["home", "photos"] {
+        team.owner()
+            .ok("PUT", &format!("/dav/{project}/f"), &[], b"x");
+    }
     let mounted = team.mount();
-    add_project(
-        &mut team.owner(),
-        "music",
-        &json!({ "user": "anna", "role": "viewer" }),
-    );
-    // SIGHUP refreshes the project list now, instead of at the next minute.
-    signal(mounted.id(), libc::SIGHUP);
-    assert!(
-        eventually(|| is_mounted(&team.file("music"))),
-        "{}",
-        team.device.log()
-    );
-    let rejected = fs::write(team.file("music/f"), "mine");
-    assert_eq!(errno(rejected), Some(libc::EROFS));
+    fs::write(team.file("photos/made here"), "x").expect("the file is written");
+    let before = numbers();
+    assert_eq!(BTreeSet::from(before).len(), paths.len(), "{before:?}");
+    assert!(before.iter().all(|number| u32::try_from(*number).is_ok()));
+    mounted.stop();
 
-    let path = format!("/api/projects/{}/members/anna", team.photos_id);
-    team.owner().ok("DELETE", &path, &[], b"");
-    signal(mounted.id(), libc::SIGHUP);
+    team.add_project("art", "editor");
+    let mounted = team.mount();
+    names(&team.file("art"));
+    assert_eq!(numbers(), before);
+    mounted.stop();
+    team.shut_down();
+}
+
+#[test]
+fn cached_content_is_not_downloaded_again_for_another_project_or_the_past() {
+    let Some(team) = Team::start() else { return };
+    let content = Random::seeded().bytes(3 << 20);
+    for path in ["/dav/home/film", "/dav/photos/copy"] {
+        team.owner().ok("PUT", path, &[], &content);
+    }
+    let mounted = team.mount();
+    assert!(fs::read(team.file("home/film")).expect("the file is read") == content);
+    let downloaded = team.downloaded_bytes();
+    assert!(downloaded >= content.len() as u64);
+
+    let past = Watchdog::start(&team.device.path("past"), TIMEOUT_SECS);
+    let past_dir = past.point().display().to_string();
+    let url = format!("http://{}/home@0s", team.server.address());
+    team.run(&["mount", &url, &past_dir]).ok();
+    let [from, to] =
+        ["home/film", "private/moved"].map(|path| team.file(path).display().to_string());
+    process::ok("mv", &[&from, &to], TIMEOUT_SECS);
+
+    for path in [
+        team.file("photos/copy"),
+        team.file("private/moved"),
+        past.point().join("film"),
+    ] {
+        assert!(
+            fs::read(&path).expect("the file is read") == content,
+            "{path:?}"
+        );
+    }
+    assert_eq!(team.downloaded_bytes(), downloaded);
+
+    team.run(&["umount", &past_dir]).ok();
+    let list = read(&team.device.data_dir().join("mirrors.json")).expect("the list exists");
+    assert!(!list.contains('@'), "{list}");
+    mounted.stop();
+    team.shut_down();
+}
+
+#[test]
+fn the_cache_limit_covers_all_projects_and_spares_unsent_work() {
+    const LIMIT: u64 = 64 << 20;
+    let Some(mut team) = Team::start() else {
+        return;
+    };
+    team.device = team.device.with_args(&["--cache-size", "64MiB"]);
+    let mut random = Random::seeded();
+    let files = ["home/a", "photos/b", "home/c", "photos/d"];
+    for file in files {
+        team.owner()
+            .ok("PUT", &format!("/dav/{file}"), &[], &random.bytes(30 << 20));
+    }
+    let mounted = team.mount();
+    team.run(&["limit", &team.dir(), "--metered"]).ok();
+    let unsent = random.bytes(4 << 20);
+    fs::write(team.file("private/unsent"), &unsent).expect("the file is written");
+
+    for file in files {
+        fs::read(team.file(file)).expect("the file is read");
+    }
+    let log_bytes = || team.device.json(&["admin", "stats"], TIMEOUT_SECS)["log_bytes"].as_u64();
     assert!(
-        eventually(|| team.folders() == ["home", "music", "private"]),
-        "{}",
-        team.device.log()
+        eventually(|| log_bytes().is_some_and(|bytes| bytes <= LIMIT)),
+        "{:?}",
+        log_bytes()
+    );
+    team.run(&["admin", "gc"]).ok();
+    mounted.stop();
+
+    let mounted = team.mount();
+    assert!(fs::read(team.file("private/unsent")).expect("the file is read") == unsent);
+    mounted.stop();
+    team.shut_down();
+}
+
+#[test]
+fn a_damaged_catalog_leaves_the_other_projects_working() {
+    let Some(team) = Team::start() else { return };
+    team.owner()
+        .ok("PUT", "/dav/photos/f", &[], b"on the server");
+    team.mount().stop();
+    damage_catalog(&team.device.data_dir(), &team.photos_id);
+
+    let mounted = team.mount();
+    assert_eq!(team.folders(), ["home", "private"]);
+    fs::write(team.file("home/note"), "works").expect("the file is written");
+    let pushed = team.run(&["push", &team.dir(), "--wait"]);
+    assert!(
+        pushed.code() == 1 && pushed.stdout.contains("project photos cannot be opened"),
+        "{pushed}"
+    );
+    assert_eq!(
+        team.owner().ok("GET", "/dav/home/note", &[], b"").text(),
+        "works"
+    );
+
+    let source = problem_source(&team, "project_unavailable");
+    team.run(&["admin", "forget", "--yes", &source]).ok();
+    team.wait_for_folders(&["home", "photos", "private"]);
+    assert_eq!(
+        read(&team.file("photos/f")).as_deref(),
+        Some("on the server")
     );
     mounted.stop();
-    assert!(names(&team.device.mount_point()).is_empty());
     team.shut_down();
+}
+
+/// Overwrites the record that the catalog of a project reads first.
+fn damage_catalog(data: &Path, id: &str) {
+    let known = KnownProjects::read(data).expect("the list is read");
+    let project = known.find(id).expect("the project is known");
+    let deps = LogDeps {
+        boot_id: String::new(),
+        random: larder_daemon::random::fill,
+        key: None,
+        trace: None,
+    };
+    let store = LogStore::open(data, LogSettings::default(), &deps).expect("the store opens");
+    let edit = (KvCatalog::TOTALS_KEY.to_vec(), Some(vec![0xff]));
+    ProjectKv::new(store.kv(), project.number)
+        .apply(WriteBatch::from_edits(vec![edit]))
+        .expect("the record is written");
+    store.close().expect("the store closes");
+}
+
+#[test]
+fn a_server_shows_its_owner_s_projects_and_records_changes_under_that_account() {
+    if let Some(reason) = missing_requirement(true, &[]) {
+        return skip(&reason);
+    }
+    let env = TestEnv::new().with_mount(TIMEOUT_SECS);
+    let server = env.start();
+    let folders = || {
+        let mut folders = names(&env.mount_point());
+        folders.retain(|name| !name.starts_with('.'));
+        folders
+    };
+    assert_eq!(folders(), ["home"]);
+
+    fs::create_dir(env.project_root().join("trip")).expect("the folder is created");
+    fs::write(env.project_root().join("trip/plan"), "north").expect("the file is written");
+    let json = [("Content-Type", "application/json")];
+    let split = br#"{"path":"trip"}"#;
+    server
+        .client()
+        .ok("POST", "/api/projects/home/split", &json, split);
+    assert!(
+        eventually(|| folders() == ["home", "trip"]),
+        "{:?}",
+        folders()
+    );
+
+    let plan = env.mount_point().join("trip/plan");
+    assert_eq!(read(&plan).as_deref(), Some("north"));
+    fs::write(&plan, "south").expect("the file is written");
+    assert_eq!(
+        server.client().ok("GET", "/dav/trip/plan", &[], b"").text(),
+        "south"
+    );
+    let versions = env
+        .run(&["versions", &plan.display().to_string()], TIMEOUT_SECS)
+        .ok();
+    assert!(versions.stdout.contains("admin"), "{versions}");
+    server.stop();
+    env.assert_no_panic();
 }
 
 #[test]
@@ -339,7 +629,6 @@ fn unsent_change_survives_when_its_folder_becomes_a_project() {
         conflicts.contains("moved to the project trip"),
         "{conflicts}"
     );
-    signal(mounted.id(), libc::SIGHUP);
     assert!(
         eventually(|| read(&team.file("trip/plan")).as_deref() == Some("north")),
         "{}",
@@ -350,141 +639,141 @@ fn unsent_change_survives_when_its_folder_becomes_a_project() {
 }
 
 #[test]
-fn later_projects_inherit_limits_and_pauses() {
+fn limits_and_the_mode_also_cover_later_projects() {
     let Some(team) = Team::start() else { return };
     let mounted = team.mount();
-    let dir = team.device.mount_point().display().to_string();
-    let path = |name: &str| team.file(name).display().to_string();
-    let settings = |name: &str| {
-        let limits = team.device.json(&["limit", &path(name)], TIMEOUT_SECS);
-        let paused = &team.device.json(&["status", &path(name)], TIMEOUT_SECS)["paused"];
-        let is_paused = |direction: &str| paused["all"] == true || paused[direction] == true;
-        json!([
-            limits["link"],
-            limits["up"],
-            is_paused("down"),
-            is_paused("up")
-        ])
-    };
-    let add = |name: &str| {
-        add_project(
-            &mut team.owner(),
-            name,
-            &json!({ "user": "anna", "role": "editor" }),
-        )
-    };
-    team.device
-        .run(&["limit", &dir, "--metered"], TIMEOUT_SECS)
+    let home = team.file("home").display().to_string();
+    team.run(&["limit", &home, "--metered", "--up", "100KiB/s"])
         .ok();
-    team.device
-        .run(&["limit", &dir, "--up", "100KiB/s"], TIMEOUT_SECS)
-        .ok();
-    team.device.run(&["pause", &dir], TIMEOUT_SECS).ok();
-    team.device
-        .run(&["limit", &path("photos"), "--online"], TIMEOUT_SECS)
-        .ok();
-    let shared = json!(["metered", "100KiB/s", true, true]);
-
-    add("music");
-    signal(mounted.id(), libc::SIGHUP);
-    assert!(
-        eventually(|| team.states().is_some_and(|states| states.len() == 4)),
-        "{}",
-        team.device.log()
-    );
-    assert_eq!(settings("music"), shared);
-
+    team.run(&["pause"]).ok();
     mounted.stop();
-    add("videos");
+
+    // The end of a pause must not end the metered mode too.
+    team.add_project("videos", "editor");
     let mounted = team.mount();
-    for name in ["home", "music", "videos"] {
-        assert_eq!(settings(name), shared, "{name}");
-    }
+    team.run(&["resume"]).ok();
+    let videos = team.file("videos").display().to_string();
+    let limits = team.device.json(&["limit", &videos], TIMEOUT_SECS);
     assert_eq!(
-        settings("photos"),
-        json!(["online", "100KiB/s", true, true]),
-        "it keeps its own mode"
+        (&limits["link"], &limits["up"]),
+        (&json!("metered"), &json!("100KiB/s"))
     );
+
+    fs::write(team.file("videos/f"), "waits").expect("the file is written");
+    team.run(&["push", &team.dir()]).ok();
+    assert_eq!(team.status()["unsent"]["changes"], 1);
     mounted.stop();
     team.shut_down();
 }
 
 #[test]
-fn mounts_at_most_50_projects_by_default() {
+fn the_rate_limit_is_shared_by_all_projects() {
+    const FILE_BYTES: usize = 256 << 10;
+    const LIMIT_BYTES_PER_S: usize = 256 << 10;
+    const PROJECTS: [&str; 4] = ["a", "b", "c", "d"];
+
     let Some(team) = Team::start() else { return };
-    for number in 0..50 {
-        add_project(
-            &mut team.owner(),
-            &format!("p{number}"),
-            &json!({ "user": "anna", "role": "viewer" }),
-        );
+    let mut random = Random::seeded();
+    for name in PROJECTS {
+        team.add_project(name, "editor");
+        let url = format!("/dav/{name}/f");
+        team.owner().ok("PUT", &url, &[], &random.bytes(FILE_BYTES));
     }
     let mounted = team.mount();
-    assert_eq!(team.folders().len(), 50);
+    team.run(&["limit", &team.dir(), "--down", "256KiB/s"]).ok();
+
+    let started = Instant::now();
+    std::thread::scope(|scope| {
+        for name in PROJECTS {
+            let file = team.file(name).join("f");
+            scope.spawn(move || fs::read(file).expect("the file is read"));
+        }
+    });
+    // A busy machine only makes this take longer. The bucket starts with one second's worth.
+    let limited_bytes = PROJECTS.len() * FILE_BYTES - LIMIT_BYTES_PER_S;
+    let min_secs = limited_bytes as f64 / LIMIT_BYTES_PER_S as f64;
+    assert!(started.elapsed().as_secs_f64() >= min_secs * 0.9);
+    mounted.stop();
+    team.shut_down();
+}
+
+#[test]
+fn events_cover_all_projects_and_the_list_of_problems() {
+    let Some(team) = Team::start() else { return };
+    let mounted = team.mount();
+    let mut command = team
+        .device
+        .command(&["admin", "events", "--json", &team.dir()]);
+    let events = LineProcess::start(&mut command);
+    let wait_for = |text: &str| while !events.line(TIMEOUT_SECS).contains(text) {};
+    wait_for("ready");
+
+    team.run(&["pause", &team.dir()]).ok();
+    for project in ["home", "photos"] {
+        fs::write(team.file(project).join("f"), "unsent").expect("the file is written");
+        wait_for(&format!(r#""path":"/{project}/f""#));
+    }
+
+    let membership = format!("/api/projects/{}/members/anna", team.photos_id);
+    team.owner().ok("DELETE", &membership, &[], b"");
+    wait_for("project_gone");
+
+    // The web app's page of devices gets the same list.
+    let mut anna = Client::new(team.server.address(), "anna", &team.anna_password);
+    let mut devices = || anna.ok("GET", "/api/devices", &[], b"").text();
     assert!(
-        team.device.log().contains("too many projects"),
+        eventually(|| devices().contains("project_gone")),
+        "{}",
+        devices()
+    );
+    drop(events);
+    mounted.stop();
+    team.shut_down();
+}
+
+#[test]
+fn twenty_projects_need_no_more_processes_or_ports_than_three() {
+    let Some(team) = Team::start() else { return };
+    let mounted = team.mount();
+    team.device.wait_until_idle();
+    let ports = sockets(mounted.id(), "listening");
+    assert_eq!(ports, 1);
+
+    for number in 0..17 {
+        team.add_project(&format!("p{number}"), "editor");
+    }
+    assert!(
+        eventually(|| team.folders().len() == 20),
         "{}",
         team.device.log()
     );
+    team.device.wait_until_idle();
+    assert_eq!(team.status()["mounts"], json!([team.dir()]));
+    assert_eq!(sockets(mounted.id(), "listening"), ports);
+
+    team.owner().ok("PUT", "/dav/p16/f", &[], b"news");
+    assert!(eventually(
+        || read(&team.file("p16/f")).as_deref() == Some("news")
+    ));
     mounted.stop();
     team.shut_down();
 }
 
-#[test]
-fn a_project_whose_process_died_is_mounted_again() {
-    let Some(team) = Team::start() else { return };
-    let mut mounted = team.mount();
-    fs::write(team.file("photos/f"), "kept").expect("the file is written");
-    let photos_pid = || team.states()?.get(1)?["pid"].as_i64();
-    for is_adopted in [false, true] {
-        let pid = photos_pid().expect("the process is running");
-        if is_adopted {
-            // A new `larder mount` process adopts the projects that are still mounted.
-            mounted.kill();
-            mounted = team.mount();
-            assert_eq!(photos_pid(), Some(pid));
-        }
-        signal(
-            i32::try_from(pid).expect("the process id is valid"),
-            libc::SIGKILL,
-        );
-        assert!(
-            eventually(|| photos_pid().is_some_and(|new| new != pid)),
-            "{}",
-            team.device.log()
-        );
-        assert_eq!(read(&team.file("photos/f")).as_deref(), Some("kept"));
-    }
-    mounted.stop();
-    team.shut_down();
+/// Counts the TCP sockets of a process that are in this state, as ss(8) calls it.
+fn sockets(pid: i32, state: &str) -> usize {
+    let listing = process::ok("ss", &["-Htnp", "state", state], TIMEOUT_SECS);
+    listing.stdout.matches(&format!("pid={pid},")).count()
 }
 
 #[test]
-fn status_reports_a_dead_mount_along_with_the_others() {
+fn a_dead_mount_is_reported_and_loses_nothing() {
     let Some(team) = Team::start() else { return };
     let mounted = team.mount();
-    let [home, photos] = ["home", "photos"].map(|name| team.file(name).display().to_string());
-    let states = team.states().expect("all mounts respond");
-    let pid = states[1]["pid"]
-        .as_i64()
-        .and_then(|pid| i32::try_from(pid).ok())
-        .expect("the process id is valid");
-    // Freeze the `larder mount` process, which would otherwise remount the project.
-    signal(mounted.id(), libc::SIGSTOP);
-    signal(pid, libc::SIGKILL);
-    let dir = team.device.mount_point().display().to_string();
-    let status = || team.device.run(&["status", &dir], TIMEOUT_SECS);
-    let advice = format!("larder umount {photos}");
-    assert!(
-        eventually(|| status().stdout.contains(&advice)),
-        "{}",
-        status()
-    );
-    let output = status();
-    assert!(
-        output.stdout.contains(&home) && output.stderr.is_empty(),
-        "{output}"
-    );
+    fs::write(team.file("photos/f"), "kept").expect("the file is written");
+    mounted.kill();
+
+    let dir = team.dir();
+    let output = team.run(&["status", &dir]);
     assert_eq!(
         (
             output.code(),
@@ -494,11 +783,12 @@ fn status_reports_a_dead_mount_along_with_the_others() {
         "{output}"
     );
     let line = team
-        .device
-        .run(&["status", "--line", &photos], TIMEOUT_SECS)
+        .run(&["status", "--line", &format!("{dir}/photos")])
         .ok();
     assert_eq!(line.stdout, "1 dead mount\n");
-    signal(mounted.id(), libc::SIGCONT);
+
+    let mounted = team.mount();
+    assert_eq!(read(&team.file("photos/f")).as_deref(), Some("kept"));
     mounted.stop();
     team.shut_down();
 }

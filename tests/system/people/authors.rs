@@ -94,7 +94,7 @@ fn every_frontend_records_who_made_a_change() {
     let mounted = device
         .mount_home(server.address())
         .expect("the device mounts the project");
-    fs::write(device.mount_point().join("pushed"), "1").expect("the file is written");
+    fs::write(device.project_root().join("pushed"), "1").expect("the file is written");
     let mut has_arrived = || {
         anna.send("GET", "/dav/home/pushed", &[], b"")
             .is_ok_and(|response| response.status == 200)
@@ -111,7 +111,7 @@ fn every_frontend_records_who_made_a_change() {
     let [id, secret] =
         ["id", "token"].map(|field| link[field].as_str().expect("the value is a string"));
     Client::anonymous(server.address()).ok("PUT", &format!("/s/{secret}/dropped"), &[], b"1");
-    fs::write(env.mount_point().join("local"), "1").expect("the file is written");
+    fs::write(env.project_root().join("local"), "1").expect("the file is written");
 
     let author_json = |user: &str, device: Value| json!({ "user": user, "device": device });
     for (path, expected) in [
@@ -125,7 +125,7 @@ fn every_frontend_records_who_made_a_change() {
             "inbox/dropped",
             author_json(&format!("link {id}"), Value::Null),
         ),
-        ("local", author_json("root", json!("server"))),
+        ("local", author_json("admin", json!("server"))),
     ] {
         assert_eq!(author(&mut anna, path), expected, "{path}");
     }

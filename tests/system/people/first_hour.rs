@@ -10,13 +10,13 @@ use std::process::Command;
 
 const TIMEOUT_SECS: u64 = 120;
 
-/// A fake `systemctl` that starts the unit `larder@Shared` as systemd would.
+/// A fake `systemctl` that starts the unit `larder@Larder` as systemd would.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 case "$*" in
 "--user cat larder@.service") ;;
-"--user enable --now larder@Shared")
-    . "$HOME/.config/larder/mounts/Shared.env"
-    exec "$LARDER" mount --daemon "$LARDER_PROJECT" "$HOME/Shared" ;;
+"--user enable --now larder@Larder")
+    . "$HOME/.config/larder/mounts/Larder.env"
+    exec "$LARDER" mount --daemon "$LARDER_PROJECT" "$HOME/Larder" ;;
 *) exit 1 ;;
 esac
 "#;
@@ -53,7 +53,7 @@ fn one_command_shows_the_files_of_a_server_on_a_new_machine() {
     let server = env.start();
     let address = server.address().to_string();
     let device = TestEnv::new();
-    let shared = device.path("home/Shared");
+    let shared = device.path("home/Larder");
     std::fs::create_dir_all(&shared).expect("the folder is created");
     let _watchdog = Watchdog::start(&shared, 300);
 

@@ -339,7 +339,7 @@ fn readers_learn_that_the_owner_has_paused() {
     assert!(eventually(|| sharing.has_file(VIDEO)));
     let is_online = || sharing.video_meta()["held_by"][0]["online"] == true;
     assert!(eventually(is_online), "{}", sharing.video_meta());
-    sharing.owner.run(&["pause", "--up"], 60).ok();
+    sharing.owner.run(&["pause"], 60).ok();
     assert!(
         eventually(|| !is_online()),
         "the server does not learn of the pause"
@@ -352,7 +352,7 @@ fn readers_learn_that_the_owner_has_paused() {
         .expect("the server responds");
     assert_eq!(rejected.status, 503);
     assert!(rejected.text().contains("paused"), "{}", rejected.text());
-    sharing.owner.run(&["resume", "--up"], 60).ok();
+    sharing.owner.run(&["resume"], 60).ok();
     assert!(eventually(|| sharing.read(VIDEO) == sharing.video));
 }
 

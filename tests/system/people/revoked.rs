@@ -67,16 +67,7 @@ fn wait_for_close(mut stream: BufReader<TcpStream>) -> Instant {
 
 /// Returns a client with the token of a device.
 pub(super) fn device_client(device: &TestEnv, address: SocketAddr) -> Client {
-    let mut logins =
-        fs::read_dir(device.path("home/.config/larder/servers")).expect("the folder is listed");
-    let login = logins
-        .next()
-        .expect("the device is logged in")
-        .expect("the entry is readable")
-        .path();
-    let login: Value = serde_json::from_slice(&fs::read(login).expect("the login is read"))
-        .expect("the content is valid JSON");
-    Client::bearer(address, login["token"].as_str().expect("there is a token"))
+    Client::bearer(address, &device.token())
 }
 
 #[test]
@@ -87,7 +78,7 @@ fn removed_device_loses_all_access() {
     world.put("big", &world.random_bytes(64 * MIB));
     world.put("unread", &world.random_bytes(MIB));
     let device = world.mount();
-    assert_eq!(names(&world.device.mount_point()), ["big", "unread"]);
+    assert_eq!(names(&world.device.project_root()), ["big", "unread"]);
     let address = world.server().address();
     let mut client = device_client(&world.device, address);
     let project = client.ok("GET", "/api/v1/projects/home", &[], b"").json();

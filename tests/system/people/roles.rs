@@ -165,7 +165,7 @@ fn world() -> Option<World> {
 
 /// Stores a folder on the server that only its owner on that machine may read.
 fn create_private_folder(world: &World) {
-    let folder = world.server_env.mount_point().join("closed");
+    let folder = world.server_env.project_root().join("closed");
     fs::create_dir(&folder).expect("the folder is created");
     fs::write(folder.join("file"), "private").expect("the file is written");
     for (path, mode) in [(folder.join("file"), 0o400), (folder, 0o500)] {
@@ -190,10 +190,10 @@ fn mount_access_depends_on_the_role_not_on_owners_and_modes() {
         .larder(&["push", &mount, "--wait", "--timeout", "60"])
         .ok();
     let stored =
-        fs::metadata(world.server_env.mount_point().join("new")).expect("the server has the file");
+        fs::metadata(world.server_env.project_root().join("new")).expect("the server has the file");
     // The editor's uid means nothing on the server.
     assert_eq!((stored.mode() & 0o777, stored.uid()), (0o751, 0));
-    assert!(!world.server_env.mount_point().join("closed").exists());
+    assert!(!world.server_env.project_root().join("closed").exists());
 }
 
 #[test]

@@ -1,10 +1,10 @@
-//! Tests what happens to links and stars when real programs save, rename and trash files.
+//! Tests what happens to links and stars when real programs save and rename files.
 
 use crate::server::shares::{curl, share};
 use crate::support::process::run;
 use crate::support::server::{PASSWORD, TestEnv};
 use crate::support::world::{World, push};
-use crate::support::{eventually, missing_requirement, skip};
+use crate::support::{missing_requirement, skip};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +12,6 @@ use std::process::Command;
 /// Runs shell scripts in a folder of a mount.
 struct Desktop<'a> {
     world: &'a World,
-    env: &'a TestEnv,
     mount: &'a Path,
     folder: &'a str,
     /// Waits until the server has all changes.
@@ -24,13 +23,11 @@ fn on_both_mounts(programs: &[&str], test: impl Fn(&Desktop<'_>)) {
     if let Some(reason) = missing_requirement(true, programs) {
         return skip(&reason);
     }
-    // GLib has no trash for mounts below /dev, where the tests usually keep their files.
-    let new_env = || TestEnv::in_folder(Path::new("/tmp")).with_mount(600);
+    let new_env = || TestEnv::new().with_mount(600);
     let world = World::start_in(new_env());
     test(&Desktop {
         world: &world,
-        env: &world.server_env,
-        mount: &world.server_env.mount_point(),
+        mount: &world.server_env.project_root(),
         folder: "server",
         push: &|| {},
     });
@@ -41,8 +38,7 @@ fn on_both_mounts(programs: &[&str], test: impl Fn(&Desktop<'_>)) {
         .expect("the device mounts");
     test(&Desktop {
         world: &world,
-        env: &device,
-        mount: &device.mount_point(),
+        mount: &device.project_root(),
         folder: "device",
         push: &|| push(&device),
     });
@@ -82,19 +78,6 @@ impl Desktop<'_> {
             .client()
             .ok(method, &format!("/api/{path}"), &[], b"")
             .text()
-    }
-
-    /// Restores all deleted files, of which there must be `count`.
-    fn restore_deleted(&self, count: usize) {
-        let deleted = self.api("GET", "projects/home/trash?recursive=true");
-        let deleted: serde_json::Value =
-            serde_json::from_str(&deleted).expect("the response is JSON");
-        let items = deleted["items"].as_array().expect("there is a list");
-        assert_eq!(items.len(), count, "{deleted}");
-        for item in items {
-            let id = item["id"].as_str().expect("there is an id");
-            self.api("POST", &format!("projects/home/trash/{id}/restore"));
-        }
     }
 
     /// Creates, stars and shares a file. Returns the path of the link.
@@ -160,7 +143,8 @@ fn editors_keep_links_and_stars() {
             desktop.check_save(&format!("{number}.txt"), script);
         }
         // No save is listed as a deletion, and emptying the trash keeps the earlier versions.
-        desktop.restore_deleted(0);
+        let deleted = desktop.api("GET", "projects/home/trash?recursive=true");
+        assert!(deleted.contains(r#""items":[]"#), "{deleted}");
         desktop
             .world
             .server_env
@@ -215,108 +199,5 @@ fn libreoffice_keeps_links_and_stars() {
             "letter.txt",
             "echo new >~/$F; soffice --headless --convert-to txt:Text ~/$F",
         );
-    });
-}
-
-#[test]
-fn trashed_files_are_deleted_and_can_be_restored() {
-    on_both_mounts(&["gio", "curl"], |desktop| {
-        desktop.run("mkdir album");
-        let links = ["a.txt", "album/a.txt"].map(|name| desktop.share(name));
-        desktop.run("gio trash a.txt album");
-        let trash = desktop
-            .mount
-            .join(format!(".Trash-{}", rustix::process::geteuid().as_raw()));
-        let leftovers = ["files/a.txt", "files/album", "info/a.txt.trashinfo"];
-        assert!(eventually(|| leftovers
-            .iter()
-            .all(|name| !trash.join(name).exists())));
-        assert!(
-            links
-                .iter()
-                .all(|link| desktop.download(link, "a.txt").ends_with("404"))
-        );
-
-        desktop.restore_deleted(2);
-        assert!(
-            links
-                .iter()
-                .all(|link| desktop.download(link, "a.txt") == "old\n200")
-        );
-    });
-}
-
-#[test]
-fn files_trashed_with_unsent_changes_can_be_restored() {
-    on_both_mounts(&["gio", "curl"], |desktop| {
-        if desktop.folder != "device" {
-            return;
-        }
-        desktop.run("mkdir album");
-        let link = desktop.share("album/a.txt");
-        desktop.env.run(&["pause", "--up"], 60).ok();
-        Desktop {
-            push: &|| {},
-            ..*desktop
-        }
-        .run("echo new | tee album/a.txt >b.txt; gio trash album b.txt");
-        desktop.env.run(&["resume", "--up"], 60).ok();
-        (desktop.push)();
-        assert!(desktop.download(&link, "a.txt").ends_with("404"));
-        desktop.restore_deleted(2);
-        assert_eq!(desktop.download(&link, "a.txt"), "new\n200");
-        assert_eq!(
-            desktop.api("GET", "projects/home/files/device/b.txt"),
-            "new\n"
-        );
-    });
-}
-
-#[test]
-fn doubtful_moves_to_a_trash_keep_the_file() {
-    on_both_mounts(&[], |desktop| {
-        let uid = rustix::process::geteuid().as_raw();
-        let own = format!("../.Trash-{uid}");
-        // The source folder, the trash, and the suffix of the desktop's record.
-        let cases = [
-            (".", format!("backup/.Trash-{uid}"), "trashinfo"),
-            (".", format!("../.Trash-{}", uid + 1), "trashinfo"),
-            (".", own.clone(), "other"),
-            ("$T/files/.~tmp~", own.clone(), "trashinfo"),
-        ];
-        let check = |trash: &str, name: &str| {
-            let path = format!("{}/{trash}/files/{name}", desktop.folder);
-            let path = path
-                .split_once("../")
-                .map_or(path.as_str(), |(_, rest)| rest);
-            assert_eq!(
-                desktop.api("GET", &format!("projects/home/files/{path}")),
-                "text\n"
-            );
-        };
-        for (number, (source, trash, suffix)) in cases.iter().enumerate() {
-            let name = format!("{}{number}", desktop.folder);
-            let run =
-                |script: &str| desktop.run(&format!("T={trash}; S={source}; F={name}; {script}"));
-            run(&format!(
-                "mkdir -p $S $T/files $T/info; echo text >$S/$F; echo >$T/info/$F.{suffix}"
-            ));
-            run("mv $S/$F $T/files/");
-            check(trash, &name);
-        }
-        if desktop.folder == "device" {
-            desktop.run(&format!(
-                "mkdir unsent; echo old >unsent/a; echo >{own}/info/unsent.trashinfo"
-            ));
-            desktop.env.run(&["pause", "--up"], 60).ok();
-            fs::write(desktop.mount.join("device/unsent/a"), "text\n")
-                .expect("the file is written");
-            let trashed = desktop.mount.join(format!(".Trash-{uid}/files/unsent"));
-            fs::rename(desktop.mount.join("device/unsent"), trashed)
-                .expect("the folder is trashed");
-            desktop.env.run(&["resume", "--up"], 60).ok();
-            (desktop.push)();
-            check(&own, "unsent/a");
-        }
     });
 }

@@ -438,7 +438,7 @@ fn folder_in_a_mount_is_sent_like_any_other() {
     other.write("trip/remote", b"not downloaded yet");
     other.push();
     assert!(eventually(|| anna.path("trip/remote").exists()));
-    anna.env.run(&["pause", "--up"], TIMEOUT_S).ok();
+    anna.env.run(&["pause"], TIMEOUT_S).ok();
     anna.write("trip/local", b"not uploaded yet");
 
     let sender = Sender::start(&mut without_drive(&anna.env, &["send", "mount/trip"]));

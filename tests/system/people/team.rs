@@ -260,11 +260,11 @@ fn every_frontend_rejects_writes_by_a_viewer() {
     device.log_in_as(server.address(), ["vic", &password]);
     let mounted = mount(&device, server.address(), "photos");
     assert_eq!(
-        fs::read(device.mount_point().join("f")).expect("the file is readable"),
+        fs::read(device.project_root().join("f")).expect("the file is readable"),
         b"seen"
     );
     let rejected =
-        fs::write(device.mount_point().join("f"), b"mine").expect_err("the mount is read-only");
+        fs::write(device.project_root().join("f"), b"mine").expect_err("the mount is read-only");
     assert_eq!(rejected.raw_os_error(), Some(libc::EROFS));
     mounted.stop();
     assert_eq!(
@@ -297,11 +297,11 @@ fn mount_becomes_read_only_when_its_user_is_demoted() {
     let create_folder = || {
         created.set(created.get() + 1);
         errno(fs::create_dir(
-            device.mount_point().join(created.get().to_string()),
+            device.project_root().join(created.get().to_string()),
         ))
     };
     assert_eq!(create_folder(), None);
-    let mount_point = device.mount_point().display().to_string();
+    let mount_point = device.project_root().display().to_string();
     device
         .run(&["push", &mount_point, "--wait"], TIMEOUT_S)
         .ok();
@@ -358,24 +358,29 @@ fn a_device_shows_and_enforces_the_project_quota() {
     let mounted = mount(&device, server.address(), "photos");
     // Returns the total and the remaining quota, in MiB.
     let shown = || {
-        let usage = rustix::fs::statvfs(device.mount_point()).expect("statvfs(2) answers");
+        let usage = rustix::fs::statvfs(device.project_root()).expect("statvfs(2) answers");
         [usage.f_blocks, usage.f_bavail].map(|blocks| blocks * usage.f_frsize / MIB)
     };
     assert!(eventually(|| shown() == [10, 9]), "{:?}", shown());
-    fs::write(device.mount_point().join("g"), vec![2_u8; 2 * MIB as usize])
-        .expect("the file is written");
+    fs::write(
+        device.project_root().join("g"),
+        vec![2_u8; 2 * MIB as usize],
+    )
+    .expect("the file is written");
     assert!(eventually(|| shown() == [10, 7]), "{:?}", shown());
 
     // Unsent files count too, and `mv` keeps a source that does not fit.
-    device.run(&["pause", "--up"], TIMEOUT_S).ok();
+    device.run(&["limit", "--metered"], TIMEOUT_S).ok();
     let film = vec![3_u8; 4 * MIB as usize];
-    fs::write(device.mount_point().join("h"), &film).expect("the file is written");
+    fs::write(device.project_root().join("h"), &film).expect("the file is written");
     assert_eq!(shown(), [10, 3]);
     let source = device.path("film");
     fs::write(&source, &film).expect("the file is written");
     let move_film = || {
         let mut mv = std::process::Command::new("mv");
-        mv.arg(&source).arg(device.mount_point()).env("LC_ALL", "C");
+        mv.arg(&source)
+            .arg(device.project_root())
+            .env("LC_ALL", "C");
         String::from_utf8_lossy(&mv.output().expect("mv runs").stderr).into_owned()
     };
     assert!(move_film().contains("uota exceeded") && source.exists());
@@ -460,7 +465,7 @@ fn mount_has_its_projects_files_and_rules() {
     let device = TestEnv::new().with_mount(TIMEOUT_S);
     device.log_in(server.address());
     let mounted = mount(&device, server.address(), "Our photos");
-    let point = device.mount_point();
+    let point = device.project_root();
     let mount_point = point.display().to_string();
     assert_eq!(names(&point), ["hidden", "seen"]);
     fs::write(point.join("new"), b"from the device").expect("the mount is writable");
@@ -594,15 +599,15 @@ fn device_does_not_upload_a_large_file_over_quota() {
     let device = TestEnv::new().with_mount(TIMEOUT_S);
     device.log_in(server.address());
     let mounted = mount(&device, server.address(), "photos");
-    let point = device.mount_point();
+    let point = device.project_root();
     let film = Random::seeded().bytes(20 * MIB as usize);
-    device.run(&["pause", "--up"], TIMEOUT_S).ok();
+    device.run(&["limit", "--metered"], TIMEOUT_S).ok();
     fs::write(point.join("film"), film).expect("there is no quota yet");
     let quota = json!({ "quota": 10 * MIB }).to_string();
     server
         .client()
         .ok("PATCH", "/api/projects/photos", &[JSON], quota.as_bytes());
-    device.run(&["resume", "--up"], TIMEOUT_S).ok();
+    device.run(&["limit", "--online"], TIMEOUT_S).ok();
 
     let mount_point = point.display().to_string();
     let state = || device.json(&["push", &mount_point], TIMEOUT_S);
@@ -643,7 +648,7 @@ fn mount_keeps_its_project_when_the_name_is_reused() {
     let device = TestEnv::new().with_mount(TIMEOUT_S);
     device.log_in(server.address());
     let mounted = mount(&device, server.address(), "photos");
-    let point = device.mount_point();
+    let point = device.project_root();
     assert_eq!(names(&point), ["old"]);
 
     let renamed = send_json(

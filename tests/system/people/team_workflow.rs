@@ -91,7 +91,7 @@ impl World {
 
     /// Returns a path in the mount of the editor.
     fn file(&self, name: &str) -> PathBuf {
-        self.device.mount_point().join(name)
+        self.device.project_root().join(name)
     }
 
     /// Waits until the mount has a file with this content.
@@ -117,7 +117,7 @@ impl World {
             .run(
                 &[
                     "push",
-                    &self.device.mount_point().display().to_string(),
+                    &self.device.project_root().display().to_string(),
                     "--wait",
                 ],
                 timeout_secs(),
@@ -182,7 +182,7 @@ impl World {
         let device = TestEnv::new().with_mount(timeout_secs());
         device.log_in_as(self.server.address(), VIEWER);
         let mounted = mount(&device, self.server.address(), "tools");
-        let file = device.mount_point().join("mount");
+        let file = device.project_root().join("mount");
         assert_eq!(errno(fs::write(&file, "mine")), Some(libc::EROFS));
         assert_eq!(fs::read(&file).expect("the file is readable"), b"mount");
         mounted.stop();

@@ -199,7 +199,7 @@ fn copies_made_by_any_client_share_their_chunks() {
     let env = TestEnv::new().with_mount(2 * TIMEOUT_SECS);
     let server = env.start();
     let mut client = server.client();
-    let mount = env.mount_point();
+    let mount = env.project_root();
     let content = Random::seeded().bytes(64 << 20);
     client.ok("PUT", "/dav/home/film", &[], &content);
     client.ok("MKCOL", "/dav/home/many", &[], b"");

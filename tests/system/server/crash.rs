@@ -39,7 +39,7 @@ fn kill_loses_no_acknowledged_write_and_leaves_no_partial_file() {
         workers.push(Box::new(MountWorker::new(
             &format!("mount{number}"),
             random.next(),
-            &env.mount_point(),
+            &env.project_root(),
         )));
     }
     let mut operations = 0;

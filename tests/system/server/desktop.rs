@@ -47,7 +47,7 @@ fn a_new_mount_covers_or_removes_a_dead_one() {
         return;
     };
     world.put("file", b"content");
-    let dir = world.device.mount_point();
+    let dir = world.device.project_root();
     let mount_and_kill = || {
         let device = world.mount();
         assert_eq!(world.read("file").expect("the file is read"), b"content");
@@ -111,8 +111,8 @@ fn systemd_unit_mounts_a_project() {
     };
     world.put("file", b"content");
     let home = world.device.path("home");
-    let folder = home.join("Shared");
-    let settings = home.join(".config/larder/mounts/Shared.env");
+    let folder = home.join("Larder");
+    let settings = home.join(".config/larder/mounts/Larder.env");
     fs::create_dir_all(settings.parent().expect("the path has a parent"))
         .expect("the folders are created");
     fs::write(
@@ -133,8 +133,8 @@ fn systemd_unit_mounts_a_project() {
         let line = line.expect("the unit has this key").trim_start_matches('-');
         let text = line
             .replace("%h", home.to_str().expect("the path is UTF-8"))
-            .replace("%I", "Shared");
-        text.replace("%i", "Shared")
+            .replace("%I", "Larder");
+        text.replace("%i", "Larder")
     };
     // Like systemd: load the variables from the file, split the line into words, and replace the
     // variables.
@@ -258,7 +258,7 @@ fn gnome_files_shows_emblems() {
     world.put("read", b"content");
     let device = world.mount();
     assert_eq!(
-        names(&world.device.mount_point()),
+        names(&world.device.project_root()),
         ["big", "pinned", "read"]
     );
     world

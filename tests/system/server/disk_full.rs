@@ -78,7 +78,7 @@ fn full_disk_loses_nothing_and_recovers() {
     let mut stored = StoredFiles::new();
 
     let server = env.start();
-    let mount = env.mount_point();
+    let mount = env.project_root();
     fill(&mut server.client(), &mut random, "a", &mut stored);
     let result = write_in_mount(&mount.join("refused"), &random.bytes(2 * FILE_BYTES));
     assert!(is_full(result), "the mount accepted a write on a full disk");
@@ -128,7 +128,7 @@ fn full_disk_loses_nothing_and_recovers() {
     server.stop();
     let server = env.start();
     assert_stored(&server, &mount, &stored);
-    ok("umount", &["-l", text(&mount)], 20);
+    ok("umount", &["-l", text(&env.mount_point())], 20);
     server.stop();
     env.assert_no_panic();
 }
@@ -154,7 +154,7 @@ fn failed_writes_free_their_space_and_df_is_accurate() {
     let env = TestEnv::new().with_mount(300);
     let _disk = SmallDisk::mount(env.data_dir());
     let server = env.start();
-    let mount = env.mount_point();
+    let mount = env.project_root();
     let mut random = Random::seeded();
     let initial = available_bytes(&mount);
     let too_large = random.bytes((DISK_MIB << 20) as usize);
@@ -194,7 +194,7 @@ fn failed_writes_free_their_space_and_df_is_accurate() {
     let fits = &too_large[..(available_bytes(&mount) / 10 * 9) as usize];
     server.client().ok("PUT", "/dav/home/fits", &[], fits);
     assert!(std::fs::read(mount.join("fits")).expect("the file is read") == fits);
-    ok("umount", &["-l", text(&mount)], 20);
+    ok("umount", &["-l", text(&env.mount_point())], 20);
     server.stop();
     env.assert_no_panic();
 }
@@ -302,7 +302,7 @@ fn closed_file_is_stored_once_the_quota_is_raised() {
     let body = [7_u8; 1001];
     set_quota(body.len() - 1);
     // `fs::write` ignores the error from close(2).
-    std::fs::write(env.mount_point().join("letter"), body).expect("the mount accepts the write");
+    std::fs::write(env.project_root().join("letter"), body).expect("the mount accepts the write");
     let not_stored = || env.json(&["status"], 60)["not_stored"].to_string();
     let listed = not_stored();
     assert!(

@@ -74,7 +74,7 @@ fn reads_succeed_during_maintenance() {
     let stop = AtomicBool::new(false);
     let reads = [AtomicUsize::new(0), AtomicUsize::new(0)];
     let address = server.address();
-    let mount = env.mount_point();
+    let mount = env.project_root();
     std::thread::scope(|scope| {
         let files = &files;
         let stop = &stop;

@@ -6,6 +6,7 @@ use crate::support;
 use crate::support::http::Client;
 use crate::support::process::ok;
 use crate::support::server::{PASSWORD, Server, TestEnv};
+use larder_daemon::config::data_directory::create_private;
 use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
@@ -164,9 +165,9 @@ fn assert_records_are_intact(env: &TestEnv, server: &Server) {
     )
     .ok();
     env.run(&["restore", "/deleted"], TIMEOUT_SECS).ok();
-    assert_eq!(read(&env.mount_point().join("versions.txt")), "one\n");
+    assert_eq!(read(&env.project_root().join("versions.txt")), "one\n");
     assert_eq!(
-        read(&env.mount_point().join("deleted/file.txt")),
+        read(&env.project_root().join("deleted/file.txt")),
         "deleted with its folder\n"
     );
 }
@@ -192,14 +193,14 @@ fn drives_from_earlier_versions_are_intact() {
                 env
             };
             let server = env.start();
-            assert_same(&env.path("expected"), &env.mount_point());
+            assert_same(&env.path("expected"), &env.project_root());
             for command in [
                 &["admin", "scrub"][..],
                 &["admin", "rebuild"],
                 &["admin", "gc", "--accept-clock"],
             ] {
                 env.run(command, TIMEOUT_SECS).ok();
-                assert_same(&env.path("expected"), &env.mount_point());
+                assert_same(&env.path("expected"), &env.project_root());
             }
             if fixture == "plain" {
                 assert_records_are_intact(&env, &server);
@@ -237,7 +238,7 @@ fn backups_from_earlier_versions_are_restored_and_continued() {
             "--take-over",
         ]);
         let server = env.start();
-        assert_same(&env.path("expected"), &env.mount_point());
+        assert_same(&env.path("expected"), &env.project_root());
         let late = server.client().ok("GET", "/dav/photos/late.txt", &[], b"");
         assert_eq!(late.text(), "after the first backup\n");
         assert_access_is_intact(&env, &server);
@@ -258,10 +259,22 @@ fn replace_address(file: &Path, address: SocketAddr) {
 
 #[test]
 fn devices_from_earlier_versions_keep_pins_and_push_pending_changes() {
-    for_each_release(check_device);
+    for_each_release(|release| check_device(release, Layout::OneProject));
 }
 
-fn check_device(release: &Release) {
+#[test]
+fn the_directory_of_each_project_is_taken_over_by_one_device() {
+    for_each_release(|release| check_device(release, Layout::FolderPerProject));
+}
+
+/// How an earlier version has used a device's data directory.
+#[derive(PartialEq)]
+enum Layout {
+    OneProject,
+    FolderPerProject,
+}
+
+fn check_device(release: &Release, layout: Layout) {
     let address = SocketAddr::from(([127, 0, 0, 1], support::free_port()));
     let server_env = release.open("plain").on_port(address.port());
     let device = release.open("device");
@@ -274,15 +287,25 @@ fn check_device(release: &Release) {
     fs::remove_dir(device.path("home")).expect("the home is empty");
     fs::rename(device.path("device-home"), device.path("home")).expect("the file is renamed");
 
+    let mut url = format!("http://{address}/");
+    if layout == Layout::OneProject {
+        url.push_str("home");
+    } else {
+        fs::rename(device.data_dir(), device.path("project")).expect("the directory is moved");
+        create_private(&device.data_dir()).expect("the directory is created");
+        fs::rename(device.path("project"), device.data_dir().join("home"))
+            .expect("the directory is moved");
+    }
+
     let mounted = device
-        .mount_home(address)
+        .mount_project(&url)
         .unwrap_or_else(|reason| panic!("{reason}\n{}", device.log()));
     // The server is not running yet, so this comes from the device's own directory.
     assert_eq!(
-        read(&device.mount_point().join("folder/inner/file")),
+        read(&device.project_root().join("folder/inner/file")),
         "linked\n"
     );
-    let mount_point = device.mount_point().display().to_string();
+    let mount_point = device.project_root().display().to_string();
     let rules = device
         .run(&["rules", "list", "--in", &mount_point], TIMEOUT_SECS)
         .ok();
@@ -303,11 +326,11 @@ fn check_device(release: &Release) {
         ("unsent/versions.txt", "three\n"),
     ] {
         assert_eq!(
-            fs::read_to_string(server_env.mount_point().join(file)).expect(file),
+            fs::read_to_string(server_env.project_root().join(file)).expect(file),
             text
         );
     }
-    assert_same(&server_env.mount_point(), &device.mount_point());
+    assert_same(&server_env.project_root(), &device.project_root());
     device.run(&["admin", "scrub"], TIMEOUT_SECS).ok();
     mounted.stop();
     server.stop();

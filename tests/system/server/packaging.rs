@@ -449,15 +449,11 @@ fn all_projects_mount_is_a_single_systemd_service() {
     let ready = notifications.next_state();
     assert!(ready.starts_with("READY=1\nSTATUS=mounted at "), "{ready}");
     assert_eq!(notifications.next(), "WATCHDOG=1");
-    assert!(support::watchdog::is_mounted(
-        &env.mount_point().join("home")
-    ));
+    assert!(support::watchdog::is_mounted(&env.mount_point()));
     service.signal(libc::SIGTERM);
     assert_eq!(notifications.next_state(), "STOPPING=1");
     service.finish(TIMEOUT_SECS).ok();
-    assert!(!support::watchdog::is_mounted(
-        &env.mount_point().join("home")
-    ));
+    assert!(!support::watchdog::is_mounted(&env.mount_point()));
     assert!(server.stop().success());
 }
 

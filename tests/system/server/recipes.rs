@@ -365,8 +365,8 @@ fn gocryptfs_hides_a_folder_from_the_server() {
         let mounted = device
             .mount_home(server.address())
             .expect("the project is mounted");
-        sh(device, "mkdir ~/Shared ~/Vault");
-        symlink(device.mount_point(), device.path("home/Shared/home"))
+        sh(device, "mkdir ~/Larder ~/Vault");
+        symlink(device.project_root(), device.path("home/Larder/home"))
             .expect("the link is created");
         let _vault = Watchdog::start(&device.path("home/Vault"), TIMEOUT_SECS);
         if work == write {
@@ -381,7 +381,7 @@ fn gocryptfs_hides_a_folder_from_the_server() {
             .run(
                 &[
                     "push",
-                    &device.mount_point().display().to_string(),
+                    &device.project_root().display().to_string(),
                     "--wait",
                 ],
                 TIMEOUT_SECS,
@@ -390,7 +390,12 @@ fn gocryptfs_hides_a_folder_from_the_server() {
         mounted.stop();
         device.assert_no_panic();
     }
-    let stored = ok("tar", &["-cC", &folder(&env), "mount/Vault"], TIMEOUT_SECS).stdout;
+    let stored = ok(
+        "tar",
+        &["-cC", &folder(&env), "mount/home/Vault"],
+        TIMEOUT_SECS,
+    )
+    .stdout;
     assert!(stored.contains("gocryptfs.longname") && !stored.contains("secret"));
     server.stop();
 }

@@ -394,12 +394,12 @@ fn unzip_accepts_an_archive_beyond_four_gibibytes() {
     }
     let env = TestEnv::new().with_mount(600);
     let server = env.start();
-    fs::create_dir(env.mount_point().join("d")).expect("a folder is created");
-    let hole = File::create(env.mount_point().join("d/hole")).expect("a file is made");
+    fs::create_dir(env.project_root().join("d")).expect("a folder is created");
+    let hole = File::create(env.project_root().join("d/hole")).expect("a file is made");
     hole.set_len((1 << 32) + 5)
         .expect("the file has one long hole");
     drop(hole);
-    fs::write(env.mount_point().join("d/last"), "last").expect("a file is written");
+    fs::write(env.project_root().join("d/last"), "last").expect("a file is written");
     let (_, link) = share(&env, &["home/d"]);
     let path = format!("{link}/?zip");
     let head = server.client().ok("HEAD", &path, &[], b"");

@@ -308,7 +308,7 @@ fn even_owners_cannot_write() {
     let _mount = device
         .mount_project(&format!("http://{}/photos", server.address()))
         .expect("it mounts");
-    let notes = device.mount_point().join("2019/notes");
+    let notes = device.project_root().join("2019/notes");
     assert_eq!(fs::read(&notes).expect("the file is read"), b"to do");
     assert!(fs::write(&notes, "changed").is_err() && fs::remove_file(&notes).is_err());
 }

@@ -111,7 +111,7 @@ impl Worker for DavWorker {
         }
         let actual = match round % 2 {
             0 => read_over_dav(server, &self.folder.name),
-            _ => super::mount::read_through_mount(&env.mount_point().join(&self.folder.name)),
+            _ => super::mount::read_through_mount(&env.project_root().join(&self.folder.name)),
         };
         self.folder.accept(actual?)
     }

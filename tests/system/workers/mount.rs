@@ -8,7 +8,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{Result, Write};
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, IntoRawFd};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -51,13 +51,8 @@ impl MountWorker {
     /// hold. Returns `None` if the mount is already gone.
     fn open_root(&self) -> Option<File> {
         let root = File::open(&self.mount).ok()?;
-        let parent = self
-            .mount
-            .parent()
-            .expect("the mount point has a parent")
-            .metadata()
-            .ok()?;
-        (root.metadata().ok()?.dev() != parent.dev()).then_some(root)
+        let file_system = rustix::fs::fstatfs(&root).ok()?;
+        (file_system.f_type == libc::FUSE_SUPER_MAGIC).then_some(root)
     }
 
     fn step(&mut self) -> Result<()> {

@@ -5,12 +5,14 @@
 //! `socket`. `devices` tracks which devices are online and requests reports from them. `transfers`
 //! forwards the progress of transfers, which is not part of any change feed.
 
+mod channel;
 mod devices;
 mod listener;
 mod session;
 mod socket;
 mod transfers;
 
+pub use channel::PendingChannel;
 pub use devices::OnlineDevices;
 pub use listener::{FeedStatus, Listener, ResumePoint, StreamAction, check_feed};
 pub use session::EventSource;
@@ -29,6 +31,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+/// A user may have this many times as many channels as streams.
+const CHANNELS_PER_STREAM: usize = 16;
 /// How long a user with too many open streams should wait before a retry, in seconds.
 const RETRY_AFTER_S: u64 = 30;
 
@@ -132,7 +136,7 @@ impl Api {
     /// # Errors
     /// 429 if the user has reached the stream limit.
     pub fn acquire_slot(&self, caller: &Caller) -> Result<StreamSlot, Failure> {
-        self.acquire_slot_for_key(&caller.user, caller)
+        self.acquire_slot_for_key(&caller.user, caller, self.settings().max_streams)
     }
 
     /// Like [`Api::acquire_slot`], but for a peer discovery connection. A mount has one of these
@@ -142,11 +146,26 @@ impl Api {
     /// 429 if the user has reached the limit.
     pub fn acquire_peer_slot(&self, caller: &Caller) -> Result<StreamSlot, Failure> {
         // The key cannot collide, because user names never contain a newline.
-        self.acquire_slot_for_key(&format!("{}\npeers", caller.user), caller)
+        let key = format!("{}\npeers", caller.user);
+        self.acquire_slot_for_key(&key, caller, self.settings().max_streams)
     }
 
-    fn acquire_slot_for_key(&self, key: &str, caller: &Caller) -> Result<StreamSlot, Failure> {
-        let max = self.settings().max_streams;
+    /// Like [`Api::acquire_slot`], but for a channel, which needs no connection of its own.
+    ///
+    /// # Errors
+    /// 429 if the user has reached the limit.
+    pub fn acquire_channel_slot(&self, caller: &Caller) -> Result<StreamSlot, Failure> {
+        let key = format!("{}\nchannels", caller.user);
+        let max = self.settings().max_streams * CHANNELS_PER_STREAM;
+        self.acquire_slot_for_key(&key, caller, max)
+    }
+
+    fn acquire_slot_for_key(
+        &self,
+        key: &str,
+        caller: &Caller,
+        max: usize,
+    ) -> Result<StreamSlot, Failure> {
         self.streams().slots.try_acquire(key, max).ok_or_else(|| {
             let message = format!("user {} already has {max} streams open", caller.user);
             Failure::new(

@@ -1,6 +1,7 @@
 //! The WebSocket transport used throughout the server: handshake, heartbeats and closing. Other
 //! modules define the messages. Source: RFC 6455.
 
+use super::channel::{Channel, PendingChannel};
 use crate::failure::Failure;
 use crate::{Api, Body, response};
 use base64::Engine;
@@ -11,6 +12,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, Version, header, reques
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use larder_core::ErrorKind;
+use larder_device_proto::ChannelEvent;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -32,9 +34,14 @@ const MAX_MISSED_HEARTBEATS: u32 = 3;
 const VERSION: HeaderValue = HeaderValue::from_static("13");
 
 /// A pending upgrade of a connection to a WebSocket.
-pub struct Upgrade {
-    on_upgrade: OnUpgrade,
-    accept: HeaderValue,
+pub struct Upgrade(Handshake);
+
+enum Handshake {
+    Http {
+        on_upgrade: OnUpgrade,
+        accept: HeaderValue,
+    },
+    Channel(Channel),
 }
 
 impl Upgrade {
@@ -45,6 +52,10 @@ impl Upgrade {
     /// 400 for an invalid handshake, and 426 for an unsupported version. Source: RFC 6455 § 4.2.1,
     /// § 4.2.2.
     pub fn from_request(head: &request::Parts) -> Result<Option<Self>, Failure> {
+        if let Some(pending) = head.extensions.get::<PendingChannel>() {
+            return Ok(pending.take().map(Handshake::Channel).map(Self));
+        }
+
         let Some(on_upgrade) = head.extensions.get::<OnUpgrade>() else {
             return Ok(None);
         };
@@ -79,10 +90,15 @@ impl Upgrade {
 
         let accept =
             HeaderValue::try_from(derive_accept_key(key)).expect("base64 is a valid header value");
-        Ok(Some(Self {
+        Ok(Some(Self(Handshake::Http {
             on_upgrade: on_upgrade.clone(),
             accept,
-        }))
+        })))
+    }
+
+    /// Returns true if the WebSocket will be a channel of another connection.
+    pub fn is_channel(&self) -> bool {
+        matches!(self.0, Handshake::Channel(_))
     }
 
     /// Returns the response that upgrades the connection, and spawns a task that calls `serve`. A
@@ -96,26 +112,22 @@ impl Upgrade {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let on_upgrade = self.on_upgrade;
         let heartbeat = api.settings().heartbeat_interval;
         let shutdown = api.streams().shutdown_signal();
+        let mut response = response::empty(StatusCode::SWITCHING_PROTOCOLS);
+        if let Handshake::Http { accept, .. } = &self.0 {
+            let headers = response.headers_mut();
+            headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+            headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+            headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept.clone());
+        }
+
         let session = async move {
-            match on_upgrade.await {
-                Ok(connection) => {
-                    let socket =
-                        Socket::new(connection, max_message_bytes, heartbeat, shutdown).await;
-                    serve(socket).await;
-                }
-                Err(error) => tracing::debug!(%error, "websocket upgrade failed"),
+            if let Some(transport) = Transport::open(self.0, max_message_bytes).await {
+                serve(Socket::new(transport, heartbeat, shutdown)).await;
             }
         };
         tokio::spawn(session.in_current_span());
-
-        let mut response = response::empty(StatusCode::SWITCHING_PROTOCOLS);
-        let headers = response.headers_mut();
-        headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
-        headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-        headers.insert(header::SEC_WEBSOCKET_ACCEPT, self.accept);
         response
     }
 }
@@ -152,10 +164,74 @@ pub enum Received {
     Receipt(u64),
 }
 
+/// What carries the messages of a [`Socket`].
+enum Transport {
+    Connection(Box<WebSocketStream<TokioIo<Upgraded>>>),
+    /// The connection that carries the channel also exchanges the heartbeats.
+    Channel(Channel),
+}
+
+impl Transport {
+    /// Completes a handshake. Returns `None` if the client has disconnected.
+    async fn open(handshake: Handshake, max_message_bytes: usize) -> Option<Self> {
+        let on_upgrade = match handshake {
+            Handshake::Http { on_upgrade, .. } => on_upgrade,
+            Handshake::Channel(channel) => {
+                let is_open = channel.send(ChannelEvent::Opened).await;
+                return is_open.then_some(Self::Channel(channel));
+            }
+        };
+        let connection = on_upgrade
+            .await
+            .inspect_err(|error| tracing::debug!(%error, "websocket upgrade failed"))
+            .ok()?;
+
+        let config = WebSocketConfig::default()
+            .max_message_size(Some(max_message_bytes))
+            .max_frame_size(Some(max_message_bytes))
+            .read_buffer_size(max_message_bytes.min(MAX_READ_BYTES))
+            .write_buffer_size(0);
+        let connection = TokioIo::new(connection);
+        let mut stream =
+            WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
+        // Ping immediately, so that the client knows that frames are getting through. If this
+        // fails, so will the next call.
+        let _ = stream.send(Message::Ping(Bytes::new())).await;
+        Some(Self::Connection(Box::new(stream)))
+    }
+
+    /// Sends a message. Returns false if the client has disconnected.
+    async fn send(&mut self, message: Message) -> bool {
+        match (self, message) {
+            (Self::Connection(stream), message) => stream.send(message).await.is_ok(),
+            (Self::Channel(channel), Message::Text(text)) => {
+                let text = text.as_str().to_owned();
+                channel.send(ChannelEvent::Text(text)).await
+            }
+            (Self::Channel(channel), Message::Binary(bytes)) => {
+                channel.send(ChannelEvent::Binary(bytes)).await
+            }
+            (Self::Channel(channel), _) => !channel.incoming.is_closed(),
+        }
+    }
+
+    /// Waits for a message. This method is cancel safe.
+    async fn next(&mut self) -> Option<Result<Message, SocketError>> {
+        match self {
+            Self::Connection(stream) => stream.next().await,
+            Self::Channel(channel) => match channel.incoming.recv().await? {
+                ChannelEvent::Text(text) => Some(Ok(Message::text(text))),
+                ChannelEvent::Binary(bytes) => Some(Ok(Message::Binary(bytes))),
+                ChannelEvent::Open(_) | ChannelEvent::Opened | ChannelEvent::Close(_) => None,
+            },
+        }
+    }
+}
+
 /// An open WebSocket. Heartbeats are only sent while the caller is waiting in [`Socket::receive`],
 /// so time that the caller spends on other work does not count as client silence.
 pub struct Socket {
-    stream: WebSocketStream<TokioIo<Upgraded>>,
+    transport: Transport,
     heartbeat: Duration,
     /// The time of the next heartbeat.
     next_heartbeat: Instant,
@@ -170,25 +246,9 @@ pub struct Socket {
 }
 
 impl Socket {
-    async fn new(
-        connection: Upgraded,
-        max_message_bytes: usize,
-        heartbeat: Duration,
-        shutdown: watch::Receiver<bool>,
-    ) -> Self {
-        let config = WebSocketConfig::default()
-            .max_message_size(Some(max_message_bytes))
-            .max_frame_size(Some(max_message_bytes))
-            .read_buffer_size(max_message_bytes.min(MAX_READ_BYTES))
-            .write_buffer_size(0);
-        let connection = TokioIo::new(connection);
-        let mut stream =
-            WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
-        // Ping immediately, so that the client knows that frames are getting through. If this
-        // fails, so will the next call.
-        let _ = stream.send(Message::Ping(Bytes::new())).await;
+    fn new(transport: Transport, heartbeat: Duration, shutdown: watch::Receiver<bool>) -> Self {
         Self {
-            stream,
+            transport,
             heartbeat,
             next_heartbeat: Instant::now() + heartbeat,
             missed_heartbeats: 0,
@@ -207,10 +267,12 @@ impl Socket {
 
     /// Sends a message. Returns [`CloseReason::Disconnected`] if the connection has failed.
     pub async fn send(&mut self, message: Message) -> Result<(), CloseReason> {
-        self.stream
-            .send(message)
-            .await
-            .map_err(|_| CloseReason::Disconnected)
+        let is_sent = self.transport.send(message).await;
+        if is_sent {
+            Ok(())
+        } else {
+            Err(CloseReason::Disconnected)
+        }
     }
 
     /// Asks the client to confirm that it has read all messages so far, which results in a
@@ -247,7 +309,7 @@ impl Socket {
                     return Err(CloseReason::Close(CloseCode::Away));
                 }
                 () = sleep_until(self.next_heartbeat) => break,
-                message = self.stream.next() => message,
+                message = self.transport.next() => message,
             };
 
             self.missed_heartbeats = 0;
@@ -273,7 +335,9 @@ impl Socket {
 
         // The heartbeat became due before a message arrived.
         self.next_heartbeat = Instant::now() + self.heartbeat;
-        self.missed_heartbeats += 1;
+        if let Transport::Connection(_) = self.transport {
+            self.missed_heartbeats += 1;
+        }
         if self.missed_heartbeats >= MAX_MISSED_HEARTBEATS {
             return Err(CloseReason::Disconnected);
         }
@@ -313,14 +377,20 @@ impl Socket {
     }
 
     /// Closes the socket, sending a close frame if `reason` has a code.
-    pub async fn close(mut self, reason: CloseReason) {
-        if let CloseReason::Close(code) = reason {
-            let frame = CloseFrame {
-                code,
-                reason: "".into(),
-            };
-            // If the client does not receive the frame, it still sees the connection close.
-            let _ = self.stream.close(Some(frame)).await;
+    pub async fn close(self, reason: CloseReason) {
+        let CloseReason::Close(code) = reason else {
+            return;
+        };
+        match self.transport {
+            Transport::Connection(mut stream) => {
+                let frame = CloseFrame {
+                    code,
+                    reason: "".into(),
+                };
+                // If the client does not receive the frame, it still sees the connection close.
+                let _ = WebSocketStream::close(&mut stream, Some(frame)).await;
+            }
+            Transport::Channel(mut channel) => channel.close_code = code,
         }
     }
 }

@@ -63,7 +63,7 @@ fn apply_and_print(
         names: names.clone(),
     };
 
-    let mounts = existing(target::mounted())?.unwrap_or_default();
+    let mounts = existing(target::devices())?.unwrap_or_default();
     target::for_each_drive(mounts, |(data, dir)| {
         // A dead mount reads the list when it is mounted again.
         let sent = client::send_to_running(&context.store_in(Some(data))?, &request);

@@ -13,7 +13,7 @@ use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client::decode;
 use larder_daemon::control::conflicts::ConflictResponse;
 use larder_daemon::control::protocol::ControlRequest;
-use larder_daemon::remote::project_url::ProjectUrl;
+use larder_daemon::remote::origin_file::OriginFile;
 use larder_daemon::time::to_local;
 use larder_device_proto::SplitProject;
 use larder_sync::conflict::Keep;
@@ -103,8 +103,8 @@ impl ConflictsArgs {
     fn list(&self, context: &CliContext, pairs: &[SyncPair]) -> Result<Value> {
         let folders = context.resolve_all_on_device(self.path.as_deref());
         let has_mount = match folders.as_deref() {
-            // A single drive may be the local drive, which has no project URL.
-            Ok([(store, _)]) => ProjectUrl::read(&store.data)?.is_some(),
+            // A single drive may be the local drive, which has no server.
+            Ok([(store, _)]) => OriginFile::read(&store.data)?.is_some(),
             Ok(_) => true,
             Err(error) => error.kind() != ErrorKind::NotFound,
         };
@@ -158,7 +158,7 @@ fn conflicts_in_mounts(
 fn mount_point<'a>(store: &StoreSettings, mounts: &'a [(PathBuf, PathBuf)]) -> Option<&'a Path> {
     mounts
         .iter()
-        .find(|(data, _)| *data == store.data)
+        .find(|(data, _)| *data == store.source())
         .map(|(_, dir)| dir.as_path())
 }
 

@@ -12,7 +12,7 @@ use crate::systemd::{SERVICE, Unit};
 use clap::Args;
 use larder_core::{ErrorCode, ErrorKind, Result};
 use larder_daemon::config::StoreSettings;
-use larder_daemon::config::data_directory::{ORIGIN_FILE, contains_drive};
+use larder_daemon::config::data_directory::{contains_drive, is_device};
 use larder_daemon::config::paths::{SERVICE_DATA, check_service_disk};
 use larder_daemon::control::client;
 use larder_daemon::control::handlers::RequestHandler;
@@ -114,11 +114,15 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
 
     let mut mounts = mount_table::topmost()?;
     if is_single_drive {
-        mounts.retain(|mount| mount.is_trusted() && mount.source == *data);
+        mounts.retain(|mount| mount.is_trusted() && mount.data() == *data);
     }
     let is_root = rustix::process::geteuid().is_root();
     mounts.retain(|mount| should_check(mount, is_root));
     findings.extend(mounts.iter().map(|mount| check_mount(settings, mount)));
+
+    // The mounts of a device share its problems.
+    mounts.sort_by_key(|mount| (mount.data(), !mount.shows_all_projects()));
+    mounts.dedup_by_key(|mount| mount.data());
     findings.extend(
         mounts
             .iter()
@@ -163,12 +167,13 @@ fn check_server(server: &ServerState) -> Vec<Finding> {
     for message in &server.failed {
         findings.push(Finding::problem("mount", message.clone()));
     }
-    for (name, changes) in &server.unsent {
-        let changes = count(*changes, "change");
-        let message = format!(
-            "{changes} in {name} not sent: run `larder mount {}`",
-            server.url
-        );
+    for problem in &server.problems {
+        let message = format!("{}. {}", problem.summary, problem.next_step);
+        findings.push(Finding::problem(problem.code.label(), message));
+    }
+    if server.unsent > 0 {
+        let changes = count(server.unsent, "change");
+        let message = format!("{changes} not sent: run `larder mount {}`", server.url);
         findings.push(Finding::problem("not sent", message));
     }
     findings
@@ -267,7 +272,7 @@ fn drive_status(settings: &StoreSettings) -> Result<Option<StatusResponse>, Find
     } else {
         let with_space = false;
         OpenDrive::open_existing(settings)
-            .and_then(|opened| RequestHandler::standalone(opened).status(with_space))
+            .and_then(|opened| RequestHandler::standalone(opened).status(None, with_space))
             .map(Some)
     };
 
@@ -281,7 +286,7 @@ fn drive_status(settings: &StoreSettings) -> Result<Option<StatusResponse>, Find
         return Err(Finding::problem("drive", format!("{error}{advice}")));
     }
     // A mirror has no list of problems, and neither has a cluster's standby.
-    if !contains_drive(data) || is_mirror(data) || instance_lock::state(data).is_some() {
+    if !contains_drive(data) || is_device(data) || instance_lock::state(data).is_some() {
         return Ok(None);
     }
     let message = format!("not checked: {error}{advice}");
@@ -350,7 +355,7 @@ fn check_thumbnails(settings: &StoreSettings, is_served: bool) -> Option<Finding
             Ok(None) => return None,
             Err(error) => Err(error),
         }
-    } else if contains_drive(&settings.data) && !is_mirror(&settings.data) {
+    } else if contains_drive(&settings.data) && !is_device(&settings.data) {
         larder_thumbnails::self_test()
     } else {
         return None;
@@ -368,11 +373,6 @@ fn check_thumbnails(settings: &StoreSettings, is_served: bool) -> Option<Finding
         ok: result.is_ok(),
         message,
     })
-}
-
-/// Returns true if the drive in `data` only mirrors a project on a server.
-fn is_mirror(data: &Path) -> bool {
-    data.join(ORIGIN_FILE).exists()
 }
 
 /// Names the missing decoders. They are optional, so the check does not fail without them.
@@ -503,7 +503,8 @@ fn mount_status(
         return None;
     }
     client::status(&StoreSettings {
-        data: mount.source.clone(),
+        data: mount.data(),
+        project: None,
         ..settings.clone()
     })
     .ok()?

@@ -5,6 +5,7 @@ use super::status::not_running_error;
 use crate::context::CliContext;
 use crate::escape;
 use crate::output::{self, count, prefixed};
+use crate::target;
 use clap::Args;
 use larder_core::Result;
 use larder_daemon::control::client;
@@ -30,7 +31,10 @@ impl EventsArgs {
     /// `Unavailable` if no process has the drive open; errors from the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (store, path) = match self.path {
-            Some(path) => context.resolve(&path)?,
+            Some(path) => match target::all_projects_at(&path)? {
+                Some(mount) => (context.store_in(Some(mount.source))?, Vec::new()),
+                None => context.resolve(&path)?,
+            },
             None => (context.store_or_mount()?, Vec::new()),
         };
         let mut out = std::io::stdout().lock();

@@ -5,6 +5,7 @@ use crate::output::{Fields, count, size};
 use crate::progress;
 use clap::Args;
 use larder_core::{ErrorKind, Result};
+use larder_daemon::config::data_directory::is_device;
 use larder_daemon::export::{ExportReport, export};
 use serde_json::json;
 use std::path::PathBuf;
@@ -29,6 +30,9 @@ impl ExportArgs {
         let store = context.store_in(Some(self.data_dir))?;
         let exported = progress::show_during(|progress| export(&store, &self.target, progress));
         let report = exported.map_err(|error| match error.kind() {
+            ErrorKind::Conflict if is_device(&store.data) => {
+                error.with_hint("unmount the drive with `larder umount` first")
+            }
             ErrorKind::Conflict => {
                 error.with_hint("stop the server, or use `larder copy` while it runs")
             }

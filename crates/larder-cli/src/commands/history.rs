@@ -16,6 +16,7 @@ use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{DrivePath, Error, ErrorKind, Result, Timestamp, existing};
 use larder_daemon::config::StoreSettings;
+use larder_daemon::config::data_directory::is_device;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::{ControlRequest, StoreRequest};
 use larder_daemon::control::store::GcResponse;
@@ -175,7 +176,7 @@ impl DeletedArgs {
 
         let mounts = target::mounted().unwrap_or_default();
         target::for_each_drive(folders, |(store, path)| {
-            let title = match mounts.iter().find(|(data, _)| *data == store.data) {
+            let title = match mounts.iter().find(|(data, _)| *data == store.source()) {
                 Some((_, dir)) if has_several => format!("{}:\n", dir.display()),
                 _ => String::new(),
             };
@@ -268,7 +269,7 @@ impl PathHistory {
     }
 
     fn in_drive(store: StoreSettings, path: Vec<u8>) -> Result<Self> {
-        if let Ok(Some(url)) = ProjectUrl::read(&store.data)
+        if let Ok(Some(url)) = ProjectUrl::of_source(&store.source())
             && url.is_past()
         {
             let error = Error::invalid("a mount of the past has no history of its own");
@@ -325,8 +326,7 @@ impl PathHistory {
 
     /// Returns true if `server` is a device that responds in place of its server.
     fn is_fallback(&self, server: &ApiServer) -> bool {
-        let is_mirror =
-            |store: &StoreSettings| matches!(ProjectUrl::read(&store.data), Ok(Some(_)));
+        let is_mirror = |store: &StoreSettings| is_device(&store.data);
         std::ptr::eq(server, &self.server) && self.store.as_ref().is_some_and(is_mirror)
     }
 
@@ -396,7 +396,7 @@ impl PathHistory {
         };
         // Only a device's mirror has a project URL, and with it a server to ask. Other users of
         // this machine cannot read that URL, so they get the history through the mount.
-        let Ok(Some(url)) = ProjectUrl::read(&store.data) else {
+        let Ok(Some(url)) = ProjectUrl::of_source(&store.source()) else {
             return own_history();
         };
 
@@ -405,7 +405,7 @@ impl PathHistory {
         let connected = ServerOption::default()
             .or(Some(&url.server))
             .find(context)
-            .and_then(|server| Ok((server.project_api_path(url.stable_id())?, server)));
+            .and_then(|server| Ok((server.project_api_path(&url.project)?, server)));
         let (api_path, server) = match connected {
             Ok(connected) => connected,
             Err(error) if matches!(source, Source::Server | Source::ServerOnly) => {

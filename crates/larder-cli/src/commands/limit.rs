@@ -1,7 +1,6 @@
 //! `larder limit`: shows or changes bandwidth limits and the network mode. Handled by
 //! `control::limits`, even if no server is running.
 
-use super::mount::shared_change::SharedChange;
 use crate::context::CliContext;
 use crate::output::{self, Fields};
 use crate::{escape, progress, target};
@@ -18,8 +17,8 @@ use std::process::ExitCode;
 /// Show or change the bandwidth limits of a server or a mount
 #[derive(Args, Debug)]
 pub struct LimitArgs {
-    /// Mount point of one project or of all projects [default: the drive in --data, or else all
-    /// mounted projects]
+    /// Mount point of a server. Its limits cover all its projects [default: the drive in --data,
+    /// or else every mounted server]
     mount: Option<PathBuf>,
     /// Download limit (server to devices), such as 2MiB/s or off. It can include a schedule:
     /// "2MiB/s mon-fri 08:00-18:00" or "08:00,2M 18:00,off"
@@ -45,15 +44,11 @@ pub struct LimitArgs {
     #[arg(long, value_name = "ID", conflicts_with = "mount")]
     #[arg(help_heading = "Scope (on a server)")]
     device: Option<String>,
-    /// Stop all traffic to the server. Only cached data can be read, and changes are queued
-    #[arg(long, conflicts_with_all = ["metered", "online", "user", "device"])]
-    #[arg(help_heading = "Network mode")]
-    offline: bool,
     /// Download only what applications read. Background fetches stop, and changes are queued
     #[arg(long, conflicts_with_all = ["online", "user", "device"])]
     #[arg(help_heading = "Network mode")]
     metered: bool,
-    /// Return to normal after --offline or --metered
+    /// Return to normal after --metered or `larder pause`
     #[arg(long, conflicts_with_all = ["user", "device"], help_heading = "Network mode")]
     online: bool,
 }
@@ -66,18 +61,8 @@ impl LimitArgs {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let network_mode = self.network_mode();
 
-        let projects = match &self.mount {
-            Some(mount) => target::remotes_in(mount)?,
-            None => Vec::new(),
-        };
-        let covers_all_projects =
-            !projects.is_empty() || (self.mount.is_none() && context.options.data.is_none());
         let mut sources = match &self.mount {
-            Some(mount) if projects.is_empty() => {
-                let (data, _) = target::remote(mount)?;
-                vec![data]
-            }
-            Some(_) => projects.into_iter().map(|(data, _)| data).collect(),
+            Some(mount) => vec![target::device_at(mount)?],
             None if network_mode.is_some() => context.remote_sources()?,
             None => context.sources()?,
         };
@@ -95,15 +80,6 @@ impl LimitArgs {
             is_own: false,
         };
 
-        let is_change = network_mode.is_some() || limits != LimitTexts::default();
-        // Save a change for all projects, so that projects that are mounted later inherit it.
-        let shared = if covers_all_projects && is_change && account.is_none() {
-            SharedChange::save(&sources, |settings| {
-                settings.set_limits(&limits, network_mode)
-            })?
-        } else {
-            SharedChange::default()
-        };
         let request = ControlRequest::Limit {
             who: account,
             limits,
@@ -124,7 +100,7 @@ impl LimitArgs {
 
         let has_several = sources.len() > 1;
         let mut separator = "";
-        // Continue after a failure, so that a change such as `--offline` reaches the other mounts.
+        // Continue after a failure, so that a change such as `--metered` reaches the other mounts.
         target::for_each_drive(sources, |source| {
             let mount = mounts
                 .iter()
@@ -136,7 +112,6 @@ impl LimitArgs {
                 Err(error) if has_several => return Err(error.context(&location)),
                 response => response?,
             };
-            shared.record_delivery(&source)?;
 
             if has_several && !context.options.json {
                 output::print(&format!("{separator}{}\n", escape::line(&location)));
@@ -151,9 +126,7 @@ impl LimitArgs {
     }
 
     fn network_mode(&self) -> Option<NetworkMode> {
-        if self.offline {
-            Some(NetworkMode::Offline)
-        } else if self.metered {
+        if self.metered {
             Some(NetworkMode::Metered)
         } else if self.online {
             Some(NetworkMode::Online)
@@ -172,7 +145,7 @@ impl LimitArgs {
             &self.user,
             &self.device,
         ];
-        let has_mode = self.offline || self.metered || self.online;
+        let has_mode = self.metered || self.online;
         self.mount.is_none() && !has_mode && texts.into_iter().all(Option::is_none)
     }
 }
@@ -249,9 +222,7 @@ pub fn mode(link: NetworkMode) -> &'static str {
         NetworkMode::Metered => {
             "metered, downloading only what applications read; undo with `larder limit --online`"
         }
-        NetworkMode::Offline => {
-            "offline, nothing is transferred; undo with `larder limit --online`"
-        }
+        NetworkMode::Paused => "paused, only cached files can be read; undo with `larder resume`",
     }
 }
 

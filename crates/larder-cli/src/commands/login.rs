@@ -2,7 +2,7 @@
 //! password.
 
 use crate::context::CliContext;
-use crate::{escape, output, prompt};
+use crate::{escape, output, prompt, target};
 use clap::Args;
 use larder_core::Result;
 use larder_daemon::remote::credentials::RegisteredServer;
@@ -78,21 +78,23 @@ impl LoginArgs {
             code,
             in_browser: browser,
         };
-        let RegisteredServer {
-            url, user, device, ..
-        } = login.run(&TerminalPrompts { password_stdin })?;
+        let server = login.run(&TerminalPrompts { password_stdin })?;
+        let RegisteredServer { user, device, .. } = &server;
+        let url = server.address();
 
         let line = format!("Logged in to {url} as {user} (device {device})");
         context.print(
             &line,
             &json!({ "server": url, "user": user, "device": device }),
         );
-        if !context.options.json {
+        let devices = target::devices().unwrap_or_default();
+        let is_mounted = devices.iter().any(|(data, _)| target::mirrors(data, url));
+        if !context.options.json && !is_mounted {
             output::print(&format!(
-                "Next: run `larder mount {url}` to see your files in ~/Shared\n"
+                "Next: run `larder mount {url}` to see your files in ~/Larder\n"
             ));
         }
-        super::push::announce_login(context, &url);
+        super::push::announce_login(context, url);
         Ok(ExitCode::SUCCESS)
     }
 }

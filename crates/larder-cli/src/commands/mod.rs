@@ -13,6 +13,7 @@ pub mod doctor;
 pub mod events;
 pub mod export;
 pub mod fetch;
+pub mod forget;
 pub mod free;
 pub mod history;
 pub mod limit;

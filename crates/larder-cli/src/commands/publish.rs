@@ -8,6 +8,7 @@ use crate::target;
 use clap::{Args, ValueEnum};
 use larder_core::percent::encoded;
 use larder_core::{ChunkId, DrivePath, Error, ErrorKind, KeepHosted, Result};
+use larder_daemon::config::source::MountSource;
 use larder_daemon::config::{StoreSettings, paths};
 use larder_daemon::control::publication;
 use larder_daemon::drive::mount_table;
@@ -93,7 +94,8 @@ impl PublishArgs {
             .clone()
             .or_else(|| publication::data_directory(&server, &self.to, &dir))
             .ok_or_else(paths::no_home_error)?;
-        let data = project_url.prepare(Some(data))?;
+        let source = project_url.prepare(Some(data))?;
+        let data = MountSource::parse(&source).data;
         if publication::published_folder(&data).as_ref() == Some(&dir) {
             let message = format!("{} is already published", dir.display());
             return Err(Error::conflict(message)
@@ -119,7 +121,7 @@ impl PublishArgs {
         // through the server.
         let store = StoreSettings {
             fetch_pinned: false,
-            ..context.store_in(Some(data))?
+            ..context.store_in(Some(source))?
         };
         let plan = DaemonPlan {
             publish: Some(settings),

@@ -3,7 +3,7 @@
 
 use crate::context::CliContext;
 use crate::output::{Fields, count, prefixed, size};
-use crate::{escape, progress, prompt, target, vanished};
+use crate::{escape, progress, prompt, target};
 use clap::Args;
 use larder_core::Result;
 use larder_daemon::clock::tick;
@@ -11,7 +11,7 @@ use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::{PushResponse, UnsentChanges};
-use larder_daemon::remote::problems::DeviceProblem;
+use larder_daemon::remote::problems::{DeviceProblem, DeviceProblemCode};
 use larder_sync::HeldChanges;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -21,8 +21,8 @@ use std::time::Duration;
 /// Upload pending changes now, and show what is still waiting
 #[derive(Args, Debug)]
 pub struct PushArgs {
-    /// Mount point, or a path in a mounted project [default: the current directory if it is in a
-    /// mounted project, or else all mounts]
+    /// Mount point, or a path in a mounted project [default: the mount that contains the current
+    /// directory, or else all mounts]
     path: Option<PathBuf>,
     /// Wait until all changes are uploaded
     #[arg(long)]
@@ -46,7 +46,7 @@ pub struct PushArgs {
 impl PushArgs {
     /// Uploads pending changes, and prints what remains across all selected projects.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let drives = context.resolve_all_on_device(self.path.as_deref())?;
+        let drives = self.drives(context)?;
         let timeout = if self.wait {
             Duration::from_secs(self.timeout)
         } else {
@@ -55,20 +55,10 @@ impl PushArgs {
 
         let started = tick();
         let mut combined = PushResponse::default();
-        let stores: Vec<StoreSettings> = drives.iter().map(|(store, _)| store.clone()).collect();
-        let vanished = vanished::report(context, self.path.as_deref(), &stores);
-        combined.unsent.changes = vanished.iter().filter_map(|project| project.changes).sum();
-        combined.unsent.project_gone = vanished
-            .iter()
-            .any(|project| project.may_have_unsent_work());
-
-        let mounts = target::mounted().unwrap_or_default();
         let has_several = drives.len() > 1;
-        target::for_each_drive(drives, |(store, _)| {
-            let mount = mounts.iter().find(|(data, _)| *data == store.data);
-            let dir = mount.map_or(Path::new(""), |(_, dir)| dir);
+        target::for_each_drive(drives, |(store, dir)| {
             if self.send_held || self.discard_held {
-                end_hold(&store, dir, self.discard_held)?;
+                end_hold(&store, self.discard_held)?;
             }
             if self.wait && !context.options.json {
                 announce_wait(&store)?;
@@ -86,44 +76,62 @@ impl PushArgs {
             };
 
             let response = progress::send_request(&store, ControlRequest::Push { wait_ms });
-            let response = response.map_err(|error| match mount {
-                Some((_, dir)) if has_several => error.context(dir.display()),
-                _ => error,
-            })?;
-            let mut response: PushResponse = client::decode(&response)?;
-            response.held = response.held.map(|held| in_mount(held, dir));
-            combined = merge(std::mem::take(&mut combined), response);
+            let response = match response {
+                Err(error) if has_several => return Err(error.context(dir.display())),
+                response => response?,
+            };
+            combined.add(client::decode(&response)?);
             Ok(())
         })?;
 
-        let mut output = json!(combined);
-        if !vanished.is_empty() {
-            output["vanished"] = json!(vanished);
-        }
-        context.show(&output, |response: PushResponse| {
+        context.show(&json!(combined), |response: PushResponse| {
             format_response(&response, context.options.verbose)
         })?;
 
         // Waiting for open files would not help, because a database or a log stays open for days.
         let has_skipped_files = self.wait && !combined.unsent.being_written.is_empty();
+        let has_skipped_project = combined
+            .device_problems
+            .iter()
+            .any(|problem| problem.code == DeviceProblemCode::ProjectUnavailable);
         let needs_user = combined.held.is_some() || combined.unsent.project_gone;
-        Ok(if needs_user || has_skipped_files {
+        Ok(if needs_user || has_skipped_files || has_skipped_project {
             ExitCode::FAILURE
         } else {
             ExitCode::SUCCESS
         })
     }
+
+    /// Returns the devices or the project to push, each with the path that names it in messages.
+    fn drives(&self, context: &CliContext) -> Result<Vec<(StoreSettings, PathBuf)>> {
+        let devices = match &self.path {
+            Some(path) => return Ok(vec![(context.store_at(path)?, path.clone())]),
+            None if context.options.data.is_some() => {
+                return Ok(vec![(context.store()?, PathBuf::new())]);
+            }
+            // "All changes sent" must also be true of the other projects in the mount.
+            None => match target::device_at(Path::new(".")) {
+                Ok(data) => vec![(data, PathBuf::new())],
+                Err(_) => target::devices()?,
+            },
+        };
+
+        let devices = devices.into_iter();
+        devices
+            .map(|(data, dir)| Ok((context.store_in(Some(data))?, dir)))
+            .collect()
+    }
 }
 
-/// Sends or discards the held changes of the project that is mounted at `dir`, if there are any.
-/// Asks for confirmation on a terminal.
-fn end_hold(store: &StoreSettings, dir: &Path, discard: bool) -> Result<()> {
+/// Sends or discards the held changes of a device or project, if there are any. Asks
+/// for confirmation on a terminal.
+fn end_hold(store: &StoreSettings, discard: bool) -> Result<()> {
     let response = progress::send_request(store, ControlRequest::Push { wait_ms: 0 })?;
     let Some(held) = client::decode::<PushResponse>(&response)?.held else {
         return Ok(());
     };
 
-    eprint!("{}", held_fields(&in_mount(held, dir)));
+    eprint!("{}", held_fields(&held));
     let question = if discard {
         "Discard these changes? This cannot be undone. [y/N] "
     } else {
@@ -158,14 +166,6 @@ pub fn announce_login(context: &CliContext, url: &str) {
     }
 }
 
-/// Puts the mount point `dir` in front of the paths in `held`.
-fn in_mount(mut held: HeldChanges, dir: &Path) -> HeldChanges {
-    for path in &mut held.paths {
-        *path = format!("{}{path}", dir.display());
-    }
-    held
-}
-
 fn held_fields(held: &HeldChanges) -> Fields {
     let HeldChanges {
         overwritten,
@@ -181,39 +181,6 @@ fn held_fields(held: &HeldChanges) -> Fields {
     );
     fields.add_each("Such as", paths.iter().map(|path| escape::line(path)));
     fields
-}
-
-/// Merges the responses of two projects.
-fn merge(first: PushResponse, second: PushResponse) -> PushResponse {
-    let a = first.unsent;
-    let b = second.unsent;
-    let mut not_stored = first.not_stored.unwrap_or_default();
-    not_stored.extend(second.not_stored.unwrap_or_default());
-    let held = match (first.held, second.held) {
-        (Some(a), Some(b)) => Some(HeldChanges {
-            overwritten: a.overwritten + b.overwritten,
-            deleted: a.deleted + b.deleted,
-            moved: a.moved + b.moved,
-            created: a.created + b.created,
-            paths: [a.paths, b.paths].concat(),
-        }),
-        (a, b) => a.or(b),
-    };
-    PushResponse {
-        held,
-        unsent: UnsentChanges {
-            changes: a.changes + b.changes,
-            being_written: [a.being_written, b.being_written].concat(),
-            error: a.error.or(b.error),
-            sent_bytes: a.sent_bytes + b.sent_bytes,
-            rejected: a.rejected + b.rejected,
-            conflicts: a.conflicts + b.conflicts,
-            recovered: a.recovered + b.recovered,
-            project_gone: a.project_gone || b.project_gone,
-        },
-        not_stored: (!not_stored.is_empty()).then_some(not_stored),
-        device_problems: [first.device_problems, second.device_problems].concat(),
-    }
 }
 
 /// Prints what the command is about to wait for.

@@ -4,7 +4,7 @@
 use crate::context::CliContext;
 use crate::escape;
 use crate::output::size;
-use crate::target::{only_remote, remote};
+use crate::target::{mounted, only, remote};
 use clap::{Args, Subcommand};
 use larder_core::{Error, ErrorKind, Result};
 use larder_daemon::control::client;
@@ -266,7 +266,7 @@ fn default_mount_data() -> Result<Option<PathBuf>> {
     if let Ok((data, _)) = remote(Path::new(".")) {
         return Ok(Some(data));
     }
-    match only_remote() {
+    match mounted().and_then(|projects| only(&projects)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) if error.kind() == ErrorKind::Invalid => {
             Err(error.with_hint("choose one with --in PATH"))

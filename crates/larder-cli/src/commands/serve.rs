@@ -13,7 +13,7 @@ use larder_daemon::control::status::StatusResponse;
 use larder_daemon::drive::instance_lock;
 use larder_daemon::http_server;
 use larder_daemon::notify::shell_quote;
-use larder_daemon::remote::project_url::ProjectUrl;
+use larder_daemon::remote::origin_file::OriginFile;
 use larder_daemon::run::{DaemonPlan, MountPlan, run};
 use std::path::Path;
 use std::process::ExitCode;
@@ -28,12 +28,12 @@ pub fn serve(
     options: &ServerOptions,
     mount: Option<MountPlan>,
 ) -> Result<ExitCode> {
-    let http = context.config.server(options)?;
+    let store = context.store()?;
+    let http = context.config.server_for(&store.data, options)?;
     let mut backup = context.config.backup(&options.backup)?;
     backup.mount_point = mount.as_ref().map(|mount| mount.dir.clone());
-    let store = context.store()?;
 
-    if ProjectUrl::read(&store.data)?.is_some() {
+    if OriginFile::read(&store.data)?.is_some() {
         return Err(Error::invalid(format!(
             "{} mirrors a server's project: mount it with `larder mount`, or choose a drive to \
              serve with --data DIR",

@@ -105,10 +105,7 @@ impl StatsArgs {
     /// `Unavailable` with `--metrics` if no process has the drive open; errors from the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let store = match &self.path {
-            Some(path) => {
-                let (store, _) = context.resolve(path)?;
-                store
-            }
+            Some(path) => context.store_at(path)?,
             None => context.store_or_mount()?,
         };
         if !self.metrics {

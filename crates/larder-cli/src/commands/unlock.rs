@@ -6,8 +6,8 @@ use crate::progress;
 use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{DrivePath, Error, Result};
+use larder_daemon::config::data_directory::is_device;
 use larder_daemon::control::protocol::ControlRequest;
-use larder_daemon::remote::project_url::ProjectUrl;
 use larder_daemon::time::to_local;
 use larder_rest_api::RestCall;
 use larder_rest_proto::ReleasedLock;
@@ -26,12 +26,13 @@ impl UnlockArgs {
     /// Releases the locks and lists them.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (store, path) = context.resolve(&self.path)?;
-        if ProjectUrl::read(&store.data)?.is_some() {
+        if is_device(&store.data) {
             let message = "locks are managed by the server: run `larder admin unlock` there";
             return Err(Error::invalid(message));
         }
+        let project = encoded(store.project.as_deref().unwrap_or(HOME));
         let path = format!(
-            "/api/projects/{HOME}/locks?path={}",
+            "/api/projects/{project}/locks?path={}",
             encoded(&DrivePath::parse(path)?.to_text())
         );
         let call = RestCall {

@@ -5,4 +5,4 @@ mod browser_login;
 mod own_projects;
 
 pub use browser_login::{NewCredentials, register_in_browser};
-pub use own_projects::{KnownProjects, OwnProject, ProjectFollower};
+pub use own_projects::OwnProject;

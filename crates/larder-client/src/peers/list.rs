@@ -35,6 +35,8 @@ const LIST_WAIT: Duration = Duration::from_secs(1);
 
 /// The peers of this device in one project.
 pub struct Peers {
+    /// The project's ID, percent-encoded.
+    project: String,
     list: Mutex<PeerList>,
     /// The data directory and the wall clock, if the list is persisted. The lock is held while
     /// saving.
@@ -111,8 +113,9 @@ pub struct PeerStatus {
 }
 
 impl Peers {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(project: String) -> Self {
         Self {
+            project,
             list: Mutex::default(),
             storage: OnceLock::new(),
             updates: watch::Sender::default(),
@@ -336,7 +339,8 @@ impl Peers {
                 .iter()
                 .chain(&list.entries)
                 .find(|existing| existing.info.device == peer.device);
-            let entry = kept.unwrap_or_else(|| Arc::new(Peer::new(server, peer, earlier)));
+            let entry =
+                kept.unwrap_or_else(|| Arc::new(Peer::new(server, &self.project, peer, earlier)));
             // The peer may be reachable again, so let the next call request its Bloom filter.
             entry.invalidate_filter();
             list.entries.push(entry);
@@ -408,7 +412,7 @@ mod tests {
         for (list, expected_hours) in [("[]", vec![]), (r#"[{"device": "d"}]"#, vec![0, 24, 48])] {
             let data = tempfile::tempdir().expect("the folder is created");
             let clock = Clock::manual(Timestamp(0));
-            let peers = Peers::new();
+            let peers = Peers::new("home".to_owned());
             peers.persist_in(&server, data.path(), clock.clone());
             let list = serde_json::from_str(list).expect("the list is valid");
             peers.update(

@@ -65,15 +65,21 @@ struct PeerState {
 }
 
 impl Peer {
-    /// Creates a peer. `earlier` is another entry for the same device, whose counters are reused.
-    pub(super) fn new(server: &ApiClient, info: WirePeer, earlier: Option<&Arc<Self>>) -> Self {
+    /// Creates a peer in `project`, a percent-encoded ID. `earlier` is another entry for the same
+    /// device, whose counters are reused.
+    pub(super) fn new(
+        server: &ApiClient,
+        project: &str,
+        info: WirePeer,
+        earlier: Option<&Arc<Self>>,
+    ) -> Self {
         let mut clients = Vec::new();
         if let Some(listener) = &info.listener
             && let Some(fingerprint) = hex::decode(&listener.fingerprint)
             && let Ok(hash) = <[u8; 32]>::try_from(fingerprint)
         {
             for address in &listener.addresses {
-                let url = format!("https://{address}");
+                let url = format!("https://{address}/{project}");
                 if let Ok(client) = server.for_peer(&url, hash, &info.pass) {
                     clients.push((*address, client));
                 }

@@ -101,7 +101,7 @@ fn serve_filter(
 /// `send`.
 fn serve_chunks(device: &TcpListener, config: &Arc<ServerConfig>, send: impl Fn(&mut dyn Write)) {
     let mut second = serve_filter(device, config, &IDS);
-    assert!(read_chunk_request(&mut second).starts_with("POST /chunks/7 "));
+    assert!(read_chunk_request(&mut second).starts_with("POST /home/chunks/7 "));
     send(&mut second);
 }
 

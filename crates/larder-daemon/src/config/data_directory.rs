@@ -12,12 +12,17 @@ use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-/// Name of the file in a data directory that identifies the mirrored project.
+/// Name of the file in a device's data directory that identifies its server.
 pub const ORIGIN_FILE: &str = "origin.json";
 /// Entries that may exist in a data directory before its drive is created: `lost+found` at the root
 /// of a new file system, the origin file, and the lock file of the process that is creating the
 /// drive.
 const IGNORED_ENTRIES: [&str; 3] = ["lost+found", ORIGIN_FILE, "lock"];
+
+/// Returns true if `data` is the data directory of a device, which mirrors a server's projects.
+pub fn is_device(data: &Path) -> bool {
+    data.join(ORIGIN_FILE).exists()
+}
 
 /// Creates a data directory that only the current user can read, because it will hold every user's
 /// files.

@@ -19,12 +19,14 @@ mod certificate;
 pub mod data_directory;
 mod database;
 pub mod key_file;
+pub mod listen_record;
 pub mod logging;
 pub mod options;
 mod own_files;
 pub mod paths;
 mod provider;
 pub mod server;
+pub mod source;
 
 use backup_record::DriveBackup;
 use larder_core::{DAY_NS, Error, Result};
@@ -33,6 +35,7 @@ use larder_policy::parse_size;
 use larder_sync::ConflictPolicy;
 use options::GlobalOptions;
 use serde::{Deserialize, Deserializer};
+use source::{MountSource, Scope};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -140,6 +143,8 @@ pub struct Config {
 pub struct StoreSettings {
     /// Absolute path of the data directory.
     pub data: PathBuf,
+    /// The ID or name of the project that a command is about, or `None` for the whole drive.
+    pub project: Option<String>,
     /// Path of the encryption key file, which lives outside the data directory.
     pub encryption_key: Option<PathBuf>,
     /// How long history is retained, in nanoseconds.
@@ -158,15 +163,22 @@ pub struct StoreSettings {
     /// Whether to fetch files that are pinned by rules. A published folder does not need to,
     /// because its files are already on this device.
     pub fetch_pinned: bool,
-    /// True if the drive is part of a mount of all projects, and inherits that mount's limits and
-    /// pauses.
-    pub inherits_settings: bool,
     /// The first port to try when listening for peers, or 0 for any port. `None` disables
     /// peer-to-peer transfers.
     pub peer_port: Option<u16>,
     /// The backup to start a server with. With `None`, the drive uses the backup saved in its data
     /// directory, if any.
     pub backup: Option<DriveBackup>,
+}
+
+impl StoreSettings {
+    /// Returns the [source](source) that selects this data directory and project.
+    pub fn source(&self) -> PathBuf {
+        match &self.project {
+            Some(project) => source::one_project(&self.data, project),
+            None => self.data.clone(),
+        }
+    }
 }
 
 impl Config {
@@ -262,6 +274,11 @@ impl Config {
             .ok_or_else(paths::no_home_error)?;
         let data =
             std::path::absolute(&data).map_err(|e| Error::io(data.display().to_string(), e))?;
+        let MountSource { data, scope } = MountSource::parse(&data);
+        let project = match scope {
+            Scope::Project(project) => Some(project),
+            Scope::Default | Scope::AllProjects => None,
+        };
 
         let days = options
             .history_days
@@ -291,6 +308,7 @@ impl Config {
         let port = options.direct_port.or(self.file.direct_port).unwrap_or(0);
         Ok(StoreSettings {
             data,
+            project,
             cache_size_bytes: self.cache_size(options)?,
             fetching: fetch::FetchSettings {
                 deadline: Duration::from_secs(deadline_s.into()),
@@ -304,7 +322,6 @@ impl Config {
             audit_ns: i64::from(audit_days) * DAY_NS,
             cache_bytes: cache_mib as usize * (1 << 20),
             fetch_pinned: true,
-            inherits_settings: false,
             backup: None,
             peer_port: self.peers_enabled(options).then_some(port),
         })

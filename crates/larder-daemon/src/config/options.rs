@@ -56,7 +56,7 @@ pub struct GlobalOptions {
         value_name = "SECONDS"
     )]
     pub reader_deadline: Option<u32>,
-    /// Maximum size of a mount's disk cache, such as 10GiB [default: a tenth of the disk, at least
+    /// Maximum size of a device's disk cache, such as 10GiB [default: a tenth of the disk, at least
     /// 1GiB]
     #[arg(long, global = true, env = "LARDER_CACHE_SIZE", value_name = "SIZE")]
     pub cache_size: Option<String>,
@@ -78,8 +78,8 @@ pub struct GlobalOptions {
 /// Options of a server.
 #[derive(Args, Debug, Clone, Default)]
 pub struct ServerOptions {
-    /// Address to listen on. Use 0.0.0.0 to accept connections from other machines [default:
-    /// 127.0.0.1:4918]
+    /// Address to listen on. Use 0.0.0.0 to accept connections from other machines. Remembered for
+    /// the next start [default: 127.0.0.1:4918]
     #[arg(long, env = "LARDER_LISTEN", value_name = "ADDR", value_parser = parse_listen_address)]
     #[arg(help_heading = "Network")]
     pub listen: Option<SocketAddr>,

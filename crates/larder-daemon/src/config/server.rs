@@ -16,7 +16,7 @@ use larder_services::UploadSettings;
 use larder_sync::folder::OwnFiles;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Allowed range of `--requests-per-user`. A request over the limit is delayed by at most a second,
@@ -45,6 +45,8 @@ const MAX_SHOWN_FOLDERS: usize = 32;
 pub struct ServerSettings {
     /// Address to listen on.
     pub listen: SocketAddr,
+    /// True if `listen` was given as an option, and should be remembered for the next start.
+    pub remembers_listen: bool,
     /// Where the TLS certificate comes from. `None` means plain HTTP.
     pub certificate: Option<CertificateSource>,
     /// Reverse proxies whose forwarded client addresses are trusted.
@@ -74,6 +76,16 @@ pub struct ServerSettings {
 }
 
 impl Config {
+    /// Like [`Config::server`], but listens where the drive in `data` last did, unless an address
+    /// is configured.
+    pub fn server_for(&self, data: &Path, options: &ServerOptions) -> Result<ServerSettings> {
+        let mut options = options.clone();
+        if options.listen.is_none() && self.file.listen.is_none() {
+            options.listen = super::listen_record::load(data);
+        }
+        self.server(&options)
+    }
+
     /// Returns the server settings.
     ///
     /// # Errors
@@ -109,6 +121,7 @@ impl Config {
 
         Ok(ServerSettings {
             listen,
+            remembers_listen: options.listen.is_some(),
             proxies: self.proxies(options)?,
             provider: self.provider(&options.provider, public_url.as_ref())?,
             public_url,

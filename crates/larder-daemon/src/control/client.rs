@@ -3,11 +3,11 @@
 
 use super::handlers::RequestHandler;
 use super::handover::{self, Handover};
-use super::protocol::{ControlReply, ControlRequest, encode, parse_error_kind};
+use super::protocol::{ControlReply, ControlRequest, encode, parse_error_kind, request_line};
 use super::server::{self, socket_path};
 use super::status::StatusResponse;
 use crate::clock::tick;
-use crate::config::StoreSettings;
+use crate::config::{StoreSettings, source};
 use crate::drive::mount_table;
 use crate::drive::open_drive::OpenDrive;
 use crate::startup::with_progress;
@@ -68,7 +68,10 @@ pub fn execute(
             {
                 sleep_briefly()
             }
-            opened => return RequestHandler::standalone(opened?).execute(request, progress),
+            opened => {
+                let handler = RequestHandler::standalone(opened?);
+                return handler.execute(settings.project.as_deref(), request, progress);
+            }
         }
     }
 }
@@ -132,11 +135,19 @@ fn send_through_mount(
     path: &[u8],
     request: &ControlRequest,
 ) -> Option<Result<Value>> {
-    let mount = mount_table::list()
+    let project_root = |mount: mount_table::MountEntry| match &settings.project {
+        _ if mount.source == settings.source() => Some(mount.dir),
+        Some(name) if mount.source == source::all_projects(&settings.data) => {
+            Some(mount.dir.join(name))
+        }
+        _ => None,
+    };
+    let root = mount_table::list()
         .ok()?
         .into_iter()
-        .rfind(|mount| mount.source == settings.data)?;
-    let full_path = mount.dir.join(OsStr::from_bytes(path));
+        .rev()
+        .find_map(project_root)?;
+    let full_path = root.join(OsStr::from_bytes(path));
     // Use the path itself or its nearest existing ancestor. The user needs write permission there.
     let nearest = full_path
         .ancestors()
@@ -144,7 +155,7 @@ fn send_through_mount(
 
     // Setting the attribute sends the request, and reading it back returns the response.
     let mut bytes = vec![0; MAX_XATTR_BYTES];
-    let command = request_line(request);
+    let command = request_line(request, None);
     let result = setxattr(nearest, COMMAND_XATTR, &command, XattrFlags::empty())
         .and_then(|()| getxattr(nearest, COMMAND_XATTR, &mut bytes[..]));
 
@@ -183,7 +194,7 @@ pub fn send_to_running(
         Handover::NewMount(passed_mount, request) => (passed_mount, request),
     };
     let sent = passed_mount
-        .send(stream.as_fd(), &request_line(&request))
+        .send(stream.as_fd(), &request_line(&request, None))
         .map_err(connection_error);
     let result = sent.and_then(|()| read_response(stream, &|_| {}));
     if result.is_err() {
@@ -220,7 +231,7 @@ pub fn subscribe(
         return Ok(None);
     };
     stream
-        .write_all(&request_line(request))
+        .write_all(&request_line(request, settings.project.as_deref()))
         .map_err(connection_error)?;
     read_replies(stream, &|_| {}, on_event)?;
     Ok(Some(()))
@@ -350,7 +361,7 @@ fn round_trip(
     progress: &dyn Fn(TaskProgress),
 ) -> Result<Value> {
     stream
-        .write_all(&request_line(request))
+        .write_all(&request_line(request, settings.project.as_deref()))
         .map_err(connection_error)?;
     if !is_read_only(request) {
         return read_response(stream, progress);
@@ -423,13 +434,6 @@ fn is_disconnect(error: &Error) -> bool {
         && error
             .source()
             .is_some_and(|source| source.is::<io::Error>())
-}
-
-fn request_line(request: &ControlRequest) -> Vec<u8> {
-    let mut request_line =
-        serde_json::to_vec(request).expect("strings and numbers serialize to JSON");
-    request_line.push(b'\n');
-    request_line
 }
 
 /// Reads the final response to a request, ignoring any events before it.

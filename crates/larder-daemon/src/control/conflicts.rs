@@ -1,7 +1,7 @@
 //! Implements `larder conflicts`, which handles files that changed both on this device and on the
 //! server, and for which both versions were kept.
 
-use crate::drive::open_drive::OpenDrive;
+use crate::drive::projects::OpenProject;
 use crate::remote::session::RemoteSession;
 use crate::{actor, time};
 use larder_core::{DrivePath, Error, Result};
@@ -67,10 +67,10 @@ impl ConflictResponse {
 /// # Errors
 /// `Invalid` if the drive is not a mirror, `NotFound` if `path` does not exist, and index errors.
 /// `Unavailable` if no conflict is known, but some folders could not be checked.
-pub fn list(opened: &OpenDrive, path: &DrivePath) -> Result<Vec<ConflictResponse>> {
-    let session = require_session(opened)?;
+pub fn list(project: &OpenProject<'_>, path: &DrivePath) -> Result<Vec<ConflictResponse>> {
+    let session = require_session(project)?;
     // Fail on a mistyped path, which would otherwise misleadingly report no conflicts.
-    let node = opened.drive.resolve(path)?;
+    let node = project.drive.resolve(path)?;
 
     // A conflict arrives with its copy, which a new device may not have listed yet.
     let folder = if node.is_folder() {
@@ -79,7 +79,7 @@ pub fn list(opened: &OpenDrive, path: &DrivePath) -> Result<Vec<ConflictResponse
         node.parent
     };
     let loaded = session.load_tree(folder);
-    let conflicts = larder_sync::conflict::conflicts_below(&opened.drive, path)?;
+    let conflicts = larder_sync::conflict::conflicts_below(&project.drive, path)?;
     if conflicts.is_empty() {
         loaded.map_err(|error| error.context("cannot check all folders for conflicts"))?;
     }
@@ -95,15 +95,19 @@ pub fn list(opened: &OpenDrive, path: &DrivePath) -> Result<Vec<ConflictResponse
 /// # Errors
 /// `Invalid` if the drive is not a mirror, and errors from
 /// [`larder_sync::conflict::resolve_conflict`].
-pub fn resolve(opened: &OpenDrive, path: &DrivePath, keep: Keep) -> Result<ConflictResponse> {
-    require_session(opened)?;
+pub fn resolve(
+    project: &OpenProject<'_>,
+    path: &DrivePath,
+    keep: Keep,
+) -> Result<ConflictResponse> {
+    require_session(project)?;
     let resolved =
-        larder_sync::conflict::resolve_conflict(&opened.drive, &actor::server(), path, keep)?;
+        larder_sync::conflict::resolve_conflict(&project.drive, &actor::server(), path, keep)?;
     Ok(ConflictResponse::from_paths(&resolved, Some(keep)))
 }
 
-fn require_session(opened: &OpenDrive) -> Result<&RemoteSession> {
-    opened
+fn require_session<'a>(project: &'a OpenProject<'_>) -> Result<&'a RemoteSession> {
+    project
         .remote_session()
         .ok_or_else(|| Error::invalid("conflicts only occur in a mount of a server's project"))
 }

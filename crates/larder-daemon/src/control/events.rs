@@ -7,13 +7,14 @@
 
 use super::fetches::{self, TransferResponse};
 use crate::drive::open_drive::OpenDrive;
+use crate::drive::projects::OpenProject;
+use crate::remote::device::Device;
 use crate::remote::problems::{self, DeviceProblem};
-use larder_core::{DrivePath, Name, NodeId, Result};
+use larder_core::{DrivePath, Name, NodeId, ProjectNumber, Result};
 use larder_drive::fetch::FileFetch;
-use larder_drive::{Drive, Frontend};
+use larder_drive::{CommitEvent, Frontend, Subscription};
 use larder_policy::NetworkMode;
 use larder_store::CatalogChange;
-use larder_sync::PushStatus;
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
@@ -74,7 +75,7 @@ pub struct NodeEvent {
 }
 
 /// The state of the outbox.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PushEvent {
     /// Number of changes not yet sent to the server.
     pub changes: u64,
@@ -91,9 +92,12 @@ pub struct EventSubscription {
     wakeup: Condvar,
 }
 
+/// A change, with its project and the frontend that it came through.
+type QueuedChange = (ProjectNumber, Frontend, CatalogChange);
+
 #[derive(Default)]
 struct EventQueue {
-    changes: VecDeque<(Frontend, CatalogChange)>,
+    changes: VecDeque<QueuedChange>,
     missed: u64,
     is_closed: bool,
 }
@@ -105,11 +109,13 @@ impl EventSubscription {
         self.wakeup.notify_all();
     }
 
-    fn enqueue(&self, frontend: Frontend, changes: &[CatalogChange]) {
+    fn enqueue(&self, project: ProjectNumber, event: &CommitEvent<'_>) {
         let mut pending = self.pending.lock();
-        for change in changes {
+        for change in event.changes {
             if pending.changes.len() < MAX_QUEUED_CHANGES {
-                pending.changes.push_back((frontend, change.clone()));
+                pending
+                    .changes
+                    .push_back((project, event.frontend, change.clone()));
             } else {
                 pending.missed += 1;
             }
@@ -119,7 +125,7 @@ impl EventSubscription {
 
     /// Waits until there are changes or the next progress poll is due. Returns the queued changes
     /// and the number of changes that were dropped, or `None` once the subscription is closed.
-    fn next_batch(&self) -> Option<(VecDeque<(Frontend, CatalogChange)>, u64)> {
+    fn next_batch(&self) -> Option<(VecDeque<QueuedChange>, u64)> {
         let mut pending = self.pending.lock();
         let idle = |pending: &mut EventQueue| pending.changes.is_empty() && !pending.is_closed;
         self.wakeup
@@ -132,28 +138,88 @@ impl EventSubscription {
     }
 }
 
-/// Streams the events at or under `root` to `send`. Returns when `subscription` is closed, or when
-/// `send` returns false because the client has disconnected.
+/// A project whose events are being streamed.
+struct WatchedProject<'a> {
+    project: OpenProject<'a>,
+    /// What comes before the project's paths: nothing, or its folder in a mount of all projects.
+    prefix: String,
+    /// The state of the fetches that was last reported to the client.
+    fetches: HashMap<NodeId, FileFetch>,
+    _changes: Subscription,
+}
+
+impl<'a> WatchedProject<'a> {
+    /// Starts queuing the changes of `project`. Fetches that have already finished count as
+    /// reported.
+    fn new(
+        project: OpenProject<'a>,
+        root: &DrivePath,
+        subscription: &Arc<EventSubscription>,
+    ) -> Self {
+        let subscriber = subscription.clone();
+        let number = project.number;
+        let enqueue = move |event: &CommitEvent<'_>| subscriber.enqueue(number, event);
+        let changes = project
+            .drive
+            .subscribers()
+            .subscribe(Box::new(enqueue), None);
+
+        let mut files = fetches::list_under(&project.drive, root).unwrap_or_default();
+        files.retain(|file| file.progress.state.is_finished());
+        Self {
+            project,
+            prefix: String::new(),
+            fetches: files.into_iter().map(|file| (file.node, file)).collect(),
+            _changes: changes,
+        }
+    }
+
+    /// Returns events for the fetches that have changed since the last call.
+    fn poll_fetches(&mut self, root: &DrivePath) -> Vec<DriveEvent> {
+        let drive = &self.project.drive;
+        let Ok(files) = fetches::list_under(drive, root) else {
+            return Vec::new();
+        };
+        let files = files.into_iter().map(|file| (file.node, file)).collect();
+
+        let mut events = Vec::new();
+        for file in take_unreported(&mut self.fetches, files) {
+            let mut progress = fetches::progress(drive, &file);
+            progress.path.insert_str(0, &self.prefix);
+            events.push(DriveEvent::Fetch(Box::new(progress)));
+        }
+        events
+    }
+}
+
+/// Streams the events at or under `root` in `project` to `send`. Without a project, a device
+/// streams the events of all its projects. Returns when `subscription` is closed, or when `send`
+/// returns false because the client has disconnected.
 ///
 /// # Errors
-/// `NotFound` if the path does not exist, and index errors.
+/// `NotFound` if the project or the path does not exist, and index errors.
 pub fn send_events(
     opened: &OpenDrive,
-    root: &DrivePath,
+    (project, root): (Option<&str>, &DrivePath),
     subscription: &Arc<EventSubscription>,
     send: &mut dyn FnMut(DriveEvent) -> bool,
 ) -> Result<()> {
-    opened.drive.resolve(root)?;
+    let is_whole_device = project.is_none()
+        && root.is_root()
+        && opened
+            .device()
+            .is_some_and(|device| device.known().only().is_none());
 
-    let subscriber = subscription.clone();
-    let enqueue = move |event: &larder_drive::CommitEvent<'_>| {
-        subscriber.enqueue(event.frontend, event.changes)
-    };
-    let _unsubscribe_on_drop = opened
-        .drive
-        .subscribers()
-        .subscribe(Box::new(enqueue), None);
-    let mut reported = ReportedState::read(opened, root);
+    let mut watched = Vec::new();
+    let mut reported = ReportedState::default();
+    if is_whole_device {
+        watch_all_projects(opened, &mut watched, subscription);
+    } else {
+        let project = opened.project(project)?;
+        project.drive.resolve(root)?;
+        reported.only = Some(project.number);
+        watched.push(WatchedProject::new(project, root, subscription));
+    }
 
     // Only announce readiness after subscribing, so that the client misses no later change.
     if !send(DriveEvent::Ready) {
@@ -161,13 +227,26 @@ pub fn send_events(
     }
 
     while let Some((changes, missed)) = subscription.next_batch() {
-        let changes = changes.into_iter().filter_map(|(frontend, change)| {
-            change_to_event(&opened.drive, root, frontend, &change)
-        });
-        let missed_event = (missed > 0).then_some(DriveEvent::Missed { changes: missed });
-        let events = changes
-            .chain(missed_event)
-            .chain(reported.poll(opened, root));
+        let mut events = Vec::new();
+        for (number, frontend, change) in changes {
+            if let Some(from) = watched.iter().find(|from| from.project.number == number) {
+                events.extend(change_to_event(from, root, frontend, &change));
+            }
+        }
+        if missed > 0 {
+            events.push(DriveEvent::Missed { changes: missed });
+        }
+
+        if is_whole_device {
+            watch_all_projects(opened, &mut watched, subscription);
+        }
+        if let Some(device) = opened.device() {
+            for project in &mut watched {
+                events.extend(project.poll_fetches(root));
+            }
+            events.extend(reported.poll(device, &watched));
+        }
+
         for event in events {
             if !send(event) {
                 return Ok(());
@@ -177,14 +256,34 @@ pub fn send_events(
     Ok(())
 }
 
+/// Brings `watched` up to date with the projects of a device and their names.
+fn watch_all_projects<'a>(
+    opened: &'a OpenDrive,
+    watched: &mut Vec<WatchedProject<'a>>,
+    subscription: &Arc<EventSubscription>,
+) {
+    let mut before = std::mem::take(watched);
+    for session in opened.device().map(Device::sessions).unwrap_or_default() {
+        let project = OpenProject::mirror(opened, session);
+        let prefix = format!("/{}", project.name);
+        let is_same = |old: &WatchedProject<'_>| Arc::ptr_eq(&old.project.drive, &project.drive);
+        let kept = match before.iter().position(is_same) {
+            Some(index) => before.swap_remove(index),
+            None => WatchedProject::new(project, &DrivePath::default(), subscription),
+        };
+        watched.push(WatchedProject { prefix, ..kept });
+    }
+}
+
 /// Converts a catalog change to an event. Returns `None` if the change is outside `root`, or if its
 /// folder no longer exists.
 fn change_to_event(
-    drive: &Drive,
+    from: &WatchedProject<'_>,
     root: &DrivePath,
     frontend: Frontend,
     change: &CatalogChange,
 ) -> Option<DriveEvent> {
+    let drive = &from.project.drive;
     let child_path = |folder: NodeId, name: &Name| {
         let mut names = drive.path_of(folder).ok()?.names().to_vec();
         names.push(name.clone());
@@ -211,79 +310,60 @@ fn change_to_event(
         Frontend::Api => "server",
     };
     Some(make_event(NodeEvent {
-        path: path.to_string(),
+        path: format!("{}{path}", from.prefix),
         node: node.0.to_string(),
         through: through.to_owned(),
     }))
 }
 
-/// The transfer state that was last reported to the client.
+/// The state of a device that was last reported to the client.
 #[derive(Default)]
 struct ReportedState {
-    fetches: HashMap<NodeId, FileFetch>,
+    /// The project to which the client has limited its events.
+    only: Option<ProjectNumber>,
     push: Option<PushEvent>,
     problems: Vec<DeviceProblem>,
     network_mode: Option<NetworkMode>,
 }
 
 impl ReportedState {
-    /// Returns the initial state. Fetches that have already finished count as reported.
-    fn read(opened: &OpenDrive, root: &DrivePath) -> Self {
-        let mut files = fetches::list_under(&opened.drive, root).unwrap_or_default();
-        files.retain(|file| file.progress.state.is_finished());
-        let fetches = files.into_iter().map(|file| (file.node, file)).collect();
-        Self {
-            fetches,
-            ..Self::default()
-        }
-    }
-
     /// Returns events for the changes since the last call.
-    fn poll(&mut self, opened: &OpenDrive, root: &DrivePath) -> Vec<DriveEvent> {
+    fn poll(&mut self, device: &Device, watched: &[WatchedProject<'_>]) -> Vec<DriveEvent> {
         let mut events = Vec::new();
-        let Some(session) = opened.remote_session() else {
-            return events;
-        };
-
-        if let Ok(files) = fetches::list_under(&opened.drive, root) {
-            let files = files.into_iter().map(|file| (file.node, file)).collect();
-            for file in take_unreported(&mut self.fetches, files) {
-                let progress = fetches::progress(&opened.drive, &file);
-                events.push(DriveEvent::Fetch(Box::new(progress)));
-            }
-        }
-
-        if let Ok(PushStatus {
-            entries,
-            sent_bytes,
-            stall_reason,
-            ..
-        }) = session.pusher.status()
+        if let Ok(push) = push_event(watched)
+            && self.push.as_ref() != Some(&push)
         {
-            let push = PushEvent {
-                changes: entries,
-                sent_bytes,
-                error: stall_reason,
-            };
-            if self.push.as_ref() != Some(&push) {
-                self.push = Some(push.clone());
-                events.push(DriveEvent::Push(push));
-            }
+            self.push = Some(push.clone());
+            events.push(DriveEvent::Push(push));
         }
 
-        let problems = problems::list(&opened.drive, session);
+        let problems = problems::list(device, self.only);
         if self.problems != problems {
             self.problems = problems.clone();
             events.push(DriveEvent::Problems { problems });
         }
 
-        let network_mode = session.network_mode();
+        let network_mode = device.network_mode();
         if self.network_mode != Some(network_mode) {
             self.network_mode = Some(network_mode);
             events.push(DriveEvent::Link { link: network_mode });
         }
         events
     }
+}
+
+/// Sums up the outboxes of the `watched` projects.
+fn push_event(watched: &[WatchedProject<'_>]) -> Result<PushEvent> {
+    let mut total = PushEvent::default();
+    for WatchedProject { project, .. } in watched {
+        if let Some(session) = project.remote_session() {
+            let status = session.pusher.status()?;
+            total.changes += status.entries;
+            total.sent_bytes += status.sent_bytes;
+            total.error = total.error.or(status.stall_reason);
+        }
+    }
+    Ok(total)
 }
 
 /// Returns up to [`MAX_FETCHES_PER_POLL`] states from `current` that differ from `reported`, and
@@ -315,12 +395,18 @@ mod tests {
     #[test]
     fn slow_subscriber_is_told_how_many_changes_it_missed() {
         let subscription = EventSubscription::default();
-        (0..MAX_QUEUED_CHANGES as u64 + 17).for_each(|id| {
-            subscription.enqueue(Frontend::Dav, &[CatalogChange::Content(NodeId(id))])
-        });
+        let enqueue = |id| {
+            let event = CommitEvent {
+                frontend: Frontend::Dav,
+                mount: 0,
+                changes: &[CatalogChange::Content(NodeId(id))],
+            };
+            subscription.enqueue(ProjectNumber::HOME, &event);
+        };
+        (0..MAX_QUEUED_CHANGES as u64 + 17).for_each(enqueue);
         let (changes, missed) = subscription.next_batch().expect("the listener is open");
         assert_eq!((changes.len(), missed), (MAX_QUEUED_CHANGES, 17));
-        subscription.enqueue(Frontend::Dav, &[CatalogChange::Content(NodeId(1))]);
+        enqueue(1);
         let (changes, missed) = subscription.next_batch().expect("the listener is open");
         assert_eq!(
             (changes.len(), missed),

@@ -1,17 +1,19 @@
 //! Implements `fetch`, `pause`, `resume` and `cancel`, and the fetch section of `status`. The work
 //! is done by `larder_drive::Fetcher`, which only exists for mirrored drives.
 
-use larder_core::{DrivePath, Error, NodeId, Result};
-use larder_drive::fetch::{
-    Download, FetchCommand, FetchReason, FetchSummary, FileFetch, PauseFlags,
-};
+use crate::remote::device::Device;
+use crate::remote::session::RemoteSession;
+use larder_core::{DrivePath, Error, NodeId, Result, existing};
+use larder_drive::fetch::{Download, FetchCommand, FetchReason, FetchSummary, FileFetch};
 use larder_drive::{Drive, Fetcher};
 use larder_policy::plan::Priority;
 use larder_policy::transfer::percent_of;
-use larder_policy::{TransferProgress, TransferScope, TransferState};
+use larder_policy::{NetworkMode, TransferProgress, TransferState};
 use larder_rest_proto::FileProgress;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of files listed by `status`. Any further files are only counted.
@@ -60,10 +62,36 @@ pub struct Transfers {
     pub fetches_left: RemainingFetches,
     /// What programs are downloading by reading files, the largest download first.
     pub downloads: Vec<DownloadResponse>,
-    /// What the user has paused.
-    pub paused: PauseFlags,
     /// Number of corrupt chunks received since the process started.
     pub wrong_chunks: u64,
+}
+
+impl Transfers {
+    /// Adds the transfers of another project, with `prefix` in front of their paths.
+    pub(super) fn add(&mut self, mut other: Self, prefix: &str) {
+        for fetch in &mut other.fetches {
+            fetch.path.insert_str(0, prefix);
+        }
+        for download in &mut other.downloads {
+            download.path.insert_str(0, prefix);
+        }
+        self.fetches.append(&mut other.fetches);
+        self.downloads.append(&mut other.downloads);
+
+        let more = self.fetches_more.unwrap_or(0)
+            + other.fetches_more.unwrap_or(0)
+            + self.fetches.len().saturating_sub(MAX_LISTED);
+        self.fetches.truncate(MAX_LISTED);
+        self.fetches_more = (more > 0).then_some(more);
+
+        let left = &mut self.fetches_left;
+        left.files += other.fetches_left.files;
+        left.left_bytes += other.fetches_left.left_bytes;
+        left.speed_bytes_per_s += other.fetches_left.speed_bytes_per_s;
+        left.left_s = left.left_bytes.checked_div(left.speed_bytes_per_s);
+
+        self.wrong_chunks += other.wrong_chunks;
+    }
 }
 
 /// What one program is downloading by reading files.
@@ -235,24 +263,57 @@ pub fn fetch(drive: &Drive, path: &DrivePath, options: FetchOptions) -> Result<F
     })
 }
 
-/// Pauses, resumes or cancels transfers.
+/// Pauses, resumes or cancels the transfers at or below `path`.
+///
+/// # Errors
+/// `Invalid` if the drive is not a mirror, and errors from [`Fetcher::command`].
 pub fn apply_command(
     drive: &Drive,
     command: FetchCommand,
-    scope: TransferScope<Vec<u8>>,
+    path: &DrivePath,
 ) -> Result<TransferCommandResponse> {
-    let fetcher = require_fetcher(drive, "the drive")?;
-    let scope =
-        scope.try_map(|path| drive.resolve(&DrivePath::parse(path)?).map(|node| node.id))?;
-    Ok(TransferCommandResponse {
-        files: fetcher.command(command, scope)? as u64,
-        data: None,
-    })
+    let fetcher = require_fetcher(drive, &path.to_string())?;
+    let files = fetcher.command(command, drive.resolve(path)?.id)? as u64;
+    Ok(TransferCommandResponse { files, data: None })
+}
+
+/// Pauses or resumes a device, or cancels all its fetches. Resuming also resumes every transfer
+/// that was paused by its path.
+pub fn apply_to_device(device: &Device, command: FetchCommand) -> Result<TransferCommandResponse> {
+    let sessions = device.sessions();
+    let fetchers = || {
+        sessions
+            .iter()
+            .filter_map(|session| session.drive.fetcher())
+    };
+    let mut files = 0;
+    for fetcher in fetchers() {
+        let mut transferring: HashSet<NodeId> = fetcher.unfinished().into_iter().collect();
+        if command != FetchCommand::Cancel {
+            let downloads = fetcher.downloads(NodeId::ROOT);
+            transferring.extend(downloads.iter().map(|download| download.files[0]));
+        }
+        files += transferring.len() as u64;
+    }
+
+    if command == FetchCommand::Pause {
+        device.set_network_mode(NetworkMode::Paused)?;
+    } else {
+        if command == FetchCommand::Resume && device.network_mode() == NetworkMode::Paused {
+            device.set_network_mode(device.limiter().table().resumed_mode)?;
+        }
+        for fetcher in fetchers() {
+            existing(fetcher.command(command, NodeId::ROOT))?;
+        }
+    }
+    Ok(TransferCommandResponse { files, data: None })
 }
 
 /// Replaces the list of programs that may not download.
-pub fn block_programs(drive: &Drive, names: &[String]) -> Result<()> {
-    require_fetcher(drive, "the drive")?.set_blocked_programs(names);
+pub fn block_programs(sessions: &[Arc<RemoteSession>], names: &[String]) -> Result<()> {
+    for session in sessions {
+        require_fetcher(&session.drive, "the drive")?.set_blocked_programs(names);
+    }
     Ok(())
 }
 
@@ -275,7 +336,6 @@ pub fn transfers(drive: &Drive, root: NodeId) -> Option<Transfers> {
             .iter()
             .map(|download| DownloadResponse::new(drive, download))
             .collect(),
-        paused: report.paused,
         wrong_chunks: report.corrupt_chunks,
     })
 }

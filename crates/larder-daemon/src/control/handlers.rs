@@ -12,12 +12,16 @@ use super::store::{self, GcResponse, RebuildResponse, ScrubResponse};
 use super::{backup, conflicts, fetches, residency, workers};
 use crate::actor;
 use crate::address::ServerAddress;
+use crate::clock::tick;
 use crate::config::options::MountPolicy;
-use crate::drive::mounts::Mounts;
+use crate::config::source::{MountSource, Scope};
+use crate::drive::mounts::{Mounts, validate_options};
 use crate::drive::open_drive::OpenDrive;
+use crate::drive::projects::OpenProject;
 use crate::health::{self, Health};
 use crate::metrics::Metrics;
 use crate::notify::Notifier;
+use crate::remote::session::RemoteSession;
 use larder_core::{DrivePath, Error, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_drive::{Audience, Drive, Stoppable};
@@ -111,24 +115,33 @@ impl RequestHandler {
     }
 
     /// Executes `request` and returns its JSON response. Blocks until the request completes.
+    ///
+    /// `selected` is the ID or name of the project that the request is about. Without it, a request
+    /// that can cover all projects of a device does so.
     pub fn execute(
         &self,
+        selected: Option<&str>,
         request: ControlRequest,
         progress: &dyn Fn(TaskProgress),
     ) -> Result<Value> {
-        let drive = self.drive();
         let opened = &self.opened;
+        let project = || opened.project(selected);
         match request {
-            ControlRequest::Status { path: None, space } => encode(self.status(space)),
+            ControlRequest::Status { path: None, space } => encode(self.status(selected, space)),
             ControlRequest::Status {
                 path: Some(path), ..
-            } => encode(self.path_status(&DrivePath::parse(path)?)),
+            } => encode(Self::path_status(
+                &project()?.drive,
+                &DrivePath::parse(path)?,
+            )),
             ControlRequest::Manifest { path, after, reads } => {
                 let after = after.map(DrivePath::parse).transpose()?;
-                encode(self.manifest(&DrivePath::parse(path)?, after.as_ref(), reads))
+                encode(self.manifest(&project()?, &DrivePath::parse(path)?, after.as_ref(), reads))
             }
-            ControlRequest::Push { wait_ms } => encode(self.push(Duration::from_millis(wait_ms))),
-            ControlRequest::EndHold { discard } => encode(self.end_hold(discard)),
+            ControlRequest::Push { wait_ms } => {
+                encode(self.push(selected, Duration::from_millis(wait_ms)))
+            }
+            ControlRequest::EndHold { discard } => encode(self.end_hold(selected, discard)),
             ControlRequest::Fetch {
                 path,
                 priority,
@@ -141,51 +154,64 @@ impl RequestHandler {
                     ttl: ttl_ms.map(Duration::from_millis),
                     limit_bytes_per_s,
                 };
-                let response = fetches::fetch(drive, &path, options)?;
+                let response = fetches::fetch(&project()?.drive, &path, options)?;
                 // The request may have changed the rate limit of a running fetch.
                 if let Some(limiter) = self.limiter() {
                     limiter.accounts().refresh_rates();
                 }
                 encode(Ok(response))
             }
-            ControlRequest::Transfer { command, scope } => {
-                let result = fetches::apply_command(drive, command, scope);
-                // If the command was `resume`, it may also have resumed pushes to the server.
-                if let Some(session) = opened.remote_session() {
-                    session.pusher.retry_now();
-                }
-                encode(result)
+            ControlRequest::Transfer {
+                command,
+                path: Some(path),
+            } => {
+                let path = DrivePath::parse(path)?;
+                encode(fetches::apply_command(&project()?.drive, command, &path))
             }
+            ControlRequest::Transfer {
+                command,
+                path: None,
+            } => match opened.device() {
+                Some(device) => encode(fetches::apply_to_device(device, command)),
+                None => Err(fetches::not_remote_error("the drive")),
+            },
+            ControlRequest::Forget => encode(self.forget(selected)),
             ControlRequest::BlockPrograms { names } => {
-                encode(fetches::block_programs(drive, &names))
+                encode(fetches::block_programs(&self.sessions(None)?, &names))
             }
             ControlRequest::Conflicts { path, keep: None } => {
-                encode(conflicts::list(opened, &DrivePath::parse(path)?))
+                encode(conflicts::list(&project()?, &DrivePath::parse(path)?))
             }
             ControlRequest::Conflicts {
                 path,
                 keep: Some(keep),
-            } => encode(conflicts::resolve(opened, &DrivePath::parse(path)?, keep)),
+            } => encode(conflicts::resolve(
+                &project()?,
+                &DrivePath::parse(path)?,
+                keep,
+            )),
             ControlRequest::Events { .. } => Err(not_running_error("cannot stream events")),
             ControlRequest::Rules { device, change } => {
-                encode(self.rules(device.as_deref(), change))
+                encode(list_or_change_rules(&project()?, device.as_deref(), change))
             }
-            ControlRequest::Pin { path } => encode(self.pin(path)),
-            ControlRequest::Unpin { path } => encode(self.change_pin(path, RulesChange::Remove)),
+            ControlRequest::Pin { path } => encode(pin(&project()?, path)),
+            ControlRequest::Unpin { path } => {
+                encode(change_pin(&project()?, path, RulesChange::Remove))
+            }
             ControlRequest::Exclude { path } => {
-                encode(rules::exclude(opened, &DrivePath::parse(path)?))
+                encode(rules::exclude(&project()?, &DrivePath::parse(path)?))
             }
             ControlRequest::Include { path } => {
-                encode(rules::include(opened, &DrivePath::parse(path)?))
+                encode(rules::include(&project()?, &DrivePath::parse(path)?))
             }
             ControlRequest::WhyFetched { path } => {
-                encode(fetches::causes(drive, &DrivePath::parse(path)?))
+                encode(fetches::causes(&project()?.drive, &DrivePath::parse(path)?))
             }
             ControlRequest::Why { path } => {
-                encode(residency::why(opened, &DrivePath::parse(path)?))
+                encode(residency::why(&project()?, &DrivePath::parse(path)?))
             }
             ControlRequest::Free { path } => {
-                encode(residency::free(opened, &DrivePath::parse(path)?))
+                encode(residency::free(&project()?, &DrivePath::parse(path)?))
             }
             ControlRequest::Metrics => encode(self.metrics()),
             ControlRequest::Dismiss { code } => {
@@ -208,18 +234,25 @@ impl RequestHandler {
             ControlRequest::Remount { dir, options } => encode(self.remount(dir, &options)),
             ControlRequest::Umount { dir } => encode(self.unmount(dir)),
             ControlRequest::Backup { request } => backup::execute(opened, request, progress),
-            ControlRequest::Store(request) => self.maintain(request, progress),
+            ControlRequest::Store(request) => self.maintain(selected, request, progress),
             ControlRequest::Rest { call, user } => self.call(&call, user, progress),
-            ControlRequest::RestOnDrive { call } => call.run_on_drive(drive, actor::server(), None),
+            ControlRequest::RestOnDrive { call } => {
+                call.run_on_drive(&project()?.drive, actor::server(), None)
+            }
         }
     }
 
-    fn maintain(&self, request: StoreRequest, progress: &dyn Fn(TaskProgress)) -> Result<Value> {
+    fn maintain(
+        &self,
+        project: Option<&str>,
+        request: StoreRequest,
+        progress: &dyn Fn(TaskProgress),
+    ) -> Result<Value> {
         let maintenance = &self.opened.maintenance;
         match request {
             StoreRequest::Purge { path } => {
                 let path = path.map(DrivePath::parse).transpose()?;
-                encode(store::purge(&self.opened, path.as_ref()))
+                encode(store::purge(&self.opened, project, path.as_ref()))
             }
             StoreRequest::Gc { accept_clock } => {
                 let report = self.opened.collect_garbage(accept_clock, progress)?;
@@ -257,46 +290,53 @@ impl RequestHandler {
         Ok(metrics.render(self.drive().quota().usage_for(Audience::Payer).ok()))
     }
 
-    fn rules(&self, device: Option<&str>, change: Option<RulesChange>) -> Result<RulesResponse> {
-        let editor = RulesEditor::open(&self.opened, device)?;
-        let response = match change {
-            Some(change) => editor.change(&change)?,
-            None => editor.current()?,
+    /// Returns the session of the selected project, or all sessions. The list is empty on a server.
+    pub(super) fn sessions(&self, selected: Option<&str>) -> Result<Vec<Arc<RemoteSession>>> {
+        match (self.opened.device(), selected) {
+            (Some(device), Some(_)) => Ok(vec![device.session(selected)?]),
+            (Some(device), None) => Ok(device.sessions()),
+            (None, _) => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns the local path of a project's root, if the project is mounted.
+    pub(super) fn mount_point(&self, project: &OpenProject<'_>) -> Option<PathBuf> {
+        let is_this_project = |name: Option<&str>| {
+            let other = self.opened.project(name);
+            other.is_ok_and(|other| other.number == project.number)
         };
-        Ok(RulesResponse {
-            unmatched: rules::find_unmatched(&self.opened, &response.rules),
-            ..response
-        })
+        let root = |(scope, dir): (Scope, PathBuf)| match scope {
+            Scope::AllProjects => Some(dir.join(&project.name)),
+            Scope::Project(name) => is_this_project(Some(&name)).then_some(dir),
+            Scope::Default => is_this_project(None).then_some(dir),
+        };
+        self.mounts()?.list().into_iter().rev().find_map(root)
     }
 
-    /// Pins a file or folder, and reports how many bytes still need to be fetched.
-    fn pin(&self, path: Vec<u8>) -> Result<RulesResponse> {
-        let rules = self.change_pin(path.clone(), RulesChange::Add)?;
-        let node = self.drive().resolve(&DrivePath::parse(path)?)?.id;
-        // Ignore errors, for example if there are too many files to count. The rule has taken
-        // effect regardless.
-        let missing = self
-            .drive()
-            .fetcher()
-            .and_then(|fetcher| fetcher.summary(node).ok());
-        Ok(RulesResponse {
-            missing_bytes: missing.map(|missing| missing.missing_bytes),
-            ..rules
-        })
+    fn forget(&self, selected: Option<&str>) -> Result<Value> {
+        let (Some(device), Some(project)) = (self.opened.device(), selected) else {
+            return Err(Error::invalid("this is not a project on a device"));
+        };
+        let forgotten = device.forget(project)?;
+        // If the server still has the project, it comes back with a new catalog.
+        device.request_list();
+        self.update_projects();
+        Ok(json!({ "forgotten": forgotten.name }))
     }
 
-    fn change_pin(
-        &self,
-        path: Vec<u8>,
-        change: fn(String) -> RulesChange,
-    ) -> Result<RulesResponse> {
-        let path = DrivePath::parse(path)?;
-        // Fail if the path does not exist.
-        self.drive().resolve(&path)?;
-        let editor = RulesEditor::open(&self.opened, None)?;
-        editor.change(&change(
-            Rule::for_path(&path, Placement::Pinned)?.to_string(),
-        ))
+    /// Brings the mounts up to date with the drive's projects. Failures are only logged.
+    pub(crate) fn update_projects(&self) {
+        let Some(mounts) = self.mounts() else { return };
+        if let Err(error) = mounts.update_projects(&self.opened) {
+            tracing::warn!(%error, "failed to update the list of projects");
+        }
+    }
+
+    /// Applies the policies that are set in `policy`. Does nothing on a server.
+    pub(super) fn set_mount_policy(&self, policy: MountPolicy) {
+        if let (Some(device), Some(conflicts)) = (self.opened.device(), policy.conflicts) {
+            device.set_conflict_policy(conflicts.into());
+        }
     }
 
     fn mount(
@@ -309,28 +349,21 @@ impl RequestHandler {
         let mounts = self
             .mounts()
             .ok_or_else(|| Error::unsupported("mounting requires a long-running process"))?;
-        self.opened.set_mount_policy(policy);
-        mounts.add(
-            &self.opened.drive,
-            &source,
-            &dir,
-            &self.opened.mount_options(options),
-        )?;
+        self.set_mount_policy(policy);
+        mounts.add(&self.opened, &source, &dir, options)?;
         Ok(MountPoint { dir })
     }
 
     /// Checks that `dir` may be remounted with `options`. This does not change the mount.
     fn remount(&self, dir: PathBuf, options: &[String]) -> Result<MountPoint> {
-        self.opened
-            .validate_mount_options(self.opened.data(), options)?;
-        let is_mounted = self
-            .mounts()
-            .is_some_and(|mounts| mounts.is_mounted_at(&dir));
-        if is_mounted {
-            Ok(MountPoint { dir })
-        } else {
-            Err(not_mounted_error(&dir))
-        }
+        let mounted = self.mounts().map(Mounts::list).unwrap_or_default();
+        let Some((scope, _)) = mounted.into_iter().find(|(_, other)| *other == dir) else {
+            return Err(not_mounted_error(&dir));
+        };
+
+        let data = self.opened.data().to_owned();
+        validate_options(&self.opened, &MountSource { data, scope }.path(), options)?;
+        Ok(MountPoint { dir })
     }
 
     fn unmount(&self, dir: PathBuf) -> Result<Unmounted> {
@@ -342,6 +375,7 @@ impl RequestHandler {
             return Err(not_mounted_error(&dir));
         }
         if !self.should_exit() {
+            self.update_projects();
             return Ok(Unmounted {
                 dir,
                 exiting_pid: None,
@@ -359,10 +393,17 @@ impl RequestHandler {
     /// are still unsent. Gives up after `FINAL_PUSH_TIMEOUT`, or earlier if the server is
     /// unreachable.
     pub fn push_before_exit(&self) -> Result<UnsentFiles> {
-        match self.opened.remote_session() {
-            Some(session) => session.pusher.finish(FINAL_PUSH_TIMEOUT),
-            None => Ok(UnsentFiles::default()),
+        // The projects push at the same time, so they share the timeout.
+        let started = tick();
+        let mut total = UnsentFiles::default();
+        for session in self.sessions(None)? {
+            let remaining = FINAL_PUSH_TIMEOUT.saturating_sub(tick().since(started));
+            let unsent = session.pusher.finish(remaining)?;
+            total.changes += unsent.changes;
+            total.files += unsent.files;
+            total.bytes += unsent.bytes;
         }
+        Ok(total)
     }
 
     /// Returns true if this process is exiting because its last mount is gone. After that, no
@@ -373,6 +414,52 @@ impl RequestHandler {
             _ => false,
         }
     }
+}
+
+fn list_or_change_rules(
+    project: &OpenProject<'_>,
+    device: Option<&str>,
+    change: Option<RulesChange>,
+) -> Result<RulesResponse> {
+    let editor = RulesEditor::open(project, device)?;
+    let response = match change {
+        Some(change) => editor.change(&change)?,
+        None => editor.current()?,
+    };
+    Ok(RulesResponse {
+        unmatched: rules::find_unmatched(project, &response.rules),
+        ..response
+    })
+}
+
+/// Pins a file or folder, and reports how many bytes still need to be fetched.
+fn pin(project: &OpenProject<'_>, path: Vec<u8>) -> Result<RulesResponse> {
+    let rules = change_pin(project, path.clone(), RulesChange::Add)?;
+    let node = project.drive.resolve(&DrivePath::parse(path)?)?.id;
+    // Ignore errors, for example if there are too many files to count. The rule has taken
+    // effect regardless.
+    let missing = project
+        .drive
+        .fetcher()
+        .and_then(|fetcher| fetcher.summary(node).ok());
+    Ok(RulesResponse {
+        missing_bytes: missing.map(|missing| missing.missing_bytes),
+        ..rules
+    })
+}
+
+fn change_pin(
+    project: &OpenProject<'_>,
+    path: Vec<u8>,
+    change: fn(String) -> RulesChange,
+) -> Result<RulesResponse> {
+    let path = DrivePath::parse(path)?;
+    // Fail if the path does not exist.
+    project.drive.resolve(&path)?;
+    let editor = RulesEditor::open(project, None)?;
+    editor.change(&change(
+        Rule::for_path(&path, Placement::Pinned)?.to_string(),
+    ))
 }
 
 /// Returns the error for a request that needs a running server or mount.

@@ -118,9 +118,7 @@ pub fn accept(
     };
     let mounts = handler.mounts().ok_or_else(unexpected)?;
 
-    let opened = handler.opened();
-    let fuse_options = opened.validate_mount_options(&source, &options)?;
-    opened.set_mount_policy(policy);
-    mounts.adopt(&opened.drive, passed, dir.clone(), fuse_options)?;
+    handler.set_mount_policy(policy);
+    mounts.adopt(handler.opened(), &source, passed, dir.clone(), &options)?;
     Ok(MountPoint { dir })
 }

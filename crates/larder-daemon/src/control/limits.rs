@@ -4,7 +4,7 @@
 
 use super::handlers::RequestHandler;
 use crate::actor;
-use crate::remote::session::RemoteSession;
+use crate::remote::device::Device;
 use larder_core::{Error, Result};
 use larder_policy::{NetworkMode, Timetable};
 use larder_server::bandwidth::accounts::LimitTarget;
@@ -111,11 +111,7 @@ impl RequestHandler {
     /// Returns the running limiter, if this process is a listening server or a mirror.
     pub fn limiter(&self) -> Option<&Arc<Limiter>> {
         let server_limiter = self.daemon().and_then(|daemon| daemon.limiter.as_ref());
-        server_limiter.or_else(|| {
-            self.opened()
-                .remote_session()
-                .map(|session| &session.limiter)
-        })
+        server_limiter.or_else(|| self.opened().device().map(Device::limiter))
     }
 
     /// Returns the running limiter, or else a temporary one that only saves changes.
@@ -129,9 +125,9 @@ impl RequestHandler {
     /// Returns the limits for `account`, or all limits if `account` is `None`.
     pub fn limits(&self, account: Option<&LimitTarget>) -> Result<LimitsResponse> {
         let table = self.limiter_or_temporary()?.table();
-        let session = self.opened().remote_session();
-        let link = session.map(RemoteSession::network_mode);
-        let failure = session.and_then(RemoteSession::connection_failure);
+        let device = self.opened().device();
+        let link = device.map(Device::network_mode);
+        let failure = device.and_then(Device::connection_failure);
         let server_error = failure.map(|failure| failure.message);
         Ok(LimitsResponse {
             link,
@@ -157,7 +153,7 @@ impl RequestHandler {
         }
         self.remove_orphaned_limits()?;
         let limits = RateLimits::parse(limits)?;
-        if !self.opened().is_mirror() {
+        if !self.opened().is_device() {
             limits.check_for_server()?;
         }
 
@@ -173,12 +169,14 @@ impl RequestHandler {
             self.audit_ops(account.as_ref())?,
         )?;
 
-        if let Some(session) = self.opened().remote_session() {
-            if let Some(network_mode) = network_mode {
-                session.set_network_mode(self.drive(), network_mode);
+        if let Some(device) = self.opened().device() {
+            if network_mode.is_some() {
+                device.apply_network_mode();
             } else if changes_upload_limit {
                 // The new limit may have lifted a pause.
-                session.pusher.retry_now();
+                for session in device.sessions() {
+                    session.pusher.retry_now();
+                }
             }
         }
         self.limits(account.as_ref())
@@ -187,7 +185,7 @@ impl RequestHandler {
     /// Returns the operations that record a change to the limits of `account` in the audit log.
     /// Returns none on a device, which has no audit log.
     fn audit_ops(&self, account: Option<&LimitTarget>) -> Result<Vec<Op>> {
-        if self.opened().is_mirror() {
+        if self.opened().is_device() {
             return Ok(Vec::new());
         }
         let object = match account {
@@ -204,7 +202,7 @@ impl RequestHandler {
     /// Rejects unknown users and devices. Otherwise the limit would apply to a user or device that
     /// is later created with the same name.
     fn check_account_exists(&self, account: &LimitTarget) -> Result<()> {
-        if self.opened().is_mirror() {
+        if self.opened().is_device() {
             let message = "user and device limits are set on the server: run `larder limit` there, \
                            without a mount";
             return Err(Error::invalid(message));
@@ -224,7 +222,7 @@ impl RequestHandler {
     /// when a device is removed through the server's API, either by the device itself or by its
     /// user.
     pub fn remove_orphaned_limits(&self) -> Result<()> {
-        if self.opened().is_mirror() {
+        if self.opened().is_device() {
             // A device has no per-user or per-device limits, only per-file ones.
             return Ok(());
         }

@@ -2,7 +2,7 @@
 //! device.
 
 use super::handlers::RequestHandler;
-use crate::drive::open_drive::OpenDrive;
+use crate::drive::projects::OpenProject;
 use crate::time::rfc3339;
 use larder_core::{DrivePath, ErrorKind, Name, Node, NodeId, Result, Timestamp};
 use larder_drive::{Drive, LocalState};
@@ -50,7 +50,7 @@ pub struct LocalFile {
 
 /// Builds a `LocalFile` for each file.
 struct LocalFileBuilder<'a> {
-    opened: &'a OpenDrive,
+    drive: &'a Arc<Drive>,
     /// The mount point of the drive.
     mount: Option<PathBuf>,
     synced_at: Option<Timestamp>,
@@ -76,20 +76,17 @@ impl RequestHandler {
     /// `NotFound` if `root` does not exist, and errors from the index or the store.
     pub fn manifest(
         &self,
+        project: &OpenProject<'_>,
         root: &DrivePath,
         after: Option<&DrivePath>,
         compute_hashes: bool,
     ) -> Result<ManifestResponse> {
-        let drive = self.drive();
-        let opened = self.opened();
-        let mount = self
-            .mounts()
-            .and_then(|mounts| mounts.list().into_iter().next());
-        let synced_at = opened
-            .remote_session()
-            .and_then(|session| session.synced_at());
+        let drive = &project.drive;
+        let session = project.remote_session();
+        let mount = self.mount_point(project);
+        let synced_at = session.and_then(|session| session.synced_at());
         let builder = LocalFileBuilder {
-            opened,
+            drive,
             mount,
             synced_at,
             compute_hashes,
@@ -128,7 +125,7 @@ impl RequestHandler {
 impl LocalFileBuilder<'_> {
     /// Describes a file, or returns `None` if it is not fully available on this device.
     fn describe(&self, path: &DrivePath, node: &Node) -> Result<Option<LocalFile>> {
-        let drive = &self.opened.drive;
+        let drive = self.drive;
         let Some(manifest_root) = node.manifest_root() else {
             return Ok(None);
         };

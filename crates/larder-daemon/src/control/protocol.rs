@@ -1,8 +1,8 @@
 //! The protocol between a command and the process that has the drive open: newline-delimited JSON.
 //!
-//! The client writes one [`ControlRequest`]. The server responds with any number of
-//! [`ControlReply::Progress`] lines, followed by one final reply. For [`ControlRequest::Events`],
-//! it sends [`ControlReply::Event`] lines before the final reply.
+//! The client writes one [`ControlRequest`], to which it may add a `project` field. The server
+//! responds with any number of [`ControlReply::Progress`] lines, followed by one final reply. For
+//! [`ControlRequest::Events`], it sends [`ControlReply::Event`] lines before the final reply.
 
 use super::json_path;
 use crate::config::backup::Destination;
@@ -11,7 +11,6 @@ use larder_core::{Error, ErrorCode, ErrorKind, Result};
 use larder_drive::fetch::FetchCommand;
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::NetworkMode;
-use larder_policy::TransferScope;
 use larder_policy::selective_sync::RulesChange;
 use larder_rest_api::{ProblemCode, RestCall};
 use larder_server::bandwidth::accounts::LimitTarget;
@@ -85,9 +84,11 @@ pub enum ControlRequest {
     Transfer {
         /// The action to take.
         command: FetchCommand,
-        /// The transfers that the action applies to.
-        scope: TransferScope<Vec<u8>>,
+        /// The file or folder whose transfers are meant, or `None` for the whole device.
+        path: Option<Vec<u8>>,
     },
+    /// Delete the selected project from a device, if it is gone or cannot be opened.
+    Forget,
     /// Replace the list of programs that may not download.
     BlockPrograms {
         /// The names of all blocked programs.
@@ -370,6 +371,25 @@ pub fn parse_request(line: &[u8]) -> Result<ControlRequest> {
             .with_code(ErrorCode::UnknownCommand)
             .with_source(error)
     })
+}
+
+/// Returns the ID or name of the project that a request line is about, if it names one.
+pub fn parse_project(line: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Selection {
+        project: Option<String>,
+    }
+
+    serde_json::from_slice::<Selection>(line).ok()?.project
+}
+
+/// Encodes a request about `project` as a line.
+pub fn request_line(request: &ControlRequest, project: Option<&str>) -> Vec<u8> {
+    let mut fields = serde_json::to_value(request).expect("strings and numbers serialize to JSON");
+    if let Some(project) = project {
+        fields["project"] = project.into();
+    }
+    format!("{fields}\n").into_bytes()
 }
 
 /// Encodes a response for [`ControlReply::Done`].

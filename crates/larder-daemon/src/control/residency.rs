@@ -2,7 +2,7 @@
 //! project. `larder-sync` does the work and decides what must stay on the device.
 
 use super::fetches::not_remote_error;
-use crate::drive::open_drive::OpenDrive;
+use crate::drive::projects::OpenProject;
 use larder_core::{DrivePath, Result};
 use larder_policy::selective_sync::{Decision, Placement};
 use larder_sync::PathResidency;
@@ -55,8 +55,8 @@ pub struct FreeResponse {
 ///
 /// # Errors
 /// `Invalid` if the drive is not a mirror, `NotFound` if the path does not exist, and store errors.
-pub fn why(opened: &OpenDrive, path: &DrivePath) -> Result<WhyResponse> {
-    let (Some(placements), Some(session)) = (opened.drive.placements(), opened.remote_session())
+pub fn why(project: &OpenProject<'_>, path: &DrivePath) -> Result<WhyResponse> {
+    let (Some(placements), Some(session)) = (project.drive.placements(), project.remote_session())
     else {
         return Err(not_remote_error(&path.to_string()));
     };
@@ -68,7 +68,7 @@ pub fn why(opened: &OpenDrive, path: &DrivePath) -> Result<WhyResponse> {
         total_bytes,
         local_bytes,
     } = PathResidency::read(
-        &opened.drive,
+        &project.drive,
         session.unfiltered_catalog(),
         &device_rules,
         path,
@@ -107,12 +107,12 @@ fn placement_label(decision: Decision) -> &'static str {
 ///
 /// # Errors
 /// `Invalid` if the drive is not a mirror, `Denied` if the path is pinned, and store errors.
-pub fn free(opened: &OpenDrive, path: &DrivePath) -> Result<FreeResponse> {
-    let evictor = opened
-        .evictor()
-        .ok_or_else(|| not_remote_error(&path.to_string()))?;
+pub fn free(project: &OpenProject<'_>, path: &DrivePath) -> Result<FreeResponse> {
+    let (Some(device), Some(session)) = (project.opened.device(), project.remote_session()) else {
+        return Err(not_remote_error(&path.to_string()));
+    };
     Ok(FreeResponse {
         path: path.to_string(),
-        freed: evictor.free(path)?,
+        freed: device.free(session, path)?,
     })
 }

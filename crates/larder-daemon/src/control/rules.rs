@@ -3,7 +3,7 @@
 
 use super::fetches::not_remote_error;
 use crate::actor;
-use crate::drive::open_drive::OpenDrive;
+use crate::drive::projects::OpenProject;
 use crate::remote::session::RemoteSession;
 use larder_api_common::rules::{self, RuleAuthor};
 use larder_core::{DrivePath, Error, ErrorKind, Result, Timestamp};
@@ -67,14 +67,14 @@ impl<'a> RulesEditor<'a> {
     /// # Errors
     /// `NotFound` if the device does not exist. `Invalid` if no device is given and the drive is
     /// not a mirror.
-    pub fn open(opened: &'a OpenDrive, device: Option<&'a str>) -> Result<Self> {
-        let location = match (opened.remote_session(), device) {
+    pub fn open(project: &'a OpenProject<'_>, device: Option<&'a str>) -> Result<Self> {
+        let location = match (project.remote_session(), device) {
             (Some(session), other_device) => RulesLocation::Remote {
                 session,
                 other_device,
             },
             (None, Some(device)) => {
-                RulesLocation::Local(Box::new(find_device(&*opened.services()?, device)?))
+                RulesLocation::Local(Box::new(find_device(&*project.opened.services()?, device)?))
             }
             (None, None) => {
                 return Err(Error::invalid(
@@ -83,7 +83,7 @@ impl<'a> RulesEditor<'a> {
             }
         };
         Ok(Self {
-            drive: &opened.drive,
+            drive: &project.drive,
             location,
         })
     }
@@ -183,10 +183,10 @@ impl<'a> RulesEditor<'a> {
 ///
 /// # Errors
 /// `NotFound` if the path does not exist, and errors from [`RulesEditor::change`].
-pub fn exclude(opened: &OpenDrive, path: &DrivePath) -> Result<RulesResponse> {
-    require_session(opened, path)?.find_unfiltered(path)?;
+pub fn exclude(project: &OpenProject<'_>, path: &DrivePath) -> Result<RulesResponse> {
+    require_session(project, path)?.find_unfiltered(path)?;
     let rule = Rule::for_path(path, Placement::Excluded)?;
-    RulesEditor::open(opened, None)?.change(&RulesChange::Add(rule.to_string()))
+    RulesEditor::open(project, None)?.change(&RulesChange::Add(rule.to_string()))
 }
 
 /// Shows an excluded file or folder on this device again. Removes the rules that exclude exactly
@@ -194,10 +194,10 @@ pub fn exclude(opened: &OpenDrive, path: &DrivePath) -> Result<RulesResponse> {
 ///
 /// # Errors
 /// `NotFound` if the path does not exist, and errors from [`RulesEditor::change`].
-pub fn include(opened: &OpenDrive, path: &DrivePath) -> Result<RulesResponse> {
-    let node = require_session(opened, path)?.find_unfiltered(path)?;
+pub fn include(project: &OpenProject<'_>, path: &DrivePath) -> Result<RulesResponse> {
+    let node = require_session(project, path)?.find_unfiltered(path)?;
     let on_demand = Rule::for_path(path, Placement::OnDemand)?;
-    let editor = RulesEditor::open(opened, None)?;
+    let editor = RulesEditor::open(project, None)?;
 
     let mut response = editor.current()?;
     for rule in Rules::parse_stored(&response.text)?.rules() {
@@ -215,8 +215,8 @@ pub fn include(opened: &OpenDrive, path: &DrivePath) -> Result<RulesResponse> {
 
 /// Returns the `rules` whose path is known not to exist in the mirrored project. Returns none on a
 /// server, where a device's rules are not about one project.
-pub fn find_unmatched(opened: &OpenDrive, rules: &[String]) -> Vec<String> {
-    let Some(session) = opened.remote_session() else {
+pub fn find_unmatched(project: &OpenProject<'_>, rules: &[String]) -> Vec<String> {
+    let Some(session) = project.remote_session() else {
         return Vec::new();
     };
     // Listing the rules must not wait for a server that is gone.
@@ -238,8 +238,11 @@ pub fn find_unmatched(opened: &OpenDrive, rules: &[String]) -> Vec<String> {
     unmatched
 }
 
-fn require_session<'a>(opened: &'a OpenDrive, path: &DrivePath) -> Result<&'a RemoteSession> {
-    let session = opened.remote_session();
+fn require_session<'a>(
+    project: &'a OpenProject<'_>,
+    path: &DrivePath,
+) -> Result<&'a RemoteSession> {
+    let session = project.remote_session();
     session.ok_or_else(|| not_remote_error(&path.to_string()))
 }
 

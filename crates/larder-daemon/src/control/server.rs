@@ -77,8 +77,8 @@ pub fn connect(data: &Path) -> std::io::Result<std::os::unix::net::UnixStream> {
     with_short_path(data, |short| std::os::unix::net::UnixStream::connect(short))
 }
 
-/// Calls `use_path` with a socket path that is short enough for the kernel. A mirror's data
-/// directory is named after its server and project, so the real path can be too long.
+/// Calls `use_path` with a socket path that is short enough for the kernel. A device's data
+/// directory is named after its server, so the real path can be too long.
 fn with_short_path<T>(
     data: &Path,
     use_path: impl FnOnce(&Path) -> std::io::Result<T>,
@@ -238,8 +238,9 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
         user,
         pid
     );
+    let project = protocol::parse_project(&line);
     if let ControlRequest::Events { path } = request {
-        let outcome = send_events(reader, &mut writer, state, path)
+        let outcome = send_events(reader, &mut writer, state, project, path)
             .instrument(span)
             .await;
         let final_reply = write_outcome(&mut writer, outcome.map(|()| Value::Null));
@@ -255,7 +256,7 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
             Some(passed_mount) => {
                 protocol::encode(handover::accept(&handler, passed_mount, request))
             }
-            None => handler.execute(request, &|step: TaskProgress| {
+            None => handler.execute(project.as_deref(), request, &|step: TaskProgress| {
                 // A full queue means that the client is not reading. Drop the update and let the
                 // job continue.
                 let _ = sender.try_send(step);
@@ -337,6 +338,7 @@ async fn send_events(
     mut reader: impl AsyncRead + Unpin,
     writer: &mut OwnedWriteHalf,
     mut state: CommandState,
+    project: Option<String>,
     path: Vec<u8>,
 ) -> Result<()> {
     let root = DrivePath::parse(path)?;
@@ -352,7 +354,8 @@ async fn send_events(
     let handler = state.handler.clone();
     let job = tokio::task::spawn_blocking(move || {
         let mut send = |event: DriveEvent| sender.blocking_send(event).is_ok();
-        events::send_events(handler.opened(), &root, &job_subscription, &mut send)
+        let scope = (project.as_deref(), &root);
+        events::send_events(handler.opened(), scope, &job_subscription, &mut send)
     });
 
     let lease_state = state.clone();

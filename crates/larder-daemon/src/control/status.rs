@@ -8,15 +8,19 @@ use super::limits::LimitsResponse;
 use super::store::project_name;
 use crate::backup::status::BackupResponse;
 use crate::clock::tick;
+use crate::drive::mounts::Mounts;
+use crate::drive::projects::OpenProject;
 use crate::health;
+use crate::remote::device::DeviceProject;
 use crate::remote::problems::{self, DeviceProblem};
 use crate::remote::session::RemoteSession;
 use crate::time::rfc3339;
-use larder_client::PeersStatus;
+use larder_client::{PeerStatus, PeersStatus};
 use larder_core::{
     DrivePath, Error, ErrorKind, Node, NodeId, NodeKind, ProjectNumber, Result, Timestamp,
 };
-use larder_drive::{Audience, LocalState, is_in_tree};
+use larder_drive::{Audience, Drive, LocalState, is_in_tree};
+use larder_policy::Tick;
 use larder_policy::transfer::percent_of;
 use larder_rest_api::{ServerProblem, describe_space};
 use larder_rest_proto::SpaceUsage;
@@ -177,6 +181,17 @@ impl UnsentChanges {
     pub fn is_all_sent(&self) -> bool {
         self.changes == 0 && self.being_written.is_empty() && !self.project_gone
     }
+
+    fn add(&mut self, other: Self) {
+        self.changes += other.changes;
+        self.being_written.extend(other.being_written);
+        self.error = self.error.take().or(other.error);
+        self.sent_bytes += other.sent_bytes;
+        self.rejected += other.rejected;
+        self.conflicts += other.conflicts;
+        self.recovered += other.recovered;
+        self.project_gone |= other.project_gone;
+    }
 }
 
 /// The response to `larder push`.
@@ -194,6 +209,25 @@ pub struct PushResponse {
     /// The problems of the mirror, as in [`StatusResponse`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub device_problems: Vec<DeviceProblem>,
+}
+
+impl PushResponse {
+    /// Adds the response for another project or device.
+    pub fn add(&mut self, other: Self) {
+        if let Some(other) = other.held {
+            let held = self.held.get_or_insert_default();
+            held.overwritten += other.overwritten;
+            held.deleted += other.deleted;
+            held.moved += other.moved;
+            held.created += other.created;
+            held.paths.extend(other.paths);
+        }
+        if let Some(not_stored) = other.not_stored {
+            self.not_stored.get_or_insert_default().extend(not_stored);
+        }
+        self.unsent.add(other.unsent);
+        self.device_problems.extend(other.device_problems);
+    }
 }
 
 /// The status of a path.
@@ -304,18 +338,60 @@ fn kind(kind: NodeKind) -> &'static str {
     }
 }
 
+impl StatusResponse {
+    /// Adds the usage, unsent changes and transfers of a project.
+    fn add_project(&mut self, covered: &CoveredProject<'_>) -> Result<()> {
+        let drive = &covered.project.drive;
+        if covered.is_shown {
+            let usage = drive.quota().usage_for(Audience::Payer)?;
+            self.used_bytes += usage.used_bytes;
+            self.available_bytes = self.available_bytes.max(usage.available_bytes);
+            self.nodes += usage.nodes;
+            self.with_deleted |= drive.quota().counts_deleted();
+        }
+
+        let not_stored = covered.not_stored();
+        if !not_stored.is_empty() {
+            self.not_stored.get_or_insert_default().extend(not_stored);
+        }
+        self.interrupted.extend(covered.interrupted());
+        if let Some(transfers) = fetches::transfers(drive, NodeId::ROOT) {
+            let total = self.transfers.get_or_insert_default();
+            total.add(transfers, &covered.prefix);
+        }
+
+        let Some(session) = covered.project.remote_session() else {
+            return Ok(());
+        };
+        self.unsent
+            .get_or_insert_default()
+            .add(covered.unsent(session)?);
+        if covered.is_shown && self.write_error.is_none() {
+            self.write_error = session.id_grant_error();
+        }
+        if let Some(published) = session.published() {
+            self.published = Some(published);
+        }
+        if let Some(peers) = session.peers() {
+            add_peers(self.peers.get_or_insert_default(), peers);
+        }
+        Ok(())
+    }
+}
+
 impl RequestHandler {
-    /// Returns the status of the drive. `with_space` adds where the space went.
-    pub fn status(&self, with_space: bool) -> Result<StatusResponse> {
-        let usage = self.drive().quota().usage_for(Audience::Payer)?;
+    /// Returns the status of the drive, or of the selected project. `with_space` adds where the
+    /// space went.
+    pub fn status(&self, selected: Option<&str>, with_space: bool) -> Result<StatusResponse> {
         let daemon = self.daemon();
-        let session = self.opened().remote_session();
         let tls = daemon.and_then(|daemon| daemon.tls.as_ref());
         let certificate_expires = tls
             .and_then(|tls| tls.validity())
             .map(|validity| validity.end);
 
-        Ok(StatusResponse {
+        let mounts = self.mounts().map(Mounts::list).unwrap_or_default();
+
+        let mut status = StatusResponse {
             running: daemon.is_some(),
             pid: daemon.is_some().then(std::process::id),
             url: daemon.and_then(|daemon| Some(daemon.address?.dav_url())),
@@ -325,41 +401,39 @@ impl RequestHandler {
             certificate_expires: certificate_expires
                 .filter(|end| *end < Timestamp(i64::MAX))
                 .map(rfc3339),
-            mounts: daemon
-                .map(|daemon| daemon.mounts.list())
-                .unwrap_or_default(),
+            mounts: mounts.into_iter().map(|(_, dir)| dir).collect(),
             hidden: daemon.and_then(|daemon| daemon.mounts.hidden()),
             data: self.opened().data().to_owned(),
-            used_bytes: usage.used_bytes,
-            with_deleted: self.drive().quota().counts_deleted(),
-            available_bytes: usage.available_bytes,
-            nodes: usage.nodes,
             space: if with_space { self.space() } else { None },
-            server: session.map(|session| ServerResponse {
-                url: session.server().to_owned(),
-                synced: session.synced_at().map(rfc3339),
-            }),
-            unsent: self.unsent()?,
-            write_error: session.and_then(RemoteSession::id_grant_error),
-            published: session.and_then(RemoteSession::published),
             shown: self.opened().shown_folders.status(),
-            peers: session.and_then(RemoteSession::peers),
-            not_stored: self.not_stored(),
-            interrupted: self.interrupted(),
             missing_segments: self.opened().store.missing_segments(),
             backup: BackupResponse::read(self.opened()),
             notify: self.notify_status(),
             problems: self.problems(),
-            device_problems: session
-                .map(|session| problems::list(self.drive(), session))
-                .unwrap_or_default(),
+            device_problems: self.device_problems(selected),
             limits: self.limits(None)?,
-            transfers: fetches::transfers(self.drive(), NodeId::ROOT),
-        })
+            ..StatusResponse::default()
+        };
+
+        let covered = self.covered(selected)?;
+        for project in &covered {
+            status.add_project(project)?;
+        }
+        if let Some(device) = self.opened().device() {
+            // The device is only as current as its most outdated project.
+            let shown = covered.iter().filter(|covered| covered.is_shown);
+            let synced_at = shown.map(|covered| covered.project.remote_session()?.synced_at());
+            status.server = Some(ServerResponse {
+                url: device.address(),
+                synced: synced_at.min().flatten().map(rfc3339),
+            });
+            status.unsent.get_or_insert_default();
+        }
+        Ok(status)
     }
 
     fn problems(&self) -> Option<Vec<ServerProblem>> {
-        if self.opened().is_mirror() {
+        if self.opened().is_device() {
             return None;
         }
         match self.daemon().and_then(|daemon| daemon.health.as_ref()) {
@@ -384,31 +458,164 @@ impl RequestHandler {
         Some(describe_space(self.opened().space()?, name))
     }
 
-    /// Returns the files that could not be stored, with reasons, or `None` if there are none.
-    fn not_stored(&self) -> Option<Vec<String>> {
-        let line = |(id, reason): (NodeId, String)| match self.drive().path_of(id) {
-            Ok(path) => format!("{path}: {reason}"),
-            Err(_) => reason,
+    /// Returns the projects that a request covers. On a device, that is all of them by default.
+    fn covered(&self, selected: Option<&str>) -> Result<Vec<CoveredProject<'_>>> {
+        let opened = self.opened();
+        let (Some(device), None) = (opened.device(), selected) else {
+            let project = opened.project(selected)?;
+            return Ok(vec![CoveredProject::alone(project)]);
         };
-        let lines: Vec<String> = self
-            .drive()
-            .unsaved()
-            .list()
-            .into_iter()
-            .map(line)
-            .collect();
-        (!lines.is_empty()).then_some(lines)
+
+        let has_several = device.known().only().is_none();
+        let mut covered = Vec::new();
+        for DeviceProject { known, session } in device.projects() {
+            let Ok(session) = session else { continue };
+            covered.push(CoveredProject {
+                project: OpenProject::mirror(opened, session),
+                prefix: if has_several {
+                    format!("/{}", known.name)
+                } else {
+                    String::new()
+                },
+                is_shown: known.is_shown(),
+            });
+        }
+        Ok(covered)
+    }
+
+    fn device_problems(&self, selected: Option<&str>) -> Vec<DeviceProblem> {
+        let Some(device) = self.opened().device() else {
+            return Vec::new();
+        };
+        let only = selected.and_then(|project| Some(device.known().find(project)?.number));
+        problems::list(device, only)
+    }
+
+    /// Sends or discards a device's held changes, and then pushes without waiting.
+    pub fn end_hold(&self, selected: Option<&str>, discard: bool) -> Result<PushResponse> {
+        for session in self.sessions(selected)? {
+            session.pusher.end_hold(discard)?;
+        }
+        self.push(selected, Duration::ZERO)
+    }
+
+    /// Pushes a device's changes now, and waits up to `wait` for all of them to be sent.
+    ///
+    /// If `wait` is zero and no mount is running, nothing would send the changes after this command
+    /// exits. In that case the call keeps pushing for as long as changes can be sent, up to 10
+    /// minutes.
+    ///
+    /// # Errors
+    /// `Invalid` on a server, `NoSpace` if files could not be stored on this device, and
+    /// `Unavailable` if changes remain when the time is up.
+    pub fn push(&self, selected: Option<&str>, wait: Duration) -> Result<PushResponse> {
+        let Some(device) = self.opened().device() else {
+            return Err(Error::invalid("this is not a mount of a server's project"));
+        };
+        device.reload_addresses();
+
+        let started = tick();
+        let mut response = PushResponse::default();
+        let mut outcome = Ok(());
+        for covered in self.covered(selected)? {
+            let Some(session) = covered.project.remote_session() else {
+                continue;
+            };
+            let mut held = session.held_changes()?;
+            // The user expects the server to be back. Commands such as `larder restore` push first,
+            // and the mount has to show what they then change on the server.
+            session.reconnect_now();
+
+            // One project that is stuck must not keep the others from being sent.
+            let pushed = if wait.is_zero() {
+                self.flush(session, started)
+            } else {
+                covered.wait_until_sent(session, wait.saturating_sub(tick().since(started)))
+            };
+            outcome = outcome.and(pushed);
+
+            if let Some(held) = &mut held {
+                let mount_point = self.mount_point(&covered.project);
+                let root =
+                    mount_point.map_or(covered.prefix.clone(), |dir| dir.display().to_string());
+                for path in &mut held.paths {
+                    path.insert_str(0, &root);
+                }
+            }
+            let not_stored = covered.not_stored();
+            response.add(PushResponse {
+                held,
+                unsent: covered.unsent(session)?,
+                not_stored: (!not_stored.is_empty()).then_some(not_stored),
+                device_problems: Vec::new(),
+            });
+        }
+
+        response.device_problems = self.device_problems(selected);
+        outcome.map(|()| response)
+    }
+
+    /// Sends changes now, even changes that would normally be delayed. This is what distinguishes
+    /// `larder push` from `larder status`, which only reports them.
+    fn flush(&self, session: &RemoteSession, started: Tick) -> Result<()> {
+        let continues_in_background = self.daemon().is_some();
+        loop {
+            let is_still_sending = session.pusher.flush(FLUSH_TIMEOUT)?;
+            if !is_still_sending || continues_in_background {
+                return Ok(());
+            }
+            if tick().since(started) >= STANDALONE_PUSH_TIMEOUT {
+                let message = format!(
+                    "{} not sent yet",
+                    changes_are(session.pusher.status()?.entries)
+                );
+                let hint = "mount the project again, or run `larder push --wait`";
+                return Err(Error::unavailable(message).with_hint(hint));
+            }
+        }
+    }
+}
+
+/// A project whose state is part of a response.
+struct CoveredProject<'a> {
+    project: OpenProject<'a>,
+    /// What goes in front of the project's paths: `/NAME` if the response covers several projects.
+    prefix: String,
+    /// False for a project that is gone and has lost its folder, and for a view of the past.
+    is_shown: bool,
+}
+
+impl<'a> CoveredProject<'a> {
+    fn alone(project: OpenProject<'a>) -> Self {
+        Self {
+            project,
+            prefix: String::new(),
+            is_shown: true,
+        }
+    }
+
+    fn path_of(&self, id: NodeId) -> Option<String> {
+        let path = self.project.drive.path_of(id).ok()?;
+        Some(format!("{}{path}", self.prefix))
+    }
+
+    /// Returns the files that could not be stored, with reasons.
+    fn not_stored(&self) -> Vec<String> {
+        let line = |(id, reason): (NodeId, String)| match self.path_of(id) {
+            Some(path) => format!("{path}: {reason}"),
+            None => reason,
+        };
+        let unsaved = self.project.drive.unsaved().list();
+        unsaved.into_iter().map(line).collect()
     }
 
     /// Returns the paths of the recovered files that still exist.
     fn interrupted(&self) -> Vec<String> {
-        let drive = self.drive();
+        let drive = &self.project.drive;
         let mut paths = Vec::new();
         for (id, _) in drive.interrupted_files().unwrap_or_default() {
-            if is_in_tree(drive.catalog(), id).unwrap_or(false)
-                && let Ok(path) = drive.path_of(id)
-            {
-                paths.push(path.to_string());
+            if is_in_tree(drive.catalog(), id).unwrap_or(false) {
+                paths.extend(self.path_of(id));
             }
         }
         paths
@@ -416,28 +623,21 @@ impl RequestHandler {
 
     /// Returns the paths of the open files with unpublished changes.
     fn being_written(&self) -> Result<Vec<String>> {
-        let drive = self.drive();
+        let drive = &self.project.drive;
         let mut files = drive.unpublished_files()?;
         files.retain(|id| !drive.unsaved().contains(*id));
         files.sort_unstable();
         files.truncate(MAX_OPEN_FILES_LISTED);
 
-        let paths = files.into_iter().map(|id| match drive.path_of(id) {
-            Ok(path) => path.to_string(),
-            Err(_) => format!("file {id}"),
-        });
-        Ok(paths.collect())
+        let path = |id| self.path_of(id).unwrap_or_else(|| format!("file {id}"));
+        Ok(files.into_iter().map(path).collect())
     }
 
-    fn unsent(&self) -> Result<Option<UnsentChanges>> {
-        let Some(session) = self.opened().remote_session() else {
-            return Ok(None);
-        };
-
+    fn unsent(&self, session: &RemoteSession) -> Result<UnsentChanges> {
         // Read the open files first, because closing a file moves its changes to the outbox.
         let being_written = self.being_written()?;
         let status = session.pusher.status()?;
-        Ok(Some(UnsentChanges {
+        Ok(UnsentChanges {
             changes: status.entries,
             being_written,
             error: status.stall_reason,
@@ -445,89 +645,71 @@ impl RequestHandler {
             rejected: status.resolved,
             conflicts: status.conflicts,
             recovered: status.recovered,
-            project_gone: session.is_project_gone(),
-        }))
-    }
-
-    fn mirror_session(&self) -> Result<&RemoteSession> {
-        let session = self.opened().remote_session();
-        session.ok_or_else(|| Error::invalid("this is not a mount of a server's project"))
-    }
-
-    /// Sends or discards a mirror's held changes, and then pushes without waiting.
-    pub fn end_hold(&self, discard: bool) -> Result<PushResponse> {
-        self.mirror_session()?.pusher.end_hold(discard)?;
-        self.push(Duration::ZERO)
-    }
-
-    /// Pushes a mirror's changes now, and waits up to `wait` for all of them to be sent.
-    ///
-    /// If `wait` is zero and no mount is running, nothing would send the changes after this command
-    /// exits. In that case the call keeps pushing for as long as changes can be sent, up to 10
-    /// minutes.
-    ///
-    /// # Errors
-    /// `Invalid` if the drive is not a mirror, `NoSpace` if files could not be stored on this
-    /// device, and `Unavailable` if changes remain when the time is up.
-    pub fn push(&self, wait: Duration) -> Result<PushResponse> {
-        let session = self.mirror_session()?;
-        let held = session.held_changes()?;
-        // The user expects the server to be back. Commands such as `larder restore` push first, and
-        // the mount has to show what they then change on the server.
-        session.reconnect_now();
-
-        if wait.is_zero() {
-            // Send changes now, even changes that would normally be delayed. This is what
-            // distinguishes `larder push` from `larder status`, which only reports them.
-            let started = tick();
-            let continues_in_background = self.daemon().is_some();
-            loop {
-                let is_still_sending = session.pusher.flush(FLUSH_TIMEOUT)?;
-                if !is_still_sending || continues_in_background {
-                    break;
-                }
-                if tick().since(started) >= STANDALONE_PUSH_TIMEOUT {
-                    let message = format!(
-                        "{} not sent yet",
-                        changes_are(session.pusher.status()?.entries)
-                    );
-                    let hint = "mount the project again, or run `larder push --wait`";
-                    return Err(Error::unavailable(message).with_hint(hint));
-                }
-            }
-        } else if !session.pusher.wait(wait)? {
-            let status = session.pusher.status()?;
-            if let Some(files) = self.not_stored() {
-                let message = format!(
-                    "not stored on this device, and not sent: {}",
-                    files.join("; ")
-                );
-                return Err(Error::new(ErrorKind::NoSpace, message));
-            }
-            let reason = status.stall_reason.unwrap_or_else(|| "timed out".into());
-            return Err(Error::unavailable(format!(
-                "{} not sent: {reason}",
-                changes_are(status.entries)
-            )));
-        }
-
-        Ok(PushResponse {
-            held,
-            unsent: self.unsent()?.unwrap_or_default(),
-            not_stored: self.not_stored(),
-            device_problems: problems::list(self.drive(), session),
+            project_gone: session.is_project_gone() && self.is_shown,
         })
     }
 
+    fn wait_until_sent(&self, session: &RemoteSession, timeout: Duration) -> Result<()> {
+        if session.pusher.wait(timeout)? {
+            return Ok(());
+        }
+
+        let not_stored = self.not_stored();
+        if !not_stored.is_empty() {
+            let message = format!(
+                "not stored on this device, and not sent: {}",
+                not_stored.join("; ")
+            );
+            return Err(Error::new(ErrorKind::NoSpace, message));
+        }
+
+        let status = session.pusher.status()?;
+        let reason = status.stall_reason.unwrap_or_else(|| "timed out".into());
+        let error = Error::unavailable(format!(
+            "{} not sent: {reason}",
+            changes_are(status.entries)
+        ));
+        Err(if self.prefix.is_empty() {
+            error
+        } else {
+            error.context(&self.project.name)
+        })
+    }
+}
+
+/// Adds the peer traffic of another project.
+fn add_peers(total: &mut PeersStatus, other: PeersStatus) {
+    if total.listens.is_empty() {
+        total.listens = other.listens;
+    }
+    total.server_bytes += other.server_bytes;
+
+    let earlier_count = total.devices.len();
+    for peer in other.devices {
+        let is_same =
+            |known: &&mut PeerStatus| (&known.name, known.address) == (&peer.name, peer.address);
+        match total.devices[..earlier_count].iter_mut().find(is_same) {
+            Some(known) => {
+                known.received_bytes += peer.received_bytes;
+                known.sent_bytes += peer.sent_bytes;
+                known.requests += peer.requests;
+                known.rounds += peer.rounds;
+                known.error = known.error.take().or(peer.error);
+            }
+            None => total.devices.push(peer),
+        }
+    }
+}
+
+impl RequestHandler {
     /// Returns the status of a path.
     ///
     /// # Errors
     /// `NotFound` if the path does not exist, and index errors.
-    pub fn path_status(&self, path: &DrivePath) -> Result<PathStatus> {
-        let drive = self.drive();
+    pub fn path_status(drive: &Drive, path: &DrivePath) -> Result<PathStatus> {
         let node = match drive.resolve(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                return self.unsaved_path_status(path, error);
+                return Self::unsaved_path_status(drive, path, error);
             }
             node => node?,
         };
@@ -576,10 +758,14 @@ impl RequestHandler {
 
     /// Returns the status of a new file that could not be stored, or the error `not_found` if
     /// `path` is not such a file.
-    fn unsaved_path_status(&self, path: &DrivePath, not_found: Error) -> Result<PathStatus> {
-        let unsaved = self.drive().unsaved().list();
+    fn unsaved_path_status(
+        drive: &Drive,
+        path: &DrivePath,
+        not_found: Error,
+    ) -> Result<PathStatus> {
+        let unsaved = drive.unsaved().list();
         let found = unsaved.into_iter().find(|(id, _)| {
-            self.drive()
+            drive
                 .path_of(*id)
                 .is_ok_and(|unsaved_path| unsaved_path == *path)
         });

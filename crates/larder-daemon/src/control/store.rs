@@ -282,13 +282,14 @@ pub fn parse_scrub_rate(text: Option<&str>) -> Result<Option<Rate>> {
     }
 }
 
-/// Permanently removes deleted files at or under `path`, or in all projects if `path` is `None`.
-/// Returns the number of files and folders removed, not counting the contents of deleted folders.
+/// Permanently removes deleted files at or under `path` in `project`, or in all projects if `path`
+/// is `None`. Returns the number of files and folders removed, not counting the contents of deleted
+/// folders.
 ///
 /// # Errors
 /// `NotFound` if nothing was deleted at `path`, `Invalid` on a device, and store errors.
-pub fn purge(opened: &OpenDrive, path: Option<&DrivePath>) -> Result<usize> {
-    if opened.is_mirror() {
+pub fn purge(opened: &OpenDrive, project: Option<&str>, path: Option<&DrivePath>) -> Result<usize> {
+    if opened.is_device() {
         let message = "this is a mount of a server's project";
         return Err(Error::invalid(message).with_hint("run this on the server"));
     }
@@ -296,6 +297,7 @@ pub fn purge(opened: &OpenDrive, path: Option<&DrivePath>) -> Result<usize> {
         return opened.services()?.drives().purge_deleted(&actor::server());
     };
     match opened
+        .project(project)?
         .drive
         .history()
         .purge_deleted_in(&actor::server(), path)?

@@ -3,7 +3,7 @@
 //! - `open_drive` assembles the drive from its components.
 //! - `mounts` serves the drive at its mount points, and `mount_table` lists the mounts on this
 //!   machine.
-//! - `projects_folder` manages the folder in which all of a server's projects are mounted.
+//! - `projects` selects the project that a command is about, and the projects that a mount shows.
 //! - `shown_folders` runs the publishers of the folders that a server shows in place.
 //! - `backup_sender` runs the thread that keeps the backup up to date.
 //! - `health_record` and `damaged_files` remember what the server's list of problems is made from.
@@ -18,5 +18,5 @@ mod lease;
 pub mod mount_table;
 pub mod mounts;
 pub mod open_drive;
-pub mod projects_folder;
+pub mod projects;
 pub mod shown_folders;

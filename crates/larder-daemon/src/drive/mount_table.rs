@@ -4,6 +4,7 @@
 //! fusermount3 does not check the name. The kernel only vouches for the user who created the mount.
 //! The source is therefore trusted only for mounts created by root or by the current user.
 
+use crate::config::source::{MountSource, Scope};
 use larder_core::{Error, Result};
 use larder_fuse::{FS_TYPE, unescape_path};
 use rustix::fs::{Access, access};
@@ -20,7 +21,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A Larder mount, as listed in the kernel's mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountEntry {
-    /// Data directory, as it was given.
+    /// The [source](crate::config::source), as it was given.
     pub source: PathBuf,
     /// Mount point.
     pub dir: PathBuf,
@@ -50,6 +51,16 @@ impl MountEntry {
             .collect()
     }
 
+    /// Returns the data directory of the mounted drive.
+    pub fn data(&self) -> PathBuf {
+        MountSource::parse(&self.source).data
+    }
+
+    /// Returns true if the mount shows all of its user's projects as folders.
+    pub fn shows_all_projects(&self) -> bool {
+        MountSource::parse(&self.source).scope == Scope::AllProjects
+    }
+
     /// Returns the user who made the mount.
     pub fn user(&self) -> Option<u32> {
         self.options
@@ -72,7 +83,13 @@ impl MountEntry {
     /// files in it. Returns `None` if the user has permission, or if the mount does not respond in
     /// time.
     pub fn write_permission_hint(&self) -> Option<String> {
-        let dir = self.dir.clone();
+        // Nobody can create files beside the projects.
+        let folder = if self.shows_all_projects() {
+            self.dir.join(larder_services::HOME)
+        } else {
+            self.dir.clone()
+        };
+        let dir = folder.clone();
         let (sender, response) = mpsc::channel();
         let probe = move || {
             let outcome = (access(&dir, Access::WRITE_OK), std::fs::metadata(&dir));
@@ -91,7 +108,7 @@ impl MountEntry {
         // If even stat(2) fails, as in another user's private mount, there is no advice to give.
         let metadata = metadata.ok()?;
 
-        let dir = self.dir.display();
+        let dir = folder.display();
         let is_group_writable = metadata.permissions().mode() & 0o020 != 0;
         let hint = if is_group_writable {
             format!(
@@ -138,19 +155,22 @@ pub fn topmost() -> Result<Vec<MountEntry>> {
 pub fn abandoned(data: &Path) -> Vec<MountEntry> {
     let mut entries = topmost().unwrap_or_default();
     let is_dead = |dir: &Path| larder_fuse::is_abandoned(dir).unwrap_or(false);
-    entries.retain(|mount| mount.is_own() && mount.source == data && is_dead(&mount.dir));
+    entries.retain(|mount| mount.is_own() && mount.data() == data && is_dead(&mount.dir));
     entries
 }
 
-/// Returns the oldest mount of the drive in `data` whose process is alive. Blocks for 2 s on each
-/// unresponsive mount.
-pub fn live(data: &Path) -> Result<Option<MountEntry>> {
-    let canonical = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
-    let data = canonical(data);
+/// Returns the oldest mount of `source` whose process is alive. Blocks for 2 s on each unresponsive
+/// mount.
+pub fn live(source: &Path) -> Result<Option<MountEntry>> {
+    let canonical = |source: &Path| {
+        let MountSource { data, scope } = MountSource::parse(source);
+        (data.canonicalize().unwrap_or(data), scope)
+    };
+    let source = canonical(source);
     let is_dead = |dir: &Path| larder_fuse::is_abandoned(dir).unwrap_or(false);
     Ok(list()?
         .into_iter()
-        .find(|mount| canonical(&mount.source) == data && !is_dead(&mount.dir)))
+        .find(|mount| canonical(&mount.source) == source && !is_dead(&mount.dir)))
 }
 
 /// Returns the newest mount at `dir`, regardless of the user who made it. `dir` may contain

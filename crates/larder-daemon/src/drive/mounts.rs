@@ -1,15 +1,17 @@
-//! The FUSE mount that this process serves, along with its mount points and their options.
+//! The FUSE mounts that this process serves, along with their mount points and options.
 //!
-//! A drive is never served by two separate mounts, because applications using them would undo each
-//! other's writes. The mutex in `Mounts` must not be held while the mount shuts down, so that
-//! `larder status` stays responsive.
+//! There is one mount for each [`Scope`]. Further mount points of a scope are bind mounts, so that
+//! applications share pages and locks. The mutex in `Mounts` must not be held while a mount shuts
+//! down, so that `larder status` stays responsive.
 
 use super::mount_table;
-use crate::remote::desktop_thumbnails::DesktopThumbnails;
-use crate::remote::project_url::ProjectUrl;
+use super::open_drive::OpenDrive;
+use crate::config::source::{MountSource, Scope};
+use crate::remote::origin_file::OriginFile;
 use larder_core::{Error, Result};
-use larder_drive::Drive;
-use larder_fuse::{FolderCommand, FuseMount, RequestMetrics};
+use larder_fuse::{
+    FolderCommand, FuseMount, FuseOptions, MountContent, PassedMount, RequestMetrics,
+};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -64,39 +66,29 @@ const IGNORED_PREFIXES: [&str; 8] = [
     "helper=",
 ];
 
-/// The mount of this process's drive, which can have any number of mount points. Dropping it
-/// unmounts them all.
-#[derive(Default)]
+/// The mounts of this process's drive. Dropping it unmounts them all.
 pub struct Mounts {
     state: Mutex<MountState>,
     /// Notified when an unmount has completed.
     unmounted: Condvar,
+    /// Held while a mount is added or its projects change. Either may wait for the server.
+    changing: Mutex<()>,
     /// Counts the requests of all mounts.
     request_metrics: Arc<RequestMetrics>,
     /// Handles commands that users send through a mount.
-    command_handler: Option<FolderCommand>,
-    /// `None` on a server.
-    thumbnails: Option<DesktopThumbnails>,
+    command_handler: FolderCommand,
 }
 
 #[derive(Default)]
 struct MountState {
-    mount: Option<FuseMount>,
-    /// True while an unmount is in progress. Applications that use the mount get a few seconds to
+    mounts: BTreeMap<Scope, FuseMount>,
+    /// The number of unmounts in progress. Applications that use a mount get a few seconds to
     /// finish, and then their writes are committed.
-    is_unmounting: bool,
+    unmounting: usize,
+    /// The number of mounts that are being added.
+    adding: usize,
     /// True if the process is shutting down and accepts no more mounts.
     is_shutting_down: bool,
-}
-
-impl MountState {
-    /// Returns the mount points.
-    fn mount_points(&self) -> Result<Vec<PathBuf>> {
-        match &self.mount {
-            Some(mount) => mount.mount_points(),
-            None => Ok(Vec::new()),
-        }
-    }
 }
 
 /// A guard for an unmount in progress. The process does not exit while the guard exists.
@@ -104,7 +96,7 @@ struct UnmountGuard<'a>(&'a Mounts);
 
 impl Drop for UnmountGuard<'_> {
     fn drop(&mut self) {
-        self.0.state.lock().is_unmounting = false;
+        self.0.state.lock().unmounting -= 1;
         self.0.unmounted.notify_all();
     }
 }
@@ -112,11 +104,13 @@ impl Drop for UnmountGuard<'_> {
 impl Mounts {
     /// Creates an empty set of mounts. `command_handler` handles the commands that users send
     /// through them.
-    pub fn new(command_handler: FolderCommand, thumbnails: Option<DesktopThumbnails>) -> Self {
+    pub fn new(command_handler: FolderCommand) -> Self {
         Self {
-            command_handler: Some(command_handler),
-            thumbnails,
-            ..Self::default()
+            state: Mutex::default(),
+            unmounted: Condvar::new(),
+            changing: Mutex::default(),
+            request_metrics: Arc::default(),
+            command_handler,
         }
     }
 
@@ -125,65 +119,114 @@ impl Mounts {
         &self.request_metrics
     }
 
-    /// Mounts `drive` at `dir`, with `source` as the source in `/proc/mounts`.
+    /// Mounts the part of `opened` that `source` selects at `dir`. Returns true if the mount is
+    /// read-only, which it always is if the server does not allow this device to write.
     ///
     /// # Errors
     /// - `Invalid` for an unknown option.
     /// - `Unsupported` if FUSE is not available.
     /// - `Conflict` if the process is shutting down.
-    /// - Errors from mount(2), or from [`larder_fuse::bind_mount`] if the drive is already mounted.
+    /// - Errors from [`OpenDrive::prepare_mount`].
+    /// - Errors from mount(2), or from [`larder_fuse::bind_mount`] if `source` is already mounted.
     pub fn add(
         &self,
-        drive: &Arc<Drive>,
+        opened: &OpenDrive,
         source: &Path,
         dir: &Path,
         options: &[String],
-    ) -> Result<()> {
-        self.add_parsed(drive, dir, parse_options(source, options)?)
+    ) -> Result<bool> {
+        let mut options = parse_options(source, options)?;
+        let scope = MountSource::parse(source).scope;
+        self.while_adding(|| {
+            options.read_only |= opened.prepare_mount(&scope)?;
+            let is_read_only = options.read_only;
+
+            let mut state = self.state.lock();
+            if let Some(existing) = self.first_mount_point(&mut state, &scope)? {
+                return larder_fuse::bind_mount(&existing, dir, &options).map(|()| is_read_only);
+            }
+            let (content, options) = self.content(opened, &scope, dir, options)?;
+            let mount = larder_fuse::spawn(content, dir, &options)?;
+            state.mounts.insert(scope.clone(), mount);
+            Ok(is_read_only)
+        })
     }
 
-    fn add_parsed(
+    /// Serves a mount of `source` that root created for this process at `dir`, which must not
+    /// contain symlinks.
+    ///
+    /// # Errors
+    /// - `Conflict` if the process is shutting down, or if root created another mount concurrently.
+    /// - `Exists` if this process has already mounted `source` for its own user.
+    /// - Errors from [`validate_options`], and from serving the mount.
+    pub fn adopt(
         &self,
-        drive: &Arc<Drive>,
-        dir: &Path,
-        options: larder_fuse::FuseOptions,
+        opened: &OpenDrive,
+        source: &Path,
+        passed: PassedMount,
+        dir: PathBuf,
+        options: &[String],
     ) -> Result<()> {
-        let mut state = self.state.lock();
-        if let Some(existing_mount_point) = self.first_mount_point(&mut state)? {
-            return larder_fuse::bind_mount(&existing_mount_point, dir, &options);
-        }
-        state.mount = Some(larder_fuse::spawn(
-            drive,
-            dir,
-            &self.with_hooks(dir, options),
-        )?);
-        Ok(())
+        let scope = MountSource::parse(source).scope;
+        self.while_adding(|| {
+            let options = validate_options(opened, source, options)?;
+
+            let mut state = self.state.lock();
+            if let Some(existing) = self.first_mount_point(&mut state, &scope)? {
+                let message = format!("the drive is already mounted at {}", existing.display());
+                if state.mounts.get(&scope).is_some_and(FuseMount::is_passed) {
+                    return Err(Error::conflict(message));
+                }
+                let hint = format!("run `larder umount {}` first", existing.display());
+                return Err(Error::exists(message).with_hint(hint));
+            }
+
+            let (content, options) = self.content(opened, &scope, &dir, options)?;
+            let mount = larder_fuse::serve_passed(content, passed, dir, &options)?;
+            state.mounts.insert(scope.clone(), mount);
+            Ok(())
+        })
     }
 
-    fn with_hooks(
+    /// Runs `add`, and keeps the process from exiting for lack of mounts in the meantime.
+    fn while_adding<T>(&self, add: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.state.lock().adding += 1;
+        let changing = self.changing.lock();
+        let added = add();
+        drop(changing);
+        self.state.lock().adding -= 1;
+        added
+    }
+
+    /// Returns what a new mount shows, and its complete options.
+    fn content(
         &self,
+        opened: &OpenDrive,
+        scope: &Scope,
         dir: &Path,
-        options: larder_fuse::FuseOptions,
-    ) -> larder_fuse::FuseOptions {
-        larder_fuse::FuseOptions {
-            requests: self.request_metrics.clone(),
-            command: self.command_handler,
-            thumbnails: self
-                .thumbnails
-                .as_ref()
-                .map(|thumbnails| thumbnails.at(dir)),
-            ..options
-        }
+        mut options: FuseOptions,
+    ) -> Result<(MountContent, FuseOptions)> {
+        options.requests = self.request_metrics.clone();
+        options.command = Some(self.command_handler);
+        let content = opened.mount_content(scope, dir, &mut options)?;
+        Ok((content, options))
     }
 
-    /// Returns one of the mount points, or `None` if the drive is not mounted. First waits for a
-    /// mount that was just unmounted to shut down, so that the next mount sees everything written
-    /// through it.
-    fn first_mount_point(&self, state: &mut MutexGuard<'_, MountState>) -> Result<Option<PathBuf>> {
-        let mount_points = state.mount_points()?;
+    /// Returns one of the mount points of `scope`, or `None` if it is not mounted. First waits for
+    /// the mounts that were just unmounted to shut down, so that the next mount sees everything
+    /// written through them.
+    fn first_mount_point(
+        &self,
+        state: &mut MutexGuard<'_, MountState>,
+        scope: &Scope,
+    ) -> Result<Option<PathBuf>> {
+        let mount_points = match state.mounts.get(scope) {
+            Some(mount) => mount.mount_points()?,
+            None => Vec::new(),
+        };
         // A mount that has no mount points left was unmounted externally.
         if mount_points.is_empty()
-            && let Some((guard, old)) = self.begin_unmount(state)
+            && let Some((guard, old)) = self.begin_unmount(state, scope)
         {
             MutexGuard::unlocked(state, || {
                 old.wait(Some(SHUTDOWN_TIMEOUT));
@@ -192,7 +235,7 @@ impl Mounts {
             });
         }
         self.unmounted
-            .wait_while(state, |state| state.is_unmounting);
+            .wait_while(state, |state| state.unmounting > 0);
         if state.is_shutting_down {
             let message = "the process that has the drive open is shutting down";
             return Err(Error::conflict(message).with_hint("try again in a moment"));
@@ -200,134 +243,166 @@ impl Mounts {
         Ok(mount_points.into_iter().next())
     }
 
-    /// Serves a mount that root created for this process at `dir`, which must not contain symlinks.
-    ///
-    /// # Errors
-    /// - `Conflict` if the process is shutting down, or if root created another mount concurrently.
-    /// - `Exists` if this process has already mounted the drive for its own user.
-    /// - Errors from serving the mount.
-    pub fn adopt(
+    /// Takes a mount so that it can be unmounted without holding the lock. Unmounting can take a
+    /// while, and `status` should stay responsive.
+    fn begin_unmount(
         &self,
-        drive: &Arc<Drive>,
-        passed: larder_fuse::PassedMount,
-        dir: PathBuf,
-        options: larder_fuse::FuseOptions,
-    ) -> Result<()> {
-        let mut state = self.state.lock();
-        if let Some(existing) = self.first_mount_point(&mut state)? {
-            let message = format!("the drive is already mounted at {}", existing.display());
-            if state.mount.as_ref().is_some_and(FuseMount::is_passed) {
-                return Err(Error::conflict(message));
-            }
-            let hint = format!("run `larder umount {}` first", existing.display());
-            return Err(Error::exists(message).with_hint(hint));
-        }
-
-        let options = self.with_hooks(&dir, options);
-        state.mount = Some(larder_fuse::serve_passed(drive, passed, dir, &options)?);
-        Ok(())
+        state: &mut MountState,
+        scope: &Scope,
+    ) -> Option<(UnmountGuard<'_>, FuseMount)> {
+        let mount = state.mounts.remove(scope)?;
+        state.unmounting += 1;
+        Some((UnmountGuard(self), mount))
     }
 
-    /// Takes the mount so that it can be unmounted without holding the lock. Unmounting can take a
-    /// while, and `status` should stay responsive.
-    fn begin_unmount(&self, state: &mut MountState) -> Option<(UnmountGuard<'_>, FuseMount)> {
-        let mount = state.mount.take()?;
-        state.is_unmounting = true;
-        Some((UnmountGuard(self), mount))
+    /// Returns true if all projects are mounted.
+    pub fn shows_all_projects(&self) -> bool {
+        self.state.lock().mounts.contains_key(&Scope::AllProjects)
+    }
+
+    /// Brings the mount of all projects up to date with the projects of `opened`, and closes the
+    /// views of the past that are no longer mounted.
+    pub fn update_projects(&self, opened: &OpenDrive) -> Result<()> {
+        let _changing = self.changing.lock();
+        let mut mounted_alone = Vec::new();
+        let mut all_projects = None;
+        for (scope, mount) in &self.state.lock().mounts {
+            match scope {
+                Scope::Project(id) => mounted_alone.push(id.clone()),
+                Scope::AllProjects => {
+                    let dir = mount.mountpoint().to_owned();
+                    all_projects = mount.project_folders().map(|folders| (folders, dir));
+                }
+                Scope::Default => {}
+            }
+        }
+
+        if let Some(device) = opened.device() {
+            device.forget_past(&mounted_alone);
+        }
+        match all_projects {
+            Some((folders, dir)) => folders.set(opened.project_folders(&dir)?),
+            None => Ok(()),
+        }
     }
 
     /// Returns, for each mount point, the number of entries that the mount hides in the underlying
     /// folder. Returns `None` if no mount hides any.
     pub fn hidden(&self) -> Option<BTreeMap<String, usize>> {
-        let state = self.state.lock();
-        let mount = state.mount.as_ref()?;
-        let mount_points = mount.mount_points().unwrap_or_default();
         let mut hidden = BTreeMap::new();
-        for mount_point in &mount_points {
-            if let Some(entries) = mount.hidden_entries(mount_point)
-                && entries > 0
-            {
-                hidden.insert(mount_point.display().to_string(), entries);
+        for mount in self.state.lock().mounts.values() {
+            for mount_point in mount.mount_points().unwrap_or_default() {
+                if let Some(entries) = mount.hidden_entries(&mount_point)
+                    && entries > 0
+                {
+                    hidden.insert(mount_point.display().to_string(), entries);
+                }
             }
         }
         (!hidden.is_empty()).then_some(hidden)
     }
 
-    /// Returns the mount points, with symlinks resolved.
-    pub fn list(&self) -> Vec<PathBuf> {
-        self.state.lock().mount_points().unwrap_or_default()
+    /// Returns the mount points, with symlinks resolved, and what each of them shows.
+    pub fn list(&self) -> Vec<(Scope, PathBuf)> {
+        let mut mount_points = Vec::new();
+        for (scope, mount) in &self.state.lock().mounts {
+            let dirs = mount.mount_points().unwrap_or_default();
+            mount_points.extend(dirs.into_iter().map(|dir| (scope.clone(), dir)));
+        }
+        mount_points
     }
 
-    /// If no mount is left and no unmount is in progress, starts shutting down and returns true.
-    /// Once this has returned true, no more mounts can be added.
+    /// If no mount is left, and none is being added or unmounted, starts shutting down and returns
+    /// true. Once this has returned true, no more mounts can be added.
     pub fn shut_down_if_empty(&self) -> bool {
         let mut state = self.state.lock();
-        // The drive may have been unmounted externally.
-        let has_ended = |mount: &FuseMount| mount.wait(Some(Duration::ZERO));
-        if state.mount.as_ref().is_some_and(has_ended) {
-            state.mount = None;
-        }
-        if state.mount.is_none() && !state.is_unmounting {
+        // A mount may have been unmounted externally.
+        state
+            .mounts
+            .retain(|_, mount| !mount.wait(Some(Duration::ZERO)));
+        if state.mounts.is_empty() && state.unmounting == 0 && state.adding == 0 {
             state.is_shutting_down = true;
         }
         state.is_shutting_down
     }
 
-    /// Returns true if the drive is mounted at `dir`.
-    pub fn is_mounted_at(&self, dir: &Path) -> bool {
-        let state = self.state.lock();
-        state.mount.is_some()
-            && state
-                .mount_points()
-                .is_ok_and(|mount_points| mount_points.iter().any(|mount_point| mount_point == dir))
-    }
-
-    /// Unmounts the drive if `dir` is its only mount point. Otherwise does nothing and returns
-    /// false.
+    /// Unmounts the mount whose only mount point is `dir`. Returns false if there is none.
     pub fn remove(&self, dir: &Path) -> Result<bool> {
         let mut state = self.state.lock();
-        if state.is_unmounting {
-            // Another caller is already unmounting it, and will receive the result.
+        let mut found = None;
+        for (scope, mount) in &state.mounts {
+            match &mount.mount_points()?[..] {
+                [only] if only == dir => found = Some(scope.clone()),
+                several if several.iter().any(|other| other == dir) => return Ok(false),
+                _ => {}
+            }
+        }
+
+        let Some((_guard, mount)) = found.and_then(|scope| self.begin_unmount(&mut state, &scope))
+        else {
+            // Another caller may already be unmounting it, and will receive the result.
+            let was_unmounting = state.unmounting > 0;
             self.unmounted
-                .wait_while(&mut state, |state| state.is_unmounting);
-            return Ok(true);
-        }
-        if state.mount_points()? != [dir] {
-            return Ok(false);
-        }
-        let Some((_guard, mount)) = self.begin_unmount(&mut state) else {
-            return Ok(false);
+                .wait_while(&mut state, |state| state.unmounting > 0);
+            return Ok(was_unmounting);
         };
         drop(state);
         mount.unmount()?;
         Ok(true)
     }
 
-    /// Commits everything that was written through the mount so far.
+    /// Commits everything that was written through the mounts so far.
     pub fn save(&self) -> Result<()> {
-        let state = self.state.lock();
-        match &state.mount {
-            Some(mount) => mount.save(),
-            None => Ok(()),
+        let mut outcome = Ok(());
+        for mount in self.state.lock().mounts.values() {
+            let saved = mount.save();
+            outcome = outcome.and(saved);
         }
+        outcome
     }
 
-    /// Unmounts the drive and stops accepting mounts. Returns once all writes are committed.
+    /// Unmounts everything and stops accepting mounts. Returns once all writes are committed.
     pub fn shut_down(&self) -> Result<()> {
         let mut state = self.state.lock();
         state.is_shutting_down = true;
-        let taken = self.begin_unmount(&mut state);
+        let mounts = std::mem::take(&mut state.mounts);
+        state.unmounting += 1;
+        let guard = UnmountGuard(self);
+
         let outcome = MutexGuard::unlocked(&mut state, || {
-            let Some((_guard, mount)) = taken else {
-                return Ok(());
-            };
-            mount.unmount()
+            let mut outcome = Ok(());
+            for mount in mounts.into_values() {
+                let unmounted = mount.unmount();
+                outcome = outcome.and(unmounted);
+            }
+            drop(guard);
+            outcome
         });
-        // A command may still be unmounting it.
+        // A command may still be unmounting one of them.
         self.unmounted
-            .wait_while(&mut state, |state| state.is_unmounting);
+            .wait_while(&mut state, |state| state.unmounting > 0);
         outcome
     }
+}
+
+/// Parses and validates the options for a mount of `source` that root creates or changes.
+///
+/// # Errors
+/// `Invalid` for an unknown option, or for a writable mount when the server does not allow this
+/// device to write; errors from [`OpenDrive::prepare_mount`].
+pub fn validate_options(
+    opened: &OpenDrive,
+    source: &Path,
+    options: &[String],
+) -> Result<FuseOptions> {
+    let parsed = parse_options(source, options)?;
+    let is_read_only = opened.prepare_mount(&MountSource::parse(source).scope)?;
+    if is_read_only && !parsed.read_only {
+        return Err(Error::invalid(
+            "this drive is read-only here: mount it with -o ro",
+        ));
+    }
+    Ok(parsed)
 }
 
 /// Creates the mount point directory if it does not exist.
@@ -351,18 +426,14 @@ pub fn warn_about_dead_mounts(data: &Path) {
     }
 }
 
-/// Remounts `drive` wherever one of this user's mount processes died, with the same options as
-/// before. This process must have the drive open, so that no other process can remount it at the
-/// same time.
-pub fn remount_dead_mounts(mounts: &Mounts, drive: &Arc<Drive>, data: &Path) {
-    for mount in mount_table::abandoned(data) {
-        let options = parse_options(&mount.source, &mount.remount_options());
-        let options = options.map(|options| larder_fuse::FuseOptions {
-            replace_dead: true,
-            ..options
-        });
-        match options.and_then(|options| mounts.add_parsed(drive, &mount.dir, options)) {
-            Ok(()) => tracing::info!(dir = %mount.dir.display(), "remounted after a crash"),
+/// Remounts `opened` wherever one of this user's mount processes died, with the same options as
+/// before. This process has the drive open, so no other process can remount it at the same time.
+pub fn remount_dead_mounts(mounts: &Mounts, opened: &OpenDrive) {
+    for mount in mount_table::abandoned(opened.data()) {
+        let mut options = mount.remount_options();
+        options.push(REPLACE_DEAD_OPTION.to_owned());
+        match mounts.add(opened, &mount.source, &mount.dir, &options) {
+            Ok(_) => tracing::info!(dir = %mount.dir.display(), "remounted after a crash"),
             Err(error) => tracing::warn!(%error, "cannot remount after a crash"),
         }
     }
@@ -375,10 +446,10 @@ pub fn remount_dead_mounts(mounts: &Mounts, drive: &Arc<Drive>, data: &Path) {
 /// share the mount explicitly with `allow_other`.
 ///
 /// # Errors
-/// `Invalid` for an unknown option, and errors from [`ProjectUrl::read`].
-pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::FuseOptions> {
-    let is_mirror = ProjectUrl::read(source)?.is_some();
-    let mut parsed = larder_fuse::FuseOptions {
+/// `Invalid` for an unknown option, and errors from [`OriginFile::read`].
+pub fn parse_options(source: &Path, options: &[String]) -> Result<FuseOptions> {
+    let is_mirror = OriginFile::read(&MountSource::parse(source).data)?.is_some();
+    let mut parsed = FuseOptions {
         source: source.display().to_string(),
         supervised: true,
         default_permissions: !is_mirror,
@@ -425,7 +496,7 @@ pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::F
 mod tests {
     use super::*;
 
-    fn parse(options: &str) -> Result<larder_fuse::FuseOptions> {
+    fn parse(options: &str) -> Result<FuseOptions> {
         let options: Vec<String> = options.split(',').map(str::to_owned).collect();
         parse_options(Path::new("/data"), &options)
     }

@@ -9,20 +9,20 @@ use crate::config::StoreSettings;
 use crate::config::backup_record::DriveBackup;
 use crate::config::data_directory::{check_owner, contains_drive, create_private, ensure_private};
 use crate::config::key_file::read_key;
-use crate::config::options::MountPolicy;
 use crate::config::paths::{SERVICE_DATA, check_service_disk};
 use crate::drive::backup_sender::BackupSender;
 use crate::drive::damaged_files::DamagedFiles;
 use crate::drive::health_record::HealthRecord;
 use crate::drive::instance_lock;
 use crate::drive::lease::PrimaryStore;
-use crate::drive::mounts::parse_options;
 use crate::drive::shown_folders::ShownFolders;
-use crate::remote::project_url::ProjectUrl;
-use crate::remote::session::{MirrorDeps, MirrorSettings, RemoteSession};
+use crate::remote::device::Device;
+use crate::remote::origin_file::OriginFile;
+use crate::remote::takeover;
 use crate::space::SpaceMeter;
 use larder_backends::postgres::PrimaryLease;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
+use larder_drive::actor::OwnerAccount;
 use larder_drive::maintenance::{DamagedFile, GcReport, Maintenance, SpaceReport, TaskProgress};
 use larder_drive::{Clock, Drive, DriveDeps, DriveSettings, is_purged};
 use larder_server::lease_gate::LeaseGate;
@@ -30,9 +30,8 @@ use larder_services::{Services, ServicesDeps, ServicesSettings};
 use larder_store::catalog::HostedContent;
 use larder_store::log::backup::{LogBackup, TailStore, TrustedTime};
 use larder_store::log::{self, LogStore};
-use larder_store::{Capacity, CapacityStore, ChunkStore, KvCatalog, ProjectStore, Projects};
-use larder_sync::PublishSettings;
-use larder_sync::evictor::{self, Evictor};
+use larder_store::{ChunkStore, KvCatalog, ProjectStore, Projects};
+use larder_sync::evictor;
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,7 +45,8 @@ const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 /// An open data directory: the drive, its store, and the background workers that keep it in sync
 /// and backed up.
 pub struct OpenDrive {
-    /// The drive: the `home` project on a server, or the mirrored project on a device.
+    /// The `home` project of a server. On a device, this drive has no files, and holds the device's
+    /// settings.
     pub drive: Arc<Drive>,
     /// The log store, which holds chunks and commits.
     pub store: Arc<LogStore>,
@@ -57,10 +57,10 @@ pub struct OpenDrive {
     pub(crate) shown_folders: ShownFolders,
     /// The server's user and project services, opened on first use.
     services: Mutex<Option<Arc<Services>>>,
-    /// Keeps a mirror in sync. `None` if the drive is not a mirror.
-    sync: Option<RemoteSession>,
-    /// Keeps a mirror within its size limit. `None` if the drive is not a mirror.
-    evictor: Option<Evictor>,
+    /// The mirrored projects. `None` on a server.
+    device: Option<Device>,
+    /// The account that a server's mounts make changes as.
+    pub(super) owner: OwnerAccount,
     /// Keeps the backup up to date. Only set in a long-running process.
     backup_sender: Mutex<Option<BackupSender>>,
     /// The settings of the backup, which `larder backup stop` and `restart` change.
@@ -88,22 +88,16 @@ impl OpenDrive {
             Some(backup) => Some(backup.clone()),
             None => DriveBackup::load(data)?,
         };
-        let mut settings = StoreSettings {
+        let settings = StoreSettings {
             backup,
             ..settings.clone()
         };
-        let project_url = ProjectUrl::read(data)?;
-        if project_url.as_ref().is_some_and(ProjectUrl::is_past) {
-            // This mirror shows the project at an earlier time. It fetches only what is read,
-            // because pins and peers are meant for the current files.
-            settings.fetch_pinned = false;
-            settings.peer_port = None;
-        }
 
-        let mirror = match project_url {
-            Some(project_url) => Some((project_url, cache_limit_bytes(&settings)?)),
-            None => None,
-        };
+        let mut mirror = None;
+        if let Some(origin) = OriginFile::read(data)? {
+            takeover::move_aside(data)?;
+            mirror = Some((origin.server, cache_limit_bytes(&settings)?));
+        }
         let mut log_settings = match &mirror {
             Some((_, cache_limit)) => evictor::log_settings(*cache_limit),
             None => Default::default(),
@@ -121,12 +115,12 @@ impl OpenDrive {
         Self::assemble(settings, store, None)
     }
 
-    /// Builds the drive on top of `store`. A mirror passes the project that it mirrors, and the
-    /// size limit of its cache in bytes.
+    /// Builds the drive on top of `store`. A device passes the URL of its server, and the size
+    /// limit of its cache in bytes.
     fn assemble(
         settings: StoreSettings,
         store: Arc<LogStore>,
-        mirror: Option<(ProjectUrl, u64)>,
+        mirror: Option<(String, u64)>,
     ) -> Result<Self> {
         // Reject a drive in a prerelease format before `KvCatalog::open` can write to it.
         let read_only = KvCatalog::open_for_salvage(store.kv());
@@ -140,11 +134,11 @@ impl OpenDrive {
 
         let clock = Clock::system();
         let catalog = Arc::new(KvCatalog::open(store.kv(), clock.now(), actor::ids())?);
-        let projects = Arc::new(Projects::open(
-            catalog.clone(),
-            store.clone(),
-            store.leases().clone(),
-        )?);
+        let leases = store.leases().clone();
+        let projects = Arc::new(match &mirror {
+            Some(_) => Projects::open_cache(catalog.clone(), store.clone(), leases)?,
+            None => Projects::open(catalog.clone(), store.clone(), leases)?,
+        });
 
         let chunks = projects.chunks(ProjectNumber::HOME);
         let deps = DriveDeps {
@@ -160,49 +154,27 @@ impl OpenDrive {
             local_name: actor::user_name,
             ..DriveSettings::default()
         };
+        let owner = drive_settings.owner.clone();
+        let drive = Drive::open(deps, drive_settings)?;
 
-        let new_maintenance = |drive: &Arc<Drive>| Maintenance {
+        let maintenance = Maintenance {
             drive: drive.clone(),
             store: store.clone(),
-            catalog: catalog.clone(),
-            projects: projects.clone(),
+            catalog,
+            projects,
             lock: Arc::default(),
         };
-        let (maintenance, sync, evictor) = match mirror {
-            None => {
-                let drive = Drive::open(deps, drive_settings)?;
-                (new_maintenance(&drive), None, None)
-            }
-            Some((project_url, cache_limit)) => {
-                let capacity = Arc::new(Capacity::new(cache_limit));
-                let chunks = Arc::new(CapacityStore::for_local_writes(
-                    store.clone(),
-                    capacity.clone(),
-                ));
-                let fetch_store =
-                    Arc::new(CapacityStore::for_fetches(store.clone(), capacity.clone()));
-
-                let deps = MirrorDeps {
-                    local_catalog: catalog.clone(),
-                    drive: DriveDeps { chunks, ..deps },
-                    fetch_store,
-                };
-                let mirror_settings = MirrorSettings {
-                    drive: drive_settings,
-                    fetch: settings.fetching,
-                    policy: settings.conflicts,
-                    fetch_pinned: settings.fetch_pinned,
-                    inheriting_data: settings.inherits_settings.then(|| settings.data.clone()),
-                };
-                let (drive, sync) = RemoteSession::open(&project_url, deps, mirror_settings)?;
-
-                let maintenance = new_maintenance(&drive);
-                let evictor = Evictor::start(capacity, &maintenance, settings.history_ns)?;
-                (maintenance, Some(sync), Some(evictor))
-            }
+        let device = match mirror {
+            Some((server, cache_bytes)) => Some(Device::open(
+                &server,
+                &settings,
+                maintenance.clone(),
+                cache_bytes,
+                &log_deps(&settings)?,
+            )?),
+            None => None,
         };
 
-        let drive = maintenance.drive.clone();
         if let Err(error) = drive.retention().record_time() {
             tracing::debug!(%error, "failed to record the start time");
         }
@@ -212,7 +184,7 @@ impl OpenDrive {
             backup.set_trusted_clock(trusted_clock(&drive, deps.settings.retention_ns));
         }
 
-        let health_record = match &sync {
+        let health_record = match &device {
             Some(_) => None,
             None => Some(HealthRecord::open(
                 &settings.data,
@@ -228,8 +200,8 @@ impl OpenDrive {
             backup: Mutex::new(settings.backup.clone().map(Arc::new)),
             settings,
             services: Mutex::default(),
-            sync,
-            evictor,
+            device,
+            owner,
             backup_sender: Mutex::default(),
             space_meter: SpaceMeter::default(),
             shown_folders: ShownFolders::default(),
@@ -292,7 +264,7 @@ impl OpenDrive {
     /// # Errors
     /// The same as for [`OpenDrive::services`].
     pub fn services_with(&self, settings: ServicesSettings) -> Result<Arc<Services>> {
-        if self.is_mirror() {
+        if self.is_device() {
             let message =
                 "this drive mirrors a server's project: manage users and devices on that server";
             return Err(Error::unsupported(message));
@@ -353,7 +325,7 @@ impl OpenDrive {
     /// Waits half a second at most. Returns `None` for a mirror, and before the first measurement
     /// has finished.
     pub fn space(&self) -> Option<SpaceReport> {
-        if self.is_mirror() {
+        if self.is_device() {
             return None;
         }
 
@@ -415,26 +387,22 @@ impl OpenDrive {
         accept_clock: bool,
         progress: &dyn Fn(TaskProgress),
     ) -> Result<GcReport> {
-        if self.is_mirror() {
-            return self.maintenance.collect_garbage(accept_clock, progress);
-        }
-
         if accept_clock {
             self.drive.retention().accept_clock()?;
         }
         // Do not purge if the log is incomplete: an unreadable record may have restored data that
         // now looks deleted.
         self.store.check_complete()?;
-        // Purge through the services even if `home` is the only project, because they apply each
-        // project's own retention period.
-        let purged = self
-            .services()?
-            .drives()
-            .maintain_projects()
-            .unwrap_or_else(|error| {
-                tracing::warn!(%error, "failed to purge history");
-                0
-            });
+        let purged = match &self.device {
+            Some(device) => device.purge_history(),
+            // Purge through the services even if `home` is the only project, because they apply
+            // each project's own retention period.
+            None => self.services()?.drives().maintain_projects(),
+        };
+        let purged = purged.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to purge history");
+            0
+        });
 
         let mut collected = self.maintenance.collect_garbage(accept_clock, progress)?;
         collected.purged.count += purged;
@@ -516,99 +484,32 @@ impl OpenDrive {
         }
     }
 
-    /// Returns the options for mounting this drive: `options`, plus `ro` if the server does not
-    /// allow this device to write.
-    pub fn mount_options(&self, options: &[String]) -> Vec<String> {
-        let read_only = self.sync.as_ref().is_some_and(|sync| !sync.is_writable());
-        let mut options = options.to_vec();
-        if read_only {
-            options.push("ro".into());
-        }
-        options
-    }
-
-    /// Parses and validates the options for a mount of `source` that root creates or changes.
-    ///
-    /// # Errors
-    /// `Invalid` for an unknown option, or for a writable mount when the server does not allow this
-    /// device to write.
-    pub fn validate_mount_options(
-        &self,
-        source: &Path,
-        options: &[String],
-    ) -> Result<larder_fuse::FuseOptions> {
-        let parsed = parse_options(source, options)?;
-        if !parsed.read_only && parse_options(source, &self.mount_options(options))?.read_only {
-            return Err(Error::invalid(
-                "this drive is read-only here: mount it with -o ro",
-            ));
-        }
-        Ok(parsed)
-    }
-
-    /// Applies the policies that are set in `policy`. Does nothing if the drive is not a mirror.
-    pub fn set_mount_policy(&self, policy: MountPolicy) {
-        if let (Some(sync), Some(conflicts)) = (self.sync.as_ref(), policy.conflicts) {
-            sync.pusher.set_policy(conflicts.into());
-        }
-    }
-
     /// Sets up handling of device-hosted content for a drive that this process has opened without
     /// running an HTTP server. A process that runs the server always has this set up.
     pub fn enable_hosted_content(&self) -> Result<()> {
-        if !self.is_mirror() && HostedContent::any_exists(self.drive.catalog())? {
+        if !self.is_device() && HostedContent::any_exists(self.drive.catalog())? {
             // Opening the services is what sets it up.
             self.services()?;
         }
         Ok(())
     }
 
-    /// Publishes a local folder in the project that this drive mirrors, until the drive is closed.
-    ///
-    /// # Errors
-    /// `Invalid` if the drive is not a mirror, and errors from spawning threads.
-    pub fn publish(&self, settings: PublishSettings) -> Result<()> {
-        self.sync
-            .as_ref()
-            .ok_or_else(|| Error::invalid("this drive is not a mirror of a server's project"))?
-            .publish(settings)
+    /// Returns true if the data directory mirrors a server's projects.
+    pub(crate) fn is_device(&self) -> bool {
+        self.device.is_some()
     }
 
-    /// Starts exchanging chunks with peers, if the drive is a mirror and the settings allow it.
-    /// Must be called on a tokio runtime, and after [`OpenDrive::publish`].
-    pub fn start_peer_exchange(&self) -> Result<()> {
-        let (Some(sync), Some(port)) = (self.sync.as_ref(), self.settings.peer_port) else {
-            return Ok(());
-        };
-        sync.start_peer_exchange(&self.maintenance, self.data(), port)
-    }
-
-    /// Returns true if the drive mirrors a server's project.
-    pub(crate) fn is_mirror(&self) -> bool {
-        self.sync.is_some()
-    }
-
-    /// Returns the session that keeps a mirror in sync, or `None` if the drive is not a mirror.
-    pub fn remote_session(&self) -> Option<&RemoteSession> {
-        self.sync.as_ref()
-    }
-
-    /// Returns the evictor that keeps a mirror within its size limit, or `None` if the drive is not
-    /// a mirror.
-    pub fn evictor(&self) -> Option<&Evictor> {
-        self.evictor.as_ref()
+    /// Returns the mirrored projects, or `None` on a server.
+    pub fn device(&self) -> Option<&Device> {
+        self.device.as_ref()
     }
 
     /// Stops everything that could block waiting for a server. Must be called before mounts are
     /// shut down.
     pub fn cancel_waits(&self) {
         self.store.leases().shortage().shut_down();
-        // The evictor stops first, because fetches may be waiting for free space.
-        if let Some(evictor) = &self.evictor {
-            evictor.stop();
-        }
-        if let Some(sync) = &self.sync {
-            sync.stop();
+        if let Some(device) = &self.device {
+            device.stop();
         }
         if let Some(services) = &*self.services.lock() {
             services.drives().stop_fetching();

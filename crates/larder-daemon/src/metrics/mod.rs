@@ -15,6 +15,7 @@ use crate::health::Health;
 use crate::remote::session::RemoteSession;
 use labeled::{Durations, Labeled};
 use larder_backends::postgres::PrimaryLease;
+use larder_client::CallMetrics;
 use larder_drive::Usage;
 use larder_fuse::RequestMetrics;
 use larder_policy::Rate;
@@ -121,8 +122,9 @@ impl Metrics {
         if let Some(primary_lease) = self.opened.primary_lease() {
             register_primary(&mut registry, primary_lease);
         }
-        if let Some(session) = self.opened.remote_session() {
-            self.register_sync(&mut registry, session);
+        if let Some(device) = self.opened.device() {
+            register_sync(&mut registry, &device.sessions());
+            register_calls(&mut registry, device.call_metrics());
         }
 
         let mut text = String::with_capacity(16 << 10);
@@ -172,72 +174,81 @@ impl Metrics {
         let help = "Writers that waited for a sync, which several can share";
         counter(registry, "store_sync_waiters", help, syncs.waiters);
     }
+}
 
-    fn register_sync(&self, registry: &mut Registry, session: &RemoteSession) {
-        // Reading the outbox only fails on a disk error.
-        if let Ok(status) = session.pusher.status() {
-            gauge(
-                registry,
-                "outbox_entries",
-                "Changes not yet sent to the server",
-                status.entries,
-            );
-            let oldest_s = status.oldest_age.unwrap_or_default().as_secs();
-            gauge(
-                registry,
-                "outbox_oldest_seconds",
-                "Age of the oldest unsent change",
-                oldest_s,
-            );
-            counter(
-                registry,
-                "pushed_bytes",
-                "Bytes of content sent to the server",
-                status.sent_bytes,
-            );
-        }
+/// Registers the metrics of a device, summed over its projects.
+fn register_sync(registry: &mut Registry, sessions: &[Arc<RemoteSession>]) {
+    // Reading the outbox only fails on a disk error.
+    let pushes: Vec<_> = sessions
+        .iter()
+        .filter_map(|session| session.pusher.status().ok())
+        .collect();
+    let entries = pushes.iter().map(|push| push.entries).sum();
+    gauge(
+        registry,
+        "outbox_entries",
+        "Changes not yet sent to the server",
+        entries,
+    );
+    let oldest = pushes.iter().filter_map(|push| push.oldest_age).max();
+    let help = "Age of the oldest unsent change";
+    gauge(
+        registry,
+        "outbox_oldest_seconds",
+        help,
+        oldest.unwrap_or_default().as_secs(),
+    );
+    let sent_bytes = pushes.iter().map(|push| push.sent_bytes).sum();
+    counter(
+        registry,
+        "pushed_bytes",
+        "Bytes of content sent to the server",
+        sent_bytes,
+    );
 
-        if let Some(fetches) = self.opened.drive.fetcher().map(|fetcher| fetcher.counts()) {
-            let help = "Chunks that are queued or being fetched from the server";
-            gauge(
-                registry,
-                "fetch_queue_chunks",
-                help,
-                fetches.queued_chunks as u64,
-            );
-            counter(
-                registry,
-                "fetched_bytes",
-                "Bytes of content received",
-                fetches.received_bytes,
-            );
+    let fetches: Vec<_> = sessions
+        .iter()
+        .filter_map(|session| Some(session.drive.fetcher()?.counts()))
+        .collect();
+    let queued = fetches.iter().map(|fetch| fetch.queued_chunks as u64).sum();
+    let help = "Chunks that are queued or being fetched from the server";
+    gauge(registry, "fetch_queue_chunks", help, queued);
+    let received_bytes = fetches.iter().map(|fetch| fetch.received_bytes).sum();
+    counter(
+        registry,
+        "fetched_bytes",
+        "Bytes of content received",
+        received_bytes,
+    );
 
-            let prefetch = fetches.prefetch;
-            counter(
-                registry,
-                "prefetch_bytes",
-                "Bytes of files prefetched",
-                prefetch.received_bytes,
-            );
-            counter(
-                registry,
-                "prefetch_used_bytes",
-                "Prefetched bytes that were read",
-                prefetch.used_bytes,
-            );
-            let help = "Prefetched bytes that were dropped unread";
-            counter(
-                registry,
-                "prefetch_wasted_bytes",
-                help,
-                prefetch.wasted_bytes,
-            );
-        }
+    let prefetches = || fetches.iter().map(|fetch| &fetch.prefetch);
+    let received_bytes = prefetches().map(|prefetch| prefetch.received_bytes).sum();
+    counter(
+        registry,
+        "prefetch_bytes",
+        "Bytes of files prefetched",
+        received_bytes,
+    );
+    let used_bytes = prefetches().map(|prefetch| prefetch.used_bytes).sum();
+    counter(
+        registry,
+        "prefetch_used_bytes",
+        "Prefetched bytes that were read",
+        used_bytes,
+    );
+    let wasted_bytes = prefetches().map(|prefetch| prefetch.wasted_bytes).sum();
+    let help = "Prefetched bytes that were dropped unread";
+    counter(registry, "prefetch_wasted_bytes", help, wasted_bytes);
 
-        let help = "Lost connections to the server";
-        counter(registry, "server_disconnects", help, session.disconnects());
-        register_calls(registry, session);
-    }
+    // All projects lose the connection together.
+    let disconnects = sessions.iter().map(|session| session.disconnects()).max();
+    let help = "Lost connections to the server";
+    counter(
+        registry,
+        "server_disconnects",
+        help,
+        disconnects.unwrap_or(0),
+    );
 }
 
 fn register_backup(registry: &mut Registry, status: &BackupStatus, is_damaged: bool) {
@@ -379,10 +390,10 @@ fn register_primary(registry: &mut Registry, primary_lease: &PrimaryLease) {
     );
 }
 
-fn register_calls(registry: &mut Registry, session: &RemoteSession) {
+fn register_calls(registry: &mut Registry, metrics: &CallMetrics) {
     let mut durations = Vec::new();
     let mut errors = Vec::new();
-    for (call, stats) in session.calls() {
+    for (call, stats) in metrics.calls() {
         durations.push(([("call", call)], Durations(stats.durations.counts())));
         let failed = stats.failed.load(Ordering::Relaxed);
         if failed > 0 {

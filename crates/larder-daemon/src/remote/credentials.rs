@@ -4,6 +4,11 @@
 //! | file | content |
 //! |---|---|
 //! | `~/.config/larder/servers/SCHEME-HOST_3APORT.json` | [`RegisteredServer`], readable only by its owner |
+//! | `~/.config/larder/servers/SCHEME-HOST_3APORT.drive` | what the server last said about itself ([`WireDrive`]) |
+//!
+//! A login is named after the first address that the user logged in at, and so is the device's data
+//! directory. Later logins to the same account add their address. The second file is separate so
+//! that a running mount can update it without ever overwriting a newer token.
 
 use super::certificates::parse_trust_anchors;
 use crate::config::paths::{config_directory, home, logins_directory};
@@ -11,6 +16,7 @@ use larder_client::save_json;
 use larder_client::scheduled::DeviceFolders;
 use larder_client::{ApiClient, Credentials, HttpOrigin, RateLimiter};
 use larder_core::{Error, Result};
+use larder_device_proto::WireDrive;
 use larder_rest_proto::ChangedPassword;
 use larder_server::proxy::public_url::{PublicUrl, is_this_machine};
 use larder_services::NewPassword;
@@ -20,12 +26,20 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The maximum number of later logins that are remembered, and of announced addresses that are
+/// used.
+const MAX_ADDRESSES: usize = 8;
+
 /// A saved login: a server with which this machine is registered as a device.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RegisteredServer {
-    /// The server's URL: `http(s)://host:port`, plus its base path if it has one.
+    /// The URL of the first login, which identifies the drive on this machine even after it has
+    /// stopped working: `http(s)://host:port`, plus the server's base path if it has one.
     pub url: String,
+    /// The URLs of the later logins, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub later_urls: Vec<String>,
     /// User who owns the device.
     pub user: String,
     /// The device's name on the server.
@@ -53,13 +67,77 @@ impl RegisteredServer {
         Ok(folder.join(format!("{}.json", login_file_stem(url))))
     }
 
-    /// Loads the saved login for the server at `url`.
+    /// Loads the login that the user made at `url`, whether that was its first address or a later
+    /// one.
     ///
     /// # Errors
     /// `Denied` if this machine is not registered there. `Invalid` if the URL uses plain HTTP to
     /// another machine and the user did not allow that when logging in.
     pub fn load(url: &str) -> Result<Self> {
-        Self::read(&Self::path(url)?, url)
+        let first_url = Self::first_url(url);
+        Self::read(&Self::path(&first_url)?, &first_url)
+    }
+
+    /// Returns the URL that identifies the login made at `url`. The addresses that a server has
+    /// announced do not count, because it could claim those of another server.
+    pub fn first_url(url: &str) -> String {
+        if Self::path(url).is_ok_and(|path| path.exists()) {
+            return url.to_owned();
+        }
+        let mut logins = Self::all().into_iter();
+        let login = logins.find(|login| login.later_urls.iter().any(|later| later == url));
+        login.map_or_else(|| url.to_owned(), |login| login.url)
+    }
+
+    /// Returns the URL of the latest login.
+    pub fn address(&self) -> &str {
+        self.later_urls.first().unwrap_or(&self.url)
+    }
+
+    /// Returns the URLs at which the server may be reachable. Only the latest login's may be plain
+    /// HTTP, because nothing shows who answers at such an address now.
+    pub fn addresses(&self) -> Vec<String> {
+        let mut others = Vec::new();
+        // The next owner of an abandoned host name can get a publicly trusted certificate for it.
+        if self.ca.is_some() {
+            others.extend(self.later_urls.iter().cloned());
+            others.push(self.url.clone());
+        }
+        others.extend(self.saved_drive().addresses.into_iter().take(MAX_ADDRESSES));
+
+        let latest = self.address().to_owned();
+        let others = others.iter().filter_map(|url| parse_server_url(url).ok());
+        let secure = others.filter(|url| url.starts_with("https://"));
+        [latest].into_iter().chain(secure).collect()
+    }
+
+    /// Records that the user has logged in at `url`.
+    pub(super) fn add_address(&mut self, url: &str) {
+        self.later_urls.retain(|later| later != url);
+        self.later_urls.insert(0, url.to_owned());
+        self.later_urls.truncate(MAX_ADDRESSES);
+    }
+
+    /// Returns what the server last said about itself. It is empty if nothing is saved.
+    pub(super) fn saved_drive(&self) -> WireDrive {
+        let bytes = self
+            .drive_path()
+            .ok()
+            .and_then(|path| std::fs::read(path).ok());
+        let drive = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        drive.unwrap_or_default()
+    }
+
+    /// Saves what the server says about itself, if that has changed.
+    pub(super) fn save_drive(&self, drive: &WireDrive) -> Result<()> {
+        if *drive == self.saved_drive() {
+            return Ok(());
+        }
+        save_private(&self.drive_path()?, drive)
+    }
+
+    fn drive_path(&self) -> Result<PathBuf> {
+        Ok(Self::path(&self.url)?.with_extension("drive"))
     }
 
     fn read(path: &Path, url: &str) -> Result<Self> {
@@ -76,15 +154,15 @@ impl RegisteredServer {
                 corrupt().with_source(format!("it belongs to {}, not to {url}", server.url))
             );
         }
-        if !server.insecure_http && is_insecure(url) {
-            return Err(insecure_error(url));
+        if !server.insecure_http && is_insecure(server.address()) {
+            return Err(insecure_error(server.address()));
         }
         Ok(server)
     }
 
     /// Returns true if this machine is registered with the server at `url`.
     pub fn is_registered(url: &str) -> bool {
-        Self::path(url).is_ok_and(|path| path.exists())
+        Self::path(&Self::first_url(url)).is_ok_and(|path| path.exists())
     }
 
     /// Saves this login, replacing any previous one for the same server.
@@ -93,13 +171,7 @@ impl RegisteredServer {
     }
 
     fn save(&self, path: &Path) -> Result<()> {
-        let folder = path.parent().expect("a joined path has a parent");
-        let name = path
-            .file_name()
-            .and_then(|name| name.to_str())
-            .expect("the file name is UTF-8");
-        std::fs::create_dir_all(folder).map_err(|e| Error::io(folder.display().to_string(), e))?;
-        save_json(&Disk::new(folder.to_owned(), None), name, self)
+        save_private(path, self)
     }
 
     /// Changes the password of this device's user from `current` to `new_password`. `code` is a
@@ -143,6 +215,7 @@ impl RegisteredServer {
     /// Logs out of any saved password session, and deletes the saved login.
     pub fn delete_login(&self) -> Result<()> {
         self.end_session();
+        let _ = std::fs::remove_file(self.drive_path()?);
         let path = Self::path(&self.url)?;
         std::fs::remove_file(&path).map_err(|e| Error::io(path.display().to_string(), e))
     }
@@ -150,6 +223,11 @@ impl RegisteredServer {
     /// Returns the URLs of all servers that this machine is registered with, most recent login
     /// first.
     pub fn registered_urls() -> Vec<String> {
+        Self::all().into_iter().map(|login| login.url).collect()
+    }
+
+    /// Returns all saved logins, most recent first.
+    pub(super) fn all() -> Vec<Self> {
         let Some(Ok(entries)) = logins_directory().map(std::fs::read_dir) else {
             return Vec::new();
         };
@@ -162,11 +240,15 @@ impl RegisteredServer {
         // server's file, so the modification time is the time of the login.
         let read = |path: PathBuf| {
             let server: Self = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
-            Some((path.metadata().ok()?.modified().ok()?, server.url))
+            Some((path.metadata().ok()?.modified().ok()?, server))
         };
         let mut servers: Vec<_> = files.filter_map(read).collect();
-        servers.sort();
-        servers.into_iter().rev().map(|(_, url)| url).collect()
+        servers.sort_by_key(|(modified, server)| (*modified, server.url.clone()));
+        servers
+            .into_iter()
+            .rev()
+            .map(|(_, server)| server)
+            .collect()
     }
 
     /// Returns a client that uses `credentials` instead of this device's token.
@@ -174,11 +256,10 @@ impl RegisteredServer {
     /// # Errors
     /// `Invalid` for bad certificates, and errors from spawning a thread.
     pub fn connection_with(&self, credentials: &Credentials<'_>) -> Result<ApiClient> {
-        ApiClient::new(
-            &self.url,
-            credentials,
-            parse_trust_anchors(self.ca.as_deref())?,
-        )
+        let trusted = parse_trust_anchors(self.ca.as_deref())?;
+        let client = ApiClient::new(self.address(), credentials, trusted)?;
+        client.set_addresses(&self.addresses());
+        Ok(client)
     }
 
     /// Returns a client for `project` that authenticates as this device.
@@ -186,22 +267,8 @@ impl RegisteredServer {
     /// # Errors
     /// `Invalid` for bad certificates, and errors from spawning a thread.
     pub fn origin(&self, project: &str, limiter: Arc<dyn RateLimiter>) -> Result<HttpOrigin> {
-        self.guarded_origin(project, limiter, |_| true)
-    }
-
-    /// Like [`RegisteredServer::origin`], but picks up a new login only if `accept_device` returns
-    /// true for its device ID. This is for clients that have changes waiting.
-    pub fn guarded_origin(
-        &self,
-        project: &str,
-        limiter: Arc<dyn RateLimiter>,
-        accept_device: impl Fn(&str) -> bool + Send + Sync + 'static,
-    ) -> Result<HttpOrigin> {
-        let connection = self.guarded_connection(accept_device)?;
-        Ok(HttpOrigin::new(
-            connection.with_rate_limiter(limiter),
-            project,
-        ))
+        let connection = self.connection()?.with_rate_limiter(limiter);
+        Ok(HttpOrigin::new(connection, project))
     }
 
     /// Returns a client that authenticates as this device. If the user logs in again, the client
@@ -210,14 +277,27 @@ impl RegisteredServer {
     /// # Errors
     /// `Invalid` for bad certificates, and errors from spawning a thread.
     pub fn connection(&self) -> Result<ApiClient> {
-        self.guarded_connection(|_| true)
+        let connection = self.connection_with(&Credentials::Token(&self.token))?;
+        Ok(self.with_renewal(connection, |_| true))
     }
 
-    fn guarded_connection(
+    /// Like [`RegisteredServer::connection`], for a client that has changes waiting. It shares the
+    /// connections of `client`, and picks up a new login only if `accept_device` returns true for
+    /// its device ID.
+    pub fn guarded_sibling(
         &self,
+        client: &ApiClient,
         accept_device: impl Fn(&str) -> bool + Send + Sync + 'static,
-    ) -> Result<ApiClient> {
-        let connection = self.connection_with(&Credentials::Token(&self.token))?;
+    ) -> ApiClient {
+        let sibling = client.sibling(&Credentials::Token(&self.token));
+        self.with_renewal(sibling, accept_device)
+    }
+
+    fn with_renewal(
+        &self,
+        connection: ApiClient,
+        accept_device: impl Fn(&str) -> bool + Send + Sync + 'static,
+    ) -> ApiClient {
         let url = self.url.clone();
         let reload_token = move || {
             let server = Self::load(&url).ok()?;
@@ -229,8 +309,27 @@ impl RegisteredServer {
             let server = Self::load(&url).ok()?;
             parse_trust_anchors(server.ca.as_deref()).ok()
         };
-        Ok(connection.with_renewal(Box::new(reload_token), Box::new(reload_trust_anchors)))
+        connection.with_renewal(Box::new(reload_token), Box::new(reload_trust_anchors))
     }
+}
+
+/// Writes a JSON file that only this user can read.
+fn save_private(path: &Path, value: &impl Serialize) -> Result<()> {
+    let folder = path.parent().expect("a joined path has a parent");
+    let name = path
+        .file_name()
+        .and_then(|name| name.to_str())
+        .expect("the file name is UTF-8");
+    std::fs::create_dir_all(folder).map_err(|e| Error::io(folder.display().to_string(), e))?;
+    save_json(&Disk::new(folder.to_owned(), None), name, value)
+}
+
+/// Asks a server for the identity and the addresses of its drive.
+///
+/// # Errors
+/// `Denied` if the token is rejected, and network errors.
+pub(super) fn fetch_drive(connection: &ApiClient) -> Result<WireDrive> {
+    connection.json(http::Method::GET, "drive", Vec::new())
 }
 
 /// Makes `connection` send the two-factor `code` with its requests, if a code is given.
@@ -321,10 +420,28 @@ mod tests {
         assert_eq!(directory_name("https://[::1]:80"), "___1__80");
     }
 
+    #[test]
+    fn an_earlier_address_is_used_only_if_no_stranger_can_answer_there() {
+        for (first_url, ca, is_used) in [
+            ("https://old.example", Some("sha256:00"), true),
+            ("https://old.example", None, false),
+            ("http://old.example", Some("sha256:00"), false),
+        ] {
+            let mut login = server(first_url);
+            login.ca = ca.map(str::to_owned);
+            login.add_address("https://new.example");
+
+            let addresses = login.addresses();
+            assert_eq!(addresses[0], "https://new.example");
+            assert_eq!(addresses.contains(&login.url), is_used, "{addresses:?}");
+        }
+    }
+
     fn server(url: &str) -> RegisteredServer {
         let text = || "x".to_owned();
         RegisteredServer {
             url: url.into(),
+            later_urls: Vec::new(),
             user: text(),
             device: text(),
             device_id: text(),

@@ -5,6 +5,7 @@
 //! request every thumbnail. A thumbnailer of our own would not work, because GNOME runs it without
 //! network access.
 
+use super::session::RemoteSession;
 use crate::config::paths;
 use larder_client::HttpOrigin;
 use larder_core::{DrivePath, Error, ManifestRoot, NodeId, Result};
@@ -28,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 const MAX_RECENT_FILES: usize = 1024;
 
 /// Provides the thumbnails for one mount point of a device.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct DesktopThumbnails {
     drive: Weak<Drive>,
     origin: Weak<HttpOrigin>,
@@ -39,22 +40,15 @@ pub struct DesktopThumbnails {
 }
 
 impl DesktopThumbnails {
-    /// Creates a provider that has no mount point yet. Must be called within a Tokio runtime.
-    pub fn new(drive: &Arc<Drive>, origin: &Arc<HttpOrigin>) -> Self {
-        Self {
-            drive: Arc::downgrade(drive),
-            origin: Arc::downgrade(origin),
-            runtime: Handle::current(),
-            mount_point: PathBuf::new(),
-            recent: Arc::default(),
-        }
-    }
-
-    /// Returns the provider for the mount at an absolute path.
-    pub fn at(&self, mount_point: &Path) -> Arc<dyn ThumbnailProvider> {
+    /// Returns the provider for a project whose root is at the absolute path `mount_point`. Must be
+    /// called within a Tokio runtime.
+    pub fn provider(session: &RemoteSession, mount_point: &Path) -> Arc<dyn ThumbnailProvider> {
         Arc::new(Self {
+            drive: Arc::downgrade(&session.drive),
+            origin: Arc::downgrade(session.http()),
+            runtime: Handle::current(),
             mount_point: mount_point.to_owned(),
-            ..self.clone()
+            recent: Arc::default(),
         })
     }
 

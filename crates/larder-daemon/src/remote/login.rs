@@ -2,11 +2,11 @@
 //! presented a certificate that the user trusts.
 
 use super::certificates::parse_trust_anchors;
-use super::credentials::{RegisteredServer, with_code};
+use super::credentials::{RegisteredServer, fetch_drive, with_code};
 use super::discovery::{DiscoveredServer, Trust};
 use http::{HeaderName, header};
 use larder_client::{ApiClient, Credentials, NewCredentials, register_in_browser};
-use larder_core::{Error, Result};
+use larder_core::{Error, ErrorKind, Result};
 use larder_rest_api::REPLACES_HEADER;
 use larder_rest_proto::{NewDevice, RegisteredDevice};
 use larder_server::tls::FINGERPRINT_PREFIX;
@@ -88,6 +88,8 @@ impl Login {
 
         // Send the existing token, if any, so that the server recognizes this as the same device.
         let existing = RegisteredServer::load(&url).ok();
+        // Someone else may have got a later address by now. The account shows that, further down.
+        let existing = existing.filter(|server| server.url == url || server.ca == ca);
         let existing_token = existing.as_ref().map(|server| server.token.as_str());
         // A login from 0.1.0 has no device ID. Renewing it must not look like a new device, so its
         // ID stays empty.
@@ -128,8 +130,9 @@ impl Login {
             Some(renewed) if renewed.user == registered.user => String::new(),
             _ => registered.id,
         };
-        let server = RegisteredServer {
-            url,
+        let mut server = RegisteredServer {
+            url: url.clone(),
+            later_urls: Vec::new(),
             user: registered.user,
             device: registered.name,
             device_id,
@@ -137,8 +140,71 @@ impl Login {
             ca,
             insecure_http: self.insecure_http,
         };
+
+        // A server of an earlier version has no such call.
+        let connection = ApiClient::new(
+            &url,
+            &Credentials::Token(&server.token),
+            parse_trust_anchors(server.ca.as_deref())?,
+        )?;
+        let drive = fetch_drive(&connection).unwrap_or_default();
+        if let Some(existing) = existing {
+            server.continue_login(existing, &url);
+        } else if let Some(earlier) = find_same_account(&server, &drive.account) {
+            server.keep_device(&earlier, &connection)?;
+            server.continue_login(earlier, &url);
+        }
+
         server.save_login()?;
+        server.save_drive(&drive)?;
         Ok(server)
+    }
+}
+
+/// Returns the saved login to the same account as `new`, which was made at another address.
+fn find_same_account(new: &RegisteredServer, account: &str) -> Option<RegisteredServer> {
+    let is_pinned = new
+        .ca
+        .as_ref()
+        .is_some_and(|ca| ca.starts_with(FINGERPRINT_PREFIX));
+    RegisteredServer::all().into_iter().find(|earlier| {
+        match earlier.saved_drive().account.as_str() {
+            // The login is older than account identifiers, so only its certificate can tell.
+            "" => is_pinned && (&earlier.ca, &earlier.user) == (&new.ca, &new.user),
+            saved => saved == account,
+        }
+    })
+}
+
+impl RegisteredServer {
+    /// Makes this login, which was made at `url`, take the place of `earlier`.
+    fn continue_login(&mut self, earlier: Self, url: &str) {
+        self.url = earlier.url;
+        self.later_urls = earlier.later_urls;
+        if self.address() != url {
+            self.add_address(url);
+        }
+    }
+
+    /// Stays the device that `earlier` registered, with its rules and unsent changes, unless that
+    /// device has been revoked. `connection` authenticates as the new device, which is then
+    /// removed.
+    fn keep_device(&mut self, earlier: &Self, connection: &ApiClient) -> Result<()> {
+        match fetch_drive(&connection.sibling(&Credentials::Token(&earlier.token))) {
+            Ok(_) => {}
+            Err(error) if error.kind() == ErrorKind::Denied => return Ok(()),
+            Err(error) => return Err(error),
+        }
+
+        connection.json::<serde_json::Value>(
+            http::Method::DELETE,
+            "/api/devices/current",
+            Vec::new(),
+        )?;
+        self.device.clone_from(&earlier.device);
+        self.device_id.clone_from(&earlier.device_id);
+        self.token.clone_from(&earlier.token);
+        Ok(())
     }
 }
 

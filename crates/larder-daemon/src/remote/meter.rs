@@ -1,8 +1,9 @@
-//! Rate limits for a mount of a server's project. The limits form a tree. An explicitly requested
-//! fetch also counts against the limit of its file, each file against the limit of its direction
-//! (up or down), and both directions against the total limit.
+//! The rate limits of a device, which cover all its projects. The limits form a tree. An explicitly
+//! requested fetch also counts against the limit of its file, each file against the limit of its
+//! direction (up or down), and both directions against the total limit.
 
 use larder_client::{Flow, RateLimiter, StreamLimiter};
+use larder_core::ProjectNumber;
 use larder_device_proto::WireLimits;
 use larder_policy::StreamClass;
 use larder_server::bandwidth::accounts::{LimitPair, LimitTarget};
@@ -12,17 +13,24 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 /// Assigns each call to the server to its node in the tree of rate limits.
-pub struct BandwidthMeter(pub Arc<Limiter>);
+pub struct BandwidthMeter {
+    /// The device's limiter.
+    pub limiter: Arc<Limiter>,
+    /// The project that makes the calls.
+    pub project: ProjectNumber,
+}
 
 impl RateLimiter for BandwidthMeter {
     fn stream(&self, flow: Flow) -> Box<dyn StreamLimiter> {
-        let Self(limiter) = self;
+        let Self { limiter, project } = self;
         let (file_limits, fetch_limits) = match flow {
             Flow::Up | Flow::Down(None) => (limiter.root().clone(), limiter.root().clone()),
             // All calls for a file share its limit, so that files share bandwidth evenly.
-            Flow::Down(Some(id)) => limiter
-                .accounts()
-                .nested_limits(LimitTarget::File(id.0), LimitTarget::Fetch(id.0)),
+            Flow::Down(Some(id)) => {
+                let file = (project.0, id.0);
+                let accounts = limiter.accounts();
+                accounts.nested_limits(LimitTarget::File(file), LimitTarget::Fetch(file))
+            }
         };
 
         let (read_limit, fetch_limit) = match flow {
@@ -39,7 +47,7 @@ impl RateLimiter for BandwidthMeter {
     }
 
     fn apply_server_limits(&self, limits: WireLimits) -> bool {
-        self.0.set_server_limits(limits);
+        self.limiter.set_server_limits(limits);
         true
     }
 }

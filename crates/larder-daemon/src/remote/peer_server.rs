@@ -6,6 +6,7 @@
 //! peer's connection slot. A client only gets the certificate if its TLS handshake asks for the
 //! listener's secret name, which is derived from the certificate's fingerprint.
 
+use super::origin_file::read_json;
 use http::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Limited};
@@ -13,8 +14,8 @@ use hyper::body::{Body, Bytes, Frame, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use larder_client::{Flow, HttpOrigin, RateLimiter};
-use larder_core::{ChunkId, Error, NodeId, Result, hex};
+use larder_client::{Flow, HttpOrigin, RateLimiter, save_json};
+use larder_core::{ChunkId, Error, NodeId, Result, hex, percent};
 use larder_device_proto::{
     CHUNK_ID_BYTES, FrameHeader, MAX_FETCH_CHUNKS, SliceRequest, WireListener, is_local,
     is_same_network, listener_name,
@@ -24,8 +25,11 @@ use larder_server::system::accept::next_connection;
 use larder_server::tls::self_signed::{self, EXTERNAL_ADDRESSES, source_address};
 use larder_server::tls::{FINGERPRINT_PREFIX, Tls};
 use larder_store::compression::compress;
+use larder_store::log::Disk;
 use larder_sync::ServedChunks;
+use parking_lot::Mutex;
 use rustix::net::sockopt::set_tcp_user_timeout;
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -36,15 +40,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
 /// Maximum number of connections. Authenticated and unauthenticated connections each have their own
 /// limit.
 const MAX_CONNECTIONS: usize = 96;
-/// Number of consecutive ports to try, starting at the configured one. Each mounted project has its
-/// own process, and so needs its own port.
+/// Number of consecutive ports to try, starting at the configured one. Each drive and each
+/// published folder has its own process, and so needs its own port.
 const PORTS_TO_TRY: u16 = 64;
 /// The port number that lets the kernel choose a free port.
 const ANY_PORT: u16 = 0;
@@ -66,45 +70,75 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
 const REFRESH_AGE_FACTOR: u32 = 10;
 /// Placeholder port for addresses that nothing is sent to. It is the discard port of RFC 863.
 const DISCARD_PORT: u16 = 9;
+/// The file that holds the port that was used last.
+const PORT_FILE: &str = "peer-port.json";
 /// The media type of chunks.
 const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
-/// The dependencies of a `PeerServer`: the chunks to serve, and the server that authorizes peers.
-pub struct PeerServerDeps {
+/// A project whose chunks are served.
+pub struct PeerProject {
     pub served: Arc<ServedChunks>,
-    /// The bandwidth limiter.
-    pub limiter: Arc<dyn RateLimiter>,
-    /// The client for the server, which tracks the known peers.
+    /// The client for the project, which tracks the peers that may read it.
     pub origin: Arc<HttpOrigin>,
-    /// The URL of the server.
-    pub server_url: String,
 }
 
-/// A listening socket for peers.
+/// The state of a [`PeerServer`].
+struct Listener {
+    /// The projects, by percent-encoded ID.
+    projects: Mutex<HashMap<String, Arc<PeerProject>>>,
+    /// Notified when a project is added.
+    added: Notify,
+    limiter: Arc<dyn RateLimiter>,
+}
+
+/// A listening socket for the peers of all projects of a device.
 pub struct PeerServer {
+    listener: Arc<Listener>,
     announcing: JoinHandle<()>,
     accepting: JoinHandle<()>,
 }
 
 impl PeerServer {
     /// Listens on the first free port starting at `port`, or on any port if it is 0. The TLS
-    /// certificate is stored in the directory `data`. Must be called on a tokio runtime.
-    pub fn start(data: &Path, port: u16, deps: PeerServerDeps) -> Result<Self> {
+    /// certificate and the port are stored in the directory `data`. Must be called on a tokio
+    /// runtime.
+    pub fn start(data: &Path, port: u16, limiter: Arc<dyn RateLimiter>) -> Result<Self> {
         let io_error = |e| Error::io(format!("--direct-port {port}"), e);
-        let listener = bind(port, deps.origin.peers().last_port()).map_err(io_error)?;
-        listener.set_nonblocking(true).map_err(io_error)?;
-        let listener = TcpListener::from_std(listener).map_err(io_error)?;
-        let port = listener.local_addr().map_err(io_error)?.port();
+        let previous_port = read_json(data, PORT_FILE).ok().flatten();
+        let socket = bind(port, previous_port.unwrap_or(ANY_PORT)).map_err(io_error)?;
+        socket.set_nonblocking(true).map_err(io_error)?;
+        let socket = TcpListener::from_std(socket).map_err(io_error)?;
+        let port = socket.local_addr().map_err(io_error)?.port();
+        if previous_port != Some(port) {
+            save_json(&Disk::new(data.to_owned(), None), PORT_FILE, &port)?;
+        }
 
         let tls = Tls::load(self_signed::load_or_generate_for_peers(data)?)?;
         let fingerprint = tls.fingerprint().replace(FINGERPRINT_PREFIX, "");
         let name = listener_name(&hex::decode(&fingerprint).expect("a fingerprint is hexadecimal"));
 
-        let deps = Arc::new(deps);
+        let listener = Arc::new(Listener {
+            projects: Mutex::default(),
+            added: Notify::new(),
+            limiter,
+        });
         Ok(Self {
-            announcing: tokio::spawn(deps.clone().announce(port, fingerprint)),
-            accepting: tokio::spawn(deps.accept(listener, tls, name)),
+            announcing: tokio::spawn(listener.clone().announce(port, fingerprint)),
+            accepting: tokio::spawn(listener.clone().accept(socket, tls, name)),
+            listener,
         })
+    }
+
+    /// Starts serving the project with this ID.
+    pub fn add(&self, id: &str, project: PeerProject) {
+        let mut projects = self.listener.projects.lock();
+        projects.insert(percent::encoded(id), Arc::new(project));
+        self.listener.added.notify_one();
+    }
+
+    /// Stops serving the project with this ID.
+    pub fn remove(&self, id: &str) {
+        self.listener.projects.lock().remove(&percent::encoded(id));
     }
 
     /// Closes the socket and all connections.
@@ -212,22 +246,28 @@ fn make_room(connections: &mut Vec<OpenConnection>) {
     }
 }
 
-impl PeerServerDeps {
+impl Listener {
     /// Periodically announces this machine's current addresses to the server.
     async fn announce(self: Arc<Self>, port: u16, fingerprint: String) {
         loop {
-            let addresses = local_addresses(&self.server_url).await;
-            let addresses = addresses
+            let projects: Vec<_> = self.projects.lock().values().cloned().collect();
+            let addresses = match projects.first() {
+                Some(project) => local_addresses(&project.origin.client().address()).await,
+                None => Vec::new(),
+            };
+            let addresses: Vec<SocketAddr> = addresses
                 .into_iter()
                 .map(|address| SocketAddr::new(address, port))
                 .collect();
-            let publishes = self.served.is_publishing();
-            self.origin.peers().announce(WireListener {
-                addresses,
-                fingerprint: fingerprint.clone(),
-                publishes,
-            });
-            tokio::time::sleep(ANNOUNCE_INTERVAL).await;
+
+            for project in projects {
+                project.origin.peers().announce(WireListener {
+                    addresses: addresses.clone(),
+                    fingerprint: fingerprint.clone(),
+                    publishes: project.served.is_publishing(),
+                });
+            }
+            let _ = tokio::time::timeout(ANNOUNCE_INTERVAL, self.added.notified()).await;
         }
     }
 
@@ -316,32 +356,41 @@ impl PeerServerDeps {
             .and_then(|value| value.strip_prefix("Bearer "))
             .unwrap_or_default()
             .to_owned();
-        let is_authenticated = self
-            .origin
-            .peers()
-            .authenticate_or_wait(&peer_token)
-            .await
-            .is_some();
-        authenticated.store(is_authenticated, Ordering::Relaxed);
+        let path = request.uri().path().trim_start_matches('/');
+        let (project_id, path) = path.split_at(path.find('/').unwrap_or(path.len()));
+        let path = path.to_owned();
+
+        // A token counts only for a project whose peer list has it.
+        let mut project = self.projects.lock().get(project_id).cloned();
+        if let Some(found) = &project {
+            let peer = found.origin.peers().authenticate_or_wait(&peer_token).await;
+            if peer.is_none() {
+                project = None;
+            }
+        }
+        authenticated.store(project.is_some(), Ordering::Relaxed);
 
         // With a capacity of one, the next frame is read while the previous one is being sent.
         let (frames, body) = mpsc::channel(1);
         let mut response = Response::new(Frames(body));
-        let status = if !is_authenticated {
-            response
-                .headers_mut()
-                .insert(CONNECTION, HeaderValue::from_static("close"));
-            StatusCode::FORBIDDEN
-        } else if self.served.pause().is_some() {
-            StatusCode::SERVICE_UNAVAILABLE
-        } else {
-            response.headers_mut().insert(CONTENT_TYPE, OCTET_STREAM);
-            let reply = Reply {
-                deps: self,
-                peer_token,
-                frames,
-            };
-            reply.start(request).await
+        let status = match project {
+            None => {
+                response
+                    .headers_mut()
+                    .insert(CONNECTION, HeaderValue::from_static("close"));
+                StatusCode::FORBIDDEN
+            }
+            Some(project) if project.served.pause().is_some() => StatusCode::SERVICE_UNAVAILABLE,
+            Some(project) => {
+                response.headers_mut().insert(CONTENT_TYPE, OCTET_STREAM);
+                let reply = Reply {
+                    project,
+                    limiter: self.limiter.clone(),
+                    peer_token,
+                    frames,
+                };
+                reply.start(request, &path).await
+            }
         };
         *response.status_mut() = status;
         response
@@ -350,17 +399,19 @@ impl PeerServerDeps {
 
 /// The response to a peer.
 struct Reply {
-    deps: Arc<PeerServerDeps>,
+    project: Arc<PeerProject>,
+    limiter: Arc<dyn RateLimiter>,
     /// The peer's token.
     peer_token: String,
     frames: mpsc::Sender<Bytes>,
 }
 
 impl Reply {
-    /// Starts sending the response body, and returns the status code.
-    async fn start(self, request: Request<Incoming>) -> StatusCode {
+    /// Starts sending the response body, and returns the status code. `path` is relative to the
+    /// project.
+    async fn start(self, request: Request<Incoming>, path: &str) -> StatusCode {
         let (head, body) = request.into_parts();
-        match (head.method, head.uri.path().rsplit_once('/')) {
+        match (head.method, path.rsplit_once('/')) {
             (Method::GET, Some(("/summary", salt))) => self.send_bloom_filter(salt).await,
             (Method::POST, Some(("/chunks", file))) => {
                 let body = Limited::new(body, MAX_FETCH_CHUNKS * CHUNK_ID_BYTES).collect();
@@ -399,7 +450,7 @@ impl Reply {
     /// it starts with the `salt` that the peer sent, the peer already has this filter and it is not
     /// sent again.
     async fn send_bloom_filter(self, salt: &str) -> StatusCode {
-        let served = self.deps.served.clone();
+        let served = self.project.served.clone();
         if served.is_refresh_due(REFRESH_AGE_FACTOR) {
             let served = served.clone();
             let _ = tokio::time::timeout(
@@ -423,7 +474,7 @@ impl Reply {
     /// Sends chunks in the same length-prefixed format as the server.
     async fn send_chunks(self, file: NodeId, ids: Vec<ChunkId>) -> Option<()> {
         for id in ids {
-            let served = self.deps.served.clone();
+            let served = self.project.served.clone();
             let frame = tokio::task::spawn_blocking(move || frame(&served, file, &id))
                 .await
                 .ok()?;
@@ -436,7 +487,7 @@ impl Reply {
     /// the peer lacks. The response is always `count` frames for slices and one for the root hash.
     /// Frames that this device cannot fill are marked as absent.
     async fn send_slices(self, node: NodeId, count: usize, request: Bytes) -> Option<()> {
-        let served = self.deps.served.clone();
+        let served = self.project.served.clone();
         let found =
             tokio::task::spawn_blocking(move || served.slices(&SliceRequest::decode(&request)?));
         let Some((file, ids)) = found.await.ok()? else {
@@ -449,7 +500,7 @@ impl Reply {
         let mut trailer = FrameHeader::Absent.encode().repeat(count - ids.len());
         trailer.extend(length_prefixed(&file.final_frame()));
         for id in ids {
-            let served = self.deps.served.clone();
+            let served = self.project.served.clone();
             let file = file.clone();
             let frame = tokio::task::spawn_blocking(move || {
                 let mut slice = Vec::new();
@@ -468,7 +519,7 @@ impl Reply {
     /// Sends bytes at the rate that the limits allow. Returns `None` once the peer has disconnected
     /// or lost access.
     async fn send(&self, mut bytes: Bytes) -> Option<()> {
-        let mut meter = self.deps.limiter.stream(Flow::Up);
+        let mut meter = self.limiter.stream(Flow::Up);
         let is_urgent = false;
         while !bytes.is_empty() {
             let allowed =
@@ -481,7 +532,7 @@ impl Reply {
             meter.record_transferred(block.len());
             let permit = self.frames.reserve().await.ok()?;
             // Check the token for every block, because the peer may lose access at any time.
-            self.deps
+            self.project
                 .origin
                 .peers()
                 .authenticate(&self.peer_token)?

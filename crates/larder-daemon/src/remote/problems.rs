@@ -1,12 +1,14 @@
-//! The list of problems on a device: everything about a mirrored project that needs a person.
+//! The list of problems on a device: everything about its projects that needs a person.
 //!
 //! `status`, `push`, `doctor` and the event stream show this list, and decide nothing themselves.
 //! A problem's text has no times or rates in it, so that an unchanged problem causes no new event.
 
+use super::device::{Device, DeviceProject};
+use super::known_projects::MAX_PROJECTS;
 use super::session::RemoteSession;
+use crate::config::source;
 use crate::notify::shell_quote;
-use larder_core::{DrivePath, ErrorKind, NodeId, Result};
-use larder_drive::Drive;
+use larder_core::{DrivePath, ErrorKind, NodeId, ProjectNumber, Result};
 use larder_drive::fetch::Download;
 use larder_sync::conflict::conflicts_below;
 use larder_sync::{FeedFailure, PushStatus};
@@ -40,6 +42,8 @@ pub enum DeviceProblemCode {
     LoginNeeded,
     /// The server no longer has the project, or no longer shows it to this user.
     ProjectGone,
+    /// A project cannot be opened on this device.
+    ProjectUnavailable,
     /// The disk of this device or of the server is full.
     DiskFull,
     /// The unsent changes exceed a quota.
@@ -66,6 +70,7 @@ impl DeviceProblemCode {
         match self {
             Self::LoginNeeded => "login needed",
             Self::ProjectGone => "project gone",
+            Self::ProjectUnavailable => "project unavailable",
             Self::DiskFull => "disk full",
             Self::QuotaFull => "quota full",
             Self::Held => "changes held",
@@ -93,20 +98,92 @@ impl DeviceProblem {
     }
 }
 
-/// Returns the problems of a mirror, most urgent first. Sends no request to the server.
-pub fn list(drive: &Drive, session: &RemoteSession) -> Vec<DeviceProblem> {
+/// Returns the problems of a device, most urgent first. With `only`, leaves out the problems of the
+/// other projects. Sends no request to the server.
+pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> {
+    let known = device.known();
+    let names_projects = only.is_none() && known.only().is_none();
+
     let mut problems = Vec::new();
-    if session.is_project_gone() {
-        problems.push(DeviceProblem::new(
-            DeviceProblemCode::ProjectGone,
-            "the project is no longer available on the server",
-            "Copy its cached and unsent files out of the mount, or export them if it is not \
-             mounted.",
-        ));
-    } else if let Some(failure) = session.connection_failure() {
-        problems.extend(connection_problem(&failure, session.server()));
+    for project in device.projects() {
+        if only.is_some_and(|only| only != project.known.number) {
+            continue;
+        }
+        let connection = availability_problem(device, &project);
+        if let Some(problem) = connection.filter(|problem| !problems.contains(problem)) {
+            problems.push(problem);
+        }
+
+        let Ok(session) = &project.session else {
+            continue;
+        };
+        for mut problem in mirror_problems(session) {
+            if names_projects {
+                problem.summary = format!("{}: {}", project.known.name, problem.summary);
+            }
+            problems.push(problem);
+        }
     }
 
+    for (dir, reason) in device.left_behind() {
+        let dir = dir.display().to_string();
+        problems.push(DeviceProblem::new(
+            DeviceProblemCode::ProjectUnavailable,
+            format!("the cache of an earlier version in {dir} was not taken over: {reason}"),
+            format!(
+                "Send its changes with `larder push --data {0}`, or save its files with `larder \
+                 export {0} FOLDER`. Then delete it.",
+                shell_quote(&dir)
+            ),
+        ));
+    }
+    if known.skipped > 0 && only.is_none() {
+        problems.push(DeviceProblem::new(
+            DeviceProblemCode::ProjectUnavailable,
+            format!("only {MAX_PROJECTS} of your projects are on this device"),
+            "Leave the projects that you do not need, or mount the missing ones one by one.",
+        ));
+    }
+
+    problems.sort_by_key(|problem| problem.code);
+    problems
+}
+
+/// Returns what keeps a project from being in sync with the server. The text for a lost connection
+/// is the same for all projects.
+fn availability_problem(device: &Device, project: &DeviceProject) -> Option<DeviceProblem> {
+    let name = &project.known.name;
+    let source = source::one_project(device.data(), &project.known.id);
+    let rescue = format!(
+        "To save its cached and unsent files, unmount the drive and run `larder export {0} \
+         FOLDER`. To remove it from this device, run `larder admin forget {0}`.",
+        shell_quote(&source.to_string_lossy())
+    );
+
+    if project.is_gone() {
+        return Some(DeviceProblem::new(
+            DeviceProblemCode::ProjectGone,
+            format!("project {name} is no longer available on the server"),
+            rescue,
+        ));
+    }
+    match &project.session {
+        Ok(session) => connection_problem(&session.connection_failure()?, &device.address()),
+        Err(error) => Some(DeviceProblem::new(
+            DeviceProblemCode::ProjectUnavailable,
+            format!("project {name} cannot be opened: {error}"),
+            match error.kind() {
+                ErrorKind::Corrupt => rescue,
+                _ => "Larder tries again every minute. Run `larder doctor` if this lasts.".into(),
+            },
+        )),
+    }
+}
+
+/// Returns the problems with the files and changes of an open project.
+fn mirror_problems(session: &RemoteSession) -> Vec<DeviceProblem> {
+    let drive = &*session.drive;
+    let mut problems = Vec::new();
     if !drive.unsaved().is_empty() {
         problems.push(DeviceProblem::new(
             DeviceProblemCode::DiskFull,
@@ -119,27 +196,21 @@ pub fn list(drive: &Drive, session: &RemoteSession) -> Vec<DeviceProblem> {
         problems.extend(downloads.iter().filter_map(download_problem));
     }
 
-    if let Err(error) = add_stored_problems(drive, session, &mut problems) {
+    if let Err(error) = add_stored_problems(session, &mut problems) {
         problems.push(DeviceProblem::new(
             DeviceProblemCode::CheckFailed,
             format!("cannot check for conflicts and unsent changes: {error}"),
             "Run `larder doctor`.",
         ));
     }
-
-    problems.sort_by_key(|problem| problem.code);
     problems
 }
 
 /// Adds the problems that are read from the outbox and from the conflict records.
-fn add_stored_problems(
-    drive: &Drive,
-    session: &RemoteSession,
-    problems: &mut Vec<DeviceProblem>,
-) -> Result<()> {
+fn add_stored_problems(session: &RemoteSession, problems: &mut Vec<DeviceProblem>) -> Result<()> {
     problems.extend(upload_problem(&session.pusher.status()?));
 
-    let conflicts = conflicts_below(drive, &DrivePath::default())?;
+    let conflicts = conflicts_below(&session.drive, &DrivePath::default())?;
     let (rejected, both_kept): (Vec<_>, Vec<_>) = conflicts
         .iter()
         .partition(|paths| paths.conflict.old_path().is_some());
@@ -180,7 +251,8 @@ fn connection_problem(failure: &FeedFailure, server: &str) -> Option<DeviceProbl
     Some(DeviceProblem::new(
         DeviceProblemCode::Unreachable,
         format!("{server} has been unreachable for more than an hour"),
-        "Check that the server is running, and that this machine is online.",
+        "Check that the server is running, and that this machine is online. If the server has a \
+         new address, run `larder login ADDRESS`.",
     ))
 }
 

@@ -3,58 +3,65 @@
 
 use super::blocked_programs::BlockedPrograms;
 use super::credentials::RegisteredServer;
-use super::peer_server::{PeerServer, PeerServerDeps};
-use super::project_url::ProjectUrl;
-use super::shared_settings::SharedSettings;
+use super::known_projects::KnownProject;
+use super::peer_server::{PeerProject, PeerServer};
 use crate::remote::meter::BandwidthMeter;
 use crate::{actor, random};
-use larder_client::{CallCounts, CountedOrigin, HttpOrigin, PeerSocket, PeersStatus};
-use larder_core::{DrivePath, Error, Node, NodeId, Result, Timestamp, existing};
+use larder_client::{
+    ApiClient, CallMetrics, CountedOrigin, HttpOrigin, PeerSocket, PeersStatus, SharedConnections,
+};
+use larder_core::{DrivePath, Error, Node, NodeId, ProjectNumber, Result, Timestamp, existing};
 use larder_device_proto::{Origin, RulesRecord};
 use larder_drive::maintenance::Maintenance;
-use larder_drive::{
-    Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Placements, Worker, fetch,
-};
-use larder_policy::{NetworkMode, Rate};
-use larder_server::bandwidth::limit_table::LimitTable;
-use larder_server::bandwidth::limiter::{Limiter, LimiterStop};
+use larder_drive::{Clock, Drive, DriveDeps, Fetcher, FilteredCatalog, Placements, fetch};
+use larder_policy::NetworkMode;
+use larder_server::bandwidth::limiter::Limiter;
 use larder_server::system::clock::format_day;
-use larder_store::kv_catalog::Transactional;
-use larder_store::{Catalog, ChunkStore};
+use larder_store::projects::ReceivedChunks;
+use larder_store::{Capacity, CapacityStore, Catalog, KvCatalog};
 use larder_sync::{
     ConflictPolicy, ConflictSettings, FeedFailure, FeedFollower, HeldChanges, LabelFn, Mirror,
-    Pinner, Publication, PublishSettings, PublishStatus, Pusher, ServedChunks, SyncDeps,
+    Pinner, Publication, PublishSettings, PublishStatus, Pusher, ServedChunks, ServedProject,
+    SyncDeps,
 };
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 
-/// The dependencies of a mirror.
-pub struct MirrorDeps {
-    /// The local catalog, including the outbox.
-    pub local_catalog: Arc<dyn Transactional>,
-    /// The drive's dependencies, before the mirror is layered on top of them.
-    pub drive: DriveDeps,
-    /// The store for fetched chunks.
-    pub fetch_store: Arc<dyn ChunkStore>,
+/// What all projects of a device share.
+pub(super) struct DeviceDeps {
+    /// The URL that identifies the login.
+    pub server: String,
+    /// The store, and the device's own drive, which holds its settings.
+    pub maintenance: Maintenance,
+    pub capacity: Arc<Capacity>,
+    pub limiter: Arc<Limiter>,
+    /// The client whose connections the projects use.
+    pub client: ApiClient,
+    pub connections: SharedConnections,
+    pub calls: Arc<CallMetrics>,
 }
 
 /// Settings for opening a mirror.
-pub struct MirrorSettings {
-    /// Settings for the local drive.
-    pub drive: DriveSettings,
+#[derive(Clone, Copy)]
+pub(super) struct MirrorSettings {
     /// Settings for fetching chunks from the server.
     pub fetch: fetch::FetchSettings,
     /// How to resolve files that changed both locally and on the server.
     pub policy: ConflictPolicy,
     /// Whether to fetch files that are pinned by rules.
     pub fetch_pinned: bool,
-    /// The mirror's data directory, if it inherits the [`SharedSettings`] of a mount of all
-    /// projects.
-    pub inheriting_data: Option<PathBuf>,
 }
 
 /// Keeps a mirror and its server in sync.
 pub struct RemoteSession {
+    /// The project's number in the device's store.
+    pub number: ProjectNumber,
+    /// The project's ID on the server.
+    pub id: String,
+    /// The mirror as applications see it.
+    pub drive: Arc<Drive>,
+    catalog: Arc<KvCatalog>,
+    received: Arc<ReceivedChunks>,
     /// This device's name on the server.
     pub device: String,
     /// URL of the server.
@@ -63,9 +70,9 @@ pub struct RemoteSession {
     deps: SyncDeps,
     /// The publication of a local folder, if there is one.
     publication: OnceLock<Publication>,
-    /// The connection over which the server tells this device about its peers, and the listener for
-    /// those peers. Only set if peer-to-peer transfers are enabled.
-    peers: OnceLock<(PeerSocket, Option<PeerServer>)>,
+    /// The connection over which the server tells this device about its peers. Only set if
+    /// peer-to-peer transfers are enabled.
+    peers: OnceLock<PeerSocket>,
     http: Arc<HttpOrigin>,
     /// A wrapper around `http` that counts calls.
     origin: Arc<CountedOrigin>,
@@ -74,41 +81,35 @@ pub struct RemoteSession {
     pub pusher: Pusher,
     /// Fetches files that are pinned by rules.
     pinner: Option<Pinner>,
-    /// Enforces bandwidth limits.
-    pub limiter: Arc<Limiter>,
-    _limiter_worker: Worker<LimiterStop>,
+    limiter: Arc<Limiter>,
 }
 
 impl RemoteSession {
-    /// Opens the mirror of the project at `project_url`, and starts syncing.
+    /// Opens the mirror of `project`, and starts syncing.
     ///
     /// # Errors
-    /// `Denied` if this machine is not registered with the server. Opening a mirror for the first
-    /// time can also fail with network errors.
-    pub fn open(
-        project_url: &ProjectUrl,
-        deps: MirrorDeps,
+    /// `Denied` if this machine is not registered with the server; errors of the catalog. Opening a
+    /// mirror for the first time can also fail with network errors.
+    pub(super) fn open(
+        project: &KnownProject,
+        device: &DeviceDeps,
         settings: MirrorSettings,
-    ) -> Result<(Arc<Drive>, Self)> {
-        let MirrorDeps {
-            local_catalog,
-            drive: deps,
-            fetch_store,
-        } = deps;
-        let server = RegisteredServer::load(&project_url.server)?;
+    ) -> Result<Self> {
+        let Maintenance {
+            drive: own_drive,
+            store,
+            projects,
+            ..
+        } = &device.maintenance;
+        let number = project.number;
+        let server = RegisteredServer::load(&device.server)?;
+        let local_catalog = projects.other_catalog(number, own_drive.now())?;
 
-        let saved_limits = LimitTable::load(&*deps.catalog)?;
-        // The limiter reads per-file limits from the drive, but opening the drive needs the
-        // limiter. The limiter therefore gets a cell, which is filled once the drive is open.
-        let drive_cell: Arc<OnceLock<Weak<Drive>>> = Arc::default();
-        let limiter_drive = drive_cell.clone();
-        let limiter = Limiter::with_fetch_limits(saved_limits, move |file| {
-            let drive = limiter_drive.get()?.upgrade()?;
-            drive.fetcher()?.rate_limit(file).map(Rate::new)
-        });
-        let limiter_worker = limiter.spawn()?;
-
-        let meter = BandwidthMeter(limiter.clone());
+        let limiter = device.limiter.clone();
+        let meter = BandwidthMeter {
+            limiter: limiter.clone(),
+            project: number,
+        };
         let deadline = settings.fetch.deadline;
         // A new login may be used only after the mirror has held the previous device's changes.
         let mirror_cell: Arc<OnceLock<Weak<Mirror>>> = Arc::default();
@@ -117,34 +118,43 @@ impl RemoteSession {
             let mirror = login_mirror.get().and_then(Weak::upgrade);
             mirror.is_some_and(|mirror| mirror.set_device(id).is_ok())
         };
-        let http = Arc::new(
-            server
-                .guarded_origin(project_url.stable_id(), Arc::new(meter), accept_device)?
-                .with_deadline(deadline),
-        );
-        http.set_network_mode(limiter.network_mode());
-        let counted = Arc::new(CountedOrigin::new(http.clone()));
+        let client = server
+            .guarded_sibling(&device.client, accept_device)
+            .with_rate_limiter(Arc::new(meter));
+        let http = HttpOrigin::new(client, &project.id)
+            .sharing(&device.connections)
+            .with_deadline(deadline);
+        let http = Arc::new(http);
+        let counted = Arc::new(CountedOrigin::new(http.clone(), device.calls.clone()));
         let origin: Arc<dyn Origin> = counted.clone();
 
         let mut run_id = [0; 8];
-        (deps.random)(&mut run_id);
+        random::fill(&mut run_id);
         let run_id = u64::from_be_bytes(run_id);
         let mirror = Mirror::open(
-            local_catalog,
+            local_catalog.clone(),
             origin.clone(),
             || Clock::system().now(),
             run_id,
         )?;
         let mirror = Arc::new(mirror.with_deadline(deadline));
 
-        let placements = Arc::new(Placements::load(&*deps.catalog)?);
-        let catalog = Arc::new(FilteredCatalog::new(mirror.clone(), placements.clone()));
-        let deps = DriveDeps { catalog, ..deps };
+        let projects = projects.clone();
+        let received = ReceivedChunks::new(move |ids| projects.record_received(number, ids));
+        let received = Arc::new(received);
+        let write_store = CapacityStore::for_local_writes(store.clone(), device.capacity.clone());
+        let fetch_store = CapacityStore::for_fetches(store.clone(), device.capacity.clone());
+
+        let placements = Arc::new(Placements::load(&*local_catalog)?);
+        let deps = DriveDeps {
+            chunks: Arc::new(write_store.reporting_to(received.clone())),
+            catalog: Arc::new(FilteredCatalog::new(mirror.clone(), placements.clone())),
+            clock: own_drive.clock().clone(),
+            random: random::fill,
+        };
         let fetch_deps = DriveDeps {
-            chunks: fetch_store,
-            catalog: deps.catalog.clone(),
-            clock: deps.clock.clone(),
-            random: deps.random,
+            chunks: Arc::new(fetch_store.reporting_to(received.clone())),
+            ..deps.clone()
         };
         let fetcher = Fetcher::start(origin.clone(), &fetch_deps, settings.fetch)?;
         match BlockedPrograms::load() {
@@ -152,21 +162,10 @@ impl RemoteSession {
             // Unsent changes must stay reachable, so the default list has to do.
             Err(error) => tracing::warn!(%error, "cannot read the list of blocked programs"),
         }
-        let drive = Drive::open_remote(deps, settings.drive, fetcher, placements)?;
-        // Assigned only here, so it cannot fail.
-        let _ = drive_cell.set(Arc::downgrade(&drive));
-
-        // Inherit the shared settings before any transfer starts, but after opening the mirror.
-        // They may select offline mode, and a new mirror cannot be opened without the server.
-        if let Some(data) = &settings.inheriting_data {
-            SharedSettings::inherit(data, &drive, &limiter)?;
-            http.set_network_mode(limiter.network_mode());
-        }
-        if let Some(fetcher) = drive.fetcher() {
-            fetcher.set_network_mode(limiter.network_mode());
-            let limiter = limiter.clone();
-            fetcher.set_sending_schedule(Box::new(move || limiter.uploads_resume_at()));
-        }
+        fetcher.set_network_mode(limiter.network_mode());
+        let schedule = limiter.clone();
+        fetcher.set_sending_schedule(Box::new(move || schedule.uploads_resume_at()));
+        let drive = own_drive.open_remote_sibling(deps, fetcher, placements)?;
 
         let device = server.device.clone();
         let label: LabelFn =
@@ -196,13 +195,19 @@ impl RemoteSession {
                 policy: settings.policy,
             },
         )?;
-        let pinner = if settings.fetch_pinned {
+        // Pins are meant for the current files.
+        let pinner = if settings.fetch_pinned && !project.is_past() {
             Pinner::start(drive.clone())?
         } else {
             None
         };
 
-        let session = Self {
+        Ok(Self {
+            number,
+            id: project.id.clone(),
+            drive,
+            catalog: local_catalog,
+            received,
             device: server.device,
             server: server.url,
             mirror,
@@ -215,9 +220,7 @@ impl RemoteSession {
             pusher,
             pinner,
             limiter,
-            _limiter_worker: limiter_worker,
-        };
-        Ok((drive, session))
+        })
     }
 
     /// Publishes a local folder in the project for the rest of the session.
@@ -237,35 +240,43 @@ impl RemoteSession {
         })
     }
 
-    /// Starts exchanging the chunks of the mirror behind `maintenance` with peers, listening on the
-    /// first free port starting at `port`. The peer list and a certificate are stored in the
-    /// directory `data`. Must be called on a tokio runtime.
-    pub fn start_peer_exchange(
+    /// Starts exchanging this project's chunks with peers. The peer list is stored in the folder
+    /// `state`. Without a `listener`, the device can still download from peers.
+    pub(super) fn start_peer_exchange(
         &self,
         maintenance: &Maintenance,
-        data: &Path,
-        port: u16,
+        state: &Path,
+        listener: Option<&PeerServer>,
     ) -> Result<()> {
-        self.http.persist_peers_in(data, Clock::system());
-        let served = Arc::new(ServedChunks::new(
-            maintenance,
-            self.publication.get(),
-            random::fill,
-        ));
-        let socket = PeerSocket::start(&self.http, Some(served.clone()), random::jitter)?;
+        if self.peers.get().is_some() {
+            return Ok(());
+        }
 
-        let limiter = Arc::new(BandwidthMeter(self.limiter.clone()));
-        let deps = PeerServerDeps {
-            served,
-            limiter,
-            origin: self.http.clone(),
-            server_url: self.server.clone(),
+        self.http.persist_peers_in(state, Clock::system());
+        let project = ServedProject {
+            number: self.number,
+            catalog: self.catalog.clone(),
+            drive: self.drive.clone(),
+            received: self.received.clone(),
         };
-        // Without a listener the mount still works, and can still download chunks from peers.
-        let listener = PeerServer::start(data, port, deps)
-            .inspect_err(|error| tracing::warn!(%error, "cannot listen for peers"));
-        self.peers.get_or_init(|| (socket, listener.ok()));
+        let served = ServedChunks::new(maintenance, project, self.publication.get(), random::fill);
+        let served = Arc::new(served);
+        let socket = PeerSocket::start(&self.http, Some(served.clone()), random::jitter)?;
+        self.peers.get_or_init(|| socket);
+
+        if let Some(listener) = listener {
+            let project = PeerProject {
+                served,
+                origin: self.http.clone(),
+            };
+            listener.add(&self.id, project);
+        }
         Ok(())
+    }
+
+    /// Returns true if this is a view of the project's past.
+    pub fn is_past(&self) -> bool {
+        self.id.contains('@')
     }
 
     /// Returns the peers and where chunks came from, if peer-to-peer transfers are enabled.
@@ -279,9 +290,22 @@ impl RemoteSession {
         self.publication.get().map(Publication::status)
     }
 
-    /// Returns true if files can be changed on this device.
+    /// Returns true if files can be changed on this device. Asks the server if that is not known
+    /// yet.
     pub fn is_writable(&self) -> bool {
+        if self.mirror.lacks_ids() {
+            self.mirror.check_permission();
+        }
         self.mirror.is_writable()
+    }
+
+    /// Lets a former viewer make changes now, rather than after the next change on the server.
+    pub(super) fn regain_write_access(&self) {
+        if !self.mirror.is_writable()
+            && let Err(error) = self.mirror.renew_ids()
+        {
+            tracing::debug!(%error, "failed to get write access");
+        }
     }
 
     /// See [`Mirror::load_tree`].
@@ -320,14 +344,9 @@ impl RemoteSession {
         self.follower.synced_at()
     }
 
-    /// Returns why attempts to reach the server are failing. Returns `None` if the last one
-    /// succeeded, or in offline mode.
+    /// Returns why attempts to reach the server are failing, or `None` if the last one succeeded.
     pub fn connection_failure(&self) -> Option<FeedFailure> {
-        if self.network_mode() == NetworkMode::Offline {
-            None
-        } else {
-            self.follower.failure()
-        }
+        self.follower.failure()
     }
 
     /// Returns an explanation if files cannot be changed yet because the server has not granted any
@@ -336,25 +355,17 @@ impl RemoteSession {
         self.follower.last_id_error()
     }
 
-    /// Returns the name and counters for each kind of call to the server.
-    pub fn calls(&self) -> impl Iterator<Item = (&'static str, &CallCounts)> {
-        self.origin.calls()
-    }
-
-    /// Returns the network mode: online, metered or offline.
+    /// Returns the network mode: online, metered or paused.
     pub fn network_mode(&self) -> NetworkMode {
         self.limiter.network_mode()
     }
 
-    /// Changes the network mode.
-    pub fn set_network_mode(&self, drive: &Drive, mode: NetworkMode) {
-        // Switch the connection first. When going offline, it must be closed before the other
-        // components learn of the change. When going online, it must be open before they retry.
-        self.http.set_network_mode(mode);
-        if let Some(fetcher) = drive.fetcher() {
+    /// Applies a network mode that the connection already has.
+    pub(super) fn set_network_mode(&self, mode: NetworkMode) {
+        if let Some(fetcher) = self.drive.fetcher() {
             fetcher.set_network_mode(mode);
         }
-        self.follower.retry_now();
+        self.follower.skip_backoff();
         self.pusher.retry_now();
     }
 
@@ -413,10 +424,7 @@ impl RemoteSession {
     /// Stops syncing in both directions.
     pub fn stop(&self) {
         self.pusher.stop();
-        if let Some((socket, listener)) = self.peers.get() {
-            if let Some(listener) = listener {
-                listener.stop();
-            }
+        if let Some(socket) = self.peers.get() {
             socket.stop();
         }
         if let Some(publication) = self.publication.get() {
@@ -429,6 +437,8 @@ impl RemoteSession {
             pinner.stop();
         }
         self.pusher.shut_down();
+        self.drive.stop_fetching();
+        self.received.flush();
     }
 }
 

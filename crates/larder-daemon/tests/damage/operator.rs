@@ -144,7 +144,7 @@ fn execute(server: &mut Server, command: &str) -> Result<()> {
         }
         ["admin", "dismiss", code] => dismiss(server.opened(), ProblemCode::parse(code)?),
         ["deleted", "--purge"] => {
-            purge(server.opened(), None)?;
+            purge(server.opened(), None, None)?;
             server.opened().collect_garbage(false, &|_| {}).map(drop)
         }
         ["backup", "run"] => server.backup(BackupRequest::Run).map(drop),

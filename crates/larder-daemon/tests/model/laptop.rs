@@ -47,7 +47,7 @@ impl Laptop {
     }
 
     pub fn is_online(&self) -> bool {
-        self.mode != NetworkMode::Offline
+        self.mode != NetworkMode::Paused
     }
 
     pub fn set_network_mode(&mut self, mode: NetworkMode) {

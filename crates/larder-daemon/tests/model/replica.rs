@@ -25,6 +25,9 @@ use larder_sync::{
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// An address at which no server listens: the discard port.
+const UNREACHABLE: &str = "http://127.0.0.1:9";
+
 const READ: OpenFlags = OpenFlags {
     read: true,
     write: false,
@@ -59,12 +62,15 @@ pub struct Replica {
     origin: Arc<HttpOrigin>,
     uploader: Uploader,
     started: Instant,
+    /// The URL of the server.
+    address: String,
     disk: Disk,
 }
 
 impl Replica {
     pub fn open(user: User, disk: Disk, server: &Server, token: &str) -> Result<Self> {
         let origin = server.connect(token, &disk.project_id)?;
+        let address = origin.client().address();
         let local = Arc::new(KvCatalog::open(disk.index.clone(), clock::now(), (0, 0))?);
         let mut session = [0; 8];
         random(&mut session);
@@ -122,6 +128,12 @@ impl Replica {
     }
 
     pub fn set_network_mode(&self, mode: NetworkMode) {
+        // A paused device still asks for names, so a laptop on the train also loses its server.
+        let address = match mode {
+            NetworkMode::Paused => UNREACHABLE,
+            NetworkMode::Online | NetworkMode::Metered => &self.address,
+        };
+        self.origin.client().set_addresses(&[address.to_owned()]);
         self.origin.set_network_mode(mode);
         let fetcher = self.deps.drive.fetcher().expect("the drive is remote");
         fetcher.set_network_mode(mode);

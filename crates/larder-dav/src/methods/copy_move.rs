@@ -14,13 +14,13 @@ use crate::path::{self, FinalSymlink, FoundNode, ParsedUrl, Resolved};
 use http::header;
 use http::{Response, StatusCode, Uri};
 use larder_core::{Error, ErrorKind, Location, Node, Result, Role};
-use larder_drive::desktop_trash::should_delete;
+use larder_drive::desktop_trash::record_origin;
 use larder_drive::{
     Actor, Copier, CopyDepth, Destination, NodeSnapshot, check_overwrite, is_within,
     retry_on_conflict,
 };
-use larder_store::catalog::{Replace, Unlink};
-use larder_store::{Durability, Expect, Op};
+use larder_store::Expect;
+use larder_store::catalog::Replace;
 use std::cell::Cell;
 use std::sync::Arc;
 
@@ -392,23 +392,8 @@ fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
         replace: to.replace,
         expect: endpoints.expect,
     };
-    // File managers delete a file by moving it to a folder such as `.Trash-1000/files`. Delete the
-    // file instead, which puts it in the drive's own trash.
-    let is_move_to_desktop_trash =
-        should_delete(drive, &call.actor(), &from, &destination.to, |_| true);
-    let renamed = if is_move_to_desktop_trash {
-        let (parent, name) = from;
-        let mut expect = destination.expect;
-        expect.push(Expect::Name(parent, name.clone(), Some(source)));
-        let unlink = Op::Unlink {
-            parent,
-            name,
-            mode: Unlink::Tree,
-        };
-        drive
-            .commit(&call.actor(), expect, vec![unlink], Durability::Power)
-            .map(drop)
-    } else if replaced == Some(source) {
+    record_origin(drive, &call.actor(), &from, destination.to.0)?;
+    let renamed = if replaced == Some(source) {
         drive.rename_onto_hard_link(&call.actor(), source, from, destination)
     } else {
         drive.rename_node(&call.actor(), source, from, destination)

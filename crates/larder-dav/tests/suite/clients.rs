@@ -304,16 +304,16 @@ fn office_edits_in_place() {
 }
 
 #[test]
-fn moving_to_a_desktop_trash_deletes() {
-    for (folder, status) in [
-        (".Trashes/501", 404),
-        ("d/.Trash-1000/files", 404),
-        (".Trash/0/files", 404),
-        (".Trash-x/files", 200),
-        ("d/501", 200),
-        (".Trash/2024", 200),
-        (".Trash/files", 200),
-        (".Trash-1000/7", 200),
+fn a_file_in_a_desktop_trash_counts_as_deleted() {
+    for (folder, is_trash) in [
+        (".Trashes/501", true),
+        (".Trash-1000/files", true),
+        (".Trash/0/files", true),
+        (".Trash-x/files", false),
+        ("d/501", false),
+        (".Trash/2024", false),
+        (".Trash/files", false),
+        (".Trash-1000/7", false),
     ] {
         let server = Server::start();
         let mut path = "/dav/home".to_owned();
@@ -321,40 +321,18 @@ fn moving_to_a_desktop_trash_deletes() {
             path = format!("{path}/{name}");
             assert_eq!(server.status("MKCOL", &path, &[]), 201);
         }
-        let info = format!(
-            "{}/info",
-            path.rsplit_once('/').expect("there is a parent").0
-        );
-        assert_eq!(server.status("MKCOL", &info, &[]), 201);
-        assert_eq!(
-            server
-                .send("PUT", &format!("{info}/a.trashinfo"), &[], "record")
-                .status,
-            201
-        );
-        path.push_str("/a");
+        path.push_str("/a 2");
+        let path = path.replace(' ', "%20");
         assert_eq!(server.send("PUT", "/dav/home/a", &[], "text").status, 201);
-        if status == 404 {
-            server.drive.retention().set_history_ns(0);
-            assert_eq!(
-                server.status("MOVE", "/dav/home/a", &[("Destination", &path)]),
-                201
-            );
-            assert_eq!(
-                server.status("MOVE", &path, &[("Destination", "/dav/home/a")]),
-                201
-            );
-            server.drive.retention().set_history_ns(larder_core::DAY_NS);
-        }
-        assert_eq!(
-            server.status("MOVE", "/dav/home/a", &[("Destination", &path)]),
-            201
-        );
-        assert_eq!(
-            [server.get("/dav/home/a").status, server.get(&path).status],
-            [404, status],
-            "{folder}"
-        );
+
+        let moved = server.status("MOVE", "/dav/home/a", &[("Destination", &path)]);
+        assert_eq!(moved, 201);
+        assert_eq!(server.get(&path).text(), "text");
+        let history = server.drive.history();
+        let deleted = history.newest_deleted(&Default::default(), None, 9);
+        let deleted = deleted.expect("the deleted files are listed");
+        let paths: Vec<_> = deleted.iter().map(|found| found.path.to_string()).collect();
+        assert_eq!(paths, if is_trash { &["/a"][..] } else { &[] }, "{folder}");
     }
 }
 

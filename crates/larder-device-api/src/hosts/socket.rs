@@ -63,6 +63,7 @@ pub(crate) async fn open(
     let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
     let hosts = service.services().hosts();
     let slot = match source {
+        _ if upgrade.is_channel() => service.api.acquire_channel_slot(&caller)?,
         ServedFrom::Cache => service.api.acquire_peer_slot(&caller)?,
         ServedFrom::HostedContent => service.api.acquire_slot(&caller)?,
     };

@@ -31,7 +31,11 @@ pub(crate) async fn open(
     let after = query.after_cursor()?;
     let rules_version = query.rules()?;
     let wants_transfers = query.flag("transfers")?;
-    let slot = service.api.acquire_slot(&caller)?;
+    let slot = if upgrade.as_ref().is_some_and(Upgrade::is_channel) {
+        service.api.acquire_channel_slot(&caller)?
+    } else {
+        service.api.acquire_slot(&caller)?
+    };
 
     let shared = service.clone();
     let resolve_cursor = move || -> Result<Option<Cursor>> {

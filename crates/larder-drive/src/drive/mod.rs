@@ -20,6 +20,7 @@ pub(crate) mod hosted;
 mod local_state;
 pub(crate) mod losses;
 pub(crate) mod media;
+pub(crate) mod opened;
 pub(crate) mod purge;
 pub(crate) mod quota;
 pub(crate) mod read;

@@ -62,14 +62,7 @@ impl Retention {
         }
         self.known_time.store()?;
 
-        // After a commit made while the clock was behind, wait a full `age_ns`. Add an hour,
-        // because such commits are recorded at most once an hour.
-        let Timestamp(slow_commit_ns) = self.known_time.last_slow_commit();
-        let postponed_until = Timestamp(
-            slow_commit_ns
-                .saturating_add(age_ns)
-                .saturating_add(HOUR_NS),
-        );
+        let postponed_until = self.postponed_until(age_ns);
         if age_ns > 0 && accepted_time < postponed_until {
             tracing::warn!(
                 until_s = postponed_until.secs(),
@@ -120,6 +113,28 @@ impl Retention {
             clock_ahead,
             postponed_until: None,
         })
+    }
+
+    /// Returns the time until which nothing that is kept for `age_ns` may expire.
+    fn postponed_until(&self, age_ns: i64) -> Timestamp {
+        // After a commit made while the clock was behind, wait a full `age_ns`. Add an hour,
+        // because such commits are recorded at most once an hour.
+        let Timestamp(slow_commit_ns) = self.known_time.last_slow_commit();
+        Timestamp(
+            slow_commit_ns
+                .saturating_add(age_ns)
+                .saturating_add(HOUR_NS),
+        )
+    }
+
+    /// Returns the time before which something that is kept for `age_ns` has expired, or `None`
+    /// while purging is postponed.
+    pub(crate) fn expiry_cutoff(&self, age_ns: i64) -> Option<Timestamp> {
+        let now = self.accepted_now_for(age_ns);
+        if now < self.postponed_until(age_ns) {
+            return None;
+        }
+        Some(Timestamp(now.0.saturating_sub(age_ns)))
     }
 
     /// Records that history before `cutoff` is gone, which matters if the retention period is

@@ -17,6 +17,7 @@ use super::hashes::BackgroundHasher;
 use super::holds::HistoryHolds;
 use super::media::Media;
 use super::media::timeline::Timeline;
+use super::opened::{OpenedFiles, OpenedState};
 use super::shared_time::SharedTime;
 use super::sorted::FolderIndexCache;
 use crate::actor::Authors;
@@ -89,6 +90,7 @@ struct ProjectState {
     server: ServerState,
     files_in_use: Arc<FilesInUse>,
     unsaved: UnsavedFiles,
+    opened: OpenedState,
     quota: Arc<Quota>,
     contents: Contents,
     hashes: Hashes,
@@ -204,6 +206,27 @@ impl Drive {
         )
     }
 
+    /// Returns the function that fills a slice with unpredictable bytes.
+    pub fn random_source(&self) -> fn(&mut [u8]) {
+        self.project.deps.random
+    }
+
+    /// Like [`Drive::open_remote`], for one of the projects of a device. The new drive has this
+    /// drive's settings, and shares its caches.
+    pub fn open_remote_sibling(
+        &self,
+        deps: DriveDeps,
+        fetcher: Fetcher,
+        placements: Arc<Placements>,
+    ) -> Result<Arc<Self>> {
+        Self::new(
+            self.project.server.clone(),
+            deps,
+            self.project.settings.clone(),
+            DriveRole::Device(fetcher, placements),
+        )
+    }
+
     fn new(
         server: ServerState,
         deps: DriveDeps,
@@ -254,7 +277,7 @@ impl Drive {
             locks: Locks::new(deps.clone(), files_in_use.clone()),
             quota: quota.clone(),
             hosted: hosted.clone(),
-            authors: Authors::new(settings.local_name, is_server),
+            authors: Authors::new(settings.local_name, settings.owner.clone(), is_server),
             known_time: known_time.clone(),
             copy_locks,
         };
@@ -304,6 +327,7 @@ impl Drive {
             server,
             files_in_use,
             unsaved,
+            opened: OpenedState::default(),
             quota,
             contents,
             hashes,
@@ -463,6 +487,7 @@ impl Drive {
             server: server.clone(),
             files_in_use,
             unsaved: UnsavedFiles::default(),
+            opened: OpenedState::default(),
             quota: quota.clone(),
             past: Some((self.clone(), time)),
             past_views: Mutex::default(),
@@ -593,6 +618,17 @@ impl Drive {
     /// Returns the files that mounts have open for writing or locked.
     pub fn files_in_use(&self) -> &FilesInUse {
         &self.project.files_in_use
+    }
+
+    /// Returns the files that were recently opened on this device.
+    pub fn opened_files(&self) -> OpenedFiles<'_> {
+        OpenedFiles {
+            tree: self.tree(),
+            catalog: self.catalog(),
+            contents: self.contents(),
+            clock: self.clock(),
+            state: &self.project.opened,
+        }
     }
 
     /// Returns the files whose written bytes could not be stored.

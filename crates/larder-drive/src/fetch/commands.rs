@@ -2,16 +2,17 @@
 //! requests. `records` persists them, and `planner_feed` finds and schedules the missing chunks.
 
 use super::Fetcher;
+use super::downloads::is_at_or_below;
 use super::records::{self, FetchRecord};
 use super::requested_files::{JobUpdate, Phase};
 use super::residency::scan;
 use super::scheduler::Scheduler;
-use larder_core::{Error, Node, NodeId, Result, Timestamp, name};
+use larder_core::{Error, Node, NodeId, Result, Timestamp};
 use larder_device_proto::SendingPause;
 use larder_policy::plan::{PlannerEvent, Priority, Urgency};
-use larder_policy::{Amount, Tick, TransferScope};
+use larder_policy::{Amount, NetworkMode, Tick};
 use larder_store::catalog::entries;
-use larder_store::{Catalog, ChunkStore, Op};
+use larder_store::{ChunkStore, Op};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,30 +46,27 @@ impl Fetcher {
     /// Returns the current pause on outgoing data, if any. A pause applies both to pushing changes
     /// and to serving reads from other machines.
     pub fn sending_pause(&self) -> Option<SendingPause> {
-        let pause_flags = self.shared.scheduler.lock().requested.pause_flags;
-        if pause_flags.all || pause_flags.up {
+        if self.network_mode() == NetworkMode::Paused {
             return Some(SendingPause { until: None });
         }
         let until = (self.shared.sending_schedule.read())()?;
         Some(SendingPause { until: Some(until) })
     }
 
-    /// Executes a command and returns the number of affected files. The global and per-direction
-    /// pauses are independent of the pauses of requested files. Pausing and resuming also apply to
-    /// the [downloads](Self::downloads) in the scope.
+    /// Applies a command to the requested files at or below `root`, and returns the number of
+    /// affected files. Pausing and resuming also apply to the [downloads](Self::downloads) there.
     ///
     /// # Errors
-    /// `NotFound` if nothing in the scope is being fetched; index errors.
-    pub fn command(&self, command: FetchCommand, scope: TransferScope<NodeId>) -> Result<usize> {
+    /// `NotFound` if nothing there is being fetched; `Unavailable` for resuming while the whole
+    /// device is paused; index errors.
+    pub fn command(&self, command: FetchCommand, root: NodeId) -> Result<usize> {
         let shared = &*self.shared;
         let _guard = shared.records.lock();
-        let root = match scope {
-            TransferScope::Only(root) => root,
-            TransferScope::All | TransferScope::Down => NodeId::ROOT,
-            // Unsent changes cannot be canceled.
-            TransferScope::Up if command == FetchCommand::Cancel => return Ok(0),
-            TransferScope::Up => return self.set_paused(command == FetchCommand::Pause, scope),
-        };
+        if command == FetchCommand::Resume
+            && let Some(rejection) = shared.scheduler.lock().read_rejection()
+        {
+            return Err(rejection);
+        }
 
         let mut read_files = match command {
             FetchCommand::Pause => self.pause_downloads(root),
@@ -79,18 +77,11 @@ impl Fetcher {
         // A file that is both read and requested counts once.
         read_files.retain(|file| !requested_files.contains(file));
 
-        let requested_count = if matches!(scope, TransferScope::Only(_)) {
-            requested_files.retain(|id| is_at_or_below(&*shared.catalog, *id, root));
-            if requested_files.is_empty() && read_files.is_empty() {
-                return Err(Error::not_found("nothing is being fetched at this path"));
-            }
-            self.apply_to_files(command, requested_files.into_iter())?
-        } else if command == FetchCommand::Cancel {
-            self.apply_to_files(command, requested_files.into_iter())?
-        } else {
-            self.set_paused(command == FetchCommand::Pause, scope)?
-        };
-        Ok(requested_count + read_files.len())
+        requested_files.retain(|id| is_at_or_below(&*shared.catalog, *id, root));
+        if requested_files.is_empty() && read_files.is_empty() {
+            return Err(Error::not_found("nothing is being fetched at this path"));
+        }
+        Ok(self.apply_to_files(command, requested_files.into_iter())? + read_files.len())
     }
 
     /// Applies a command to `files` and returns how many changed. The caller must hold the records
@@ -113,22 +104,6 @@ impl Fetcher {
         drop(scheduler);
         let affected = ops.len();
         shared.records.store(ops)?;
-        Ok(affected)
-    }
-
-    /// Pauses or resumes all transfers, or all transfers in one direction.
-    fn set_paused(&self, is_paused: bool, scope: TransferScope<NodeId>) -> Result<usize> {
-        let shared = &*self.shared;
-        let mut scheduler = shared.scheduler.lock();
-        let pause_flags = scheduler.requested.pause_flags.apply(is_paused, scope);
-        scheduler.requested.pause_flags = pause_flags;
-        scheduler.update_pause(shared.now());
-        shared.pump(&mut scheduler);
-        let affected = scheduler.requested.unfinished_count();
-        drop(scheduler);
-        shared
-            .records
-            .store(vec![records::pause_flags_op(pause_flags)])?;
         Ok(affected)
     }
 
@@ -380,19 +355,4 @@ fn too_many_files_error() -> Error {
     Error::unavailable(format!(
         "more than {MAX_REQUESTED_FILES} files would be fetched; fetch fewer at a time"
     ))
-}
-
-/// Returns true if a node is `root` or below it.
-pub(super) fn is_at_or_below(catalog: &dyn Catalog, id: NodeId, root: NodeId) -> bool {
-    let mut ancestor = id;
-    for _ in 0..=name::MAX_PATH_DEPTH {
-        if ancestor == root {
-            return true;
-        }
-        match catalog.node(ancestor) {
-            Ok(node) if ancestor != NodeId::ROOT => ancestor = node.parent,
-            _ => return false,
-        }
-    }
-    false
 }

@@ -5,12 +5,12 @@
 //! program that opens the file later is not affected, so a forgotten pause never makes it hang. A
 //! held read has no job in the planner, and no deadline.
 
-use super::commands::is_at_or_below;
 use super::readers::{PendingRead, Reader};
 use super::reading_process::{ReadContext, ReadingProcess};
 use super::{FetchState, Fetcher};
-use larder_core::NodeId;
+use larder_core::{NodeId, name};
 use larder_policy::{Speed, Tick};
+use larder_store::Catalog;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -274,4 +274,19 @@ impl FetchState {
     fn is_within(&self, file: NodeId, root: NodeId) -> bool {
         root == NodeId::ROOT || is_at_or_below(&*self.catalog, file, root)
     }
+}
+
+/// Returns true if a node is `root` or below it.
+pub(super) fn is_at_or_below(catalog: &dyn Catalog, id: NodeId, root: NodeId) -> bool {
+    let mut ancestor = id;
+    for _ in 0..=name::MAX_PATH_DEPTH {
+        if ancestor == root {
+            return true;
+        }
+        match catalog.node(ancestor) {
+            Ok(node) if ancestor != NodeId::ROOT => ancestor = node.parent,
+            _ => return false,
+        }
+    }
+    false
 }

@@ -52,7 +52,6 @@ pub use pinned_files::PinOutcome;
 pub use progress::{FetchCounts, FetchReport, FileFetch};
 pub(crate) use readers::{ChunkBodies, Chunks};
 pub use reading_process::{INDEXERS, ProcessLookup, ReadContext, ReadingProcess};
-pub use records::PauseFlags;
 pub use residency::{FileResidency, LocalState};
 pub(crate) use residency::{PAGE_BYTES, file_residency, local_page};
 pub use source::ChunkSource;

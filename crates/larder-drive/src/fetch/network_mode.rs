@@ -1,7 +1,8 @@
-//! Applies the network mode (unrestricted, metered or offline) and tracks server outages. In
+//! Applies the network mode (online, metered or paused) and tracks server outages. In
 //! metered mode, only reads fetch data.
 
 use super::Fetcher;
+use larder_core::NodeId;
 use larder_policy::NetworkMode;
 use larder_policy::plan::PlannerEvent;
 
@@ -11,25 +12,37 @@ impl Fetcher {
         self.shared.scheduler.lock().network_mode
     }
 
-    /// Sets the network mode. Going offline immediately fails all reads that are waiting for the
-    /// server.
+    /// Sets the network mode. While it is paused, the programs that were downloading wait, and
+    /// other reads that need the server fail.
     pub fn set_network_mode(&self, mode: NetworkMode) {
+        let was_paused = self.network_mode() == NetworkMode::Paused;
+        let is_paused = mode == NetworkMode::Paused;
+        if is_paused && !was_paused {
+            self.pause_downloads(NodeId::ROOT);
+        }
+        self.apply_network_mode(mode);
+        if was_paused && !is_paused {
+            self.resume_downloads(NodeId::ROOT);
+        }
+    }
+
+    fn apply_network_mode(&self, mode: NetworkMode) {
         let shared = &*self.shared;
         let mut scheduler = shared.scheduler.lock();
-        let was_offline = scheduler.network_mode == NetworkMode::Offline;
+        let was_paused = scheduler.network_mode == NetworkMode::Paused;
         scheduler.network_mode = mode;
         let now = shared.now();
 
-        // Reads are rejected only if the new mode is offline.
+        // Reads are rejected only if the new mode is paused.
         match scheduler.read_rejection() {
-            Some(rejection) if !was_offline => {
+            Some(rejection) if !was_paused => {
                 scheduler.dispatch(now, PlannerEvent::Offline);
                 scheduler.fail_reads(now, Some(&rejection), |_| true);
                 for event in scheduler.readers.cancel(|_| true) {
                     scheduler.dispatch(now, event);
                 }
             }
-            None if was_offline => scheduler.dispatch(now, PlannerEvent::Online),
+            None if was_paused => scheduler.dispatch(now, PlannerEvent::Online),
             _ => {}
         }
 

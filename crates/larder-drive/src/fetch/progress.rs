@@ -2,13 +2,12 @@
 //! otherwise from the last scan of the file's manifest.
 
 use super::Fetcher;
-use super::commands::is_at_or_below;
+use super::downloads::is_at_or_below;
 use super::fetch_buffer::PrefetchCounts;
-use super::records::PauseFlags;
 use super::requested_files::{Phase, RequestedFile};
 use super::scheduler::Scheduler;
 use larder_core::NodeId;
-use larder_policy::{Amount, NetworkMode, Tick, TransferProgress, TransferState};
+use larder_policy::{Amount, Tick, TransferProgress, TransferState};
 use std::time::Duration;
 
 /// The status of one file's fetch.
@@ -36,8 +35,6 @@ pub struct FileFetch {
 pub struct FetchReport {
     /// The files, sorted by state and then by the order in which they are fetched.
     pub files: Vec<FileFetch>,
-    /// The global and per-direction pauses.
-    pub paused: PauseFlags,
     /// Number of chunks that failed verification since startup.
     pub corrupt_chunks: u64,
 }
@@ -118,7 +115,6 @@ impl Scheduler {
         let corrupt_chunks = self.planner.stats().hash_mismatches;
         FetchReport {
             files: files.collect(),
-            paused: self.requested.pause_flags,
             corrupt_chunks,
         }
     }
@@ -130,7 +126,7 @@ impl Scheduler {
             }
             _ => (None, false),
         };
-        let is_paused = self.should_pause_fetches() || self.network_mode == NetworkMode::Offline;
+        let is_paused = self.should_pause_fetches();
         let state = match file.phase {
             Phase::Finished(state, _) => state,
             _ if is_paused || file.phase == Phase::Paused => TransferState::Paused,

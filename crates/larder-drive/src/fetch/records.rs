@@ -5,15 +5,12 @@
 
 use crate::{Clock, DriveDeps};
 use larder_core::{Error, NodeId, Result};
-use larder_policy::TransferScope;
 use larder_store::catalog::{RawTable, records};
 use larder_store::{Catalog, Commit, Durability, Op};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
-
-const PAUSED_KEY: &[u8] = b"paused";
 
 /// A request for one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,56 +40,8 @@ impl FetchRecord {
     }
 }
 
-/// The global and per-direction pause flags.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PauseFlags {
-    /// True if all transfers are paused.
-    pub all: bool,
-    /// True if fetches from the server are paused.
-    pub down: bool,
-    /// True if pushes to the server are paused.
-    pub up: bool,
-}
-
-impl PauseFlags {
-    /// Returns the flags after pausing or resuming `scope`. The latest command wins, so resuming
-    /// one direction also overrides an earlier global pause for that direction.
-    pub(super) fn apply(self, is_paused: bool, scope: TransferScope<NodeId>) -> Self {
-        let per_direction = Self {
-            all: false,
-            down: self.all || self.down,
-            up: self.all || self.up,
-        };
-        match scope {
-            TransferScope::Only(_) => self,
-            TransferScope::All => Self {
-                all: is_paused,
-                down: false,
-                up: false,
-            },
-            TransferScope::Down => Self {
-                down: is_paused,
-                ..per_direction
-            },
-            TransferScope::Up => Self {
-                up: is_paused,
-                ..per_direction
-            },
-        }
-    }
-
-    /// Returns true if the user paused fetches.
-    pub(super) fn is_fetching_paused(self) -> bool {
-        self.all || self.down
-    }
-}
-
-/// All stored file requests, and the pause flags.
-#[derive(Default)]
-pub(super) struct FetchRecords {
-    pub(super) files: Vec<(NodeId, FetchRecord)>,
-    pub(super) pause_flags: PauseFlags,
-}
+/// All stored file requests.
+pub(super) type FetchRecords = Vec<(NodeId, FetchRecord)>;
 
 /// Returns the operation that stores the request for a file, or deletes it if `request` is `None`.
 pub(super) fn file_op(id: NodeId, request: Option<&FetchRecord>) -> Op {
@@ -105,15 +54,6 @@ pub(super) fn file_op(id: NodeId, request: Option<&FetchRecord>) -> Op {
     }
 }
 
-pub(super) fn pause_flags_op(pause_flags: PauseFlags) -> Op {
-    let value = postcard::to_stdvec(&pause_flags).expect("plain values always encode");
-    Op::SetRecord {
-        table: RawTable::Fetches,
-        key: PAUSED_KEY.to_vec(),
-        value: Some(value),
-    }
-}
-
 /// Loads the recorded requests.
 ///
 /// # Errors
@@ -123,15 +63,10 @@ pub(super) fn load(catalog: &dyn Catalog) -> Result<FetchRecords> {
     let corrupt = |e| Error::corrupt("unreadable fetch record").with_source(e);
     for record in records(catalog, RawTable::Fetches) {
         let (key, value) = record?;
-        match <[u8; 8]>::try_from(key.as_slice()) {
-            Ok(id) => {
-                let request = postcard::from_bytes(&value).map_err(corrupt)?;
-                recorded
-                    .files
-                    .push((NodeId(u64::from_be_bytes(id)), request));
-            }
-            // The only other key is `PAUSED_KEY`.
-            Err(_) => recorded.pause_flags = postcard::from_bytes(&value).map_err(corrupt)?,
+        // An earlier version also stored its pause flags here, under a shorter key.
+        if let Ok(id) = <[u8; 8]>::try_from(key.as_slice()) {
+            let request = postcard::from_bytes(&value).map_err(corrupt)?;
+            recorded.push((NodeId(u64::from_be_bytes(id)), request));
         }
     }
     Ok(recorded)
@@ -165,36 +100,5 @@ impl RecordWriter {
         self.catalog
             .commit(Commit::new(self.clock.now(), ops, Durability::Process))
             .map(drop)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn latest_pause_command_wins() {
-        let paused = |commands: &[(bool, TransferScope<NodeId>)]| {
-            let apply_command =
-                |pause_flags: PauseFlags, command: &(bool, TransferScope<NodeId>)| {
-                    pause_flags.apply(command.0, command.1)
-                };
-            let pause_flags = commands.iter().fold(PauseFlags::default(), apply_command);
-            [
-                pause_flags.all || pause_flags.down,
-                pause_flags.all || pause_flags.up,
-            ]
-        };
-        let [all, down, up] = [TransferScope::All, TransferScope::Down, TransferScope::Up];
-        assert_eq!(
-            paused(&[(true, down), (true, up), (false, all)]),
-            [false, false]
-        );
-        assert_eq!(paused(&[(true, all), (false, up)]), [true, false]);
-        assert_eq!(paused(&[(true, all), (false, down)]), [false, true]);
-        assert_eq!(
-            paused(&[(true, all), (true, up), (false, down)]),
-            [false, true]
-        );
     }
 }

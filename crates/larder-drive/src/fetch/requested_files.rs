@@ -1,7 +1,7 @@
 //! Tracks the state of each requested file and the order in which files are served. Every phase
 //! transition goes through `set_phase`, which keeps the queues, timers and counters consistent.
 
-use super::records::{FetchRecord, FetchRecords, PauseFlags};
+use super::records::{FetchRecord, FetchRecords};
 use super::residency::ScannedPrefix;
 use larder_core::{Error, ErrorKind, NodeId};
 use larder_policy::plan::{JobId, JobOutcome};
@@ -98,15 +98,11 @@ pub(super) struct RequestedFiles {
     /// Indexed by priority.
     chunks_in_planner: [usize; MAX_PRIORITY as usize + 1],
     pub(super) next_order: u64,
-    pub(super) pause_flags: PauseFlags,
 }
 
 impl From<FetchRecords> for RequestedFiles {
-    fn from(FetchRecords { files, pause_flags }: FetchRecords) -> Self {
-        let mut requested = Self {
-            pause_flags,
-            ..Self::default()
-        };
+    fn from(files: FetchRecords) -> Self {
+        let mut requested = Self::default();
         for (id, request) in files {
             requested.add(id, request, None, Tick(0));
         }

@@ -99,10 +99,10 @@ impl Scheduler {
     /// Returns true if background fetches, which no reader needs, must be paused. Call
     /// [`Self::update_pause`] whenever this changes.
     pub(super) fn should_pause_fetches(&self) -> bool {
-        self.requested.pause_flags.is_fetching_paused() || self.network_mode == NetworkMode::Metered
+        self.network_mode != NetworkMode::Online
     }
 
-    /// Pauses all fetches if the user or a metered network requires it, and resumes them otherwise.
+    /// Pauses all fetches if the network mode requires it, and resumes them otherwise.
     pub(super) fn update_pause(&mut self, now: Tick) {
         let event = if self.should_pause_fetches() {
             PlannerEvent::Pause(TransferScope::All)

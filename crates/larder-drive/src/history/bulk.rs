@@ -29,9 +29,9 @@ impl History<'_> {
         let mut by_path = BTreeMap::new();
         let mut trashed = Vec::new();
         for deletion in deletions {
-            // An entry of a desktop's trash is still in the tree, and is moved back separately.
-            if self.is_trashed(&deletion)? {
-                trashed.push((self.original_path(&deletion)?, deletion));
+            // An entry of a desktop's trash returns to another folder, and is restored separately.
+            if let Some(path) = self.trashed_from(&deletion)? {
+                trashed.push((path, deletion));
                 continue;
             }
 
@@ -85,8 +85,8 @@ impl History<'_> {
         // Restore folders before the files that were trashed from them.
         trashed.sort_by_key(|(path, _)| path.names().len());
         for (path, deletion) in trashed {
-            match self.restore_trashed(actor, &deletion, None) {
-                Ok(path) => result.paths.push(path),
+            match self.undelete(actor, &deletion, None) {
+                Ok(restored) => result.paths.push(restored.path),
                 Err(error) => result.problems.add(path, error)?,
             }
         }

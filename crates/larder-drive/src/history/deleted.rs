@@ -31,7 +31,8 @@ pub struct DeletedPage {
 impl History<'_> {
     /// Returns up to `limit` restorable deleted entries in the folder at `path`, starting after
     /// `after`. If no folder has that path now, uses the last folder that had it. Entries deleted
-    /// together with a folder are listed under that folder.
+    /// together with a folder are listed under that folder. The last page also has everything that
+    /// went from the folder to a desktop's trash.
     ///
     /// # Errors
     /// `NotFound`, `NotADirectory`.
@@ -41,7 +42,11 @@ impl History<'_> {
         after: Option<&Deleted>,
         limit: usize,
     ) -> Result<DeletedPage> {
-        self.deleted_in_folder(self.newest_folder(path)?, after, limit)
+        let mut page = self.deleted_in_folder(self.newest_folder(path)?, after, limit)?;
+        if page.next.is_none() {
+            page.entries.extend(self.trashed_in(path)?);
+        }
+        Ok(page)
     }
 
     /// Like [`History::deleted_in`], by folder id. The folder itself may be deleted.
@@ -338,6 +343,10 @@ impl History<'_> {
         path: &DrivePath,
         after: Option<&Deleted>,
     ) -> Result<(usize, Option<Deleted>)> {
+        if after.is_none() {
+            self.empty_trashes(actor, path)?;
+        }
+
         retry_on_conflict(is_concurrent_change, || {
             let deletions = self.catalog().all_deleted(after, PAGE_SIZE)?;
             let mut saves = Saves::new(*self);
@@ -370,6 +379,9 @@ impl History<'_> {
     fn was_in(&self, path: &DrivePath, deletion: &Deleted) -> Result<bool> {
         if path.is_root() {
             return Ok(true);
+        }
+        if let Some(origin) = self.trashed_from(deletion)? {
+            return Ok(path.contains(&origin));
         }
         match existing(self.tree.path_of(deletion.parent))? {
             Some(folder) => Ok(path.contains(&folder.join(deletion.name.clone()))),

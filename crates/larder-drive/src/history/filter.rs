@@ -4,7 +4,6 @@ use super::deleted::DeletedEntry;
 use super::saves::Saves;
 use crate::{History, is_in_tree};
 use larder_core::{DrivePath, Node, NodeId, Result, Timestamp, existing, stop};
-use larder_store::DirEntry;
 use larder_store::catalog::{Author, Deleted, PAGE_SIZE};
 use std::collections::HashMap;
 
@@ -112,8 +111,7 @@ impl<'a> DeletionSearch<'a> {
         }
     }
 
-    /// Calls `visit` for each matching entry of a desktop's trash. Its last change counts as its
-    /// deletion.
+    /// Calls `visit` for each matching entry of a desktop's trash.
     fn for_each_trashed(
         &mut self,
         mut visit: impl FnMut(DeletionMatch) -> Result<()>,
@@ -121,32 +119,22 @@ impl<'a> DeletionSearch<'a> {
         let Self {
             history, filter, ..
         } = *self;
-        for parent in history.trash_folders()? {
-            for entry in history.tree.entries(parent) {
-                let DirEntry { name, node } = entry?;
-                let deletion = Deleted {
-                    parent,
-                    name,
-                    node: node.id,
-                    at: node.ctime,
-                    had_other_links: false,
-                };
-
-                let author = self.author(deletion.at)?;
-                let path = history.original_path(&deletion)?;
-                if filter.matches_time(deletion.at)
-                    && filter.matches_author(&author)
-                    && filter.matches_path(&path)
-                {
-                    visit(DeletionMatch {
-                        entry: DeletedEntry { deletion, node },
-                        path,
-                        author,
-                    })?;
-                }
+        history.for_each_trashed(|entry| {
+            let at = entry.deletion.at;
+            let author = self.author(at)?;
+            let path = history.original_path(&entry.deletion)?;
+            if filter.matches_time(at)
+                && filter.matches_author(&author)
+                && filter.matches_path(&path)
+            {
+                visit(DeletionMatch {
+                    entry,
+                    path,
+                    author,
+                })?;
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     fn check_match(&mut self, deletion: Deleted) -> Result<Option<DeletionMatch>> {
@@ -160,7 +148,10 @@ impl<'a> DeletionSearch<'a> {
         let Some(folder) = self.path_of(deletion.parent)? else {
             return Ok(None);
         };
-        let deleted_path = folder.join(deletion.name.clone());
+        let deleted_path = match self.history.trashed_from(&deletion)? {
+            Some(path) => path,
+            None => folder.join(deletion.name.clone()),
+        };
         if !self.filter.matches_path(&deleted_path) {
             return Ok(None);
         }

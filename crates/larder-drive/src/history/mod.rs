@@ -47,7 +47,8 @@ pub use saves::is_temporary_name;
 pub use states::RestorePoint;
 pub use undo::{UndoAction, UndoReport, UndoneChange};
 
-use crate::{Actor, Commits, Contents, Drive, Retention, Tree, retry_on_conflict};
+use crate::desktop_trash::is_in_trash;
+use crate::{Actor, Commits, Drive, Retention, Tree, retry_on_conflict};
 use larder_core::{DrivePath, Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, stop};
 use larder_store::catalog::{OldVersion, PAGE_SIZE, versions};
 use larder_store::{Catalog, Durability, Op};
@@ -85,7 +86,6 @@ impl VersionEntry {
 pub struct History<'a> {
     tree: &'a Tree,
     commits: &'a Commits,
-    contents: &'a Contents,
     retention: &'a Retention,
     /// A time since which the history is known to be complete, because an open view protects it.
     complete_since: Option<Timestamp>,
@@ -97,7 +97,6 @@ impl Drive {
         History {
             tree: self.tree(),
             commits: self.commits(),
-            contents: self.contents(),
             retention: self.retention(),
             complete_since: None,
         }
@@ -160,13 +159,13 @@ impl<'a> History<'a> {
             .map(StateWindow::into_versions)
     }
 
-    /// Returns the current path of the node in `state`, if it differs from `path`. Paths can be
-    /// long, so callers that build lists should cap their total size.
+    /// Returns the current path of the node in `state`, if it differs from `path` and is not in a
+    /// trash. Paths can be long, so callers that build lists should cap their total size.
     pub fn moved_to(&self, state: &VersionEntry, path: &DrivePath) -> Option<DrivePath> {
         self.tree
             .path_of(state.node.id)
             .ok()
-            .filter(|current| current != path)
+            .filter(|current| current != path && !is_in_trash(current))
     }
 
     /// Permanently deletes the content that `path` had until `until`. This covers all consecutive

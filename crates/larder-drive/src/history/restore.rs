@@ -85,6 +85,12 @@ impl History<'_> {
             return self.previous_result(to.unwrap_or(path).clone());
         }
 
+        if point == RestorePoint::Latest
+            && let Some(trashed) = self.last_trashed_from(path)?
+        {
+            return self.undelete(actor, &trashed, Some(to.unwrap_or(path)));
+        }
+
         self.commits.retry_rollbacks();
         let _pin = self.commits.pin_snapshot();
         let op_id = actor.op_id;
@@ -225,6 +231,11 @@ impl History<'_> {
                 ..Outcome::default()
             };
             return self.result(deletion.node, path, outcome);
+        }
+
+        if to.is_none() && self.trashed_from(deletion)?.is_some() {
+            // The trash was emptied. The node belongs where it was before it was trashed.
+            return self.undelete(actor, deletion, Some(&self.return_path(deletion)?));
         }
 
         self.commits.retry_rollbacks();

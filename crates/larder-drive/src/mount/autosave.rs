@@ -83,12 +83,17 @@ impl Stoppable for Timer {
     }
 }
 
+/// Returns true if `catalog` holds changes to files that were still open when their mount ended.
+pub fn has_autosaves(catalog: &dyn Catalog) -> bool {
+    autosaves(catalog).next().is_some()
+}
+
 impl Drive {
     /// Publishes the files that were open during a crash. [`Drive::mount`] does the same, so this
     /// is for a drive that may not be mounted. Files that cannot be published are listed in
     /// [`Drive::unsaved`], and are kept for the next attempt.
     pub fn recover_open_files(self: &Arc<Self>) {
-        if autosaves(self.catalog()).next().is_some() {
+        if has_autosaves(self.catalog()) {
             drop(self.mount());
         }
     }

@@ -96,6 +96,15 @@ impl Mount {
         loop {
             tries += 1;
             let handle = self.open_handle(id, flags)?;
+            // Two mounts share neither pages nor locks, so their writers would undo each other's
+            // changes. Checking after the open means that two racing writers cannot both pass.
+            let files_in_use = self.drive.files_in_use();
+            if flags.is_modifying() && files_in_use.is_written_elsewhere(id, self.number()) {
+                let _ = self.release(handle);
+                let message = "the file is open for writing in another mount";
+                return Err(Error::new(ErrorKind::Locked, message));
+            }
+
             match self.prepare_handle(actor, handle, tries == MAX_OPEN_ATTEMPTS) {
                 Ok(true) => return Ok(handle),
                 // Another frontend just replaced the file, and other handles may be keeping the old
@@ -309,6 +318,13 @@ impl Mount {
         let id = open.file.id;
         drop(open);
         self.table.inodes.on_close(id);
+
+        if self.drive.is_remote()
+            && self.drive.past_time().is_none()
+            && let Err(error) = self.drive.opened_files().record(id)
+        {
+            tracing::debug!(%error, node = id.0, "failed to remember an opened file");
+        }
     }
 
     /// Makes changes of names in a folder, and all other earlier commits, durable.

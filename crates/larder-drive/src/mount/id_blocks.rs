@@ -15,7 +15,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 /// The number of low bits of an id that give its position within its block.
-const BLOCK_BITS: u32 = 16;
+pub(super) const BLOCK_BITS: u32 = 16;
 /// The first id block that needs remapping.
 const FIRST_REMAPPED_BLOCK: u64 = 1 << (31 - BLOCK_BITS);
 /// Maximum number of remapped blocks (2 billion nodes). Further nodes use their id as their inode
@@ -107,43 +107,39 @@ impl IdBlocks {
         let number = map.add(block);
         // Store under the lock, so that an older, shorter list cannot overwrite this one. If
         // storing fails, the next mount may use different numbers.
-        if let Err(error) = self.store(&map.blocks) {
+        let blocks = map.blocks.iter().flat_map(|block| block.to_be_bytes());
+        if let Err(error) = store_setting(&self.drive, INODE_BLOCKS, blocks.collect()) {
             tracing::warn!(%error, "failed to store the inode number map");
         }
         Some(number)
     }
+}
 
-    fn store(&self, blocks: &[u64]) -> Result<()> {
-        let Some(drive) = self.drive.upgrade() else {
-            return Ok(());
-        };
-        // A view of the past is read-only.
-        if drive.past_time().is_some() {
-            return Ok(());
-        }
-
-        let value = Some(
-            blocks
-                .iter()
-                .flat_map(|block| block.to_be_bytes())
-                .collect(),
-        );
-        let ops = vec![Op::SetRecord {
-            table: RawTable::Settings,
-            key: INODE_BLOCKS.to_vec(),
-            value,
-        }];
-        // No user makes this change, so it is committed as root.
-        let actor = Actor::new(Frontend::Mount, 0, 0, "");
-        drive
-            .commits()
-            .commit_unchecked(&actor, Vec::new(), ops, Durability::Power)
-            .map(drop)
+/// Stores `value` in the setting `key` of `drive`.
+pub(super) fn store_setting(drive: &Weak<Drive>, key: &[u8], value: Vec<u8>) -> Result<()> {
+    let Some(drive) = drive.upgrade() else {
+        return Ok(());
+    };
+    // A view of the past is read-only.
+    if drive.past_time().is_some() {
+        return Ok(());
     }
+
+    let ops = vec![Op::SetRecord {
+        table: RawTable::Settings,
+        key: key.to_vec(),
+        value: Some(value),
+    }];
+    // No user makes this change, so it is committed as root.
+    let actor = Actor::new(Frontend::Mount, 0, 0, "");
+    drive
+        .commits()
+        .commit_unchecked(&actor, Vec::new(), ops, Durability::Power)
+        .map(drop)
 }
 
 /// Returns the id or number in `block` at the position that `other` has in its own block.
-fn rebase(block: u64, other: u64) -> u64 {
+pub(super) fn rebase(block: u64, other: u64) -> u64 {
     let position = other & ((1 << BLOCK_BITS) - 1);
     (block << BLOCK_BITS) | position
 }

@@ -8,10 +8,10 @@
 //!
 //! See `docs/decisions/0040-new-inode-for-replaced-content.md`.
 
+use super::group::GroupBlocks;
 use super::id_blocks::IdBlocks;
 use super::working_file::WorkingFile;
-use crate::Drive;
-use larder_core::{Node, NodeId, RANGE_BITS};
+use larder_core::{Node, NodeId, ProjectNumber, RANGE_BITS};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
@@ -41,10 +41,62 @@ pub enum InodeTarget {
     Unknown,
 }
 
+/// How a mount derives inode numbers from node ids.
+pub(super) enum Numbering {
+    /// The kernel mount shows only this drive.
+    Alone(IdBlocks),
+    /// The drive is one of the projects in a kernel mount.
+    InGroup(Arc<GroupBlocks>, ProjectNumber),
+}
+
+impl Default for Numbering {
+    fn default() -> Self {
+        Self::Alone(IdBlocks::default())
+    }
+}
+
+impl Numbering {
+    fn number(&self, id: NodeId) -> u64 {
+        match self {
+            Self::Alone(blocks) => blocks.number(id),
+            Self::InGroup(blocks, project) => blocks.number(*project, id),
+        }
+    }
+
+    fn id(&self, number: u64) -> NodeId {
+        match self {
+            Self::Alone(blocks) => blocks.id(number),
+            Self::InGroup(blocks, project) => match blocks.find(number) {
+                Some((found, id)) if found == *project => id,
+                // No node has the id 0.
+                _ => NodeId(0),
+            },
+        }
+    }
+
+    /// Returns the inode for the replacement content with this serial number.
+    fn replacement(&self, serial: u64) -> Inode {
+        let number = REPLACEMENT_RANGE.start + serial;
+        match self {
+            Self::Alone(_) => Inode(number),
+            Self::InGroup(blocks, project) => {
+                Inode(blocks.temporary_number(*project, NodeId(number)))
+            }
+        }
+    }
+
+    fn is_replacement(&self, inode: Inode) -> bool {
+        match self {
+            Self::Alone(_) => REPLACEMENT_RANGE.contains(&inode.0),
+            Self::InGroup(..) => REPLACEMENT_RANGE.contains(&self.id(inode.0).0),
+        }
+    }
+}
+
 /// The inode numbers of a mount.
 #[derive(Default)]
 pub struct Inodes {
-    id_blocks: IdBlocks,
+    numbering: Numbering,
     /// Number of renumbered nodes. While it is 0, lookups skip the lock.
     renumbered: AtomicUsize,
     state: RwLock<InodeMaps>,
@@ -77,17 +129,17 @@ struct ReplacedContent {
 }
 
 impl Inodes {
-    /// Creates the inode number table for a mount of `drive`.
-    pub(super) fn new(drive: &Arc<Drive>) -> Self {
+    /// Creates an empty inode number table.
+    pub(super) fn new(numbering: Numbering) -> Self {
         Self {
-            id_blocks: IdBlocks::load(drive),
+            numbering,
             ..Self::default()
         }
     }
 
     /// Returns the number of a node's current content.
     pub fn current(&self, id: NodeId) -> Inode {
-        let original = Inode(self.id_blocks.number(id));
+        let original = Inode(self.numbering.number(id));
         if self.renumbered.load(Ordering::Acquire) == 0 {
             return original;
         }
@@ -101,13 +153,13 @@ impl Inodes {
 
     /// Returns the folder with this inode number. Folders are never renumbered.
     pub fn folder(&self, inode: Inode) -> NodeId {
-        self.id_blocks.id(inode.0)
+        self.numbering.id(inode.0)
     }
 
     /// Returns what `inode` refers to.
     pub fn find(&self, inode: Inode) -> InodeTarget {
-        let id = self.id_blocks.id(inode.0);
-        let is_original = !REPLACEMENT_RANGE.contains(&inode.0);
+        let id = self.numbering.id(inode.0);
+        let is_original = !self.numbering.is_replacement(inode);
         if is_original && self.renumbered.load(Ordering::Acquire) == 0 {
             return InodeTarget::Current(id);
         }
@@ -148,7 +200,7 @@ impl Inodes {
         let id = file.id;
         let node = file.replaced_node();
         let was_writable = !file.is_read_only();
-        let original = Inode(self.id_blocks.number(id));
+        let original = Inode(self.numbering.number(id));
 
         let mut state = self.state.write();
         let old = state.current.get(&id).copied().unwrap_or(original);
@@ -162,7 +214,7 @@ impl Inodes {
         state.replaced.insert(old, replaced);
         state.replaced_by_node.entry(id).or_default().push(old);
 
-        let new = Inode(REPLACEMENT_RANGE.start + state.allocated_count);
+        let new = self.numbering.replacement(state.allocated_count);
         state.allocated_count += 1;
         if let Some(previous) = state.current.insert(id, new) {
             state.nodes.remove(&previous);
@@ -170,7 +222,7 @@ impl Inodes {
         state.nodes.insert(new, id);
         state.needs_lookup.insert(id);
 
-        state.enforce_limit(|id| Inode(self.id_blocks.number(id)));
+        state.enforce_limit(|id| Inode(self.numbering.number(id)));
         self.renumbered
             .store(state.current.len(), Ordering::Release);
     }

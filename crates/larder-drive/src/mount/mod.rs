@@ -32,6 +32,7 @@ mod commit;
 mod data;
 mod files;
 mod final_commit;
+mod group;
 mod id_blocks;
 mod inodes;
 mod live_attrs;
@@ -50,8 +51,13 @@ mod working_file;
 use crate::drive::temp_file;
 use crate::{CommitEvent, Drive, Subscription, Usage, Worker};
 pub use autosave::autosaved_files;
+pub use autosave::has_autosaves;
+use group::GroupBlocks;
+pub use group::TOP_FOLDER;
+use id_blocks::IdBlocks;
+use inodes::Numbering;
 pub use inodes::{Inode, InodeTarget, Inodes};
-use larder_core::{MemoryBudget, Result};
+use larder_core::{MemoryBudget, ProjectNumber, Result};
 use larder_store::CatalogChange;
 use larder_store::catalog::Attrs;
 pub use live_attrs::Xattr;
@@ -236,8 +242,13 @@ impl Drive {
     /// Creates a live view, and recovers the files that were open during a crash. Dropping the view
     /// loses uncommitted changes: call [`Mount::sync_all`] first.
     pub fn mount(self: &Arc<Self>) -> Mount {
+        let numbering = Numbering::Alone(IdBlocks::load(self));
+        self.mount_with(numbering, MemoryBudget::new(MAX_MEMORY_BYTES))
+    }
+
+    fn mount_with(self: &Arc<Self>, numbering: Numbering, budget: MemoryBudget) -> Mount {
         let (worker, queue) = Queue::start(WorkingFile::chunk_on_worker);
-        let table = Arc::new(OpenFileTable::new(self));
+        let table = Arc::new(OpenFileTable::new(Inodes::new(numbering)));
 
         let commit_table = table.clone();
         let mark_stale = move |event: &CommitEvent<'_>| {
@@ -258,6 +269,11 @@ impl Drive {
         let subscription =
             self.subscribers()
                 .add(Box::new(mark_stale), None, Some(Box::new(expect_attrs)));
+
+        let writer_table = Arc::downgrade(&table);
+        let has_writer = move |id| Some(writer_table.upgrade()?.has_writer(id));
+        self.files_in_use()
+            .add_mount(subscription.number, has_writer);
 
         let retry_table = Arc::downgrade(&table);
         self.unsaved().add_retry(Box::new(move || {
@@ -280,7 +296,7 @@ impl Drive {
             drive: self.clone(),
             mount: subscription.number,
             is_mirror: self.catalog().outbox().is_some(),
-            budget: MemoryBudget::new(MAX_MEMORY_BYTES),
+            budget,
             manifest_budget: MemoryBudget::new(self.settings().manifest_memory_bytes),
             evict_manifests: Box::new(evict_manifests),
             staging_dir,
@@ -297,6 +313,45 @@ impl Drive {
         };
         mount.recover();
         mount
+    }
+}
+
+/// Creates the mounts of the projects that one kernel mount shows side by side. They get distinct
+/// inode numbers, and share [`MAX_MEMORY_BYTES`].
+pub struct MountGroup {
+    blocks: Arc<GroupBlocks>,
+    budget: MemoryBudget,
+}
+
+impl MountGroup {
+    /// Creates a group that stores its inode numbers in `drive`. A drive can store the numbers of
+    /// only one group at a time.
+    pub fn new(drive: &Arc<Drive>) -> Self {
+        Self {
+            blocks: Arc::new(GroupBlocks::load(drive)),
+            budget: MemoryBudget::new(MAX_MEMORY_BYTES),
+        }
+    }
+
+    /// Like [`Drive::mount`], for the drive of `project`, or of [`TOP_FOLDER`].
+    pub fn mount(&self, project: ProjectNumber, drive: &Arc<Drive>) -> Mount {
+        let numbering = Numbering::InGroup(self.blocks.clone(), project);
+        drive.mount_with(numbering, self.budget.clone())
+    }
+
+    /// Returns the name of the trash that the local user `uid` has in the root of each project. The
+    /// name stays the same in later mounts, and differs between machines.
+    ///
+    /// # Errors
+    /// Catalog errors.
+    pub fn trash_name(&self, uid: u32) -> Result<larder_core::Name> {
+        crate::desktop_trash::device_trash_name(self.blocks.device_number()?, uid)
+    }
+
+    /// Returns the project that `inode` belongs to, or `None` if the number was never assigned.
+    pub fn project_of(&self, inode: Inode) -> Option<ProjectNumber> {
+        let (project, _) = self.blocks.find(inode.0)?;
+        Some(project)
     }
 }
 

@@ -190,31 +190,6 @@ impl Mount {
         self.remove(actor, parent, name, Unlink::EmptyFolder)
     }
 
-    /// Deletes the file or folder that a desktop wants to move to `to` in its
-    /// [trash](desktop_trash), along with the desktop's record of it. Returns the names that would
-    /// exist in the trash after a real move, each with its node. The caller must check
-    /// [`desktop_trash::should_delete`] first.
-    ///
-    /// # Errors
-    /// `NotFound`; `Locked`.
-    pub fn trash(
-        &self,
-        actor: &Actor,
-        from: &Location,
-        to: Location,
-    ) -> Result<Vec<(Location, Node)>> {
-        let info = desktop_trash::info_location(self.drive.catalog(), &to)?;
-        let trashed = self.remove(actor, from.0, &from.1, Unlink::Tree)?;
-        let mut removed = vec![(to, trashed)];
-        // Desktops ignore a record without a file, so a failure does not matter.
-        if let Some(info) = info
-            && let Ok(node) = self.unlink(actor, info.0, &info.1)
-        {
-            removed.push((info, node));
-        }
-        Ok(removed)
-    }
-
     fn remove(&self, actor: &Actor, parent: NodeId, name: &Name, mode: Unlink) -> Result<Node> {
         // Retry on conflicts. The kernel serializes the calls of local processes, but other
         // frontends and files that are being closed can still interfere.
@@ -291,6 +266,8 @@ impl Mount {
         to: Location,
         flags: RenameFlags,
     ) -> Result<()> {
+        desktop_trash::record_origin(&self.drive, actor, &from, to.0)?;
+
         let (node, target) = retry_on_conflict(is_concurrent_change, || {
             self.try_rename(actor, from.clone(), to.clone(), flags)
         })?;

@@ -3,7 +3,7 @@
 
 use super::working_file::{OpenFileState, WorkingFile};
 use super::{Handle, Inodes, OpenFlags};
-use crate::{Drive, FilesInUse, WriteGuard};
+use crate::{FilesInUse, WriteGuard};
 use larder_core::{Error, Node, NodeId, Result};
 use larder_store::Durability;
 use parking_lot::{Mutex, RwLock};
@@ -127,10 +127,10 @@ pub(super) struct OpenFileTable {
 }
 
 impl OpenFileTable {
-    /// Creates the table of a mount of `drive`.
-    pub fn new(drive: &Arc<Drive>) -> Self {
+    /// Creates an empty table.
+    pub fn new(inodes: Inodes) -> Self {
         Self {
-            inodes: Arc::new(Inodes::new(drive)),
+            inodes: Arc::new(inodes),
             ..Self::default()
         }
     }
@@ -166,6 +166,13 @@ impl OpenFileTable {
                 .rev()
                 .take(newly_closed)
                 .any(|closed_id| *closed_id == id)
+    }
+
+    /// Returns true if a handle has the node open for writing, or its changes are not saved yet.
+    pub fn has_writer(&self, id: NodeId) -> bool {
+        let files = self.shard(id).lock();
+        let slot = files.current.get(&id);
+        slot.is_some_and(|slot| slot.write_guard.is_some())
     }
 
     fn shard(&self, id: NodeId) -> &Mutex<Shard> {

@@ -15,6 +15,7 @@ mod clutter;
 mod folding;
 mod memory;
 mod sorted;
+pub(crate) mod trash_layout;
 
 pub(crate) use clutter::is_uid;
 pub use clutter::{is_clutter, is_trash_name};

@@ -1,29 +1,34 @@
 //! Tests that files in a desktop's trash count as deleted.
 
 use crate::selective_sync::{Fixture, assert_rejected, fixture, name};
-use larder_core::{ErrorKind, NodeId};
-use larder_drive::{ChangeFilter, ListStart, SortBy, SortOrder, desktop_trash};
+use larder_core::{DrivePath, ErrorKind, NodeId};
+use larder_drive::{
+    ChangeFilter, ListStart, RenameFlags, RestorePoint, SortBy, SortOrder, desktop_trash,
+};
 use larder_store::catalog::Deleted;
 use std::collections::BTreeMap;
 
-/// Returns a drive whose trash holds the folder `x`, with `path` in its record.
-fn trashed_from(path: &str) -> Fixture {
-    let trash = [
-        ".Trash-7/",
-        ".Trash-7/info/",
-        ".Trash-7/files/",
-        ".Trash-7/files/x/",
-        ".Trash-7/files/x/a",
-    ];
-    let f = fixture("", &[&trash[..], &["docs/", "taken"]].concat());
-    let record = format!("[Trash Info]\nPath={path}\n");
-    f.put(
-        &f.unfiltered,
-        f.id(".Trash-7/info"),
-        name("x.trashinfo"),
-        record.as_bytes(),
-    )
-    .expect("it is stored");
+/// Returns a drive in which the folder `album` in `docs` was moved to the trash as `x`.
+fn with_trashed_album() -> Fixture {
+    let f = fixture(
+        "",
+        &[
+            ".Trash-7/",
+            ".Trash-7/info/",
+            ".Trash-7/info/x.trashinfo",
+            ".Trash-7/files/",
+            "docs/",
+            "docs/album/",
+            "docs/album/a",
+            "other",
+        ],
+    );
+    let from = (f.id("docs"), name("album"));
+    let to = (f.id(".Trash-7/files"), name("x"));
+    let mount = f.unfiltered.mount();
+    mount
+        .rename(&f.actor, from, to, RenameFlags::NoReplace)
+        .expect("it is trashed");
     f
 }
 
@@ -40,18 +45,17 @@ fn deleted(f: &Fixture) -> BTreeMap<String, Deleted> {
 }
 
 #[test]
-fn entries_are_restored_with_changes_that_arrive_later() {
-    for (recorded, listed, restored) in [
-        ("docs/my%20album", "/docs/my album", "/docs/my album"),
-        ("gone/album", "/gone/album", "/album"),
-        ("../album", "/x", "/x"),
-        ("/mnt/album", "/x", "/x"),
-        ("", "/x", "/x"),
-    ] {
-        let f = trashed_from(recorded);
-        let entry = deleted(&f)[listed].clone();
-        f.put(&f.unfiltered, entry.node, name("late"), b"x")
-            .expect("it is stored");
+fn an_entry_returns_to_its_folder_or_else_to_the_root() {
+    for (renames_folder, restored) in [(false, "/docs/album"), (true, "/album")] {
+        let f = with_trashed_album();
+        if renames_folder {
+            let [from, to] = ["docs", "papers"].map(|text| (NodeId::ROOT, name(text)));
+            f.unfiltered
+                .rename(&f.actor, from, to)
+                .expect("it is renamed");
+        }
+
+        let entry = deleted(&f)["/docs/album"].clone();
         let result = f
             .unfiltered
             .history()
@@ -59,34 +63,50 @@ fn entries_are_restored_with_changes_that_arrive_later() {
             .expect("it is restored");
         assert_eq!(result.paths[0].to_string(), restored);
         let paths = f.paths(&f.unfiltered);
-        assert!(paths.contains(&format!("{restored}/late")), "{paths:?}");
+        assert!(paths.contains(&format!("{restored}/a")), "{paths:?}");
         assert!(deleted(&f).is_empty() && !paths.iter().any(|path| path.ends_with(".trashinfo")));
     }
 }
 
 #[test]
 fn restoring_replaces_nothing_and_purging_removes_the_entry() {
-    let f = trashed_from("taken");
-    let entry = &deleted(&f)["/taken"];
-    assert_rejected(
-        ErrorKind::Exists,
-        f.unfiltered.history().undelete(&f.actor, entry, None),
-    );
-    f.unfiltered
-        .history()
+    let f = with_trashed_album();
+    f.put(&f.unfiltered, f.id("docs"), name("album"), b"x")
+        .expect("it is stored");
+    let entry = &deleted(&f)["/docs/album"];
+    let history = f.unfiltered.history();
+    assert_rejected(ErrorKind::Exists, history.undelete(&f.actor, entry, None));
+
+    history
         .purge_deleted(&f.actor, entry)
         .expect("it is purged");
     assert!(deleted(&f).is_empty());
-    assert_eq!(
-        f.paths(&f.unfiltered),
-        [
-            "/.Trash-7",
-            "/.Trash-7/files",
-            "/.Trash-7/info",
-            "/docs",
-            "/taken"
-        ]
-    );
+    let paths = f.paths(&f.unfiltered);
+    assert!(!paths.iter().any(|path| path.contains("/x")), "{paths:?}");
+}
+
+#[test]
+fn restoring_a_path_takes_its_entry_out_of_the_trash() {
+    let f = with_trashed_album();
+    let entry = deleted(&f)["/docs/album"].clone();
+    let path = DrivePath::parse("/docs/album").expect("the path is valid");
+
+    let history = f.unfiltered.history();
+    let restored = history.restore(&f.actor, &path, RestorePoint::Latest, None);
+    assert_eq!(restored.expect("it is restored").node.id, entry.node);
+    assert!(deleted(&f).is_empty());
+}
+
+#[test]
+fn purging_the_deleted_files_of_a_folder_includes_the_trash() {
+    let f = with_trashed_album();
+    let purge = |path: &str| {
+        let path = DrivePath::parse(path).expect("the path is valid");
+        let purged = f.unfiltered.history().purge_deleted_in(&f.actor, &path);
+        purged.expect("the deleted files are purged")
+    };
+    assert_eq!((purge("/other"), deleted(&f).len()), (0, 1));
+    assert_eq!((purge("/docs"), deleted(&f).len()), (1, 0));
 }
 
 #[test]
@@ -141,12 +161,12 @@ fn the_view_for_links_has_no_trash_at_any_depth() {
 
 #[test]
 fn search_and_recent_files_omit_the_trash() {
-    let f = trashed_from("album");
+    let f = with_trashed_album();
     let search = f.unfiltered.search();
     let found = search.by_name("x", None, 9).expect("the search works");
     assert_eq!(found.entries, []);
 
     let recent = search.recent(9).expect("the files are listed");
     let paths: Vec<_> = recent.iter().map(|hit| hit.path.to_string()).collect();
-    assert_eq!(paths, ["/taken"]);
+    assert_eq!(paths, ["/other"]);
 }

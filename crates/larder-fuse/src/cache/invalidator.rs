@@ -401,7 +401,7 @@ fn invalidate_names(notifier: &KernelNotifier, drive: &DriveAccess<'_>) {
     for name in (drive.entries)(NodeId::ROOT) {
         notifier.invalidate_entry(NodeId::ROOT, name.as_bytes());
     }
-    notifier.invalidate_pages(Inode(NodeId::ROOT.0));
+    notifier.invalidate_pages(notifier.inodes().current(NodeId::ROOT));
 }
 
 #[cfg(test)]

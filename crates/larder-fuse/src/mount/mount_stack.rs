@@ -14,7 +14,7 @@ use crate::mount::{attach, mountinfo};
 use larder_core::{Error, ErrorKind, Result};
 use rustix::fs::{CWD, Dir, Mode, OFlags};
 use rustix::io::Errno;
-use rustix::mount::{MountFlags, OpenTreeFlags};
+use rustix::mount::OpenTreeFlags;
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStringExt;
@@ -34,9 +34,6 @@ const MAX_NAMED_ENTRIES: usize = 3;
 /// The limit is higher because no other message reports them.
 const MAX_NAMED_STRAY_ENTRIES: usize = 100;
 
-/// The file system type that `mount_cover` mounts.
-const COVER_FS_TYPE: &str = "tmpfs";
-
 /// The state of a mount point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MountpointState {
@@ -51,8 +48,7 @@ pub(crate) enum MountpointState {
 /// A new connection to the kernel, and the folder that the mount hides.
 pub(crate) struct Attached {
     pub(crate) connection: OwnedFd,
-    /// The hidden folder. `None` if the mount covers a dead mount or an autofs trigger, or if it is
-    /// inside a tmpfs created by [`mount_cover`].
+    /// The hidden folder. `None` if the mount covers a dead mount or an autofs trigger.
     pub(crate) underlying: Option<OwnedFd>,
 }
 
@@ -89,14 +85,9 @@ pub(crate) fn prepare(
 pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attached> {
     attach::is_available()?;
     let mountpoint = point.path();
-    let (state, mut underlying) = prepare(point, options)?;
+    let (state, underlying) = prepare(point, options)?;
 
     if attach::may_mount() {
-        // If the mount point is inside a tmpfs from `mount_cover`, close the underlying folder,
-        // because its descriptor would keep the tmpfs busy.
-        if underlying.is_some() && mountpoint.parent().is_some_and(is_cover) {
-            underlying = None;
-        }
         return Ok(Attached {
             connection: attach::mount_directly(point, options)?,
             underlying,
@@ -141,56 +132,6 @@ pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attache
 /// `NotFound`, with a hint to create the folder; errors from open(2).
 pub fn resolve_mount_point(path: &Path) -> Result<PathBuf> {
     Ok(MountPoint::for_mount(path)?.path().to_path_buf())
-}
-
-/// Mounts an empty tmpfs at `mountpoint`, inside which drives can be mounted. The tmpfs has room
-/// for only one small file, so that nothing is stored there by mistake.
-///
-/// `mountpoint` must not contain symlinks. `url` is the source shown in `/proc/mounts`. Requires
-/// [`crate::may_mount`].
-///
-/// # Errors
-/// `NotEmpty` if the folder has entries, unless `may_hide` is true; `Exists` if a live mount is
-/// there; `Unsupported` for an autofs trigger; errors from mount(2).
-pub fn mount_cover(mountpoint: &Path, url: &str, may_hide: bool) -> Result<()> {
-    let to_error = |e| Error::io(format!("mount at {}", mountpoint.display()), e);
-    let point = MountPoint::open(mountpoint).map_err(to_error)?;
-    match probe(mountpoint)? {
-        MountpointState::Free => {
-            // Only check that the mount may hide the folder.
-            open_underlying(mountpoint, may_hide)?;
-        }
-        MountpointState::Dead => {}
-        // Mounting a drive inside the folder would block on the trigger until this mount is
-        // complete.
-        MountpointState::Trigger => {
-            let message = format!(
-                "{} cannot show several projects on demand",
-                mountpoint.display()
-            );
-            return Err(Error::unsupported(message)
-                .with_hint("remove x-systemd.automount from its options"));
-        }
-    }
-
-    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-    rustix::mount::mount(
-        url,
-        point.fd_path(),
-        COVER_FS_TYPE,
-        flags,
-        c"mode=755,size=4k",
-    )
-    .map_err(|errno| to_error(errno.into()))
-}
-
-/// Returns true if a tmpfs created by [`mount_cover`] is mounted at `mountpoint`, which must not
-/// contain symlinks.
-pub fn is_cover(mountpoint: &Path) -> bool {
-    let entry = mountinfo::mounted_at(mountpoint).ok().flatten();
-    entry.is_some_and(|entry| {
-        entry.fs_type == COVER_FS_TYPE && entry.source.to_string_lossy().contains("://")
-    })
 }
 
 /// Determines the state of `mountpoint`, which must not contain symlinks.

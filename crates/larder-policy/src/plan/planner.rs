@@ -293,9 +293,7 @@ impl Planner {
                 job.is_paused = is_paused;
                 self.update_class(id);
             }
-            TransferScope::All | TransferScope::Down => self.is_paused = is_paused,
-            // The planner handles only downloads.
-            TransferScope::Up => {}
+            TransferScope::All => self.is_paused = is_paused,
         }
         self.update_admission();
     }

@@ -13,25 +13,6 @@ pub enum TransferScope<T> {
     Only(T),
     /// All transfers, including later ones.
     All,
-    /// All fetches, including later ones.
-    Down,
-    /// All pushes, including later ones.
-    Up,
-}
-
-impl<T> TransferScope<T> {
-    /// Converts the selector, for example from a path to its node.
-    pub fn try_map<U, E>(
-        self,
-        convert: impl FnOnce(T) -> Result<U, E>,
-    ) -> Result<TransferScope<U>, E> {
-        Ok(match self {
-            Self::Only(selected) => TransferScope::Only(convert(selected)?),
-            Self::All => TransferScope::All,
-            Self::Down => TransferScope::Down,
-            Self::Up => TransferScope::Up,
-        })
-    }
 }
 
 /// The state of a transfer. Servers persist the variant index, so new states must be added at the

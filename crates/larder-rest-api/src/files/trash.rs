@@ -124,8 +124,12 @@ pub(crate) fn list(call: &DriveCall<'_>) -> HandlerResult {
         None => None,
     };
     let to_entry = |entry: DeletedEntry| {
-        let author = call.drive.history().author_at(entry.deletion.at)?;
-        let path = path.join(entry.deletion.name.clone());
+        let history = call.drive.history();
+        let author = history.author_at(entry.deletion.at)?;
+        let path = match history.trashed_from(&entry.deletion)? {
+            Some(origin) => origin,
+            None => path.join(entry.deletion.name.clone()),
+        };
         match &describer {
             Some(describer) => describer.file(&path, &entry, author),
             None => Ok(deleted_file(&path, &entry, author)),

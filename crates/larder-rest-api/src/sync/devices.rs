@@ -12,7 +12,7 @@ use larder_api_common::notifications::OnlineDevices;
 use larder_core::{Error, ErrorKind, Result};
 use larder_rest_proto::{
     DeviceAction, DeviceCommand, DeviceCommands, DeviceReport, ReportedConflict, ReportedFetch,
-    time,
+    ReportedProblem, time,
 };
 use larder_services::{Caller, ProjectAction, Token, TokenKind};
 use serde::{Deserialize, Serialize};
@@ -66,6 +66,8 @@ pub(crate) struct DeviceState {
     conflicts: u64,
     /// The number of files that the device is fetching.
     fetches: u64,
+    /// Whatever needs the user's attention on the device.
+    problems: Vec<ReportedProblem>,
     /// The projects, each with a sample of those files.
     projects: Vec<ProjectOnDevice>,
 }
@@ -262,17 +264,23 @@ impl DeviceState {
             paused: false,
             conflicts: 0,
             fetches: 0,
+            problems: Vec::new(),
             projects: Vec::new(),
         }
     }
 
     fn add_project(&mut self, id: String, report: DeviceReport) {
-        self.kept_bytes = self.kept_bytes.saturating_add(report.kept_bytes);
+        self.kept_bytes = self.kept_bytes.max(report.kept_bytes);
         self.free_bytes = self.free_bytes.min(report.free_bytes);
         self.unsent = self.unsent.saturating_add(report.unsent);
         self.paused |= report.paused;
         self.conflicts = self.conflicts.saturating_add(report.conflicts);
         self.fetches = self.fetches.saturating_add(report.fetches);
+        for problem in report.problems {
+            if !self.problems.contains(&problem) {
+                self.problems.push(problem);
+            }
+        }
         self.projects.push(ProjectOnDevice {
             id,
             conflicts: report.conflict_files,

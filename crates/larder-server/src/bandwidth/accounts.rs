@@ -16,10 +16,10 @@ pub enum LimitTarget {
     User(String),
     /// A device, by id.
     Device(String),
-    /// Reads and fetches of one file in a server's project, by node ID.
-    File(u64),
-    /// User-requested fetches of one file, by node ID.
-    Fetch(u64),
+    /// Reads and fetches of one file on a device, by project number and node ID.
+    File((u32, u64)),
+    /// User-requested fetches of one file, by project number and node ID.
+    Fetch((u32, u64)),
 }
 
 /// The limits of an account in both directions.

@@ -74,7 +74,7 @@ impl RateLimits {
         let pauses_downloads = down.iter().chain(&total).any(Timetable::has_pauses);
         if pauses_downloads {
             return Err(Error::invalid(
-                "only --up can be 0: `larder pause --down` stops fetches",
+                "only --up can be 0: `larder limit --metered` stops fetches",
             ));
         }
 
@@ -172,6 +172,8 @@ pub struct LimitTable {
     pub per_account: BTreeMap<LimitTarget, RateLimits>,
     /// How much a device may use its network.
     pub network_mode: NetworkMode,
+    /// The mode before the latest pause, so that resuming does not flood a metered network.
+    pub resumed_mode: NetworkMode,
 }
 
 /// A change to the limits.
@@ -206,6 +208,9 @@ impl LimitTable {
                 settings::NETWORK_MODE => {
                     table.network_mode = serde_json::from_str(&text).map_err(corrupt)?
                 }
+                settings::RESUMED_MODE => {
+                    table.resumed_mode = serde_json::from_str(&text).map_err(corrupt)?
+                }
                 key => {
                     let account = if let Some(name) = key.strip_prefix(settings::USER_LIMITS_PREFIX)
                     {
@@ -233,6 +238,9 @@ impl LimitTable {
     pub fn with_update(&self, change: LimitUpdate) -> Result<Self> {
         let mut table = self.clone();
         table.network_mode = change.network_mode.unwrap_or(table.network_mode);
+        if table.network_mode == NetworkMode::Paused && self.network_mode != NetworkMode::Paused {
+            table.resumed_mode = self.network_mode;
+        }
 
         match change.account {
             None => table.global = change.limits.or(table.global),
@@ -283,8 +291,12 @@ impl LimitTable {
         }
 
         if self.network_mode != before.network_mode {
-            let mode = json!(self.network_mode).to_string();
-            ops.push(set_setting(settings::NETWORK_MODE, Some(mode)));
+            for (key, mode) in [
+                (settings::NETWORK_MODE, self.network_mode),
+                (settings::RESUMED_MODE, self.resumed_mode),
+            ] {
+                ops.push(set_setting(key, Some(json!(mode).to_string())));
+            }
         }
 
         for account in self.per_account.keys().chain(before.per_account.keys()) {

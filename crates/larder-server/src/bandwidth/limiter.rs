@@ -6,7 +6,7 @@ use super::accounts::{AccountTree, LimitPair, LimitTarget, RatePair};
 use super::limit_table::{LimitTable, LimitUpdate};
 use super::shaper::{LimitNode, Shaper};
 use crate::system::clock;
-use larder_core::{Error, NodeId, Result, Timestamp};
+use larder_core::{Error, NodeId, ProjectNumber, Result, Timestamp};
 use larder_device_api::DeviceLimits;
 use larder_device_proto::WireLimits;
 use larder_drive::{Drive, Stoppable, Worker};
@@ -46,14 +46,14 @@ impl Limiter {
     /// Creates a limiter that enforces `table`. [`Limiter::run`] must run for as long as it is
     /// used.
     pub fn new(table: LimitTable) -> Arc<Self> {
-        Self::with_fetch_limits(table, |_| None)
+        Self::with_fetch_limits(table, |_, _| None)
     }
 
     /// Creates a limiter for a device, like [`Limiter::new`]. `fetch_limit` returns the rate limit
     /// for a user-requested fetch of the given file.
     pub fn with_fetch_limits(
         table: LimitTable,
-        fetch_limit: impl Fn(NodeId) -> Option<Rate> + Send + Sync + 'static,
+        fetch_limit: impl Fn(ProjectNumber, NodeId) -> Option<Rate> + Send + Sync + 'static,
     ) -> Arc<Self> {
         let (shaper, total) = Shaper::start();
         let root = Arc::new(LimitPair {
@@ -64,10 +64,10 @@ impl Limiter {
         let table = Arc::new(Mutex::new(table));
         let shared_table = table.clone();
         let rates = move |account: &LimitTarget| {
-            if let LimitTarget::Fetch(file) = account {
+            if let LimitTarget::Fetch((project, file)) = account {
                 return RatePair {
                     up: None,
-                    down: fetch_limit(NodeId(*file)),
+                    down: fetch_limit(ProjectNumber(*project), NodeId(*file)),
                 };
             }
             current_rates(&shared_table.lock(), account)

@@ -43,7 +43,7 @@ enum RequestBody {
 }
 
 /// The endpoints, spelled as in `PROTOCOL.md`. The last one changes the owner's password.
-const EXPECTED: [(&str, RequestBody, Row); 26] = [
+const EXPECTED: [(&str, RequestBody, Row); 28] = [
     ("GET /projects/PROJECT", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", RequestBody::Nothing, READ),
     (
@@ -128,6 +128,16 @@ const EXPECTED: [(&str, RequestBody, Row); 26] = [
         "GET /projects/PROJECT/holder",
         RequestBody::Nothing,
         [401, 403, 426, 426, 404, 404, 401, 401, 403, 426, 401],
+    ),
+    (
+        "GET /drive",
+        RequestBody::Nothing,
+        [401, 200, 200, 200, 200, 200, 401, 401, 200, 200, 401],
+    ),
+    (
+        "GET /channels",
+        RequestBody::Nothing,
+        [401, 426, 426, 426, 426, 426, 401, 401, 426, 426, 401],
     ),
     (
         "GET /projects/PROJECT/peers",

@@ -19,6 +19,29 @@ impl Accounts {
         Ok(page)
     }
 
+    /// Returns the name of the account that belongs to whoever runs the server: the first user if
+    /// that is still an active admin, or else the first such admin by name. `None` if there is
+    /// none.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn owner(&self) -> Result<Option<String>> {
+        let first_user = larder_core::existing(self.records.user(crate::ADMIN))?;
+        if first_user.is_some_and(|user| user.record.is_active_admin()) {
+            return Ok(Some(crate::ADMIN.to_owned()));
+        }
+
+        let mut after = None;
+        loop {
+            let page = self.list(after.as_ref(), larder_store::catalog::PAGE_SIZE)?;
+            let admin = page.items.into_iter().find(Account::is_active_admin);
+            if admin.is_some() || page.next.is_none() {
+                return Ok(admin.map(|admin| admin.name));
+            }
+            after = page.next;
+        }
+    }
+
     /// Returns a page of the active users whose user name or display name has a word that begins
     /// with `prefix`, ignoring case. Only admins and project owners, who can invite others, may
     /// search.

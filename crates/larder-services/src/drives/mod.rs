@@ -203,6 +203,13 @@ impl Drives {
         Ok(())
     }
 
+    /// Returns the drives that are open, starting with `home`.
+    pub fn open_drives(&self) -> Vec<Arc<Drive>> {
+        let mut drives = vec![self.home.clone()];
+        drives.extend(self.open_drives.lock().values().cloned());
+        drives
+    }
+
     /// Aborts all reads that are waiting for a device. Call this before shutting down the
     /// frontends.
     pub fn stop_fetching(&self) {
@@ -231,7 +238,10 @@ impl Drives {
     pub fn maintain_projects(&self) -> Result<usize> {
         let mut count = 0;
         // Shortening a retention period takes effect after a delay, which may have passed by now.
-        let mut outcome = self.reload_settings(ProjectNumber::HOME);
+        let mut outcome = self.reload_settings(ProjectNumber::HOME).and_then(|()| {
+            count += self.open(ProjectNumber::HOME)?.history().expire_trashed()?;
+            Ok(())
+        });
         self.records.for_each(|stored: Versioned<ProjectRecord>| {
             let project = stored.record;
             if project.number != ProjectNumber::HOME && !project.is_purged {
@@ -310,7 +320,9 @@ impl Drives {
         // Shortening a retention period takes effect after a delay, which may have passed by now.
         self.reload_settings(project.number)?;
         self.remove_deleted_devices(&drive)?;
-        Ok(drive.retention().purge_history()?.count)
+
+        let expired = drive.history().expire_trashed()?;
+        Ok(expired + drive.retention().purge_history()?.count)
     }
 
     /// Removes the rules and ID ranges of deleted devices. In `home`, this already happens when the

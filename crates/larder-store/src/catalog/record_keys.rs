@@ -33,6 +33,13 @@ pub mod settings {
     /// bytes each, big endian.
     pub const INODE_BLOCKS: &[u8] = b"inode-blocks";
 
+    /// Like [`INODE_BLOCKS`], for the mount that shows all projects. Each entry is a project number
+    /// (4 bytes) and a block (8 bytes), big endian.
+    pub const GROUP_INODE_BLOCKS: &[u8] = b"group-inode-blocks";
+
+    /// The random number in the names of the trashes that the mount of all projects uses (8 bytes).
+    pub const TRASH_NUMBER: &[u8] = b"trash-number";
+
     /// The files that were recovered after a crash, as a list of node ids with the time of the
     /// recovery, in the catalog's encoding.
     pub const INTERRUPTED_FILES: &[u8] = b"interrupted-files";
@@ -69,6 +76,8 @@ pub mod settings {
     pub const LIMIT_TOTAL: &str = "limit-total";
     /// The network mode of a device, in JSON.
     pub const NETWORK_MODE: &str = "limit-link";
+    /// The network mode that a paused device resumes with, in JSON.
+    pub const RESUMED_MODE: &str = "limit-resumed-link";
     /// The key prefix for a user's rate limits, followed by the user name. The value is JSON.
     pub const USER_LIMITS_PREFIX: &str = "limit-user/";
     /// The key prefix for a device's rate limits, followed by the device id. The value is JSON.

@@ -58,6 +58,8 @@ pub enum RawTable {
     /// The projects that deleted nodes have moved to, keyed by node id and by former location. The
     /// records outlive the history. See [`splits`](super::splits).
     Splits = 18,
+    /// The files that were recently opened on a device, keyed by folder and name.
+    Opened = 19,
 }
 
 /// The records of a [`Catalog`](super::Catalog): raw ones, and versioned ones.

@@ -129,7 +129,7 @@ impl KvCatalog {
     }
 
     /// The key by which [`KvCatalog::other_projects`] finds a project.
-    pub(crate) const TOTALS_KEY: &'static [u8] = keys::TOTALS;
+    pub const TOTALS_KEY: &'static [u8] = keys::TOTALS;
 
     /// Returns the size of every other project in a server's index. Call this on the catalog of
     /// `home`.

@@ -62,6 +62,7 @@ pub use maintenance::evict::{EvictionStats, EvictionTarget};
 pub use maintenance::gc::MarkFn;
 pub use maintenance::scrub::ScrubStart;
 pub use settings::{LogDeps, LogSettings};
+pub use slot::CHUNK_KEY_PREFIXES;
 pub use stats::{GcStats, ScrubStats, SegmentStats, StoreStats};
 
 use crate::chunks::{ChunkStore, FetchCallback, Lease, Leases, PutOutcome, check_fits};
@@ -313,7 +314,7 @@ impl LogStore {
             {
                 found.push((std::cmp::Reverse(location.position), id));
             }
-            if found.len() > 2 * max_count {
+            if found.len() > max_count.saturating_mul(2) {
                 keep_smallest(&mut found, max_count);
             }
             Ok(())

@@ -1,22 +1,26 @@
-//! A server's projects. Each has its own catalog, and all share one store.
+//! The projects of a server or a device. Each has its own catalog, and all share one store.
 //!
 //! This module does not check permissions, and knows nothing about project names or members.
 
 mod chunks;
 mod possession;
 mod possession_repair;
+mod received;
+
+pub use received::ReceivedChunks;
 
 pub(crate) use possession::only_adds_possession;
 
 use crate::catalog::{
-    Catalog, CatalogOverview, Commit, Counts, Durability, Expect, HostedContent, Op, RawTable,
+    Catalog, CatalogOverview, Commit, Counts, Durability, Expect, HostedContent, Op, PAGE_SIZE,
+    RawTable,
 };
 use crate::chunks::{ChunkStore, Leases};
 use crate::hosted_cache::HostedCache;
 use crate::kv::{Kv, WriteBatch};
 use crate::kv_catalog::KvCatalog;
 use crate::kv_catalog::hosted::HostedKey;
-use crate::project_kv::ProjectKv;
+use crate::project_kv::{ProjectKv, key_project, projects_prefix};
 use chunks::ProjectChunks;
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, ProjectNumber, Result, Timestamp};
 use parking_lot::Mutex;
@@ -79,6 +83,8 @@ pub struct Projects<C> {
     hosted_cache: Arc<HostedCache>,
     /// The device-hosted contents that were unreferenced during the last garbage collection.
     unreferenced: Mutex<HashSet<HostedKey>>,
+    /// True on a device, where the projects other than `home` are mirrors.
+    is_cache: bool,
 }
 
 impl<C: ChunkStore + 'static> Projects<C> {
@@ -96,7 +102,30 @@ impl<C: ChunkStore + 'static> Projects<C> {
             deleting: Mutex::default(),
             hosted_cache: Arc::default(),
             unreferenced: Mutex::default(),
+            is_cache: false,
         })
+    }
+
+    /// Like [`Projects::open`], for a device. `own` holds only the device's settings. Every other
+    /// catalog mirrors a project of a server, and may refer to chunks that the store lacks.
+    pub fn open_cache(own: Arc<KvCatalog>, chunks: Arc<C>, leases: Leases) -> Result<Self> {
+        Ok(Self {
+            is_cache: true,
+            ..Self::open(own, chunks, leases)?
+        })
+    }
+
+    /// Returns the numbers of the projects besides `home`, without reading their catalogs.
+    pub fn numbers(&self) -> Result<Vec<ProjectNumber>> {
+        let prefix = projects_prefix(KvCatalog::TOTALS_KEY);
+        let keys = self.home.kv().keys(&prefix, None, usize::MAX)?;
+        keys.iter().map(|key| key_project(key)).collect()
+    }
+
+    /// Records that a project of a device has received these chunks, so that it possesses them.
+    pub fn record_received(&self, project: ProjectNumber, ids: &[ChunkId]) -> Result<()> {
+        ids.chunks(PAGE_SIZE)
+            .try_for_each(|ids| self.possession.record_received(project, ids))
     }
 
     /// Marks the chunks of all projects for garbage collection, like [`KvCatalog::mark`]. Also
@@ -105,6 +134,10 @@ impl<C: ChunkStore + 'static> Projects<C> {
     /// # Errors
     /// Same as [`KvCatalog::mark`].
     pub fn mark(&self, mut mark_live: impl FnMut(&ChunkId)) -> Result<u64> {
+        if self.is_cache {
+            return self.mark_mirrors(mark_live);
+        }
+
         let mut repair = PossessionRepair::new(&self.possession);
         let is_new = |key: &HostedKey| {
             // Only a project with read checks can have device-hosted content.
@@ -128,13 +161,25 @@ impl<C: ChunkStore + 'static> Projects<C> {
         Ok(unreadable)
     }
 
+    /// Marks each mirror separately, because each has an outbox. Repairs no possession records: a
+    /// mirror possesses only the chunks that it has received.
+    fn mark_mirrors(&self, mut mark_live: impl FnMut(&ChunkId)) -> Result<u64> {
+        let mut unreadable = 0;
+        for project in self.numbers()? {
+            let kv = ProjectKv::new(self.home.kv().clone(), project);
+            let catalog = KvCatalog::open_for_salvage(kv);
+            unreadable += catalog.mark(self.possession.chunks(), &mut mark_live)?;
+        }
+        Ok(unreadable)
+    }
+
     /// Returns the chunks that a project references and should possess, but that the store lacks.
     /// No garbage collection may run meanwhile. A mirror lacks no chunks, because it can fetch them.
     ///
     /// # Errors
     /// Same as [`KvCatalog::mark`].
     pub fn absent_chunks(&self) -> Result<Vec<ChunkId>> {
-        if self.home.is_mirror()? {
+        if self.is_cache || self.home.is_mirror()? {
             return Ok(Vec::new());
         }
 
@@ -265,7 +310,7 @@ impl<C: ChunkStore + 'static> Projects<C> {
     }
 
     /// Returns the catalog of a project other than `home`, opening it if necessary.
-    fn other_catalog(&self, project: ProjectNumber, at: Timestamp) -> Result<Arc<KvCatalog>> {
+    pub fn other_catalog(&self, project: ProjectNumber, at: Timestamp) -> Result<Arc<KvCatalog>> {
         let mut open = self.open.lock();
         if let Some(catalog) = open.get(&project) {
             return Ok(catalog.clone());

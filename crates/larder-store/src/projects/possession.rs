@@ -144,6 +144,14 @@ impl<C: ChunkStore> Possession<C> {
         self.apply(edits.collect())
     }
 
+    /// Records that a project of a device has received these chunks. Unlike [`Possession::add`],
+    /// this gives `home` no keys, because a device has no such project.
+    pub(super) fn record_received(&self, project: ProjectNumber, ids: &[ChunkId]) -> Result<()> {
+        self.has_keys.store(true, Ordering::Release);
+        let edits = ids.iter().map(|id| (key(id, project), Some(Vec::new())));
+        self.apply(edits.collect())
+    }
+
     /// Adds any missing keys for chunks that `project` references. Keys are missing only if the log
     /// was damaged.
     ///

@@ -52,7 +52,7 @@ pub struct Mirror {
     /// The drive that uses this catalog. Set when [`crate::SyncDeps`] connects the two.
     pub(crate) drive: OnceLock<Weak<Drive>>,
     pub(crate) origin: Arc<dyn Origin>,
-    pub(super) now: fn() -> Timestamp,
+    pub(crate) now: fn() -> Timestamp,
     pub(super) single_flight: SingleFlight,
     /// Serializes pushing changes and reading the feed.
     pub(super) server_request_lock: Mutex<()>,
@@ -79,7 +79,7 @@ pub struct Mirror {
     pub(crate) is_crawled: AtomicBool,
     /// Serializes storing the server's state.
     pub(super) store_lock: Mutex<()>,
-    ids: Option<IdAllocator>,
+    pub(super) ids: IdAllocator,
     /// A random id for this session of the mirror.
     pub(super) session_id: u64,
     pub(super) on_queued: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -119,14 +119,15 @@ impl Mirror {
             is_project_gone: AtomicBool::new(false),
             is_crawled: AtomicBool::new(false),
             store_lock: Mutex::new(()),
-            ids: None,
+            ids: IdAllocator::pending(),
             session_id,
             on_queued: OnceLock::new(),
             on_changed: OnceLock::new(),
             remote_locks: Mutex::default(),
         };
 
-        if mirror.local().record(RawTable::Mirror, CURSOR)?.is_none() {
+        let is_new = mirror.local().record(RawTable::Mirror, CURSOR)?.is_none();
+        if is_new {
             let project = mirror.origin.project()?;
             if project.root.node.id != NodeId::ROOT {
                 return Err(Error::corrupt(
@@ -144,7 +145,7 @@ impl Mirror {
         mirror.store.edit(now(), Durability::Power, |txn| {
             outbox::start_session(txn, session_id)
         })?;
-        mirror.ids = mirror.reserve_ids()?;
+        mirror.ids = mirror.reserve_ids(is_new)?;
         Ok(mirror)
     }
 
@@ -166,10 +167,6 @@ impl Mirror {
     /// Returns the local catalog, which never contacts the server.
     pub fn local(&self) -> &dyn Catalog {
         self.store.catalog()
-    }
-
-    pub(super) fn ids(&self) -> Option<&IdAllocator> {
-        self.ids.as_ref()
     }
 
     /// Loads the first page of a folder if it is unknown, by listing a single entry.

@@ -10,7 +10,8 @@ use crate::outbox::{self, QueueState, Rewrite, keys};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, QueuedEntry, Result};
 use larder_device_proto::{FeedPage, PushOutcome, PushRejection, QuotaSpace, RemoteChange};
 use larder_store::catalog::{
-    CatalogChange, Durability, HostedContent, Op, Outbox, OutboxStep, RawTable, Replace, Unlink,
+    CatalogChange, Cursor, Durability, HostedContent, Op, Outbox, OutboxStep, RawTable, Replace,
+    Unlink,
 };
 use std::ops::Range;
 use std::sync::Weak;
@@ -126,23 +127,31 @@ impl Mirror {
         Ok((changes, more))
     }
 
-    /// Reserves a block of ids, or returns `None` if the user is read-only. If the server
-    /// temporarily cannot grant ids, the mirror obtains them later.
-    pub(super) fn reserve_ids(&self) -> Result<Option<IdAllocator>> {
+    /// Reserves a block of ids. If the user is read-only, or the server temporarily cannot grant
+    /// ids, the mirror obtains them later. `is_new` is true if the mirror has just been created.
+    pub(super) fn reserve_ids(&self, is_new: bool) -> Result<IdAllocator> {
         let record = self.local().record(RawTable::PushState, keys::ID_RANGE)?;
         if let Some(bytes) = record.as_deref() {
             let mut used = UsedBlocks::decode(bytes)
                 .ok_or_else(|| Error::corrupt("invalid record of the id range"))?;
             if let Some(ids) = self.reserve_block(&mut used, self.session_id)? {
-                return Ok(Some(IdAllocator::from_used_range(ids)));
+                return Ok(IdAllocator::from_used_range(ids));
             }
+        } else if !is_new {
+            // A viewer never has a range, and must not wait for the server at every start.
+            return Ok(IdAllocator::pending());
         }
+
         match self.new_block() {
-            Ok(ids) => Ok(Some(IdAllocator::from_fresh_range(ids))),
-            Err(error) if error.kind() == ErrorKind::Denied && self.probe_read_only() => Ok(None),
+            Ok(ids) => Ok(IdAllocator::from_fresh_range(ids)),
+            Err(error) if error.kind() == ErrorKind::Denied && self.probe_read_only() => {
+                let ids = IdAllocator::pending();
+                ids.set_writable(false);
+                Ok(ids)
+            }
             Err(error) if is_temporary(error.kind()) => {
                 tracing::warn!(%error, "the server has not granted ids yet; changes are rejected");
-                Ok(Some(IdAllocator::pending()))
+                Ok(IdAllocator::pending())
             }
             Err(error) => Err(error),
         }
@@ -151,14 +160,13 @@ impl Mirror {
     /// Returns true if the mirror is still waiting for its first ids. Until they arrive it rejects
     /// all changes, because the server has not confirmed that the user has write access.
     fn is_awaiting_ids(&self) -> bool {
-        self.ids()
-            .is_some_and(|ids| ids.may_write() && ids.is_pending())
+        self.ids.may_write() && self.ids.is_pending()
     }
 
     /// Returns true if the server has granted no ids in this session, even if the user is currently
     /// read-only.
-    pub(crate) fn lacks_ids(&self) -> bool {
-        self.ids().is_some_and(IdAllocator::is_pending)
+    pub fn lacks_ids(&self) -> bool {
+        self.ids.is_pending()
     }
 
     /// Requests ids if the server has granted none in this session.
@@ -182,8 +190,11 @@ impl Mirror {
     /// directory was restored from a backup, because the device then does not know about all the
     /// ids that it has used from its old range. If the user has become read-only, the mirror
     /// rejects changes until the server allows them again.
-    fn renew_ids(&self) -> Result<()> {
-        let Some(ids) = self.ids() else { return Ok(()) };
+    ///
+    /// # Errors
+    /// `Denied` if the user is read-only, and any other error from the server.
+    pub fn renew_ids(&self) -> Result<()> {
+        let ids = &self.ids;
         let Some(_guard) = ids.begin_renewal() else {
             return Ok(());
         };
@@ -210,11 +221,8 @@ impl Mirror {
     /// device that was removed is not treated as read-only, because it has lost read access too. It
     /// keeps accepting changes, and holds them after the next login.
     pub fn check_permission(&self) {
-        let Some(ids) = self.ids().filter(|ids| ids.may_write()) else {
-            return;
-        };
-        if self.probe_read_only() {
-            ids.set_writable(false);
+        if self.ids.may_write() && self.probe_read_only() {
+            self.ids.set_writable(false);
         }
     }
 
@@ -263,7 +271,7 @@ impl Mirror {
 
     /// Returns true unless the server has made this device's user read-only.
     pub fn is_writable(&self) -> bool {
-        self.ids().is_some_and(IdAllocator::may_write)
+        self.ids.may_write()
     }
 
     /// Allocates an id for a new node.
@@ -271,7 +279,15 @@ impl Mirror {
     /// # Errors
     /// `ReadOnly` if the user is read-only, or any error from [`IdAllocator::next`].
     pub(crate) fn allocate_id(&self) -> Result<NodeId> {
-        self.ids().ok_or_else(read_only_error)?.next()
+        self.allocator()?.next()
+    }
+
+    /// Returns the allocator, unless the user has been read-only throughout this session.
+    fn allocator(&self) -> Result<&IdAllocator> {
+        if self.ids.is_pending() && !self.ids.may_write() {
+            return Err(read_only_error());
+        }
+        Ok(&self.ids)
     }
 
     /// Registers `listener`, which is called whenever a change was queued, on the thread that
@@ -303,9 +319,7 @@ impl Mirror {
 
     /// Checks that the user has write access, and that new nodes use ids from this session.
     pub(super) fn check_ids(&self, ops: &[Op]) -> Result<()> {
-        let Some(ids) = self.ids() else {
-            return Err(read_only_error());
-        };
+        let ids = self.allocator()?;
         if ops
             .iter()
             .any(|op| matches!(op, Op::Create { node, .. } if !ids.contains(node.id)))
@@ -509,8 +523,14 @@ impl Outbox for Mirror {
         self.is_recovering.load(Ordering::Relaxed) || self.is_project_gone()
     }
 
-    fn server_keeps_history(&self) -> Result<bool> {
-        Ok(self.origin.project()?.keeps_history)
+    fn server_cursor(&self) -> Result<Cursor> {
+        match self
+            .local()
+            .record(RawTable::PushState, keys::SHOWN_UP_TO)?
+        {
+            Some(position) => Ok(Cursor(position)),
+            None => self.cursor(),
+        }
     }
 
     fn growth_bytes(&self) -> Result<i64> {

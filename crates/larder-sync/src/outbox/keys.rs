@@ -30,6 +30,9 @@ pub(crate) const ID_RANGE: &[u8] = b"range";
 /// Record key for the feed position after the newest acknowledged changes. The record is kept until
 /// the feed has been read up to there.
 pub(crate) const ACKNOWLEDGED: &[u8] = b"acknowledged";
+/// Record key for the feed position before the first new content that a dirty flag has hidden from
+/// the user. The record is kept until the outbox is empty.
+pub(crate) const SHOWN_UP_TO: &[u8] = b"shown-up-to";
 /// Record key for the number of bytes by which all entries will grow the project, in JSON.
 pub(crate) const GROWTH: &[u8] = b"growth";
 /// Record key for the used and the available bytes of the project's quota on the server, in JSON.

@@ -127,6 +127,16 @@ impl MirrorStore {
         Ok(matches!(trailer.fate, versions::Fate::Kept { .. }))
     }
 
+    /// Returns when the first entry of the outbox was queued, or `None` if the outbox is empty.
+    pub(crate) fn oldest_queued_at(&self) -> Result<Option<Timestamp>> {
+        let Some(first) = self.queued(0, 1)?.pop() else {
+            return Ok(None);
+        };
+        // The entry may have been acknowledged in the meantime.
+        let stored = self.catalog.value(&keys::entry(first.number))?;
+        Ok(stored.map(|stored| versions::parse_trailer(Some(stored)).queued_at))
+    }
+
     /// Returns the state of the outbox.
     pub fn queue_state(&self) -> Result<QueueState> {
         Ok(keys::decode_optional(self.catalog.value(keys::QUEUE_STATE)?)?.unwrap_or_default())

@@ -137,8 +137,9 @@ pub(super) fn dequeue(txn: &mut Txn<'_>, entry: QueuedEntry) -> Result<()> {
     state.len = state.len.saturating_sub(1);
     save_queue_state(txn, state);
 
-    // Start again from zero, because entries from version 0.1.0 were never added to the total.
     if state.len == 0 {
+        txn.set_record(RawTable::PushState, keys::SHOWN_UP_TO, None)?;
+        // Start again from zero, because entries from version 0.1.0 were never added to the total.
         txn.set_record(RawTable::PushState, keys::GROWTH, None)?;
     }
     Ok(())

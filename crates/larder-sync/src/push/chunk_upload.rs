@@ -55,9 +55,7 @@ impl ChunkUploader {
     pub(super) fn check_pause(&self) -> Result<()> {
         let reason = match self.drive.fetcher().and_then(Fetcher::sending_pause) {
             None => return Ok(()),
-            Some(SendingPause { until: None }) => {
-                "uploads are paused: run `larder resume --up` or `larder resume --all`"
-            }
+            Some(SendingPause { until: None }) => "this device is paused: run `larder resume`",
             Some(_) => {
                 "uploads are paused at this time, as `larder limit` shows: `larder limit --up off` \
                  removes the pause"

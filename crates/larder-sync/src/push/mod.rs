@@ -13,7 +13,6 @@
 //!
 //! See `docs/design/sync.md` and `docs/decisions/0111-devices-send-operations.md`.
 
-mod arrivals;
 mod batch;
 mod chunk_upload;
 mod claim;
@@ -23,15 +22,13 @@ mod unsent;
 mod uploader;
 
 use crate::mirror::HELD_REASON;
-use crate::outbox::QueueState;
 use crate::{ConflictPolicy, LabelFn, Mirror, SyncDeps};
-use arrivals::QueueTimes;
 use chunk_upload::ChunkUploader;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, ErrorKind, Result, Timestamp};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::push::{BATCH_WINDOW, PushEvent};
 use larder_store::workers::WaitQueue;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub use unsent::{HeldChanges, UnsentFiles};
@@ -50,7 +47,7 @@ const UNSAVED_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub struct PushStatus {
     /// The number of changes that the server has not acknowledged.
     pub entries: u64,
-    /// The age of the oldest such change. Entries that predate startup are aged from startup.
+    /// The age of the oldest such change.
     pub oldest_age: Option<Duration>,
     /// The reason that the changes are stalled, if they are.
     pub stall_reason: Option<String>,
@@ -102,7 +99,6 @@ struct PushState {
     waiters: usize,
     /// Whether the next step should send everything without delay.
     flush_requested: bool,
-    queue_times: QueueTimes,
     /// The kind and the message of the error that has stalled the changes.
     stall: Option<(ErrorKind, String)>,
 }
@@ -128,7 +124,6 @@ impl Pusher {
                 // Notify the thread only for the first entry since it last read the outbox, rather
                 // than for each of thousands of new files.
                 let mut state = shared.state.lock();
-                state.queue_times.add(Instant::now());
                 if !state.has_new_entries {
                     state.has_new_entries = true;
                     shared.wakeup.notify_all();
@@ -150,12 +145,14 @@ impl Pusher {
         } = *self.shared.resolutions.lock();
         let recovered = self.shared.mirror.recovered_count();
 
-        let (entries, mut state) = self.shared.update_queue_times()?;
-        let head = self.shared.mirror.store.queued(0, 1)?;
-        let oldest_age = head
-            .first()
-            .and_then(|entry| state.queue_times.arrival_time(entry.number))
-            .map(|at| at.elapsed());
+        let mirror = &self.shared.mirror;
+        let entries = mirror.queue_state()?.len;
+        let oldest_age = mirror.store.oldest_queued_at()?.map(|Timestamp(at)| {
+            let age_ns = (mirror.now)().0.saturating_sub(at);
+            Duration::from_nanos(age_ns.try_into().unwrap_or(0))
+        });
+
+        let state = self.shared.state.lock();
         let is_held = self.shared.mirror.is_held()?;
         let (stall_kind, stall_reason) = if is_held {
             (None, Some(HELD_REASON.to_owned()))
@@ -312,9 +309,6 @@ impl PushTask {
                 saved_at = Instant::now();
             }
 
-            // Only the update matters, not the returned lock guard. If the outbox cannot be read,
-            // the step below reports that.
-            drop(self.update_queue_times());
             self.forward_requests(&mut uploader);
 
             match uploader.step(Instant::now()) {
@@ -355,21 +349,6 @@ impl PushTask {
                 }
             }
         }
-    }
-
-    /// Records how far entry numbers have advanced. Returns the length of the outbox, and the
-    /// state, which is still locked.
-    fn update_queue_times(&self) -> Result<(u64, MutexGuard<'_, PushState>)> {
-        // Lock before reading the outbox. Otherwise an entry could be added in between, and its
-        // arrival time would be used up for a range that does not include the entry.
-        let mut state = self.state.lock();
-        let QueueState {
-            len, next_number, ..
-        } = self.mirror.queue_state()?;
-        state
-            .queue_times
-            .record_next_number(next_number, Instant::now());
-        Ok((len, state))
     }
 
     /// Forwards requests from other threads to the schedule.

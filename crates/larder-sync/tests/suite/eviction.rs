@@ -8,7 +8,7 @@ use larder_drive::{Clock, Drive, DriveDeps, DriveSettings};
 use larder_store::log::{self, IoOperation, IoTrace, LogStore};
 use larder_store::{Capacity, CapacityStore, ChunkStore, KvCatalog, Projects};
 use larder_sync::catch_up;
-use larder_sync::evictor::Evictor;
+use larder_sync::evictor::{CachedProject, Evictor};
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -63,6 +63,16 @@ fn chunk(number: u32) -> (ChunkId, Bytes) {
     (ChunkId::from_body(&body), body.into())
 }
 
+fn start_evictor(capacity: &Arc<Capacity>, jobs: &Maintenance) -> Evictor {
+    let project = CachedProject {
+        catalog: jobs.catalog.clone(),
+        drive: Some(jobs.drive.clone()),
+        is_last_copy: false,
+    };
+    let projects = Box::new(move || Ok(vec![project.clone()]));
+    Evictor::start(capacity.clone(), jobs, projects, 0).expect("the evictor starts")
+}
+
 fn wait_until_within_limit(store: &LogStore) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while store.log_bytes().expect("the length is known") > LIMIT {
@@ -85,7 +95,7 @@ fn the_log_shrinks_after_the_last_fetch_has_exceeded_the_limit() {
     };
     let jobs = open_mirror(folder.path(), settings, None);
     let capacity = Arc::new(Capacity::new(LIMIT));
-    let _evictor = Evictor::start(capacity.clone(), &jobs, 0).expect("the evictor starts");
+    let _evictor = start_evictor(&capacity, &jobs);
     let fetches = CapacityStore::for_fetches(jobs.store.clone(), capacity);
 
     // Each batch finds the log within its limit, so it requests no eviction.
@@ -115,7 +125,7 @@ fn nothing_is_evicted_while_files_are_recovered_after_a_restore() {
         ..open_mirror(folder.path(), settings, None)
     };
     let capacity = Arc::new(Capacity::new(LIMIT));
-    let _evictor = Evictor::start(capacity.clone(), &jobs, 0).expect("the evictor starts");
+    let _evictor = start_evictor(&capacity, &jobs);
     let fetches = CapacityStore::for_fetches(jobs.store.clone(), capacity);
     // The second batch finds the log far above its limit, so it waits for the evictor's decision.
     for batch in [0..80, 80..81] {
@@ -140,7 +150,7 @@ fn a_write_on_a_full_disk_waits_for_another_job() {
         Some(trace.clone()),
     );
     let capacity = Arc::new(Capacity::new(1 << 30));
-    let _evictor = Evictor::start(capacity.clone(), &jobs, 0).expect("the evictor starts");
+    let _evictor = start_evictor(&capacity, &jobs);
     let local_writes = CapacityStore::for_local_writes(jobs.store.clone(), capacity);
 
     let other_job = jobs.lock.acquire();

@@ -2,10 +2,24 @@
 
 use crate::eviction::open_mirror;
 use larder_core::ChunkId;
+use larder_core::ProjectNumber;
+use larder_drive::maintenance::Maintenance;
 use larder_policy::peers::BloomFilter;
 use larder_store::ChunkStore;
 use larder_store::log::LogSettings;
-use larder_sync::ServedChunks;
+use larder_store::projects::ReceivedChunks;
+use larder_sync::{ServedChunks, ServedProject};
+use std::sync::Arc;
+
+fn serve(jobs: &Maintenance, number: ProjectNumber) -> ServedChunks {
+    let project = ServedProject {
+        number,
+        catalog: jobs.catalog.clone(),
+        drive: jobs.drive.clone(),
+        received: Arc::new(ReceivedChunks::new(|_| Ok(()))),
+    };
+    ServedChunks::new(jobs, project, None, |bytes| bytes.fill(7))
+}
 
 #[test]
 fn a_chunk_is_advertised_once_its_lease_has_ended() {
@@ -13,7 +27,7 @@ fn a_chunk_is_advertised_once_its_lease_has_ended() {
     for is_sweeping in [false, true] {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let jobs = open_mirror(folder.path(), LogSettings::default(), None);
-        let served = ServedChunks::new(&jobs, None, |bytes| bytes.fill(7));
+        let served = serve(&jobs, ProjectNumber::HOME);
         let id = ChunkId::from_body(b"fetched");
         let is_advertised = || {
             if served.is_refresh_due(0) {

@@ -312,7 +312,6 @@ impl Origin for Server {
         self.check(Request::Names)?;
         Ok(RemoteProject {
             root: self.node_with_xattrs(ROOT)?,
-            keeps_history: true,
             cursor: self.catalog.latest_cursor()?,
         })
     }

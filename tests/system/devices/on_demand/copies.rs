@@ -65,9 +65,9 @@ fn unpushed_copy_survives_a_crash_and_the_deletion_of_its_source() {
 fn copy_downloads_its_content_while_uploads_are_paused() {
     let Some(world) = World::new() else { return };
     let (device, _) = cold_device(&world);
-    device.env.run(&["pause", "--up"], 60).ok();
+    device.env.run(&["limit", "--metered"], 60).ok();
     assert!(copy(&world, &device) >= FILE_BYTES as u64);
-    device.env.run(&["resume", "--up"], 60).ok();
+    device.env.run(&["limit", "--online"], 60).ok();
     device.push();
     world.shut_down(vec![device]);
 }

@@ -39,7 +39,7 @@ fn toolchain_is_listed_without_content_and_fetched_on_demand() {
     };
     let source = path_str(&world.server_env.path("source"));
     copy_toolchain(Path::new(&source));
-    let remote = world.server_env.mount_point();
+    let remote = world.server_env.project_root();
     ok(
         "cp",
         &["-a", &source, &path_str(&remote.join("toolchain"))],
@@ -257,7 +257,7 @@ fn check_one_byte_edit(world: &RemoteWorld) {
         transferred.0.max(transferred.1) < 3 * MIB,
         "{transferred:?} bytes down and up for a one-byte edit"
     );
-    let remote = File::open(world.server_env.mount_point().join("big")).expect("the file opens");
+    let remote = File::open(world.server_env.project_root().join("big")).expect("the file opens");
     let mut changed = [0];
     remote
         .read_exact_at(&mut changed, offset)

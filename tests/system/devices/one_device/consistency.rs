@@ -174,7 +174,7 @@ fn copy_from(second: &Device, world: &World, copy: &Path) {
         );
         // Compare the copy with the server, because a request may still have been in flight when
         // the first device was disconnected.
-        copied.code() == 0 && tree(copy) == tree(&world.server_env.mount_point().join("work"))
+        copied.code() == 0 && tree(copy) == tree(&world.server_env.project_root().join("work"))
     };
     assert!(
         eventually(is_copied),

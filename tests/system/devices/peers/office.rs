@@ -45,7 +45,7 @@ impl Office {
             .in_namespace(namespaces.remove(0));
         let server = server_env.start();
         let mut video =
-            File::create(server_env.mount_point().join("film")).expect("the file is created");
+            File::create(server_env.project_root().join("film")).expect("the file is created");
         let mut random = Random::seeded();
         let mut hasher = blake3::Hasher::new();
         let mut buffer = random.bytes(MIB);

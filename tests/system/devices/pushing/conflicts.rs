@@ -225,13 +225,13 @@ fn a_running_mount_applies_a_new_policy() {
         )
         .ok();
     two.env.run(&["umount", &second], 30).ok();
-    two.env.run(&["pause", "--up"], 30).ok();
+    two.env.run(&["limit", "--metered"], 30).ok();
     world.disconnect();
     one.write("letter.txt", b"of the one");
     two.write("letter.txt", b"of the other");
     world.reconnect();
     one.push();
-    two.env.run(&["resume", "--up"], 30).ok();
+    two.env.run(&["limit", "--online"], 30).ok();
     two.push();
     assert_eq!(world.get("letter.txt"), b"of the other");
     assert_eq!(two.names(), ["letter.txt"]);

@@ -35,7 +35,7 @@ fn blocked_changes_do_not_delay_a_listing() {
     }
     world.send("COPY", "source", &[("Destination", "/dav/home/replaced")]);
     let device = world.mount();
-    assert!(names(&world.device.mount_point()).contains(&"small".to_owned()));
+    assert!(names(&world.device.project_root()).contains(&"small".to_owned()));
     let source = Arc::new(File::open(world.file("source")).expect("the file opens"));
     let open = |name: &String| {
         File::options()
@@ -44,7 +44,7 @@ fn blocked_changes_do_not_delay_a_listing() {
             .expect("the file opens")
     };
     let files: Vec<File> = targets.iter().map(open).collect();
-    let listing = names(&world.device.mount_point());
+    let listing = names(&world.device.project_root());
     freeze(world.server().id());
     // Replacing a file's whole content does not need any of the old content.
     fs::write(world.file("replaced"), b"new").expect("the write does not need the server");
@@ -60,7 +60,7 @@ fn blocked_changes_do_not_delay_a_listing() {
     };
     let changes: Vec<JoinHandle<io::Result<()>>> =
         files.into_iter().enumerate().map(change).collect();
-    assert_eq!(names(&world.device.mount_point()), listing);
+    assert_eq!(names(&world.device.project_root()), listing);
     assert!(
         changes.iter().all(|change| !change.is_finished()),
         "the listing waited for a change"
@@ -95,7 +95,7 @@ fn blocked_creates_do_not_delay_a_listing() {
     // Keep the crawler from listing the folders before the server is frozen.
     world.proxy.drop_requests_to(Some("/tree"));
     let device = world.mount();
-    let mount = world.device.mount_point();
+    let mount = world.device.project_root();
     let mount_arg = mount.display().to_string();
     world
         .device

@@ -176,7 +176,7 @@ fn unresponsive_owner_delays_only_changes_to_its_own_files() {
         .iter()
         .for_each(|note| fs::write(folder.join(note), note).expect("the file is written"));
     let publisher = publish(&owner, &folder);
-    let shared = home.mount_point().join("shared");
+    let shared = home.project_root().join("shared");
     assert!(
         eventually(|| notes.iter().all(|note| shared.join(note).exists())),
         "{}",
@@ -196,7 +196,7 @@ fn unresponsive_owner_delays_only_changes_to_its_own_files() {
             .map(|note| scope.spawn(move || append(note)))
             .collect();
         for number in 0..OTHER_FILES {
-            fs::write(home.mount_point().join(number.to_string()), "text")
+            fs::write(home.project_root().join(number.to_string()), "text")
                 .expect("the file is written");
         }
         let is_any_finished = appends.iter().any(|append| append.is_finished());

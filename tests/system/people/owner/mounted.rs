@@ -110,7 +110,7 @@ impl World {
 
     /// Returns a path in the shared folder, as the member sees it.
     fn file(&self, path: &str) -> PathBuf {
-        self.member.mount_point().join("shared").join(path)
+        self.member.project_root().join("shared").join(path)
     }
 
     /// Returns the server's metadata for the video.
@@ -241,7 +241,7 @@ fn mounted_read_survives_host_pauses_and_crashes() {
         // `wait_until_stalled` may have returned because of data from the killed publisher, so the
         // new publisher may not accept commands yet.
         assert!(
-            eventually(|| world.owner.run(&["pause", "--up"], 60).code() == 0),
+            eventually(|| world.owner.run(&["pause"], 60).code() == 0),
             "the publisher does not pause"
         );
         world.proxy.pause_sending_at(None);
@@ -249,7 +249,7 @@ fn mounted_read_survives_host_pauses_and_crashes() {
             eventually(|| !world.is_online()),
             "the server does not learn of the pause"
         );
-        world.owner.run(&["resume", "--up"], 60).ok();
+        world.owner.run(&["resume"], 60).ok();
         assert!(
             reading
                 .join()
@@ -291,7 +291,7 @@ fn mounted_read_survives_host_pauses_and_crashes() {
         let later = world.file("later");
         let waiting = scope.spawn(move || fs::read(later));
         for n in 0..OTHER_FILES {
-            let file = world.member.mount_point().join(n.to_string());
+            let file = world.member.project_root().join(n.to_string());
             assert!(eventually(|| file.exists()), "{n} does not appear");
             assert_eq!(
                 fs::read(file).expect("the file is on the server"),
@@ -418,7 +418,7 @@ fn member_can_edit_a_video_while_its_owner_is_offline() {
         rejected.status, 503,
         "hosted chunks must not be replaced with zeros"
     );
-    let recovered = names(&world.member.mount_point())
+    let recovered = names(&world.member.project_root())
         .into_iter()
         .find(|name| name.starts_with("Recovered"));
     assert_eq!(recovered, None);

@@ -39,10 +39,10 @@ const SETUP_SCRIPT: &str = r#"
         role=$([ $name = vic ] && echo viewer || echo editor)
         printf long-secret | larder --data /var/lib/larder user add $name --role $role --password-stdin
         printf long-secret | as $name larder login $url --user $name --password-stdin
-        as $name mkdir /home/$name/Shared
-        as $name larder mount --daemon $url/home /home/$name/Shared
+        as $name mkdir /home/$name/Larder
+        as $name larder mount --daemon $url/home /home/$name/Larder
     done
-    eva=/home/eva/Shared dora=/home/dora/Shared vic=/home/vic/Shared
+    eva=/home/eva/Larder dora=/home/dora/Larder vic=/home/vic/Larder
     change() {
         curl -fsS -u eva:long-secret -H 'Content-Type: application/json' \
             -d "{\"deltas\":[$1]}" $url/api/projects/home/files/update

@@ -274,7 +274,7 @@ fn device_shows_only_the_enabled_folder() {
         "{output}"
     );
     assert!(eventually(
-        || names(&world.device.mount_point()) == ["Videos"]
+        || names(&world.device.project_root()) == ["Videos"]
     ));
     assert!(world.read("Videos/video").expect("the file is read") == content);
     world.shut_down(device);

@@ -301,7 +301,7 @@ fn mounts_and_synced_folders_and_the_drive_are_left_alone() {
     let env = TestEnv::new().with_mount(TIMEOUT_S);
     let server = env.start();
     env.log_in(server.address());
-    for name in ["mount/a/file", "synced/file", "plain/file"] {
+    for name in ["mount/home/a/file", "synced/file", "plain/file"] {
         write(&env.path(name), name);
     }
     env.run(
@@ -309,7 +309,7 @@ fn mounts_and_synced_folders_and_the_drive_are_left_alone() {
         TIMEOUT_S,
     )
     .ok();
-    for source in ["mount/a", "synced/file", "data/segments", ""] {
+    for source in ["mount/home/a", "synced/file", "data/segments", ""] {
         let output = env.run(
             &["copy", "--move", text(&env.path(source)), "home"],
             TIMEOUT_S,
@@ -320,7 +320,7 @@ fn mounts_and_synced_folders_and_the_drive_are_left_alone() {
         );
     }
     for name in [
-        "mount/a/file",
+        "mount/home/a/file",
         "synced/file",
         "data/superblock",
         "home/.config/larder/servers",

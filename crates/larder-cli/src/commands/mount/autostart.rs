@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 /// Default mount point for a server, relative to the home directory.
-pub const DEFAULT_FOLDER: &str = "Shared";
+pub const DEFAULT_FOLDER: &str = "Larder";
 /// The variable that holds the URL in a mount's environment file. See systemd/larder@.service.
 const URL_ASSIGNMENT: &str = "LARDER_PROJECT=";
 /// Location of the environment files, relative to the home directory. See systemd/larder@.service.
@@ -190,8 +190,8 @@ mod tests {
     #[test]
     fn saving_preserves_the_existing_server_and_settings() {
         let temp_dir = tempfile::tempdir().expect("the temporary folder is created");
-        let file = temp_dir.path().join("mounts/Shared.env");
-        let save = |url: &str| save(&file, url, Path::new("/home/anna/Shared"));
+        let file = temp_dir.path().join("mounts/Larder.env");
+        let save = |url: &str| save(&file, url, Path::new("/home/anna/Larder"));
         save("https://a:1").expect("the file is new");
         let more = "LARDER_CACHE_SIZE=1GiB\n";
         let text = format!(

@@ -62,7 +62,7 @@ impl FirstLogin {
         let server = login.run(&TerminalPrompts {
             password_stdin: false,
         })?;
-        Ok(url_on_server(&server.url, address))
+        Ok(url_on_server(server.address(), address))
     }
 }
 

@@ -1,39 +1,35 @@
 //! `larder mount`: mounts a drive, either in the process that already has it open or in this
 //! process.
 //!
-//! `all` mounts all projects of a server, `connect` logs in to the server first if necessary, and
-//! `autostart` mounts whenever the user logs in to this machine. `larder-fuse` implements the
-//! mount, and `larder-daemon` keeps it running.
+//! `connect` logs in to the server first if necessary, and `autostart` mounts whenever the user
+//! logs in to this machine. `larder-fuse` implements the mount, and `larder-daemon` keeps it
+//! running.
 
-mod all;
 pub mod autostart;
 mod connect;
 pub mod delegated;
-mod project_mount;
 mod remount;
-pub mod shared_change;
 pub mod umount;
 
 use super::serve::base_plan;
 use crate::context::CliContext;
-use crate::target::{self, absolute, is_mount_of};
+use crate::target::{self, absolute};
 use clap::Args;
 use connect::FirstLogin;
 use larder_core::{Error, ErrorKind, Result};
-use larder_daemon::config::data_directory::has_unrelated_files;
+use larder_daemon::config::data_directory::{has_unrelated_files, is_device};
 use larder_daemon::config::options::{MountOptions, MountPolicy};
 use larder_daemon::config::paths;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::drive::mount_table;
 use larder_daemon::drive::mounts::{REMOUNT_OPTION, REPLACE_DEAD_OPTION, create_mount_point};
-use larder_daemon::remote::project_url::{ProjectUrl, devices_folder, server_root_url};
+use larder_daemon::remote::project_url::{ProjectUrl, prepare_all, server_root_url};
 use larder_daemon::run::{DaemonPlan, MountPlan};
 use larder_daemon::{background, sd_notify};
 use larder_drive::Clock;
 use larder_policy::point_in_time::split_project;
 use larder_sync::ConflictPolicy;
-use project_mount::assigned_project;
 use serde_json::json;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -50,7 +46,7 @@ pub struct MountArgs {
     /// https://host:4918/home, or a data directory. PROJECT@TIME, such as home@yesterday, mounts a
     /// project as it was at that time
     source: PathBuf,
-    /// Mount point. If omitted, the server is mounted at ~/Shared, now and whenever you log in
+    /// Mount point. If omitted, the server is mounted at ~/Larder, now and whenever you log in
     dir: Option<PathBuf>,
     /// Mount in the background, now and whenever you log in
     #[arg(long, conflicts_with_all = ["options", "daemon"])]
@@ -103,7 +99,7 @@ impl MountArgs {
             }
         };
 
-        if let Some(mount_point) = existing_project_mount(&self.source, &dir)? {
+        if let Some(mount_point) = self.existing_mount(context, &dir)? {
             return Ok(report_already_mounted(context, &mount_point));
         }
         self.warn_if_root_only(&dir)?;
@@ -111,7 +107,7 @@ impl MountArgs {
             create_mount_point(&dir)?;
         }
 
-        if is_persistent && !is_child_process() {
+        if is_persistent && !background::is_child() {
             let url = self.source.display().to_string();
             let is_mounted_by_systemd = autostart::enable(context, &url, &dir)?;
             if is_mounted_by_systemd {
@@ -126,46 +122,61 @@ impl MountArgs {
             return background::start();
         }
 
-        // A server URL without a project mounts all projects. Any other source is a single mount.
-        let Some(server) = server_root_url(&self.source) else {
-            return self.mount_one(context, &dir);
+        self.mount(context, &dir)
+    }
+
+    /// Returns where a mount of all projects already shows the requested server or project, if
+    /// that makes this command unnecessary.
+    ///
+    /// # Errors
+    /// `Exists` if `dir` shows the projects of another drive.
+    fn existing_mount(&self, context: &CliContext, dir: &Path) -> Result<Option<PathBuf>> {
+        let (server, project) = match server_root_url(&self.source) {
+            Some(server) => (server, None),
+            None => match ProjectUrl::parse(&self.source)? {
+                Some(url) => (url.server, Some(url.project)),
+                None => return Ok(None),
+            },
         };
-        let data = context
+        // A service has to keep running, and a remount is about an existing mount.
+        let is_remount = self
+            .mount
             .options
-            .data
-            .clone()
-            .or_else(|| devices_folder(&server));
-        let data = absolute(&data.ok_or_else(paths::no_home_error)?)?;
-        // `all::run` runs this same command once per project, each time in a child process.
-        if let Some(project) = assigned_project() {
-            self.source = ProjectUrl::prepare_in(&data, &server, &project.id)?;
-            return self.mount_one(context, &dir.join(project.name));
+            .iter()
+            .any(|option| option == REMOUNT_OPTION);
+        if is_remount || sd_notify::is_enabled() {
+            return Ok(None);
         }
 
-        let has_option = |name: &str| self.mount.options.iter().any(|option| option == name);
-        if has_option(REMOUNT_OPTION) {
-            let message = format!(
-                "{} contains a separate mount for each project",
-                dir.display()
-            );
-            return Err(Error::invalid(message).with_hint("remount them one by one"));
-        }
-        if let Some(mount_point) = all::mounted_folder(&data)
-            && (self.dir.is_none() || mount_point == dir)
-            && !sd_notify::is_enabled()
-        {
-            return Ok(report_already_mounted(context, &mount_point));
+        let mut mounts = mount_table::topmost()?;
+        mounts.retain(|mount| mount.is_trusted() && mount.shows_all_projects());
+        mounts.retain(|mount| self.dir.is_none() || mount.dir == dir);
+        mounts.retain(|mount| !larder_fuse::is_abandoned(&mount.dir).unwrap_or(false));
+        for mount in &mounts {
+            let is_other_data = context
+                .options
+                .data
+                .as_ref()
+                .is_some_and(|data| *data != mount.data());
+            if is_other_data || !target::mirrors(&mount.source, &server) {
+                continue;
+            }
+            let shown = match &project {
+                Some(project) => mount.dir.join(project),
+                None => mount.dir.clone(),
+            };
+            if project.is_none() || shown.exists() {
+                return Ok(Some(shown));
+            }
         }
 
-        let source = self.source.display().to_string();
-        let plan = all::MountAllPlan {
-            server,
-            source,
-            data,
-            dir,
-            may_hide: has_option("nonempty"),
-        };
-        larder_daemon::start_with(self.daemon, || all::run(context, &plan))
+        if mounts.iter().any(|mount| mount.dir == dir) {
+            let message = format!("{} already contains a drive's projects", dir.display());
+            let source = self.source.display();
+            let hint = format!("choose another folder: `larder mount {source} ~/OTHER`");
+            return Err(Error::exists(message).with_hint(hint));
+        }
+        Ok(None)
     }
 
     /// Warns that a remote mount made by root is only accessible to root, unless a mount option
@@ -177,7 +188,7 @@ impl MountArgs {
         let is_remote =
             server_root_url(&self.source).is_some() || ProjectUrl::parse(&self.source)?.is_some();
         // The parent has already printed the warning, so child processes stay quiet.
-        let is_parent = !is_child_process();
+        let is_parent = !background::is_child();
         if is_remote && !is_shared && is_parent && rustix::process::geteuid().is_root() {
             let dir = dir.display();
             eprintln!(
@@ -188,9 +199,8 @@ impl MountArgs {
         Ok(())
     }
 
-    /// Mounts a data directory or a single project, in the process that has it open or else in this
-    /// process.
-    fn mount_one(self, context: &CliContext, dir: &Path) -> Result<ExitCode> {
+    /// Mounts the source in the process that has its drive open, or else in this process.
+    fn mount(self, context: &CliContext, dir: &Path) -> Result<ExitCode> {
         let Self {
             source,
             mount: MountOptions { options },
@@ -199,17 +209,18 @@ impl MountArgs {
             ..
         } = self;
 
-        // For a project URL, the mount's source is the data directory that mirrors the project.
-        // That is also what /proc/mounts shows.
-        let source = match ProjectUrl::parse(&source)? {
-            Some(address) => {
-                address.prepare_at(context.options.data.clone(), Clock::system().now())?
-            }
-            None => absolute(&source)?,
+        // For a URL, the mount's source is in the data directory that mirrors the server's
+        // projects. That is also what /proc/mounts shows.
+        let data = context.options.data.clone();
+        let source = match server_root_url(&source) {
+            Some(server) => prepare_all(&server, data)?,
+            None => match ProjectUrl::parse(&source)? {
+                Some(project) => project.prepare_at(data, Clock::system().now())?,
+                None => absolute(&source)?,
+            },
         };
 
         let mut store = context.store_in(Some(source.clone()))?;
-        store.inherits_settings = assigned_project().is_some();
         store.conflicts = policy
             .conflicts
             .map(ConflictPolicy::from)
@@ -241,9 +252,13 @@ impl MountArgs {
         loop {
             let is_mounted_by_server = client::request_with_retry(&store, &request)?.is_some();
             if is_mounted_by_server {
-                let source = mount.source.display();
                 let dir = mount.dir.display().to_string();
-                let line = format!("Mounted  {dir} (by the server that has {source} open)");
+                let line = if is_device(&store.data) {
+                    format!("Mounted  {dir}")
+                } else {
+                    let data = store.data.display();
+                    format!("Mounted  {dir} (by the server that has {data} open)")
+                };
                 context.print(
                     &line,
                     &json!({ "ready": true, "mount": dir, "by_server": true }),
@@ -283,12 +298,6 @@ impl MountArgs {
     }
 }
 
-/// Returns true if another `larder mount` started this process, either to run in the background or
-/// to mount one of a server's projects.
-fn is_child_process() -> bool {
-    background::is_child() || assigned_project().is_some()
-}
-
 /// Returns `source` if it is `PROJECT@TIME` without a server, and not the name of a data directory.
 fn past_project_name(source: &Path) -> Option<&str> {
     source
@@ -304,44 +313,6 @@ fn report_already_mounted(context: &CliContext, mount_point: &Path) -> ExitCode 
         &json!({ "ready": true, "mount": mount_point }),
     );
     ExitCode::SUCCESS
-}
-
-/// If all projects of a server are mounted in `dir`, returns the mount point of the project
-/// `source` among them. Returns `None` if `dir` is not such a folder.
-///
-/// # Errors
-/// `Exists` if `dir` holds project mounts but `source` is not one of them.
-fn existing_project_mount(source: &Path, dir: &Path) -> Result<Option<PathBuf>> {
-    // Check the mount table before looking inside `dir`. If `dir` is an autofs trigger, accessing
-    // it would block until the mount that this process is making has finished. A trigger has no
-    // mounts inside it, so it is never accessed.
-    let has_mounts = mount_table::all()?
-        .iter()
-        .any(|mount| mount.dir.parent() == Some(dir));
-    if !has_mounts {
-        return Ok(None);
-    }
-    let mounts_all_projects = server_root_url(source).is_some() || assigned_project().is_some();
-    if mounts_all_projects {
-        return Ok(None);
-    }
-
-    let projects = target::projects_in(dir)?;
-    if projects.is_empty() {
-        return Ok(None);
-    }
-    if let Some(address) = ProjectUrl::parse(source)?
-        && let Some(mount) = projects.iter().find(|mount| is_mount_of(mount, &address))
-    {
-        return Ok(Some(mount.dir.clone()));
-    }
-
-    let message = format!("{} already contains a server's projects", dir.display());
-    let hint = format!(
-        "choose another folder: `larder mount {} ~/OTHER`",
-        source.display()
-    );
-    Err(Error::exists(message).with_hint(hint))
 }
 
 /// Checks that `source` is an address or a data directory, so that nothing is created in the wrong

@@ -1,5 +1,5 @@
 //! `larder umount`: unmounts through the process that serves the mount, or directly if no process
-//! does. Given a folder with all projects of a server, it unmounts each project.
+//! does.
 
 use crate::context::CliContext;
 use crate::escape;
@@ -11,11 +11,9 @@ use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::{ControlRequest, Unmounted};
 use larder_daemon::drive::mount_table::{self, MountEntry};
-use larder_daemon::drive::projects_folder::{ProjectsFolder, remove_mount_point};
-use larder_daemon::remote::project_url::ProjectUrl;
+use larder_daemon::remote::origin_file::OriginFile;
 use larder_sync::UnsentFiles;
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -33,7 +31,7 @@ pub struct UmountArgs {
 }
 
 impl UmountArgs {
-    /// Unmounts a drive, as [`unmount`] does, or all projects of a server.
+    /// Unmounts a drive, as [`unmount`] does.
     ///
     /// # Errors
     /// Errors from [`unmount`].
@@ -42,33 +40,12 @@ impl UmountArgs {
             Some(dir) => absolute(&dir)?,
             None => only_mount()?,
         };
-        // Only look inside `dir` if it is not itself a mount, because accessing a mount blocks if
-        // its process is unresponsive.
-        let folder = if mount_table::find_at(&dir)?.is_some() {
-            None
-        } else {
-            ProjectsFolder::find(&dir)
-        };
-        let dirs = match &folder {
-            Some(folder) => folder
-                .mounts()?
-                .into_iter()
-                .map(|mount| mount.dir)
-                .collect(),
-            None => vec![dir.clone()],
-        };
-
         if self.wait {
-            for dir in &dirs {
-                wait_for_push(context, dir)?;
-            }
+            wait_for_push(context, &dir)?;
         }
         // Look this up now, while the mount is still in the mount table.
         let mount_again = remount_command(&dir)?;
-        let unsent = match folder {
-            Some(folder) => unmount_all(context, &folder, &dirs)?,
-            None => unmount(context, &dir)?,
-        };
+        let unsent = unmount(context, &dir)?;
 
         if context.options.json {
             output::print(&format!(
@@ -92,7 +69,7 @@ fn remount_command(dir: &Path) -> Result<Option<String>> {
     let Some(mount) = mount_table::find_at(dir)?.filter(MountEntry::is_trusted) else {
         return Ok(None);
     };
-    let is_local = ProjectUrl::read(&mount.source).is_ok_and(|address| address.is_none());
+    let is_local = OriginFile::read(&mount.data()).is_ok_and(|origin| origin.is_none());
     let [data, dir] = [&mount.source, &mount.dir].map(|path| path.display());
     Ok(is_local.then(|| format!("larder mount {data} {dir}")))
 }
@@ -109,7 +86,7 @@ fn format_unsent(
         0 => count(*changes, "change"),
         _ => format!("{}, {}", count(*files, "file"), size(*bytes)),
     };
-    format!("Not sent yet: {description}. Sending resumes when you mount the project again\n")
+    format!("Not sent yet: {description}. Sending resumes when you mount the drive again\n")
 }
 
 /// Waits until the server has all changes of the mount at `dir`.
@@ -130,18 +107,13 @@ fn wait_for_push(context: &CliContext, dir: &Path) -> Result<()> {
     }
 }
 
-/// Returns this user's only mount point. A folder with all projects of a server counts as one
-/// mount.
+/// Returns this user's only mount point.
 fn only_mount() -> Result<PathBuf> {
     let mounts = mount_table::topmost()?
         .into_iter()
         .filter(MountEntry::is_own);
-    let top_level_dir = |dir: PathBuf| match dir.parent() {
-        Some(parent) if ProjectsFolder::find(parent).is_some() => parent.to_path_buf(),
-        _ => dir,
-    };
-    let mount_points: BTreeSet<PathBuf> = mounts.map(|mount| top_level_dir(mount.dir)).collect();
-    let mount_points: Vec<PathBuf> = mount_points.into_iter().collect();
+    let mut mount_points: Vec<PathBuf> = mounts.map(|mount| mount.dir).collect();
+    mount_points.sort();
     match &mount_points[..] {
         [] => Err(Error::not_found("nothing is mounted")),
         [only] => Ok(only.clone()),
@@ -172,43 +144,6 @@ impl MountProcess {
     }
 }
 
-/// Unmounts the projects at `dirs` in `folder`, and returns the unsent changes. The parent process
-/// that mounted them exits on its own.
-fn unmount_all(
-    context: &CliContext,
-    folder: &ProjectsFolder,
-    dirs: &[PathBuf],
-) -> Result<UnsentFiles> {
-    let mut outcome = Ok(());
-    let mut processes = Vec::new();
-    for dir in dirs {
-        let removed = request_unmount(context, dir);
-        remove_mount_point(dir);
-        match removed {
-            Ok(Some(process)) => processes.push(process),
-            Ok(None) => {}
-            Err(error) => outcome = outcome.and(Err(error)),
-        }
-    }
-    let cleared = folder.clear();
-    outcome = outcome.and(cleared);
-
-    // Wait only now, so that the processes shut down in parallel.
-    for process in &processes {
-        let exited = process.wait_for_exit();
-        outcome = outcome.and(exited);
-    }
-    outcome?;
-
-    let mut total = UnsentFiles::default();
-    for process in &processes {
-        total.changes += process.unsent.changes;
-        total.files += process.unsent.files;
-        total.bytes += process.unsent.bytes;
-    }
-    Ok(total)
-}
-
 /// Unmounts the drive at `dir` once all writes through the mount are committed, and returns the
 /// unsent changes.
 ///
@@ -218,7 +153,7 @@ fn unmount_all(
 /// # Errors
 /// `NotFound` if `dir` is not a Larder mount; errors from committing writes, and from
 /// [`client::wait_for_exit`].
-pub fn unmount(context: &CliContext, dir: &Path) -> Result<UnsentFiles> {
+fn unmount(context: &CliContext, dir: &Path) -> Result<UnsentFiles> {
     let Some(process) = request_unmount(context, dir)? else {
         return Ok(UnsentFiles::default());
     };

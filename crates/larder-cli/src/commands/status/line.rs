@@ -4,14 +4,12 @@ use crate::output::{count, size};
 use larder_daemon::control::fetches::{TransferResponse, Transfers};
 use larder_daemon::control::status::StatusResponse;
 use larder_daemon::remote::problems::DeviceProblemCode;
-use larder_drive::fetch::PauseFlags;
 use larder_policy::{NetworkMode, TransferState};
 use std::collections::BTreeSet;
 
 /// Summarizes the combined activity of the drives, such as `↓ 2.1 MiB/s 37 % · ↑ 3 waiting`, or `✓`
-/// when idle and without problems. `dead_mounts` is the number of mounts whose process has died,
-/// and `vanished` the number of unmounted projects that the server no longer has.
-pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize, vanished: usize) -> String {
+/// when idle and without problems. `dead_mounts` is the number of mounts whose process has died.
+pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
     let mut parts = Vec::new();
     let lists = statuses.iter().flat_map(|status| &status.problems);
     let problems = lists.flatten().count();
@@ -23,15 +21,12 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize, vanished: usiz
     for status in statuses {
         codes.extend(status.device_problems.iter().map(|problem| problem.code));
     }
-    if vanished > 0 {
-        codes.insert(DeviceProblemCode::ProjectGone);
-    }
     parts.extend(codes.iter().map(|code| code.label().to_owned()));
 
     if dead_mounts > 0 {
         parts.push(count(dead_mounts as u64, "dead mount"));
     }
-    for mode in [NetworkMode::Offline, NetworkMode::Metered] {
+    for mode in [NetworkMode::Paused, NetworkMode::Metered] {
         if statuses
             .iter()
             .any(|status| status.limits.link == Some(mode))
@@ -57,12 +52,6 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize, vanished: usiz
         .iter()
         .flat_map(|status| &status.transfers)
         .collect();
-    if transfers
-        .iter()
-        .any(|mount| mount.paused != PauseFlags::default())
-    {
-        parts.push("paused".to_owned());
-    }
     for download in transfers.iter().flat_map(|mount| &mount.downloads) {
         let program = &download.program;
         if download.paused {
@@ -148,7 +137,7 @@ mod tests {
         let decoded = statuses
             .iter()
             .map(|status| serde_json::from_value(status.clone()).expect("the status is valid"));
-        summarize(&decoded.collect::<Vec<StatusResponse>>(), dead_mounts, 0)
+        summarize(&decoded.collect::<Vec<StatusResponse>>(), dead_mounts)
     }
 
     #[test]
@@ -161,10 +150,7 @@ mod tests {
             line(&[json!({ "downloads": downloads })]),
             "↓ 4.0 MiB/s restic · ↓ paused cp"
         );
-        assert_eq!(
-            line(&[json!({ "paused": { "all": false, "down": false, "up": true } })]),
-            "paused"
-        );
+        assert_eq!(line(&[json!({ "limits": { "link": "paused" } })]), "paused");
     }
 
     #[test]

@@ -10,8 +10,7 @@ mod text;
 use crate::commands::serve::command_prefix;
 use crate::context::CliContext;
 use crate::systemd::{SERVICE, Unit};
-use crate::target::absolute;
-use crate::{escape, output, progress, screen, target, vanished};
+use crate::{escape, output, progress, screen, target};
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::config::StoreSettings;
@@ -19,7 +18,7 @@ use larder_daemon::config::paths::{self, SERVICE_DATA};
 use larder_daemon::control::client;
 use larder_daemon::control::fetches::FetchCauseResponse;
 use larder_daemon::control::protocol::ControlRequest;
-use larder_daemon::control::status::{PathStatus, StatusResponse};
+use larder_daemon::control::status::{PathStatus, StatusResponse, UnsentChanges};
 use larder_daemon::drive::mount_table::{self, MountEntry};
 use larder_rest_api::ServerProblem;
 use serde_json::{Value, json};
@@ -50,8 +49,8 @@ pub struct StatusArgs {
 
 impl StatusArgs {
     /// Prints the status, once or every second. Exits with status 1 for a dead mount, damaged
-    /// data or unsent work in a vanished project, except with `--line`, because status bars hide
-    /// failing commands.
+    /// data or unsent work in a project that is gone, except with `--line`, because status bars
+    /// hide failing commands.
     ///
     /// # Errors
     /// `Unavailable` with `--watch` or `--line` if no process has the drive open; errors from the
@@ -61,15 +60,10 @@ impl StatusArgs {
             return print_line(context, self.path.as_deref());
         }
         if self.why_fetched {
-            let (store, path) = context.resolve_on_device(self.path.as_deref())?;
-            let request = ControlRequest::WhyFetched { path };
-            return context.request_and_show(&store, request, |causes: Vec<FetchCauseResponse>| {
-                text::causes(&causes)
-            });
+            return print_causes(context, self.path.as_deref());
         }
 
         let (stores, request) = self.drives(context)?;
-        let vanished = vanished::report(context, self.path.as_deref(), &stores);
         if stores.is_empty() {
             print_servers(context)?;
         } else if self.watch {
@@ -81,9 +75,7 @@ impl StatusArgs {
             return Ok(ExitCode::SUCCESS);
         }
 
-        let mut is_healthy = !vanished
-            .iter()
-            .any(|project| project.may_have_unsent_work());
+        let mut is_healthy = true;
         let mut separator = "";
         target::for_each_drive(stores, |store| {
             let status = FormattedStatus::request(context, &store, &request)?;
@@ -95,9 +87,6 @@ impl StatusArgs {
             }
             Ok(())
         })?;
-        if context.options.json && !vanished.is_empty() {
-            output::print(&format!("{}\n", json!({ "vanished": vanished })));
-        }
 
         Ok(if is_healthy {
             ExitCode::SUCCESS
@@ -108,8 +97,8 @@ impl StatusArgs {
 
     /// Returns the drives to show and the request to send to each.
     ///
-    /// A path selects the projects mounted in that folder, or else the drive that contains it.
-    /// Without a path, the local drive and all mounts are shown.
+    /// A path selects the drive that is mounted there, or else a project or a file. Without a path,
+    /// the local drive and all mounts are shown.
     fn drives(&self, context: &CliContext) -> Result<(Vec<StoreSettings>, ControlRequest)> {
         let drive_status = ControlRequest::Status {
             path: None,
@@ -118,19 +107,16 @@ impl StatusArgs {
         let Some(path) = &self.path else {
             return Ok((context.all_drives()?, drive_status));
         };
-        let projects = context.projects_in(path)?;
-        if !projects.is_empty() {
-            return Ok((projects, drive_status));
+        if let Some(mount) = target::all_projects_at(path)? {
+            return Ok((vec![context.store_in(Some(mount.data()))?], drive_status));
         }
 
-        let absolute_path = absolute(path)?;
-        let is_mount = mount_table::all()?
-            .iter()
-            .any(|mount| mount.dir == absolute_path);
+        let target = context.target(path)?;
+        let is_mounted_root = target.source.is_some() && target.path.is_root();
         let (store, path) = context.resolve(path)?;
-        // For a mount point, the drive's status is more useful than the status of its root folder.
+        // The status of a project is more useful than the status of its root folder.
         let request = ControlRequest::Status {
-            path: if is_mount { None } else { Some(path) },
+            path: if is_mounted_root { None } else { Some(path) },
             space: true,
         };
         Ok((vec![store], request))
@@ -140,7 +126,8 @@ impl StatusArgs {
 /// The formatted status of a drive or path.
 struct FormattedStatus {
     text: String,
-    /// False if the drive or its backup is damaged, or if it has a mount whose process died.
+    /// False if the drive or its backup is damaged, if it has a mount whose process died, or if
+    /// changes can no longer be sent because their project is gone.
     is_healthy: bool,
 }
 
@@ -187,9 +174,11 @@ impl FormattedStatus {
             .iter()
             .flatten()
             .any(|problem| problem.code.is_damage());
+        let unsent: Option<UnsentChanges> = client::decode(&response["unsent"])?;
+        let is_stranded = unsent.is_some_and(|unsent| unsent.project_gone && unsent.changes > 0);
         Ok(Self {
             text,
-            is_healthy: dead.is_empty() && !is_damaged,
+            is_healthy: dead.is_empty() && !is_damaged && !is_stranded,
         })
     }
 }
@@ -213,6 +202,33 @@ fn other_drives_hint(store: &StoreSettings, response: &Value) -> String {
         .into_iter()
         .map(|data| escape::lines(&line(data)).into_owned())
         .collect()
+}
+
+/// Prints what has caused fetches at or below `path`, newest first.
+fn print_causes(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
+    let folders = context.resolve_all_on_device(path)?;
+    // With several projects, each path starts with the local path of its project.
+    let roots = if folders.len() > 1 {
+        target::mounted()?
+    } else {
+        Vec::new()
+    };
+
+    let mut causes = Vec::new();
+    for (store, path) in folders {
+        let root = roots.iter().find(|(source, _)| *source == store.source());
+        let response = progress::send_request(&store, ControlRequest::WhyFetched { path })?;
+        for mut cause in client::decode::<Vec<FetchCauseResponse>>(&response)? {
+            if let Some((_, dir)) = root {
+                cause.path.insert_str(0, &dir.to_string_lossy());
+            }
+            causes.push(cause);
+        }
+    }
+
+    causes.sort_by(|a, b| b.at.cmp(&a.at));
+    context.print(text::causes(&causes).trim_end(), &json!(causes));
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Prints the status of known servers, for a machine with no drive and no mounts.
@@ -269,7 +285,7 @@ fn format_dead_mounts(dead: &[MountEntry]) -> String {
 fn format_unwritable_mounts(data: &Path) -> Result<String> {
     let mounts = mount_table::list()?
         .into_iter()
-        .filter(|mount| mount.source == data);
+        .filter(|mount| mount.data() == data);
     Ok(mounts
         .filter_map(|mount| mount.write_permission_hint())
         .map(|hint| format!("{}\n", escape::line(&hint)))
@@ -351,10 +367,7 @@ fn watch(context: &CliContext, stores: &[StoreSettings], request: &ControlReques
 /// mounts.
 fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
     let stores = match path {
-        Some(path) => {
-            let (store, _) = context.resolve(path)?;
-            vec![store]
-        }
+        Some(path) => vec![context.store_at(path)?],
         None => {
             let sources = context.remote_sources()?.into_iter();
             sources
@@ -373,8 +386,7 @@ fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
             },
         }
     }
-    let vanished = vanished::find(context, path, &stores).len();
-    let text = line::summarize(&statuses, dead, vanished);
+    let text = line::summarize(&statuses, dead);
     context.print(&text, &json!({ "text": text }));
     Ok(ExitCode::SUCCESS)
 }

@@ -1,12 +1,17 @@
 //! The reachability and mounts of this machine's servers, for `larder status` and `larder doctor`.
 
 use crate::commands::mount::autostart;
+use crate::commands::push::add_device_problems;
 use crate::context::CliContext;
 use crate::output::{Fields, count, prefixed};
-use crate::{target, vanished};
+use crate::target;
 use larder_core::Error;
+use larder_daemon::control::client;
+use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::control::status::StatusResponse;
 use larder_daemon::remote::credentials::RegisteredServer;
-use larder_daemon::remote::project_url::{ProjectUrl, devices_folder};
+use larder_daemon::remote::problems::DeviceProblem;
+use larder_daemon::remote::project_url::device_directory;
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -21,13 +26,15 @@ pub struct ServerState {
     pub mounts: Vec<PathBuf>,
     /// Autostart mounts that have failed, with the reasons.
     pub failed: Vec<String>,
-    /// Unmounted projects that have unsent changes, with the number of changes.
-    pub unsent: Vec<(String, u64)>,
+    /// The number of unsent changes, if nothing is mounted.
+    pub unsent: u64,
+    /// The device's problems, if nothing is mounted.
+    pub problems: Vec<DeviceProblem>,
 }
 
 /// Returns the status of every server that this machine is logged in to.
 pub fn all(context: &CliContext) -> Vec<ServerState> {
-    let mounted = target::mounted().unwrap_or_default();
+    let mounted = target::devices().unwrap_or_default();
     let autostart = autostart::all();
 
     let mut states = Vec::new();
@@ -38,7 +45,7 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
             Err(error) => Some(format_with_hint(error)),
         };
 
-        let mounts = mounted
+        let mounts: Vec<PathBuf> = mounted
             .iter()
             .filter(|(data, _)| target::mirrors(data, &url))
             .map(|(_, dir)| dir.clone())
@@ -52,29 +59,24 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
             }
         }
 
-        let mut unsent = Vec::new();
-        if let Some(folder) = devices_folder(&url)
-            && let Ok(entries) = std::fs::read_dir(folder)
-        {
-            for data in entries.flatten().map(|entry| entry.path()) {
-                let is_mounted = mounted.iter().any(|(other, _)| *other == data);
-                if target::mirrors(&data, &url)
-                    && !is_mounted
-                    && let Some(changes) = unsent_changes(context, data)
-                {
-                    unsent.push(changes);
-                }
-            }
-        }
+        let status = if mounts.is_empty() {
+            unmounted_status(context, &url).unwrap_or_default()
+        } else {
+            StatusResponse::default()
+        };
 
+        let address = server
+            .as_ref()
+            .map_or(url, |server| server.address().to_owned());
         let user = server.ok().map(|server| server.user);
         states.push(ServerState {
-            url,
+            url: address,
             user,
             error,
             mounts,
             failed,
-            unsent,
+            unsent: status.unsent.map_or(0, |unsent| unsent.changes),
+            problems: status.device_problems,
         });
     }
     states
@@ -89,11 +91,15 @@ fn format_with_hint(error: &Error) -> String {
     }
 }
 
-/// Returns the name of an unmounted project and its number of unsent changes, if it has any.
-fn unsent_changes(context: &CliContext, data: PathBuf) -> Option<(String, u64)> {
-    let project = ProjectUrl::read(&data).ok()??.project;
-    let changes = vanished::unsent_changes(context, data)?;
-    (changes > 0).then_some((project, changes))
+/// Returns the status of the device for the server at `url`, if there is one and it can be opened.
+fn unmounted_status(context: &CliContext, url: &str) -> Option<StatusResponse> {
+    let store = context.store_in(Some(device_directory(url)?)).ok()?;
+    let request = ControlRequest::Status {
+        path: None,
+        space: false,
+    };
+    let response = client::execute(&store, request, &|_| {}).ok()?;
+    client::decode(&response).ok()
 }
 
 impl ServerState {
@@ -112,17 +118,16 @@ impl ServerState {
             mounts => fields.add_each("Mounted", mounts.iter().map(|dir| dir.display())),
         }
         fields.add_each("Failed", &self.failed);
-        let unsent = self.unsent.iter();
-        fields.add_each(
-            "Not sent",
-            unsent.map(|(name, changes)| format!("{} in {name}", count(*changes, "change"))),
-        );
+        if self.unsent > 0 {
+            fields.add("Not sent", count(self.unsent, "change"));
+        }
+        add_device_problems(&mut fields, &self.problems);
 
         if self.mounts.is_empty() {
             fields.add(
                 "Next",
                 format!(
-                    "run `larder mount {}` to see your files in ~/Shared",
+                    "run `larder mount {}` to see your files in ~/Larder",
                     self.url
                 ),
             );
@@ -142,14 +147,15 @@ mod tests {
             user: Some("anna".into()),
             error: None,
             mounts: Vec::new(),
-            failed: vec!["/home/anna/Shared: it is not empty".into()],
-            unsent: vec![("home".into(), 2)],
+            failed: vec!["/home/anna/Larder: it is not empty".into()],
+            unsent: 2,
+            problems: Vec::new(),
         };
         let text = state.text();
         for expected in [
             "reachable, logged in as anna",
             "not empty",
-            "2 changes in home",
+            "2 changes",
             "`larder mount https://",
         ] {
             assert!(text.contains(expected), "{expected}: {text}");

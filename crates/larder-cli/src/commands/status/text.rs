@@ -14,7 +14,6 @@ use larder_daemon::control::status::{
     LockResponse, PathStatus, ServerResponse, StatusResponse, StoredPath,
 };
 use larder_daemon::time::to_local;
-use larder_drive::fetch::PauseFlags;
 use larder_policy::{NetworkMode, TransferState};
 use larder_rest_api::ServerProblem;
 use larder_rest_proto::{LargeHistory, SpaceUsage};
@@ -194,7 +193,6 @@ fn format_history(history: &LargeHistory) -> String {
 fn format_connection(server: &ServerResponse, limits: &LimitsResponse) -> String {
     let ServerResponse { url, synced } = server;
     match (&limits.server_error, synced) {
-        _ if limits.link == Some(NetworkMode::Offline) => format!("{url}, offline mode"),
         (None, Some(_)) => format!("{url}, connected"),
         (None, None) => format!("{url}, connecting"),
         (Some(error), Some(synced)) => format!("{error}; last synced {}", to_local(synced)),
@@ -352,9 +350,6 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
     let Some(transfers) = transfers else {
         return fields.to_string();
     };
-    if let Some(paused) = paused(transfers.paused) {
-        fields.add("Paused", paused);
-    }
 
     let downloads = transfers.downloads.iter();
     fields.add_each("Reading", downloads.map(format_download));
@@ -449,20 +444,6 @@ fn fetch_row(file: &TransferResponse) -> [String; 6] {
         time_left,
         format!("{}{reason}", file.path),
     ]
-}
-
-fn paused(flags: PauseFlags) -> Option<&'static str> {
-    match flags {
-        PauseFlags { all: true, .. }
-        | PauseFlags {
-            down: true,
-            up: true,
-            ..
-        } => Some("all fetches and pushes (resume with `larder resume --all`)"),
-        PauseFlags { down: true, .. } => Some("all fetches (resume with `larder resume --down`)"),
-        PauseFlags { up: true, .. } => Some("all pushes (resume with `larder resume --up`)"),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ use crate::sync_state::{own_files, shared_ids};
 use crate::target;
 use clap::Args;
 use larder_client::PeerSocket;
-use larder_client::{RateLimiter, Unlimited};
-use larder_core::{DrivePath, Error, ErrorKind, Result};
+use larder_client::{HttpOrigin, RateLimiter, Unlimited};
+use larder_core::{DrivePath, Error, ErrorKind, ProjectNumber, Result};
 use larder_daemon::config::options::ConflictMode;
 use larder_daemon::random;
 use larder_daemon::remote::meter::BandwidthMeter;
@@ -135,7 +135,10 @@ impl SyncArgs {
             }
             id == device_id
         };
-        let origin = Arc::new(server.guarded_origin(project, rate_limiter, is_same_device)?);
+        let client = server
+            .guarded_sibling(&server.connection()?, is_same_device)
+            .with_rate_limiter(rate_limiter);
+        let origin = Arc::new(HttpOrigin::new(client, project));
         // The peer socket must also live until the sync finishes.
         let _peers = if context.has_peers() {
             Some(PeerSocket::start(&origin, None, random::jitter)?)
@@ -276,7 +279,11 @@ impl SyncArgs {
             ..LimitTable::default()
         });
         let worker = limiter.spawn()?;
-        Ok((Arc::new(BandwidthMeter(limiter)), Some(worker)))
+        let meter = BandwidthMeter {
+            limiter,
+            project: ProjectNumber::HOME,
+        };
+        Ok((Arc::new(meter), Some(worker)))
     }
 }
 

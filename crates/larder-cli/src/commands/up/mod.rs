@@ -11,13 +11,13 @@ use crate::target::absolute;
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::config::options::{MountOptions, ServerOptions};
-use larder_daemon::config::paths;
+use larder_daemon::config::{paths, source};
 use larder_daemon::drive::mounts::parse_options;
 use larder_daemon::run::MountPlan;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Start a server, and mount its drive on this machine
+/// Start a server, and mount your projects on this machine
 #[derive(Args, Debug)]
 pub struct UpArgs {
     /// Mount point [default: ~/Larder]
@@ -51,7 +51,7 @@ impl UpArgs {
             None => paths::home().ok_or_else(no_home)?.join("Larder"),
         };
         let dir = absolute(&dir)?;
-        let source = context.store()?.data;
+        let source = source::all_projects(&context.store()?.data);
         // Validate the mount options before creating any files.
         parse_options(&source, &self.mount.options)?;
         let mount = MountPlan {

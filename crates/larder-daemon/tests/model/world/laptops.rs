@@ -52,7 +52,7 @@ impl World {
                 self.check_exchange(client)?;
                 return Ok(matches!(outcome, StepOutcome::Sent));
             }
-            LaptopEvent::GoOffline if is_online => laptop.set_network_mode(NetworkMode::Offline),
+            LaptopEvent::GoOffline if is_online => laptop.set_network_mode(NetworkMode::Paused),
             LaptopEvent::GoOnline if !is_online => laptop.set_network_mode(NetworkMode::default()),
             LaptopEvent::Hide(path) if is_online => {
                 laptop

@@ -337,40 +337,32 @@ fn a_handle_keeps_its_version_and_the_next_one_gets_the_newest() {
 }
 
 #[test]
-fn with_two_writing_mounts_the_last_commit_wins() {
+fn only_one_mount_at_a_time_can_write_to_a_file() {
     let world = world();
     let second = world.drive.mount();
     let id = world.put("file", b"base").expect("the content is stored");
-    let a = world.open(id, RDWR);
-    let b = second
-        .open(&world.actor, id, RDWR)
-        .expect("the file is opened");
+    let writer = world.open(id, RDWR);
+    let rejected = second.open(&world.actor, id, RDWR);
+    assert_eq!(
+        rejected.map_err(|error| error.kind()),
+        Err(ErrorKind::Locked)
+    );
+
     world
         .mount
-        .write(a, 0, b"AAAA")
+        .write(writer, 0, b"AAAA")
         .expect("the file is written");
-    second.write(b, 4, b"BBBB").expect("the file is written");
-    second.flush(b).expect("the file is published");
+    world.mount.release(writer).expect("the handle is closed");
+    let writer = second
+        .open(&world.actor, id, RDWR)
+        .expect("the file is opened");
+    second
+        .write(writer, 4, b"BBBB")
+        .expect("the file is written");
+    second.flush(writer).expect("the file is published");
     assert_eq!(
-        world.read_all(a),
-        b"AAAA",
-        "a modified file keeps its content"
-    );
-    world.mount.flush(a).expect("the file is published");
-    assert_eq!(world.committed("file").expect("file is committed"), b"AAAA");
-    assert_eq!(
-        second.read(b, 0, 100).expect("the file is read").concat(),
-        b"AAAA",
-        "an unmodified file follows commits"
-    );
-    assert_eq!(
-        world
-            .drive
-            .catalog()
-            .versions(id)
-            .expect("versions are readable")
-            .len(),
-        2
+        world.committed("file").expect("file is committed"),
+        b"AAAABBBB"
     );
 }
 

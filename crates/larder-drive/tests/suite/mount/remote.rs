@@ -13,7 +13,7 @@ use larder_drive::{
 };
 use larder_policy::peers::BloomFilter;
 use larder_policy::plan::Priority;
-use larder_policy::{TransferScope, TransferState};
+use larder_policy::{NetworkMode, TransferState};
 use larder_store::catalog::NewNode;
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
@@ -452,9 +452,7 @@ fn a_chunk_that_arrives_after_a_pause_is_fetched_once() {
         .request_files(device.file, priority, None, None)
         .expect("the file is requested");
     device.chunks.wait_for_blocked_writer();
-    fetcher
-        .command(FetchCommand::Pause, TransferScope::All)
-        .expect("everything is paused");
+    fetcher.set_network_mode(NetworkMode::Metered);
     device.chunks.open_gate();
     let started = Instant::now();
     let state = || fetcher.report(ROOT).files[0].progress.state;
@@ -477,7 +475,7 @@ fn paused_requests_do_not_block_pinned_files() {
     fetcher
         .request_files(ROOT, priority, None, None)
         .expect("all files are requested");
-    let paused = fetcher.command(FetchCommand::Pause, TransferScope::Only(ROOT));
+    let paused = fetcher.command(FetchCommand::Pause, ROOT);
     assert_eq!(paused.expect("the files are paused"), 1001);
     let pinned = create(catalog, "pinned", content);
     assert_eq!(

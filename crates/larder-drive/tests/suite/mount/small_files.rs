@@ -9,8 +9,8 @@ use larder_drive::{
     Actor, Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Frontend, Mount,
     Placements,
 };
+use larder_policy::NetworkMode;
 use larder_policy::plan::Priority;
-use larder_policy::{NetworkMode, TransferScope};
 use larder_store::catalog::NewNode;
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
@@ -117,9 +117,14 @@ impl Device {
     }
 
     fn command(&self, command: FetchCommand) {
-        self.fetcher()
-            .command(command, TransferScope::All)
-            .expect("the command succeeds");
+        match command {
+            FetchCommand::Pause => self.fetcher().set_network_mode(NetworkMode::Metered),
+            FetchCommand::Resume => self.fetcher().set_network_mode(NetworkMode::Online),
+            FetchCommand::Cancel => {
+                let canceled = self.fetcher().command(command, NodeId::ROOT);
+                canceled.expect("the command succeeds");
+            }
+        }
     }
 
     /// Reads a file, checks its content, and waits for the prefetching that this causes.

@@ -42,7 +42,6 @@ impl Connection {
             world: World::with_settings(PlannerSettings {
                 batch_size: 32,
                 reader_timeout,
-                ..PlannerSettings::default()
             }),
             block_time: Duration::from_secs(1) / (mib_per_s * BLOCKS_PER_MIB),
             size_bytes,

@@ -104,7 +104,8 @@ fn a_device_reports_to_its_user_while_it_is_online() {
     let (_, combined_state) = state(&ed);
     assert_eq!(
         ["kept_bytes", "free_bytes", "unsent", "conflicts"].map(|name| &combined_state[name]),
-        [10, 7, 4, 2]
+        [5, 7, 4, 2],
+        "the projects share one cache"
     );
     assert_eq!(
         combined_state["projects"][0]["conflicts"],

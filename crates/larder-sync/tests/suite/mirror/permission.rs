@@ -171,7 +171,7 @@ fn remote_changes_arrive_while_id_requests_are_rejected() {
         "the server has asked the device to wait for an hour"
     );
     let retry = || {
-        follower.retry_now();
+        follower.skip_backoff();
         mirror.new_id().is_ok()
     };
     wait_for("ids are not requested again", &retry);

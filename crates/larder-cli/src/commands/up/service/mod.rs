@@ -121,7 +121,7 @@ pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
         lines.push("         Without it, nobody can restore the backup.".to_owned());
     }
     lines.push(format!(
-        "Next     run `larder mount {url}` to see your files in ~/Shared"
+        "Next     run `larder mount {url}` to see your files in ~/Larder"
     ));
     lines.push(format!(
         "         check the service with `sudo larder status`; its settings are in \

@@ -8,6 +8,7 @@ use crate::context::CliContext;
 use larder_core::{Error, Result};
 use larder_daemon::config::SYSTEM_CONFIG_FILE;
 use larder_daemon::config::backup_record::{BackupRecord, as_directory};
+use larder_daemon::config::listen_record;
 use larder_daemon::config::options::ServerOptions;
 use larder_daemon::notify::{NotifyTarget, shell_quote};
 use larder_server::tls::self_signed;
@@ -30,11 +31,14 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
         read => read.map_err(|e| Error::io(SYSTEM_CONFIG_FILE, e))?,
     };
     let mut text = old_text.clone();
-    if let Some(listen) = options.listen {
+    let has_setting = text.lines().any(|line| sets(line, "listen"));
+    let listen = match options.listen {
+        None if !has_setting => listen_record::load(data),
+        given => given,
+    };
+    if let Some(listen) = listen {
         text = with_setting(&text, "listen", &json!(listen.to_string()));
-    } else if !text.lines().any(|line| sets(line, "listen"))
-        && data.join(self_signed::CERT_FILE).exists()
-    {
+    } else if !has_setting && data.join(self_signed::CERT_FILE).exists() {
         // A certificate shows that the drive has served other machines, but not on which address.
         let hint = "add `--listen 0.0.0.0` to allow them, or `--listen 127.0.0.1` to keep them out";
         return Err(Error::invalid("other machines may be using this drive").with_hint(hint));

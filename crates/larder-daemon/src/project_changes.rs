@@ -1,0 +1,107 @@
+//! Keeps a running process up to date with its projects: their folders in a mount of all projects,
+//! and on a device, their status reports.
+
+use crate::control::handlers::RequestHandler;
+use crate::remote::device::Device;
+use crate::reports;
+use larder_core::ProjectNumber;
+use larder_store::workers::Activity;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+
+/// How often a device retries the projects that it could not open. It also asks for the user's
+/// projects then, because announcements do not pass a proxy without WebSockets.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Follows the projects until the task is aborted.
+pub async fn follow(handler: Arc<RequestHandler>) {
+    match handler.opened().device() {
+        Some(device) => {
+            tokio::join!(
+                follow_device(&handler, device),
+                poll_server(&handler, device)
+            );
+        }
+        None => follow_server(&handler).await,
+    }
+}
+
+/// Follows the projects of a server's owner.
+async fn follow_server(handler: &Arc<RequestHandler>) {
+    let Some(services) = handler.opened().open_services() else {
+        return;
+    };
+    let mut changes = services.records().access_changes();
+    let activity = Activity::register("larder-projects");
+    loop {
+        let handler = handler.clone();
+        let activity = activity.clone();
+        let update = move || {
+            if let Err(error) = handler.opened().identify_owner() {
+                tracing::warn!(%error, "cannot find the owner's account");
+            }
+            handler.update_projects();
+        };
+        let _ = spawn_blocking(move || activity.run(update)).await;
+
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Applies each change of a device's list of projects.
+async fn follow_device(handler: &Arc<RequestHandler>, device: &Device) {
+    let mut changes = device.changes();
+    let mut tasks = JoinSet::new();
+    let mut reporting: BTreeMap<ProjectNumber, AbortHandle> = BTreeMap::new();
+    loop {
+        let mut earlier = std::mem::take(&mut reporting);
+        for session in device.sessions() {
+            let number = session.number;
+            let task = earlier.remove(&number);
+            let task = task.unwrap_or_else(|| tasks.spawn(reports::run(handler.clone(), session)));
+            reporting.insert(number, task);
+        }
+        for closed in earlier.into_values() {
+            closed.abort();
+        }
+        while tasks.try_join_next().is_some() {}
+
+        let handler = handler.clone();
+        let _ = spawn_blocking(move || handler.update_projects()).await;
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Updates a device's list of projects and its server's address regularly, and on request.
+async fn poll_server(handler: &Arc<RequestHandler>, device: &Device) {
+    let activity = Activity::register("larder-projects");
+    loop {
+        // The server announces its projects on each new connection, for example after a restart.
+        let requested = tokio::time::timeout(POLL_INTERVAL, device.list_requested()).await;
+
+        let handler = handler.clone();
+        let activity = activity.clone();
+        let _ =
+            spawn_blocking(move || activity.run(|| update_list(&handler, requested.is_ok()))).await;
+    }
+}
+
+fn update_list(handler: &RequestHandler, is_requested: bool) {
+    let (Some(device), Some(mounts)) = (handler.opened().device(), handler.mounts()) else {
+        return;
+    };
+    // A device that mounts single projects mirrors only those.
+    if !mounts.shows_all_projects() {
+        device.retry_opening();
+    } else if let Err(error) = device.refresh_list(None) {
+        tracing::debug!(%error, "failed to list projects");
+    }
+    handler.update_projects();
+    device.update_addresses(is_requested);
+}

@@ -1,0 +1,14 @@
+//! What a device learns about the drive behind an address. Source: `PROTOCOL.md` § The drive.
+
+use serde::{Deserialize, Serialize};
+
+/// The response to `GET /drive`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WireDrive {
+    /// Identifies the caller's account in this drive. Only that user's devices learn it, so another
+    /// server cannot pretend to have the same drive.
+    pub account: String,
+    /// The URLs that the server knows for itself.
+    pub addresses: Vec<String>,
+}

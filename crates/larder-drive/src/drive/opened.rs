@@ -1,0 +1,232 @@
+//! Remembers the files that were recently opened on a device, so that their next versions can be
+//! fetched before anyone asks for them.
+//!
+//! A file is remembered by its folder and name, because most editors save by replacing the file. It
+//! counts only if all of it was on the device, so a look at the start of a video costs nothing
+//! later.
+
+use crate::{Clock, Contents, Tree};
+use larder_core::{DAY_NS, DrivePath, HOUR_NS, Location, Name, Node, NodeId, Result, Timestamp};
+use larder_store::catalog::{RawTable, records};
+use larder_store::{Catalog, Commit, Durability, Op};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+/// How long a file is kept up to date after it was last opened.
+const KEPT_NS: i64 = 14 * DAY_NS;
+/// Larger files are not kept up to date, because one change could displace much of the cache.
+const MAX_FILE_BYTES: u64 = 256 << 20;
+/// Maximum number of files in a project. Beyond this, the older half is forgotten.
+const MAX_FILES: usize = 20_000;
+/// The minimum time between two commits. A crash loses the opens since the last commit.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The recently opened files of a project, which are loaded on first use.
+#[derive(Default)]
+pub(super) struct OpenedState(Mutex<Option<State>>);
+
+#[derive(Default)]
+struct State {
+    files: HashMap<Location, Opened>,
+    /// The locations whose stored record is out of date.
+    unsaved: HashSet<Location>,
+    /// The time of the last commit, on the monotonic clock.
+    saved_at: Option<Duration>,
+}
+
+#[derive(Clone, Copy)]
+struct Opened {
+    at: Timestamp,
+    /// The digest of the content that was opened.
+    content: [u8; 16],
+}
+
+impl State {
+    fn load(catalog: &dyn Catalog) -> Result<Self> {
+        let mut state = Self::default();
+        for record in records(catalog, RawTable::Opened) {
+            let (key, value) = record?;
+            state.files.extend(decode(&key, &value));
+        }
+        Ok(state)
+    }
+
+    fn forget(&mut self, should_forget: impl Fn(&Location, &Opened) -> bool) {
+        let forgotten = self.files.extract_if(|at, file| should_forget(at, file));
+        self.unsaved.extend(forgotten.map(|(location, _)| location));
+    }
+}
+
+/// The recently opened files of a drive. Only a device has any.
+#[derive(Clone, Copy)]
+pub struct OpenedFiles<'a> {
+    pub(super) tree: &'a Tree,
+    pub(super) catalog: &'a dyn Catalog,
+    pub(super) contents: &'a Contents,
+    pub(super) clock: &'a Clock,
+    pub(super) state: &'a OpenedState,
+}
+
+impl OpenedFiles<'_> {
+    fn lock(&self) -> MappedMutexGuard<'_, State> {
+        MutexGuard::map(self.state.0.lock(), |state| {
+            state.get_or_insert_with(|| {
+                State::load(self.catalog).unwrap_or_else(|error| {
+                    tracing::warn!(%error, "failed to load the recently opened files");
+                    State::default()
+                })
+            })
+        })
+    }
+
+    /// Records that an application has used the file `id`. Never waits for the server.
+    ///
+    /// # Errors
+    /// Errors of the local store.
+    pub fn record(&self, id: NodeId) -> Result<()> {
+        let node = self.catalog.node(id)?;
+        let (Some(location), Some(content)) = (location_of(&node), digest_of(&node)) else {
+            return Ok(());
+        };
+
+        let now = self.clock.now();
+        let is_known = |file: &Opened| file.content == content && now.0 - file.at.0 < HOUR_NS;
+        if self.lock().files.get(&location).is_some_and(is_known) {
+            return Ok(());
+        }
+        let is_local = self.contents.residency(&node)?.bytes == node.size_bytes();
+        if !is_local {
+            return Ok(());
+        }
+
+        let mut state = self.lock();
+        if state.files.len() >= MAX_FILES {
+            let mut times: Vec<Timestamp> = state.files.values().map(|file| file.at).collect();
+            let (_, median, _) = times.select_nth_unstable(MAX_FILES / 2);
+            state.forget(|_, file| file.at <= *median);
+        }
+        state
+            .files
+            .insert(location.clone(), Opened { at: now, content });
+        state.unsaved.insert(location);
+
+        let uptime = self.clock.monotonic();
+        if state.saved_at.is_some_and(|at| uptime < at + SAVE_INTERVAL) {
+            return Ok(());
+        }
+        state.saved_at = Some(uptime);
+        drop(state);
+        self.save()
+    }
+
+    /// Returns true if no file was opened recently.
+    pub fn is_empty(&self) -> bool {
+        self.lock().files.is_empty()
+    }
+
+    /// Returns true if `file` has replaced content that was opened within the last two weeks.
+    pub fn is_newer_version(&self, file: &Node) -> bool {
+        let (Some(location), Some(content)) = (location_of(file), digest_of(file)) else {
+            return false;
+        };
+        let oldest = self.clock.now().0 - KEPT_NS;
+        let is_older = |opened: &Opened| opened.content != content && opened.at.0 >= oldest;
+        self.lock().files.get(&location).is_some_and(is_older)
+    }
+
+    /// Returns the files for which [`OpenedFiles::is_newer_version`] is true, and forgets those
+    /// that were last opened too long ago.
+    pub fn newer_versions(&self) -> Vec<NodeId> {
+        let oldest = self.clock.now().0 - KEPT_NS;
+        let mut state = self.lock();
+        state.forget(|_, file| file.at.0 < oldest);
+        let locations: Vec<Location> = state.files.keys().cloned().collect();
+        drop(state);
+
+        let mut files = Vec::new();
+        for (parent, name) in locations {
+            if let Ok(file) = self.catalog.lookup_local(parent, &name)
+                && self.is_newer_version(&file)
+            {
+                files.push(file.id);
+            }
+        }
+        files
+    }
+
+    /// Stops keeping the files at and below `path` up to date, until they are opened again.
+    ///
+    /// # Errors
+    /// Errors of the local store.
+    pub fn forget_below(&self, path: &DrivePath) -> Result<()> {
+        let locations: Vec<Location> = self.lock().files.keys().cloned().collect();
+        let mut below = HashSet::new();
+        for (parent, name) in locations {
+            if let Ok(folder) = self.tree.path_of(parent)
+                && path.contains(&folder.join(name.clone()))
+            {
+                below.insert((parent, name));
+            }
+        }
+
+        self.lock().forget(|location, _| below.contains(location));
+        self.save()
+    }
+
+    /// Stores what has changed since the last call.
+    ///
+    /// # Errors
+    /// Errors of the local store.
+    pub fn save(&self) -> Result<()> {
+        let mut state = self.lock();
+        let mut ops = Vec::new();
+        for location in std::mem::take(&mut state.unsaved) {
+            let (parent, name) = &location;
+            let file = state.files.get(&location);
+            ops.push(Op::SetRecord {
+                table: RawTable::Opened,
+                key: [&parent.0.to_be_bytes(), name.as_bytes()].concat(),
+                value: file.map(|file| [&file.at.0.to_be_bytes()[..], &file.content].concat()),
+            });
+        }
+        drop(state);
+        if ops.is_empty() {
+            return Ok(());
+        }
+
+        // Subscribers are not notified, because they would take this for a change of the rules.
+        self.catalog.commit(Commit {
+            at: self.clock.now(),
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Process,
+        })?;
+        Ok(())
+    }
+}
+
+fn decode(key: &[u8], value: &[u8]) -> Option<(Location, Opened)> {
+    let (parent, name) = key.split_first_chunk()?;
+    let (at, content) = value.split_first_chunk()?;
+    let location = (NodeId(u64::from_be_bytes(*parent)), Name::new(name).ok()?);
+    let opened = Opened {
+        at: Timestamp(i64::from_be_bytes(*at)),
+        content: content.try_into().ok()?,
+    };
+    Some((location, opened))
+}
+
+fn location_of(node: &Node) -> Option<Location> {
+    if node.nlink == 0 {
+        return None;
+    }
+    Some((node.parent, node.name.clone()?))
+}
+
+/// Returns the digest of a file's content, unless the file is too large to keep up to date.
+fn digest_of(node: &Node) -> Option<[u8; 16]> {
+    let root = node.manifest_root()?;
+    (root.size_bytes <= MAX_FILE_BYTES).then(|| root.digest())
+}
