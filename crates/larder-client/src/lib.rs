@@ -59,6 +59,7 @@ mod server;
 mod socket;
 mod state_file;
 pub mod transfer;
+mod upload_turns;
 
 pub use account::{NewCredentials, OwnProject, register_in_browser};
 pub use call_metrics::{CallCounts, CallMetrics, CountedOrigin};

@@ -7,6 +7,7 @@ use crate::known_hosts::KnownHosts;
 use crate::notification_stream::NotificationStream;
 use crate::peers::{FocusedSync, PeerFetch, Peers};
 use crate::server::has_media_type;
+use crate::upload_turns::UploadTurns;
 use bytes::Bytes;
 use http::{Method, header};
 use larder_core::{
@@ -41,6 +42,7 @@ pub(crate) const HOME_PROJECT: &str = "home";
 pub struct SharedConnections {
     chunks: Arc<ChunkConnections>,
     channels: Arc<Channels>,
+    uploads: Arc<UploadTurns>,
 }
 
 impl SharedConnections {
@@ -57,6 +59,8 @@ pub struct HttpOrigin {
     chunk_connections: Arc<ChunkConnections>,
     /// Carries this project's WebSockets. `None` if each has its own connection.
     channels: Option<Arc<Channels>>,
+    /// `None` if no other project uploads through the same client.
+    pub(crate) uploads: Option<Arc<UploadTurns>>,
     /// The peers that can serve chunks instead of the server.
     peers: Peers,
     known_hosts: KnownHosts,
@@ -79,6 +83,7 @@ impl HttpOrigin {
             connection,
             chunk_connections: Arc::default(),
             channels: None,
+            uploads: None,
             peers: Peers::new(percent::encoded(project)),
             known_hosts: KnownHosts::default(),
             project: percent::encoded(project),
@@ -94,6 +99,7 @@ impl HttpOrigin {
         Self {
             chunk_connections: shared.chunks.clone(),
             channels: Some(shared.channels.clone()),
+            uploads: Some(shared.uploads.clone()),
             ..self
         }
     }
@@ -565,9 +571,9 @@ impl Origin for HttpOrigin {
             let after = encode_cursor(after);
             let path = self.path(&format!("/news?after={after}&rules={rules_version}"));
             let use_sse = self.use_sse.load(Ordering::Relaxed);
-            let stream = match self.channels().filter(|_| !use_sse) {
-                Some(channels) => channels.open(&self.connection, &path).await?,
-                None => None,
+            let stream = match self.channels() {
+                Some(channels) if !use_sse => channels.open(&self.connection, &path).await?,
+                _ => None,
             };
             let stream = match stream {
                 Some(channel) => NotificationStream::over_socket(channel, rules_version),

@@ -46,7 +46,22 @@ impl HttpOrigin {
         self.post(&path, Vec::new(), 0).map(drop)
     }
 
-    pub(crate) fn upload_chunks(&self, bodies: &[Bytes]) -> Result<()> {
+    pub(crate) fn upload_chunks(&self, mut bodies: &[Bytes]) -> Result<()> {
+        let Some(uploads) = &self.uploads else {
+            return self.post_chunks(bodies);
+        };
+
+        while !bodies.is_empty() {
+            let next_turn = async { Ok(uploads.wait(bodies).await) };
+            let turn = self.connection().block_on(next_turn)?;
+            let (now, later) = bodies.split_at(turn.chunks);
+            self.post_chunks(now)?;
+            bodies = later;
+        }
+        Ok(())
+    }
+
+    fn post_chunks(&self, bodies: &[Bytes]) -> Result<()> {
         let bytes = bodies
             .iter()
             .map(|body| FrameHeader::BYTES + body.len())

@@ -1,0 +1,80 @@
+//! Lets the projects of a device take turns uploading.
+//!
+//! The server reserves part of a user's memory budget for as long as an upload lasts. Many slow
+//! uploads at once would take all of that budget, and the user's reads and listings would wait.
+
+use bytes::Bytes;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// The maximum number of large uploads at a time.
+const MAX_UPLOADS: usize = 3;
+/// An upload of up to this size needs no turn, so that a small save never waits for large files.
+const SMALL_UPLOAD_BYTES: usize = 64 << 10;
+/// While other projects are uploading, a turn ends with the chunk that reaches this size.
+const SHARED_TURN_BYTES: usize = 1 << 20;
+
+/// The queue of a device's uploads, in order of arrival.
+pub(crate) struct UploadTurns(Semaphore);
+
+/// The right to send one request, until it is dropped.
+pub(crate) struct Turn<'a> {
+    /// The number of chunks to send.
+    pub(crate) chunks: usize,
+    _permit: Option<SemaphorePermit<'a>>,
+}
+
+impl Default for UploadTurns {
+    fn default() -> Self {
+        Self(Semaphore::new(MAX_UPLOADS))
+    }
+}
+
+impl UploadTurns {
+    /// Waits for a turn to send the first chunks of `bodies`.
+    pub(crate) async fn wait(&self, bodies: &[Bytes]) -> Turn<'_> {
+        if bodies.iter().map(Bytes::len).sum::<usize>() <= SMALL_UPLOAD_BYTES {
+            return Turn {
+                chunks: bodies.len(),
+                _permit: None,
+            };
+        }
+
+        let permit = self
+            .0
+            .acquire()
+            .await
+            .expect("the semaphore is never closed");
+        let is_alone = self.0.available_permits() == MAX_UPLOADS - 1;
+        let mut chunks = 0;
+        let mut bytes = 0;
+        while chunks < bodies.len() && (is_alone || bytes < SHARED_TURN_BYTES) {
+            bytes += bodies[chunks].len();
+            chunks += 1;
+        }
+        Turn {
+            chunks,
+            _permit: Some(permit),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[test]
+    fn large_uploads_take_turns_and_small_ones_go_ahead() {
+        let uploads = UploadTurns::default();
+        let film = vec![Bytes::from(vec![0; 256 << 10]); 32];
+        let start = |bodies: &[Bytes]| uploads.wait(bodies).now_or_never();
+
+        let running = [(); MAX_UPLOADS].map(|()| start(&film).expect("a turn is free"));
+        assert_eq!(running.each_ref().map(|turn| turn.chunks), [32, 4, 4]);
+        assert!(start(&film).is_none());
+        assert!(start(&[Bytes::from("note")]).is_some());
+
+        drop(running);
+        assert!(start(&film).is_some());
+    }
+}
