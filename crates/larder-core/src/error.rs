@@ -261,9 +261,9 @@ impl Error {
     /// Returns true if another machine did not respond in time, as opposed to refusing the
     /// connection.
     pub fn is_timeout(&self) -> bool {
-        let source = std::error::Error::source(self);
-        let io_error = source.and_then(|source| source.downcast_ref::<std::io::Error>());
-        io_error.is_some_and(|error| error.kind() == std::io::ErrorKind::TimedOut)
+        std::iter::successors(std::error::Error::source(self), |cause| cause.source())
+            .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
+            .any(|cause| cause.kind() == std::io::ErrorKind::TimedOut)
     }
 
     /// Returns how long to wait before trying again, if the server asked for a delay.

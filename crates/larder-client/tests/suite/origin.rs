@@ -594,6 +594,30 @@ fn renewed_tokens_are_used_for_later_requests() {
 }
 
 #[test]
+fn lookups_stop_waiting_once_a_connection_attempt_has_timed_out() {
+    larder_testkit::clock::in_slow_motion(|clock| {
+        // With a full backlog, the kernel drops further connection requests, as a dead link does.
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+        rustix::net::listen(&listener, 0).expect("the backlog is set");
+        let address = listener.local_addr().expect("the address is bound");
+        let _queued = TcpStream::connect(address).expect("the first connection is queued");
+
+        let server = format!("http://{address}");
+        let client = ApiClient::new(&server, &Credentials::Token("t"), Vec::new());
+        let origin = HttpOrigin::new(client.expect("a client starts"), "home")
+            .with_deadline(Duration::from_secs(3600));
+        let error = clock
+            .fast_forward(|| lookup(&origin))
+            .expect_err("nothing answers");
+        assert!(error.is_timeout(), "{error}");
+
+        // Another attempt would now be refused.
+        drop(listener);
+        assert!(lookup(&origin).is_err_and(|error| error.is_timeout()));
+    });
+}
+
+#[test]
 fn lookups_and_listings_wait_only_until_the_deadline() {
     // The kernel accepts connections, but nothing ever responds.
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
