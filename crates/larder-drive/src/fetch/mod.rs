@@ -81,9 +81,6 @@ const CHUNKS_PER_CALL: usize = 32;
 /// paused and canceled without affecting other files.
 const SHARED_FILE_BYTES: u64 = 256 << 10;
 const _: () = assert!(MAX_SHARED_CALL_CHUNKS <= MAX_FETCH_CHUNKS);
-/// Number of connections opened at startup. The first read of a large file needs two, because it
-/// requests data while the manifest is still being stored.
-const WARM_CONNECTIONS: usize = 2;
 
 /// User settings for fetching.
 #[derive(Clone, Copy, Debug)]
@@ -182,34 +179,24 @@ impl Fetcher {
             shutdown: Stop::new(),
         });
 
-        let mut workers = Vec::new();
-        for number in 0..MAX_IN_FLIGHT {
-            let run = move |state: &FetchState| {
-                if number < WARM_CONNECTIONS
-                    && let Some(server) = &state.server
-                {
-                    server.warm_up();
-                }
-                state.run_worker();
+        let state = shared.clone();
+        let run_calls = move |_: &FetchState| state.run_worker(MAX_IN_FLIGHT - 1);
+        let mut workers = vec![
+            Worker::spawn("larder-fetch", &shared, run_calls)?,
+            Worker::spawn("larder-fetch-time", &shared, FetchState::run_timers)?,
+            Worker::spawn("larder-fetch-feed", &shared, FetchState::run_feed)?,
+        ];
+        if let Some(server) = shared.server.clone() {
+            // The first read of a large file needs two connections, because it requests data while
+            // the manifest is still being stored.
+            let connect = move |_: &FetchState| {
+                server.warm_up();
+                server.warm_up();
             };
-            workers.push(Worker::spawn("larder-fetch", &shared, run)?);
-        }
-        workers.push(Worker::spawn(
-            "larder-fetch-time",
-            &shared,
-            FetchState::run_timers,
-        )?);
-        workers.push(Worker::spawn(
-            "larder-fetch-feed",
-            &shared,
-            FetchState::run_feed,
-        )?);
-        if shared.is_device() {
-            workers.push(Worker::spawn(
-                "larder-prefetch",
-                &shared,
-                FetchState::run_prefetcher,
-            )?);
+            workers.extend([
+                Worker::spawn("larder-connect", &shared, connect)?,
+                Worker::spawn("larder-prefetch", &shared, FetchState::run_prefetcher)?,
+            ]);
         }
 
         Ok(Self {

@@ -12,9 +12,11 @@ use larder_policy::plan::{
     RequestId, TransferRequest, Urgency,
 };
 use larder_policy::{NetworkMode, ServerOutage, Tick, TransferScope};
+use larder_store::workers;
 use parking_lot::MutexGuard;
 use std::collections::{HashMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How often to check that the processes of waiting reads are still alive. Reads of killed
@@ -326,15 +328,36 @@ impl FetchState {
         });
     }
 
-    /// Worker loop: executes calls until shutdown.
-    pub(super) fn run_worker(&self) {
+    /// Worker loop: executes calls until shutdown. With its first call, a worker starts the next
+    /// one, up to `further_workers` in all. A project that downloads nothing therefore has only
+    /// one.
+    pub(super) fn run_worker(self: &Arc<Self>, further_workers: usize) {
+        let mut next_worker = None;
+        while let Some(call) = self.next_call() {
+            if next_worker.is_none() && further_workers > 0 {
+                let state = self.clone();
+                let run = move || state.run_worker(further_workers - 1);
+                // If the thread cannot be started, the next call tries again.
+                next_worker = workers::spawn("larder-fetch", run).ok();
+            }
+            self.run_call(&call);
+        }
+
+        if let Some(thread) = next_worker {
+            let _ = thread.join();
+        }
+    }
+
+    /// Waits for a call to execute. Returns `None` after shutdown.
+    fn next_call(&self) -> Option<Call> {
         let mut scheduler = self.scheduler.lock();
         while !scheduler.is_shut_down {
-            match scheduler.ready_calls.pop_front() {
-                Some(call) => MutexGuard::unlocked(&mut scheduler, || self.run_call(&call)),
-                None => self.idle_workers.wait(&mut scheduler),
+            if let Some(call) = scheduler.ready_calls.pop_front() {
+                return Some(call);
             }
+            self.idle_workers.wait(&mut scheduler);
         }
+        None
     }
 
     /// Timer loop: fires planner timers and enforces read deadlines until shutdown.
