@@ -40,3 +40,23 @@ for (const [address, isLocal, outcome] of [
     });
   });
 }
+
+for (const [url, isPrivate] of [
+  ["http://192.168.1.20:4918", true],
+  ["http://drive.example.com", false],
+]) {
+  test.describe(`with the public URL ${url}`, () => {
+    test.use({ serverArgs: ["--public-url", url] });
+
+    test(`a link ${isPrivate ? "says" : "does not say"} that it only works on this network`, async ({
+      server,
+      openAs,
+    }) => {
+      const page = await openAs(server.admin);
+      await button(page, "Share").click();
+      await page.getByRole("switch").click();
+      await expect(page.getByRole("switch").first()).toBeChecked();
+      await expect(page.getByText("only works on this network")).toBeVisible({ visible: isPrivate });
+    });
+  });
+}

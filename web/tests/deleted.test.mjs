@@ -213,13 +213,21 @@ test("a folder with someone else's unseen file is deleted only on the second try
   await expect(row).toBeHidden();
 });
 
-test("the old address of a folder that became a project leads there", async ({ server, ben, openAs }) => {
+test("the old address of a folder that became a project leads only members there", async ({
+  server,
+  ben,
+  openAs,
+}) => {
   for (const path of ["Trip", "Trip/Day"]) await server.send("MKCOL", `/dav/home/${path}`);
   await server.put("Trip/Day/plan.txt");
   await server.send("POST", "/api/projects/home/split", { by: ben, body: { path: "Trip" } });
   const page = await openAs(ben, "/p/home/Trip/Day");
   await expect(page).toHaveURL(/\/p\/Trip\/Day$/);
   await expect(page.getByRole("row", { name: /plan/ })).toBeVisible();
+
+  const newcomer = await openAs(await server.addUser("cleo"), "/p/home/Trip/Day");
+  await expect(newcomer.getByText("This folder does not exist")).toBeVisible();
+  await expect(newcomer).toHaveURL(/\/p\/home\/Trip\/Day$/);
 });
 
 test("a file is not deleted if someone else has just changed it", async ({ server, ben, openAs }) => {

@@ -16,7 +16,7 @@ export async function startDevice(server, { user, password }, name) {
   const logIn = start("login", server.url, "--user", user, "--device", name, "--password-stdin");
   logIn.child.stdin.end(password);
   await logIn;
-  const folder = join(home, "Shared");
+  const folder = join(home, "Larder");
   await mkdir(folder);
   let running;
   const device = {

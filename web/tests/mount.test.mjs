@@ -104,6 +104,44 @@ test("a paused computer uploads nothing, and its conflict can be resolved on the
   expectNoFaults(page);
 });
 
+test("a device's problem is shown with a next step until it is solved", async ({
+  server,
+  anna,
+  addDevice,
+  openAs,
+}) => {
+  const created = await server.send("POST", "/api/projects", { by: anna, body: { name: "Club" } });
+  const project = `/api/projects/${(await created.json()).id}`;
+  await server.send("PUT", "/dav/Club/minutes.txt", { by: anna, body: "first" });
+  const laptop = await addDevice("Laptop");
+  await laptop.begin("mount", server.url, laptop.folder);
+  await expect.poll(() => readdir(laptop.path("Club")).catch(String)).toEqual(["minutes.txt"]);
+  const page = await openAs(anna, "/devices");
+  await expect(page.getByText("All changes sent")).toBeVisible();
+
+  // The project is deleted while the laptop has an unsent file in it.
+  await laptop.ask("pause", laptop.folder);
+  await writeFile(laptop.path("Club/agenda.txt"), "unsent");
+  await server.send("DELETE", project, { by: anna });
+  await laptop.ask("resume", laptop.folder);
+  await expect(page.getByText("A project is gone")).toBeVisible();
+  await expect(page.getByText("All changes sent")).toBeHidden();
+
+  await page.getByRole("link", { name: "Laptop" }).click();
+  const problems = page.getByRole("region", { name: "Needs your attention" });
+  await expect(problems).toContainText("project Club is no longer available");
+  await expect(problems.getByRole("code").first()).toContainText("larder export");
+  await expect(problems.getByRole("listitem"), "every project reports the same list").toHaveCount(1);
+  await expectAccessible(page);
+
+  await server.send("POST", `${project}/restore`, { by: anna });
+  await expect(problems).toBeHidden();
+  await expect(page.getByText("All changes sent")).toBeVisible();
+  await expect(() => server.send("GET", "/dav/Club/agenda.txt", { by: anna })).toPass();
+  // The page polls the project's transfers until it learns of the deletion.
+  expectNoFaults(page, { except: /404/ });
+});
+
 test("a device's speed can be limited, and a fetch paused, resumed and canceled", async ({
   laptop,
   page,

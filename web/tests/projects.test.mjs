@@ -77,6 +77,19 @@ test("a folder stays in place if the password prompt for an invitation is closed
   await expect(page.getByText("the person you’re inviting")).toBeVisible();
 });
 
+test("a locked file that keeps a folder from being shared is named", async ({ server, ben, openAs }) => {
+  await server.send("MKCOL", "/dav/home/Taxes");
+  await server.put("Taxes/return.odt");
+  const body = `<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>`;
+  await server.send("LOCK", "/dav/home/Taxes/return.odt", { by: ben, body });
+  const page = await openAs(server.admin, "/p/home");
+  await button(page, "More for Taxes").click();
+  await page.getByRole("menuitem", { name: "Share" }).click();
+  await button(page, "Share this folder with a person").click();
+  await button(page, "Copy invitation link").click();
+  await expect(page.getByText("“Taxes/return.odt” is open or locked")).toBeVisible();
+});
+
 test("the project page asks before it changes rights, and renames and deletes", async ({
   server,
   anna,
@@ -118,7 +131,7 @@ test("the project page asks before it changes rights, and renames and deletes", 
   await expect(admin.getByText("anna removed Ben Berg (ben) from a project")).toBeVisible();
 });
 
-test("sharing a folder of home explains the server's mount and a member's existing access", async ({
+test("sharing a folder of home explains what changes, and a member's existing access", async ({
   server,
   openAs,
 }) => {
@@ -128,7 +141,9 @@ test("sharing a folder of home explains the server's mount and a member's existi
   await button(page, "More for Taxes").click();
   await page.getByRole("menuitem", { name: "Share" }).click();
   await button(page, "Share this folder with a person").click();
-  await expect(page.getByText(/~\/Larder.*larder mount http/)).toBeVisible();
+  await expect(page.getByText("In ~/Larder, the folder will be next to “home”")).toBeVisible();
+  await expect(page.getByText("People who join “home” later will not get this folder")).toBeVisible();
+  await expect(page.getByText("a link to a folder above no longer includes this one")).toBeVisible();
   await page.getByRole("combobox", { name: "Role" }).selectOption("viewer");
   await page.getByLabel("User name").fill("ben");
   await button(page.getByRole("dialog"), "Share").click();

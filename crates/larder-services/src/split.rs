@@ -21,8 +21,8 @@ use crate::records::{
 use crate::{Services, retry};
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
-    DrivePath, Error, ErrorKind, Node, NodeId, ProjectNumber, Result, Role, Stop, Timestamp,
-    existing,
+    DrivePath, Error, ErrorKind, ErrorParams, Node, NodeId, ProjectNumber, Result, Role, Stop,
+    Timestamp, existing,
 };
 use larder_drive::{Actor, Drive, Frontend, NodeSnapshot};
 use larder_rest_proto::ProjectSplit;
@@ -40,7 +40,7 @@ impl Services {
     /// - `Denied` if the project has its own quota and the caller is not an admin, or if the server
     ///   or a member has too many projects.
     /// - `Conflict` if the folder changes in the meantime; `Locked` if a file in it is locked or
-    ///   being written.
+    ///   being written, with the path of that file as the `name` parameter.
     /// - `Invalid` for the root or a bad name; `NotADirectory`; errors from [`Drive::fill_from`].
     pub fn split_project(
         &self,
@@ -190,7 +190,9 @@ impl Services {
         };
 
         // Fail if the folder or anything below it is locked.
-        from.drive.locks().check(&actor, folder, true)?;
+        let name_file = |error| name_busy_file(error, &from.drive, &actor, folder);
+        let locks = from.drive.locks();
+        locks.check(&actor, folder, true).map_err(name_file)?;
         drive.fill_from(&actor, &from.drive, folder)?;
         for action in [ProjectAction::Manage, ProjectAction::Write] {
             if !self.access.still_permits(caller, from.number, action) {
@@ -206,7 +208,7 @@ impl Services {
         changes.put(&marker, Precondition::Any);
         let (_, mut ops) = self.records.commit_parts(changes);
         ops.extend(splits::record_ops(folder, snapshot.location(), to));
-        snapshot.remove_with(&actor, ops)
+        snapshot.remove_with(&actor, ops).map_err(name_file)
     }
 
     /// Reveals or purges a hidden project, depending on the marker. The caller must hold the split
@@ -365,6 +367,33 @@ pub fn is_split_committed(source: &dyn Catalog, to: ProjectNumber) -> Result<boo
 /// project `to`.
 fn marker_name(to: ProjectNumber) -> String {
     format!("split/{to}")
+}
+
+/// Adds the path of the responsible file to a `Locked` error, unless that file is free by now.
+fn name_busy_file(error: Error, drive: &Drive, actor: &Actor, folder: NodeId) -> Error {
+    if error.kind() == ErrorKind::Locked
+        && let Ok(Some(path)) = find_busy_file(drive, actor, folder)
+    {
+        return error.with_params(ErrorParams::name(path.to_text()));
+    }
+    error
+}
+
+/// Returns a path that keeps `folder` from moving, because it is locked or open for writing.
+fn find_busy_file(drive: &Drive, actor: &Actor, folder: NodeId) -> Result<Option<DrivePath>> {
+    if let Some(locked) = drive.locks().blocking_root(actor, folder, true)? {
+        return drive.path_of(locked).map(Some);
+    }
+
+    let folder_path = drive.path_of(folder)?;
+    for file in drive.files_in_use().writers() {
+        if let Some(path) = existing(drive.path_of(file))?
+            && path.names().starts_with(folder_path.names())
+        {
+            return Ok(Some(path));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the node in `to` that has the same path as `node` has below the deleted `folder`, if

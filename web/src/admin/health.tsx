@@ -1,10 +1,11 @@
 // Shows the server's health, and how to fix any problems.
 
-import { For, Index, type JSX, Show, createEffect, createResource, createSignal, onCleanup } from "solid-js";
+import { For, Index, Show, createEffect, createResource, createSignal, onCleanup } from "solid-js";
 import { api } from "../api/client";
 import type { Schemas } from "../api/types";
 import { formatDate, formatDateTime, formatNumber, formatSize } from "../format";
 import { Card } from "../components/card";
+import { AdviceRow } from "../components/advice-row";
 import { Icon } from "../components/icon";
 import { attempt } from "../components/toasts";
 import { featureTexts } from "../i18n/features";
@@ -180,22 +181,5 @@ function ProblemRow(props: { problem: Problem; status: Status; onDismiss: () => 
         </Show>
       </div>
     </AdviceRow>
-  );
-}
-
-/** Shows a title and some advice. Commands in the advice are wrapped in backticks. */
-function AdviceRow(props: { text: readonly string[]; children?: JSX.Element }) {
-  return (
-    <li>
-      <div class="grow">
-        <p class="strong">{props.text[0]}</p>
-        <p>
-          <For each={props.text[1]?.split("`")}>
-            {(part, index) => <>{index() % 2 ? <code>{part}</code> : part}</>}
-          </For>
-        </p>
-        {props.children}
-      </div>
-    </li>
   );
 }

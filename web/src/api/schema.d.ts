@@ -3105,7 +3105,7 @@ export interface components {
             free_bytes: number;
             /**
              * Format: u-int64
-             * @description How much of the project is stored on the device, in bytes.
+             * @description The size of the device's cache, which all projects share, in bytes.
              */
             kept_bytes: number;
             /**
@@ -3113,13 +3113,16 @@ export interface components {
              * @description The number from the event that requested this report.
              */
             number: number;
-            /** @description True if uploads, downloads or both are paused. */
+            /** @description True if the device's transfers are paused. */
             paused: boolean;
+            /** @description The 10 most urgent problems of the whole device. */
+            problems?: components["schemas"]["ReportedProblem"][];
             /** @description The operating system, such as `Debian GNU/Linux 13 (trixie)`. */
             system: string;
             /**
              * Format: u-int64
-             * @description The number of local changes that have not been uploaded yet.
+             * @description The number of local changes that have not been uploaded yet, including files that are still
+             *     being written.
              */
             unsent: number;
         };
@@ -3147,6 +3150,8 @@ export interface components {
             kept_bytes: number;
             /** @description True if any of the device's transfers are paused. */
             paused: boolean;
+            /** @description Whatever needs the user's attention on the device. */
+            problems: components["schemas"]["ReportedProblem"][];
             /** @description The projects, each with a sample of those files. */
             projects: components["schemas"]["ProjectOnDevice"][];
             /** @description The operating system. */
@@ -4693,6 +4698,15 @@ export interface components {
              * @description The file size in bytes.
              */
             total_bytes: number;
+        };
+        /** @description Something on a device that needs its user's attention. */
+        ReportedProblem: {
+            /** @description The kind of problem, such as `conflict`, `quota_full` or `project_gone`. */
+            code: string;
+            /** @description What to do on the device, in English. Commands are enclosed in backticks. */
+            next_step: string;
+            /** @description What is wrong, in English. */
+            summary: string;
         };
         /** @description The response to a download request. */
         RequestedDownload: {

@@ -14,6 +14,7 @@ import { ConflictsCard } from "./conflicts-card";
 import { sendDeviceCommand, tokens } from "./devices";
 import { FoldersCard } from "./folders-card";
 import { createPoll } from "./poll";
+import { ProblemsCard } from "./problems-card";
 import { SchedulesCard } from "./schedules-card";
 import { StatusTags } from "./status-tags";
 import { openRenameDialog, openRemoveDialog } from "./token-dialogs";
@@ -85,6 +86,7 @@ function DeviceDetails(props: { token: Token }) {
             </button>
           </span>
         </div>
+        <ProblemsCard state={state()} />
         <ConflictsCard device={id} state={state()} />
         <div class="cols">
           <div class="stack">

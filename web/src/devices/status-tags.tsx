@@ -1,10 +1,11 @@
 // Summarizes a device's status as tags.
 
-import { Show } from "solid-js";
+import { For, Show } from "solid-js";
 import type { Device } from "../api/types";
 import { formatRelativeTime } from "../format";
 import { Icon, type IconName } from "../components/icon";
 import { featureTexts } from "../i18n/features";
+import { problemTitle, problemsOf } from "./problems-card";
 
 const texts = () => featureTexts().devices.status;
 
@@ -22,12 +23,18 @@ export function StatusTags(props: { device: Device }) {
             <Show when={state().paused}>
               <Tag icon="pause" text={texts().paused} class="attention" />
             </Show>
-            <Show when={state().unsent} fallback={<Tag icon="check" text={texts().sent} class="good" />}>
+            <Show when={!state().unsent && !state().problems.length}>
+              <Tag icon="check" text={texts().sent} class="good" />
+            </Show>
+            <Show when={state().unsent}>
               <Tag icon="upload" text={texts().unsent(state().unsent)} class="attention" />
             </Show>
             <Show when={state().conflicts}>
               <Tag icon="warning" text={texts().conflicts(state().conflicts)} class="attention" />
             </Show>
+            <For each={[...new Set(problemsOf(state()).map(({ code }) => code))]}>
+              {(code) => <Tag icon="warning" text={problemTitle(code)} class="attention" />}
+            </For>
           </>
         )}
       </Show>

@@ -682,7 +682,7 @@ export const features: FeatureTexts = {
       linux: "Linux-Computer mit Larder",
       linuxNote: "Alle Dateien in einem Ordner, auch ohne Verbindung",
       linuxHow:
-        "Führe das in einem Terminal aus. Es fragt nach Name und Passwort und zeigt deine Dateien in ~/Shared.",
+        "Führe das in einem Terminal aus. Es fragt nach Name und Passwort und zeigt deine Dateien in ~/Larder.",
       command: "Befehl",
       waiting: "Diese Seite merkt, wenn sich der Computer angemeldet hat.",
       phone: "Telefon oder Tablet",
@@ -708,6 +708,23 @@ export const features: FeatureTexts = {
       create: "Passwort dafür machen",
       once: "Nur jetzt zu sehen. Es steht in der Liste der App-Passwörter, wo du es beenden kannst.",
       here: (name) => `„${name}“ kommt jetzt an deine Dateien`,
+    },
+    problemsCard: {
+      title: "Braucht deine Aufmerksamkeit",
+      note: "Führe die Befehle auf dem Gerät aus.",
+      codes: {
+        login_needed: "Anmeldung nötig",
+        project_gone: "Ein Projekt ist nicht mehr da",
+        project_unavailable: "Ein Projekt lässt sich nicht öffnen",
+        disk_full: "Ein Datenträger ist voll",
+        quota_full: "Das Kontingent ist voll",
+        held: "Änderungen warten auf deine Entscheidung",
+        rejected: "Eine Änderung wurde abgelehnt",
+        unreachable: "Der Server war nicht erreichbar",
+        unsent: "Das Hochladen kommt nicht voran",
+        bulk_download: "Ein Programm lädt alles herunter",
+        check_failed: "Eine Prüfung ist fehlgeschlagen",
+      },
     },
     conflictsCard: {
       title: "An zwei Orten geändert. Welche Datei gilt?",
@@ -994,17 +1011,19 @@ export const features: FeatureTexts = {
       folderTitle: (folder) => `„${folder}“ mit einer Person teilen`,
       becomesProject: (project) =>
         `Dieser Ordner wird aus „${project}“ herausgelöst und zu einem eigenen Projekt. Wen du hinzufügst, sieht nur diesen Ordner.`,
-      keepsAccess:
-        "Alle Mitglieder behalten ihren Zugriff. Sterne und Links funktionieren weiter, aber ein Link zu einem übergeordneten Ordner enthält diesen nicht mehr.",
+      keepsAccess: (project) =>
+        `Die jetzigen Mitglieder behalten ihren Zugriff. Wer später zu „${project}“ kommt, erhält diesen Ordner nicht.`,
+      links:
+        "Sterne und Links funktionieren weiter, aber ein Link zu einem übergeordneten Ordner enthält diesen nicht mehr.",
       needsLogin: "Nichts wurde geändert. Versuche es noch einmal und bestätige, dass du es bist.",
       devices: (project) =>
-        `Der Ordner verschwindet von Geräten und Apps, die nur „${project}“ nutzen. Füge dort das neue Projekt hinzu.`,
-      homeMount:
-        "Das gilt auch für ~/Larder auf dem Server. Dieser Befehl zeigt alle deine Projekte in ~/Shared:",
+        `In ~/Larder liegt der Ordner dann neben „${project}“. Er verschwindet von Geräten und Apps, die nur „${project}“ nutzen. Füge dort das neue Projekt hinzu.`,
       history: (project) => `Frühere Versionen bleiben im Verlauf von „${project}“.`,
       everything: (project) => `Wen du hinzufügst, sieht alles in „${project}“.`,
       share: "Teilen",
       moving: "Der Ordner wird zum Projekt …",
+      locked: (path) =>
+        `„${path}“ ist geöffnet oder gesperrt, deshalb kann der Ordner nicht umziehen. Versuche es nach dem Schließen noch einmal.`,
       busy: "Jemand ändert diesen Ordner gerade. Versuche es danach noch einmal.",
       published:
         "Dieser Ordner enthält Dateien, die ein Gerät bereitstellt, und kann nicht umziehen. Teile stattdessen einen Link.",
@@ -1400,6 +1419,7 @@ export const features: FeatureTexts = {
     address: {
       local: (host) =>
         `Die Adresse ${host} funktioniert nur auf diesem Computer. Damit andere Personen und Geräte den Server erreichen, starte ihn neu mit:`,
+      network: (host) => `Die Adresse ${host} funktioniert nur in diesem Netzwerk, nicht über das Internet.`,
       bare: (host) =>
         `Telefone kennen den Namen „${host}“ oft nicht. Öffne Larder über seine IP-Adresse, damit Links auch dort funktionieren.`,
     },

@@ -685,7 +685,7 @@ export const features = {
       linux: "Linux computer with Larder",
       linuxNote: "All your files in one folder, even offline",
       linuxHow:
-        "Run this in a terminal. It asks for your name and password, and shows your files in ~/Shared.",
+        "Run this in a terminal. It asks for your name and password, and shows your files in ~/Larder.",
       command: "command",
       waiting: "This page updates when the computer logs in.",
       phone: "Phone or tablet",
@@ -711,6 +711,23 @@ export const features = {
       create: "Create app password",
       once: "Shown only once. You can revoke it in the list of app passwords.",
       here: (name: string) => `“${name}” can now access your files`,
+    },
+    problemsCard: {
+      title: "Needs your attention",
+      note: "Run the commands on the device.",
+      codes: {
+        login_needed: "Login needed",
+        project_gone: "A project is gone",
+        project_unavailable: "A project cannot be opened",
+        disk_full: "A disk is full",
+        quota_full: "The quota is full",
+        held: "Changes are waiting for your decision",
+        rejected: "A change was rejected",
+        unreachable: "The server was unreachable",
+        unsent: "Uploads are stuck",
+        bulk_download: "A program is downloading everything",
+        check_failed: "A check failed",
+      } as Record<string, string>,
     },
     conflictsCard: {
       title: "Changed in two places. Which version do you want?",
@@ -994,16 +1011,18 @@ export const features = {
       folderTitle: (folder: string) => `Share “${folder}” with a person`,
       becomesProject: (project: string) =>
         `This folder will move out of “${project}” and become its own project. People you add will see only this folder.`,
-      keepsAccess:
-        "All members keep their access. Stars and links keep working, but a link to a folder above no longer includes this one.",
+      keepsAccess: (project: string) =>
+        `Current members keep their access. People who join “${project}” later will not get this folder.`,
+      links: "Stars and links keep working, but a link to a folder above no longer includes this one.",
       needsLogin: "Nothing was changed. To share this folder, try again and confirm that it’s you.",
       devices: (project: string) =>
-        `The folder disappears from devices and apps that use only “${project}”. Add the new project there.`,
-      homeMount: "The folder also leaves ~/Larder on the server. To see all your projects in ~/Shared, run:",
+        `In ~/Larder, the folder will be next to “${project}”. It disappears from devices and apps that use only “${project}”, so add the new project there.`,
       history: (project: string) => `Earlier versions stay in the history of “${project}”.`,
       everything: (project: string) => `People you add will see everything in “${project}”.`,
       share: "Share",
       moving: "Turning the folder into a project …",
+      locked: (path: string) =>
+        `“${path}” is open or locked, so the folder can’t move. Try again when it has been closed.`,
       busy: "Someone is changing this folder. Try again when they have finished.",
       published: "This folder has files that a device publishes, so it can’t move. Share a link instead.",
       adminsOnly: "This project has a storage limit. Ask an admin to share the folder.",
@@ -1388,6 +1407,7 @@ export const features = {
     address: {
       local: (host: string) =>
         `The address ${host} only works on this computer. To let other people and devices in, restart the server with:`,
+      network: (host: string) => `The address ${host} only works on this network, not over the internet.`,
       bare: (host: string) =>
         `Phones may not recognize the name “${host}”. For links that work on them, open Larder by its IP address.`,
     },

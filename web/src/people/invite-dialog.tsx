@@ -11,10 +11,10 @@ import { Field } from "../components/field";
 import { Icon } from "../components/icon";
 import { Select } from "../components/select";
 import { featureTexts } from "../i18n/features";
-import { absoluteUrl, serverUrl } from "../sharing/address";
+import { absoluteUrl } from "../sharing/address";
 import { AddressWarning } from "../sharing/address-warning";
 import { roleOptions } from "./roles";
-import { nameOf } from "../files/paths";
+import { displayName, nameOf } from "../files/paths";
 import { loadProjects } from "../layout/projects";
 import { loadStars } from "../starred/stars";
 import { loadMembers } from "./names";
@@ -63,7 +63,9 @@ function InviteDialog(props: { project: Project; path: string; onClose: () => vo
     const created = await api.post("/api/projects/{project}/split", request).catch((problem: Problem) => {
       if (problem.code === "recent-login-required") throw new Error(texts().needsLogin);
       if (problem.code === "unsupported") throw new Error(texts().published);
-      if (problem.code === "conflict") throw new Error(texts().busy);
+      if (problem.code === "locked" && problem.params.name)
+        throw new Error(texts().locked(displayName(problem.params.name)));
+      if (problem.code === "locked" || problem.code === "conflict") throw new Error(texts().busy);
       throw problem.code === "denied" && hasQuota ? new Error(texts().adminsOnly) : problem;
     });
     setNewProject(created);
@@ -119,17 +121,15 @@ function InviteDialog(props: { project: Project; path: string; onClose: () => vo
         <ul class="detail-list small muted">
           <li>
             <Icon name="people" small />
-            <span class="grow">{texts().keepsAccess}</span>
+            <span class="grow">{texts().keepsAccess(props.project.name)}</span>
+          </li>
+          <li>
+            <Icon name="link" small />
+            <span class="grow">{texts().links}</span>
           </li>
           <li>
             <Icon name="laptop" small />
-            <span class="grow">
-              {texts().devices(props.project.name)}
-              <Show when={props.project.id === "home"}>
-                {` ${texts().homeMount} `}
-                <code>larder mount {serverUrl()}</code>
-              </Show>
-            </span>
+            <span class="grow">{texts().devices(props.project.name)}</span>
           </li>
           <li>
             <Icon name="back" small />

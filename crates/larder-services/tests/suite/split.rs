@@ -441,6 +441,26 @@ fn version_that_a_save_replaced_does_not_return_after_a_split() -> Result<()> {
 }
 
 #[test]
+fn open_file_that_blocks_a_split_is_named() -> Result<()> {
+    let (services, _, day) = filled_home()?;
+    let (ann, drive) = (Caller::operator("ann"), services.home());
+    write(drive, "unrelated", 1)?;
+    let unrelated = drive.lookup(NodeId::ROOT, &name("unrelated"))?;
+    let _unrelated_writer = drive.files_in_use().mark_writing(unrelated.id);
+    let photo = drive.lookup(day, &name("photo"))?;
+    let writer = drive.files_in_use().mark_writing(photo.id);
+
+    let error = split(&services, &ann, HOME).expect_err("the photo is open");
+    assert_eq!(error.code(), ErrorCode::Locked);
+    let path = error.params().and_then(|params| params.name.as_deref());
+    assert_eq!(path, Some("trip/day/photo"));
+
+    drop(writer);
+    split(&services, &ann, HOME)?;
+    Ok(())
+}
+
+#[test]
 fn old_address_leads_only_members_to_the_new_project() -> Result<()> {
     let (services, _, _) = filled_home()?;
     let request = ProjectSplit {
