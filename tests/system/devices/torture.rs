@@ -57,9 +57,9 @@ fn run_writers_under_faults(
 ) -> Vec<Author> {
     let mut random = Random::new(seed ^ 0x7041);
     let roots = [
-        world.devices[0].mount_point(),
-        world.devices[1].mount_point(),
-        world.server_env.mount_point(),
+        world.devices[0].project_root(),
+        world.devices[1].project_root(),
+        world.server_env.project_root(),
     ];
     let mut programs: Vec<MountWriter> = ['A', 'B', 'S']
         .into_iter()
@@ -102,7 +102,7 @@ fn converged(world: &World, findings: &mut Findings) -> BTreeMap<PathBuf, EntryS
         world
             .devices
             .each_ref()
-            .map(|device| snapshot(&device.mount_point()))
+            .map(|device| snapshot(&device.project_root()))
     };
     let converged = || matches!(snapshots(), [Ok(one), Ok(two)] if one == two);
     // Changes that a device receives may cause further changes, such as a conflict copy.
@@ -122,7 +122,7 @@ fn converged(world: &World, findings: &mut Findings) -> BTreeMap<PathBuf, EntryS
             first_few(&differing)
         ));
     }
-    snapshot(&world.devices[0].mount_point()).unwrap_or_default()
+    snapshot(&world.devices[0].project_root()).unwrap_or_default()
 }
 
 fn first_few<T>(all: &[T]) -> &[T] {
@@ -132,7 +132,7 @@ fn first_few<T>(all: &[T]) -> &[T] {
 /// Checks that a push does not change any timestamps while the drive is otherwise idle.
 fn check_idle_push(world: &World, findings: &mut Findings) {
     let [one, two] = &world.devices;
-    let quiet = one.mount_point().join("quiet");
+    let quiet = one.project_root().join("quiet");
     let change = || -> std::io::Result<BTreeMap<PathBuf, EntryState>> {
         fs::create_dir_all(quiet.join("folder"))?;
         for (number, name) in [(1, "a"), (2, "folder/b")] {
@@ -158,7 +158,7 @@ fn check_idle_push(world: &World, findings: &mut Findings) {
             }
             for (root, viewer) in [
                 (quiet.clone(), "its own device"),
-                (two.mount_point().join("quiet"), "the other device"),
+                (two.project_root().join("quiet"), "the other device"),
             ] {
                 let shown = || snapshot(&root).unwrap_or_default();
                 if !within(CONVERGENCE_TIMEOUT, || shown() == before) {
@@ -300,7 +300,7 @@ fn round(seed: u64, seconds: u64) -> Findings {
     );
     let mut world = World::new(seed, seconds + CHECK_TIMEOUT_S);
     world.allow_restores = !is_single_writer;
-    let mut repository = Repository::new(&world.devices[0].mount_point());
+    let mut repository = Repository::new(&world.devices[0].project_root());
     let authors =
         run_writers_under_faults(&mut world, &mut repository, seed, seconds, is_single_writer);
     let mut findings = Findings::new();
@@ -310,7 +310,7 @@ fn round(seed: u64, seconds: u64) -> Findings {
         snapshot = converged(&world, &mut findings);
     }
     for device in &world.devices {
-        findings.extend(repository.problems_in(&device.mount_point()));
+        findings.extend(repository.problems_in(&device.project_root()));
     }
     world.shut_down();
     check_exports(&world, &snapshot, &mut findings);

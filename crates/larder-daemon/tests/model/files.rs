@@ -42,7 +42,7 @@ impl Edit {
     }
 }
 
-fn make_folders(files: &mut dyn Files, view: &Tree, path: &str) -> Result<()> {
+pub fn make_folders(files: &mut dyn Files, view: &Tree, path: &str) -> Result<()> {
     if view.has_path(path) {
         return Ok(());
     }

@@ -69,10 +69,14 @@ impl Folder {
         fs::read_to_string(self.local(IGNORE_FILE)).is_ok_and(|text| text.contains("*.env"))
     }
 
-    pub fn reconnect_after_restore(&mut self, server: &Server, token: &str) -> Result<()> {
+    pub fn reconnect(&mut self, server: &Server, token: &str) -> Result<()> {
         self.origin = server.connect(token, "home")?;
-        self.was_server_restored = true;
         Ok(())
+    }
+
+    pub fn reconnect_after_restore(&mut self, server: &Server, token: &str) -> Result<()> {
+        self.was_server_restored = true;
+        self.reconnect(server, token)
     }
 
     pub fn sync(&mut self, server: &Server) -> Result<SyncSummary> {

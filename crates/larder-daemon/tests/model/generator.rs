@@ -3,14 +3,16 @@
 //! Each history uses only a few clients and features, so that these meet often. Source: Groce et
 //! al., "Swarm testing", 2012.
 
-use crate::operation::{Client, Command, Edit, LaptopEvent, Operation, SaveStyle, Step, User};
-use crate::tree::{Tree, parent, project};
+use crate::operation::{
+    Client, Command, DesktopAction, Edit, LaptopEvent, Operation, SaveStyle, Step, User,
+};
+use crate::tree::{Tree, is_within, parent, project};
 use crate::world::{FIRST_FILES, World};
 use larder_testkit::Random;
 
 const FILE_NAMES: [&str; 3] = ["x.txt", "y.txt", "z.txt"];
 const FOLDER_NAMES: [&str; 3] = ["a", "b", "c"];
-const FIRST_STEP: u32 = FIRST_FILES.len() as u32 + 1;
+pub const FIRST_STEP: u32 = FIRST_FILES.len() as u32 + 1;
 const MIN_STEPS: u32 = 12;
 const MAX_STEPS: u32 = 36;
 
@@ -28,6 +30,11 @@ enum Feature {
     Rules,
     Crashes,
     Revocation,
+    Transfers,
+    Trash,
+    /// Both laptops work on the same files, and hear of each other late.
+    Races,
+    Addresses,
 }
 
 const SERVER_FEATURES: [Feature; 8] = [
@@ -45,6 +52,13 @@ const LAPTOP_FEATURES: [Feature; 4] = [
     Feature::Rules,
     Feature::Crashes,
     Feature::Revocation,
+];
+
+const DESKTOP_FEATURES: [Feature; 4] = [
+    Feature::Transfers,
+    Feature::Trash,
+    Feature::Trash,
+    Feature::Addresses,
 ];
 
 pub struct Generator {
@@ -87,6 +101,23 @@ impl Generator {
             number: FIRST_STEP - 1,
             last_number: FIRST_STEP + steps,
         }
+    }
+
+    /// Like [`Generator::new`], and adds moves between projects, the trash and changes of address.
+    pub fn with_desktops(seed: u64) -> Self {
+        let mut generator = Self::new(seed);
+        for _ in 0..2 {
+            let user = generator.random.choose(&generator.devices).user();
+            if !generator.devices.contains(&Client::Laptop(user)) {
+                generator.devices.push(Client::Laptop(user));
+            }
+            let feature = *generator.random.choose(&DESKTOP_FEATURES);
+            generator.features.extend([(feature, user); 3]);
+            if feature == Feature::Trash {
+                generator.features.extend([(Feature::Races, user); 5]);
+            }
+        }
+        generator
     }
 
     /// Returns a step that suits the current state, or `None` at the end of the history.
@@ -192,12 +223,7 @@ impl Generator {
             ),
             6..10 => {
                 let from = self.file_or_folder(view)?;
-                let names = if view.files.contains_key(&from) {
-                    FILE_NAMES
-                } else {
-                    FOLDER_NAMES
-                };
-                let to = self.target(view, project(&from), &names)?;
+                let to = self.target(view, project(&from), names_like(view, &from))?;
                 Edit::Move(from, to)
             }
             10 => {
@@ -248,6 +274,14 @@ impl Generator {
             Feature::Quotas => Command::Limit(project, self.random.below(2)),
             Feature::Backups if world.has_backup() => Command::RestoreServer,
             Feature::Backups => Command::BackUp,
+            Feature::Transfers if tree.folders.keys().all(|path| is_within(path, "home")) => {
+                Command::Split(self.folder(tree)?)
+            }
+            Feature::Transfers => return self.transfer(world, user, &project),
+            Feature::Races => return self.race(world),
+            Feature::Trash => return self.use_trash(world, user),
+            Feature::Addresses if world.laptop(user)?.is_online() => Command::ChangeAddress,
+            Feature::Addresses => return Some(Operation::Laptop(user, LaptopEvent::GoOnline)),
             Feature::Patterns => return self.use_patterns(world, user, phone),
             _ => {
                 return Some(Operation::Laptop(
@@ -257,6 +291,55 @@ impl Generator {
             }
         };
         Some(Operation::Server(command))
+    }
+
+    fn transfer(&mut self, world: &World, user: User, to_project: &str) -> Option<Operation> {
+        let client = Client::Laptop(user);
+        let view = world.view(client)?;
+        if !view.has_path(to_project) {
+            return Some(Operation::Sync(client));
+        }
+
+        let from = self.file_or_folder(view)?;
+        let to = self.target(view, to_project, names_like(view, &from))?;
+        if project(&from) == to_project || view.has_path(&to) {
+            return None;
+        }
+        self.focus = (client, from.clone());
+        Some(Operation::Desktop(user, DesktopAction::Transfer(from, to)))
+    }
+
+    fn use_trash(&mut self, world: &World, user: User) -> Option<Operation> {
+        let client = Client::Laptop(user);
+        let trashed = world.laptop(user)?.trashed().ok()?;
+        let action = match self.random.below(3) {
+            0 if !trashed.is_empty() => DesktopAction::EmptyTrash,
+            1 if !trashed.is_empty() => DesktopAction::PutBack(self.pick(trashed.keys())?),
+            _ => {
+                self.focus = (client, self.file_or_folder(world.view(client)?)?);
+                DesktopAction::Trash(self.focus.1.clone())
+            }
+        };
+        Some(Operation::Desktop(user, action))
+    }
+
+    fn race(&mut self, world: &World) -> Option<Operation> {
+        let user = *self.random.choose(&User::ALL);
+        let client = Client::Laptop(user);
+        let Some(view) = world.view(client) else {
+            return Some(Operation::Sync(client));
+        };
+
+        match self.random.below(6) {
+            0 => Some(Operation::Sync(client)),
+            1 => Some(Operation::Laptop(user, LaptopEvent::Pull)),
+            2 => self.edit(world, client),
+            _ => {
+                let (path, _) = view.files_in(&self.focus.1).next()?;
+                let edit = Edit::Save(path.to_owned(), SaveStyle::InPlace);
+                Some(Operation::Edit(client, edit))
+            }
+        }
     }
 
     fn use_patterns(&mut self, world: &World, user: User, phone: Client) -> Option<Operation> {
@@ -293,5 +376,14 @@ impl Generator {
             _ => vec![Revoke],
         };
         Some(self.random.choose(&choices).clone())
+    }
+}
+
+/// Returns the names that a move can give to `path`.
+fn names_like(view: &Tree, path: &str) -> &'static [&'static str] {
+    if view.files.contains_key(path) {
+        &FILE_NAMES
+    } else {
+        &FOLDER_NAMES
     }
 }

@@ -1,11 +1,12 @@
 //! A device that mounts every project.
 
 use crate::clock;
+use crate::device::{Device, Disk};
 use crate::operation::User;
-use crate::replica::{Disk, Replica};
+use crate::replica::Replica;
 use crate::server::Server;
 use crate::tree::{Content, Tree, project};
-use larder_core::{ErrorKind, NodeId, Result};
+use larder_core::{ErrorKind, NodeId, ProjectNumber, Result};
 use larder_drive::Handle;
 use larder_policy::NetworkMode;
 use larder_sync::StepOutcome;
@@ -14,6 +15,9 @@ use std::time::Duration;
 
 /// More upload steps than any outbox of a history needs.
 const MAX_UPLOAD_STEPS: usize = 1000;
+
+/// An address at which no server listens: the discard port.
+const UNREACHABLE: &str = "http://127.0.0.1:9";
 
 /// A new file that an application keeps open.
 pub struct Recording {
@@ -27,6 +31,11 @@ pub struct Recording {
 pub struct Laptop {
     user: User,
     pub replicas: BTreeMap<String, Replica>,
+    device: Device,
+    /// The server's URLs, oldest first, so that only probing finds the one that works.
+    addresses: Vec<String>,
+    /// True if the server has moved to an address that the laptop does not know.
+    pub is_stranded: bool,
     pub recording: Option<Recording>,
     pub mode: NetworkMode,
     pub has_rules: bool,
@@ -35,23 +44,45 @@ pub struct Laptop {
 }
 
 impl Laptop {
-    pub fn new(user: User) -> Self {
-        Self {
+    pub fn new(user: User, server: &Server, token: &str) -> Result<Self> {
+        let addresses = vec![server.url()];
+        Ok(Self {
             user,
             replicas: BTreeMap::new(),
+            device: Device::open(Disk::default(), &addresses, token)?,
+            addresses,
+            is_stranded: false,
             recording: None,
             mode: NetworkMode::default(),
             has_rules: false,
             stall: String::new(),
-        }
+        })
     }
 
     pub fn is_online(&self) -> bool {
-        self.mode != NetworkMode::Paused
+        self.mode != NetworkMode::Paused && !self.is_stranded
+    }
+
+    /// Ends a pause, and learns the server's current address.
+    pub fn go_online(&mut self, server: &Server) {
+        if self.is_stranded {
+            self.addresses.push(server.url());
+            self.is_stranded = false;
+        }
+        self.set_network_mode(NetworkMode::Online);
     }
 
     pub fn set_network_mode(&mut self, mode: NetworkMode) {
+        // A paused device still asks for names, so a laptop on the train also loses its server.
+        let client = &self.device.client;
+        if mode == NetworkMode::Paused {
+            client.set_addresses(&[UNREACHABLE.to_owned()]);
+        } else {
+            client.set_addresses(&self.addresses);
+        }
+
         self.mode = mode;
+        client.set_network_mode(mode);
         for replica in self.replicas.values() {
             replica.set_network_mode(mode);
         }
@@ -95,7 +126,9 @@ impl Laptop {
     pub fn pull(&mut self, server: &Server, token: &str) -> Result<()> {
         for (name, handle) in &server.projects {
             if !self.replicas.contains_key(name) {
-                let replica = Replica::open(self.user, Disk::new(&handle.id), server, token)?;
+                let number = ProjectNumber(self.replicas.len() as u32 + 1);
+                let key = (number, handle.id.clone());
+                let replica = Replica::open(self.user, &self.device, key, server, token)?;
                 self.replicas.insert(name.clone(), replica);
             }
         }
@@ -175,6 +208,24 @@ impl Laptop {
         }
     }
 
+    /// Returns the paths of the trash's entries, by the paths that they came from.
+    pub fn trashed(&self) -> Result<BTreeMap<String, String>> {
+        let mut entries = BTreeMap::new();
+        for (name, replica) in &self.replicas {
+            if !replica.is_gone() {
+                entries.extend(replica.trashed(name)?);
+            }
+        }
+        Ok(entries)
+    }
+
+    pub fn empty_trash(&mut self) -> Result<()> {
+        while let Some((_, entry)) = self.trashed()?.pop_first() {
+            self.replica(&entry).expunge(&entry)?;
+        }
+        Ok(())
+    }
+
     /// Does what the timers of the mounts would do by now.
     pub fn run_timers(&self) -> Result<()> {
         for replica in self.replicas.values() {
@@ -198,11 +249,11 @@ impl Laptop {
     /// Kills the mounts, and starts them again.
     pub fn restart(&mut self, server: &Server, token: &str) -> Result<()> {
         self.recording = None;
-        for (name, replica) in std::mem::take(&mut self.replicas) {
-            let replica = Replica::open(self.user, replica.crash()?, server, token)?;
-            replica.set_network_mode(self.mode);
-            self.replicas.insert(name, replica);
+        self.device = Device::open(self.device.disk.after_crash()?, &self.addresses, token)?;
+        for replica in self.replicas.values_mut() {
+            *replica = Replica::open(self.user, &self.device, replica.key.clone(), server, token)?;
         }
+        self.set_network_mode(self.mode);
         Ok(())
     }
 }

@@ -10,6 +10,7 @@
 //! step and the content that this step wrote. [`world::FIRST_FILES`] are `#1` to `#4`.
 
 mod clock;
+mod device;
 mod files;
 mod folder;
 mod generator;
@@ -19,6 +20,7 @@ mod oracle;
 mod phone;
 mod replica;
 mod server;
+mod stories;
 mod tree;
 mod world;
 
@@ -40,6 +42,8 @@ const MAX_STORIES: usize = 3;
 
 /// The number of different values of [`operation::Operation::kind`].
 const OPERATION_KINDS: usize = 39;
+/// The number of kinds that [`Generator::with_desktops`] adds.
+const DESKTOP_KINDS: usize = 5;
 
 #[derive(Debug, PartialEq, Eq)]
 struct History {
@@ -67,8 +71,7 @@ impl History {
         Self { steps, outcome }
     }
 
-    fn random(seed: u64) -> Self {
-        let mut generator = Generator::new(seed);
+    fn random(mut generator: Generator) -> Self {
         Self::run(|world| generator.next_step(world))
     }
 
@@ -110,16 +113,25 @@ impl History {
 
 #[test]
 fn nothing_vanishes_and_nothing_leaks() {
+    run_histories(Generator::new, OPERATION_KINDS);
+}
+
+#[test]
+fn work_survives_the_trash_other_projects_and_new_addresses() {
+    run_histories(Generator::with_desktops, OPERATION_KINDS + DESKTOP_KINDS);
+}
+
+fn run_histories(generator: fn(u64) -> Generator, kinds: usize) {
     let first = larder_testkit::seed();
     let mut effects: BTreeMap<String, u64> = BTreeMap::new();
     let mut failures: BTreeMap<Invariant, Vec<u64>> = BTreeMap::new();
     let end = first + larder_testkit::scaled(HISTORIES);
     for seed in first..end + MAX_EXTRA_HISTORIES {
-        if seed >= end && effects.len() >= OPERATION_KINDS {
+        if seed >= end && effects.len() >= kinds {
             break;
         }
 
-        let history = History::random(seed);
+        let history = History::random(generator(seed));
         for (step, _) in history.steps.iter().filter(|(_, had_effect)| *had_effect) {
             *effects.entry(step.operation.kind()).or_default() += 1;
         }
@@ -136,16 +148,15 @@ fn nothing_vanishes_and_nothing_leaks() {
 
     println!("steps that had an effect: {effects:?}");
     assert!(failures.is_empty(), "failing seeds: {failures:?}");
-    assert_eq!(
-        effects.len(),
-        OPERATION_KINDS,
-        "some operations never had an effect"
-    );
+    assert_eq!(effects.len(), kinds, "some operations never had an effect");
 }
 
 #[test]
 fn each_seed_gives_one_history() {
     for seed in 0..3 {
-        assert_eq!(History::random(seed), History::random(seed), "seed {seed}");
+        for generator in [Generator::new, Generator::with_desktops] {
+            let run = || History::random(generator(seed));
+            assert_eq!(run(), run(), "seed {seed}");
+        }
     }
 }

@@ -81,6 +81,7 @@ pub enum LaptopEvent {
     /// Sends a single request.
     PushOnce,
     GoOffline,
+    /// Also learns the server's address, if that has changed.
     GoOnline,
     /// Replaces the selective sync rules with one that excludes this folder.
     Hide(String),
@@ -93,6 +94,17 @@ pub enum LaptopEvent {
     Revoke,
     SendHeld,
     DiscardHeld,
+}
+
+/// Something that a user does in a laptop's mount of all projects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DesktopAction {
+    /// Moves a file or folder to another project.
+    Transfer(String, String),
+    Trash(String),
+    /// Restores the entry of the trash that came from this path. Undo does the same.
+    PutBack(String),
+    EmptyTrash,
 }
 
 /// Something that Anna does on the server. A number stands for the time just before that step.
@@ -110,6 +122,8 @@ pub enum Command {
     Unlimit(String),
     BackUp,
     RestoreServer,
+    /// Moves the server to an address that no laptop knows yet.
+    ChangeAddress,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,6 +136,7 @@ pub enum Operation {
     /// Writes a file that the patterns of the user's synced folder exclude.
     Secret(User, String),
     Laptop(User, LaptopEvent),
+    Desktop(User, DesktopAction),
     Server(Command),
     /// Two minutes pass. Every other step takes a second.
     Wait,
@@ -139,6 +154,7 @@ impl Operation {
             Self::Edit(client, edit) => format!("{} {}", client.kind(), variant(edit)),
             Self::Sync(client) => format!("{} Sync", client.kind()),
             Self::Laptop(_, event) => variant(event),
+            Self::Desktop(_, action) => variant(action),
             Self::Server(command) => variant(command),
             _ => variant(self),
         }
@@ -171,6 +187,7 @@ impl fmt::Display for Step {
                 write!(f, "{user:?}'s folder gets the excluded file {path}")
             }
             Operation::Laptop(user, event) => write!(f, "{user:?}'s laptop {event}"),
+            Operation::Desktop(user, action) => write!(f, "{user:?}'s laptop {action}"),
             Operation::Server(command) => write!(f, "Anna {command}"),
             Operation::Wait => write!(f, "two minutes pass"),
         }
@@ -209,6 +226,17 @@ impl fmt::Display for LaptopEvent {
     }
 }
 
+impl fmt::Display for DesktopAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Transfer(from, to) => write!(f, "moves {from} to {to}"),
+            Self::Trash(path) => write!(f, "trashes {path}"),
+            Self::PutBack(path) => write!(f, "restores {path} from its trash"),
+            Self::EmptyTrash => write!(f, "empties its trash"),
+        }
+    }
+}
+
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -224,6 +252,7 @@ impl fmt::Display for Command {
             Self::Unlimit(project) => write!(f, "removes the quota of {project}"),
             Self::BackUp => write!(f, "backs up the server"),
             Self::RestoreServer => write!(f, "restores the server from its backup"),
+            Self::ChangeAddress => write!(f, "changes the server's address"),
         }
     }
 }

@@ -2,31 +2,29 @@
 //! the history decides when changes are sent and received.
 
 use crate::clock::{self, random};
+use crate::device::Device;
 use crate::files::Files;
 use crate::operation::User;
 use crate::server::{Server, actor};
-use crate::tree::{Content, LARGE, Tree, file_name, in_project, parent};
-use larder_client::HttpOrigin;
-use larder_core::{ErrorKind, Name, Node, NodeId, Result};
+use crate::tree::{Content, LARGE, Tree, file_name, in_project, parent, project};
+use larder_client::{Credentials, HttpOrigin};
+use larder_core::{Error, ErrorKind, Name, Node, NodeId, ProjectNumber, Result, existing};
 use larder_device_proto::{Cancel, Origin};
+use larder_drive::desktop_trash;
 use larder_drive::fetch::FetchSettings;
 use larder_drive::{
-    Actor, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Handle, MakeKind, Mount,
-    OpenFlags, Placements, RenameFlags,
+    Actor, DriveDeps, Fetcher, FilteredCatalog, Handle, MakeKind, Mount, OpenFlags, Placements,
+    RenameFlags,
 };
 use larder_policy::NetworkMode;
 use larder_policy::push::PushEvent;
-use larder_store::kv::{Kv, WriteBatch};
-use larder_store::memory::{MemoryChunks, MemoryKv};
-use larder_store::{ChunkStore, KvCatalog};
+use larder_store::ChunkStore;
+use larder_store::memory::MemoryChunks;
 use larder_sync::{
     ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncDeps, Uploader, catch_up,
 };
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-/// An address at which no server listens: the discard port.
-const UNREACHABLE: &str = "http://127.0.0.1:9";
 
 const READ: OpenFlags = OpenFlags {
     read: true,
@@ -39,39 +37,32 @@ const OVERWRITE: OpenFlags = OpenFlags {
     truncate: true,
 };
 
-/// What survives a crash.
-#[derive(Default)]
-pub struct Disk {
-    project_id: String,
-    index: Arc<MemoryKv>,
-    chunks: Arc<MemoryChunks>,
-}
-
-impl Disk {
-    pub fn new(project_id: &str) -> Self {
-        Self {
-            project_id: project_id.to_owned(),
-            ..Self::default()
-        }
-    }
-}
+/// A project's number on a laptop, and its id on the server.
+pub type ProjectKey = (ProjectNumber, String);
 
 pub struct Replica {
+    pub key: ProjectKey,
     pub mount: Mount,
     pub deps: SyncDeps,
     origin: Arc<HttpOrigin>,
     uploader: Uploader,
     started: Instant,
-    /// The URL of the server.
-    address: String,
-    disk: Disk,
+    /// The cache of all projects.
+    chunks: Arc<MemoryChunks>,
+    trash_name: Name,
 }
 
 impl Replica {
-    pub fn open(user: User, disk: Disk, server: &Server, token: &str) -> Result<Self> {
-        let origin = server.connect(token, &disk.project_id)?;
-        let address = origin.client().address();
-        let local = Arc::new(KvCatalog::open(disk.index.clone(), clock::now(), (0, 0))?);
+    pub fn open(
+        user: User,
+        device: &Device,
+        (number, id): ProjectKey,
+        server: &Server,
+        token: &str,
+    ) -> Result<Self> {
+        let client = device.client.sibling(&Credentials::Token(token));
+        let origin = Arc::new(HttpOrigin::new(client, &id).sharing(&device.connections));
+        let local = device.projects.other_catalog(number, clock::now())?;
         let mut session = [0; 8];
         random(&mut session);
         let session = u64::from_be_bytes(session);
@@ -86,7 +77,7 @@ impl Replica {
 
         let placements = Arc::new(Placements::load(&*local)?);
         let deps = DriveDeps {
-            chunks: disk.chunks.clone(),
+            chunks: device.disk.chunks.clone(),
             catalog: Arc::new(FilteredCatalog::new(mirror.clone(), placements.clone())),
             clock: clock::shared(),
             random,
@@ -95,7 +86,9 @@ impl Replica {
             deadline: Duration::from_secs(60),
         };
         let fetcher = Fetcher::start(origin.clone(), &deps, settings)?;
-        let drive = Drive::open_remote(deps, DriveSettings::default(), fetcher, placements)?;
+        let drive = device
+            .own_drive
+            .open_remote_sibling(deps, fetcher, placements)?;
 
         let recovery_folder = Arc::new(move |_| format!("Recovered from {user:?}"));
         let deps = SyncDeps::new(drive, mirror, origin.clone(), actor(user), recovery_folder);
@@ -106,35 +99,18 @@ impl Replica {
         };
         let started = Instant::now();
         Ok(Self {
-            mount: deps.drive.mount(),
+            key: (number, id),
+            mount: device.mounts.mount(number, &deps.drive),
             uploader: Uploader::new(deps.clone(), conflicts, started),
             deps,
             origin,
             started,
-            disk,
+            chunks: device.disk.chunks.clone(),
+            trash_name: device.mounts.trash_name(0)?,
         })
     }
 
-    /// Kills the process. The index is copied first, so that no destructor can save anything.
-    pub fn crash(self) -> Result<Disk> {
-        let pairs = self.disk.index.scan(b"", None, usize::MAX)?;
-        let edits = pairs.into_iter().map(|(key, value)| (key, Some(value)));
-        let index = Arc::new(MemoryKv::default());
-        index.apply(WriteBatch {
-            edits: edits.collect(),
-            changes: Vec::new(),
-        })?;
-        Ok(Disk { index, ..self.disk })
-    }
-
     pub fn set_network_mode(&self, mode: NetworkMode) {
-        // A paused device still asks for names, so a laptop on the train also loses its server.
-        let address = match mode {
-            NetworkMode::Paused => UNREACHABLE,
-            NetworkMode::Online | NetworkMode::Metered => &self.address,
-        };
-        self.origin.client().set_addresses(&[address.to_owned()]);
-        self.origin.set_network_mode(mode);
         let fetcher = self.deps.drive.fetcher().expect("the drive is remote");
         fetcher.set_network_mode(mode);
     }
@@ -177,7 +153,7 @@ impl Replica {
     }
 
     pub fn is_cached(&self, content: Content) -> bool {
-        self.disk.chunks.get(&content.chunk()).is_ok()
+        self.chunks.get(&content.chunk()).is_ok()
     }
 
     /// Downloads a file. The fetcher would store the file in the background, at a moment that the
@@ -187,7 +163,7 @@ impl Replica {
             return Ok(());
         }
 
-        let chunks = &self.disk.chunks;
+        let chunks = &self.chunks;
         let mut store = |_, body: Option<_>| {
             if let Some(body) = body {
                 assert!(body == content.bytes(), "{path} has the wrong bytes");
@@ -251,6 +227,67 @@ impl Replica {
     pub fn close(&self, handle: Handle) -> Result<()> {
         let flushed = self.mount.flush(handle);
         flushed.and(self.mount.release(handle))
+    }
+
+    pub fn read(&self, path: &str) -> Result<Vec<u8>> {
+        let node = self.node(path)?;
+        let content = Content::of_node(&node);
+        self.download(path, content)?;
+        if content != Content::Empty && !self.is_cached(content) {
+            return Err(Error::unsupported("the server no longer has the content"));
+        }
+
+        let handle = self.mount.open(&self.actor(), node.id, READ)?;
+        let bytes = self.mount.read(handle, 0, node.size_bytes() as usize)?;
+        self.close(handle)?;
+        Ok(bytes.concat())
+    }
+
+    /// Moves `path` to the trash.
+    pub fn trash(&mut self, path: &str) -> Result<()> {
+        self.move_to_trash_folder(path, "files").map(drop)
+    }
+
+    /// Deletes an entry of the trash, as GNOME does.
+    pub fn expunge(&mut self, entry: &str) -> Result<()> {
+        let expunged = self.move_to_trash_folder(entry, "expunged")?;
+        self.remove(&expunged)
+    }
+
+    /// Makes the calls with which `larder-fuse` serves such a move, and returns the new path.
+    fn move_to_trash_folder(&mut self, path: &str, folder: &str) -> Result<String> {
+        let folder = format!("{}/{}/{folder}", project(path), self.trash_name);
+        for needed in [parent(&folder), &folder] {
+            if existing(self.node(needed))?.is_none() {
+                self.make_folder(needed)?;
+            }
+        }
+
+        let mut entry = format!("{folder}/{}", file_name(path));
+        while existing(self.node(&entry))?.is_some() {
+            entry += ".2";
+        }
+        self.rename(path, &entry)?;
+        Ok(entry)
+    }
+
+    /// Returns the original and the current path of each entry of this laptop's trash.
+    pub fn trashed(&self, project: &str) -> Result<Vec<(String, String)>> {
+        let drive = &self.deps.drive;
+        let path = format!("{project}/{}/files", self.trash_name);
+        let Some(folder) = existing(drive.resolve(&in_project(&path)))? else {
+            return Ok(Vec::new());
+        };
+
+        let mut entries = Vec::new();
+        for entry in self.mount.list(folder.id, None, 1000)? {
+            let original = match desktop_trash::Origin::read(drive.catalog(), entry.node.id)? {
+                Some(origin) => format!("{project}{}", origin.path),
+                None => format!("{project}/{}", entry.name),
+            };
+            entries.push((original, format!("{path}/{}", entry.name)));
+        }
+        Ok(entries)
     }
 }
 

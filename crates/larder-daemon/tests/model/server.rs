@@ -31,7 +31,7 @@ use larder_store::projects::Projects;
 use larder_store::{ChunkStore, KvCatalog, ProjectStore};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +46,7 @@ pub struct Server {
     maintenance: Maintenance,
     data: PathBuf,
     runtime: Option<Runtime>,
-    _stop: watch::Sender<bool>,
+    stop: watch::Sender<bool>,
 }
 
 fn caller(user: User) -> Caller {
@@ -55,6 +55,19 @@ fn caller(user: User) -> Caller {
 
 pub fn actor(user: User) -> Actor {
     Actor::new(Frontend::Api, 0, 0, user.name())
+}
+
+/// Opens a port. Each process has its own loopback address, so that no other test can answer at a
+/// port that the server has left.
+pub fn listen() -> TcpListener {
+    let host = Ipv4Addr::from_bits((127 << 24) | std::process::id());
+    TcpListener::bind((host, 0)).expect("a port is free")
+}
+
+pub fn client(url: &str, token: &str) -> Result<ApiClient> {
+    // Without a trust anchor, every client would load the system's certificates.
+    let trusted = vec![TrustAnchor::Fingerprint([0; 32])];
+    ApiClient::new(url, &Credentials::Token(token), trusted)
 }
 
 impl Server {
@@ -82,7 +95,7 @@ impl Server {
             services,
             maintenance,
             data,
-            _stop: stop,
+            stop,
         };
         server.open_projects()?;
         Ok(server)
@@ -100,6 +113,17 @@ impl Server {
             let handle = access.open_project(&anna, &info.name, ProjectAction::Write)?;
             self.projects.insert(info.name, handle);
         }
+        Ok(())
+    }
+
+    pub fn url(&self) -> String {
+        format!("http://{}", self.address)
+    }
+
+    /// Drops all connections, and serves on `socket` from now on.
+    pub fn move_to(&mut self, socket: &TcpListener) -> Result<()> {
+        self.runtime = Some(serve(&self.services, socket, self.stop.subscribe())?);
+        self.address = socket.local_addr().expect("the socket is bound");
         Ok(())
     }
 
@@ -162,10 +186,7 @@ impl Server {
 
     /// Returns a device's connection to the project with this id.
     pub fn connect(&self, token: &str, project_id: &str) -> Result<Arc<HttpOrigin>> {
-        // Without a trust anchor, every client would load the system's certificates.
-        let trusted = vec![TrustAnchor::Fingerprint([0; 32])];
-        let url = format!("http://{}", self.address);
-        let client = ApiClient::new(&url, &Credentials::Token(token), trusted)?;
+        let client = client(&self.url(), token)?;
         Ok(Arc::new(HttpOrigin::new(client, project_id)))
     }
 
@@ -343,6 +364,8 @@ fn serve(
     let api = Api::new(services.clone(), ApiSettings::new(random))?;
     let dav = DavSettings::home(0, 0, random);
     let home = DavService::new(services.home().clone(), dav.clone());
+    // Devices probe this page to choose an address.
+    let status = axum::routing::get(async || ([("content-type", "application/json")], "{}"));
     let http_service = HttpService {
         rate_limiter: RateLimiter::new(FILES_PER_USER, Arc::default()),
         dav: DavProjects::new(services.clone(), api.clone(), home, String::new()),
@@ -352,7 +375,7 @@ fn serve(
         auth,
         api,
         direct_urls: Arc::default(),
-        pages: axum::Router::new(),
+        pages: axum::Router::new().route("/status.php", status),
         guard: Arc::default(),
         counters: Arc::default(),
         gate: None,

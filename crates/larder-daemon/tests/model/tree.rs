@@ -82,6 +82,8 @@ pub type FolderId = (String, NodeId);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tree {
     pub files: BTreeMap<String, Content>,
+    /// The files in the desktops' trashes, which are not among `files`.
+    pub trash: BTreeMap<String, Content>,
     /// A folder on a local disk has no id until it is synced.
     pub folders: BTreeMap<String, Option<FolderId>>,
     /// The folders that could not be listed without the server.
@@ -89,17 +91,31 @@ pub struct Tree {
 }
 
 impl Tree {
+    fn add_file(&mut self, path: String, content: Content) {
+        if is_in_trash(&path) {
+            self.trash.insert(path, content);
+        } else {
+            self.files.insert(path, content);
+        }
+    }
+
+    fn add_folder(&mut self, path: String, id: Option<FolderId>) {
+        if !is_in_trash(&path) {
+            self.folders.insert(path, id);
+        }
+    }
+
     /// Adds `node` and everything below it.
     pub fn add_node(&mut self, catalog: &dyn Catalog, path: &str, node: &Node) -> Result<()> {
         if !node.is_folder() {
             if !node.draft && !is_bookkeeping(path) {
-                self.files.insert(path.into(), Content::of_node(node));
+                self.add_file(path.into(), Content::of_node(node));
             }
             return Ok(());
         }
 
         let id = (project(path).to_owned(), node.id);
-        self.folders.insert(path.into(), Some(id.clone()));
+        self.add_folder(path.into(), Some(id.clone()));
         let entries = match catalog.list(node.id, None, 1000) {
             // A device has heard of this folder, but the server has deleted it since.
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -135,11 +151,11 @@ impl Tree {
                 }
 
                 if local.is_dir() {
-                    tree.folders.insert(path, None);
+                    tree.add_folder(path, None);
                     directories.push(local);
                 } else {
                     let bytes = fs::read(local).expect("the file is read");
-                    tree.files.insert(path, Content::of_bytes(&bytes));
+                    tree.add_file(path, Content::of_bytes(&bytes));
                 }
             }
         }
@@ -174,6 +190,18 @@ impl Tree {
 fn is_bookkeeping(path: &str) -> bool {
     let name = file_name(path);
     name.starts_with(".larder-") || name == ".larderignore"
+}
+
+fn is_in_trash(path: &str) -> bool {
+    path[project(path).len()..].starts_with("/.Trash-")
+}
+
+/// Returns the entry of a trash that holds the trashed file `path`, as in `home/.Trash-1/files/a`.
+pub fn trash_entry(path: &str) -> &str {
+    match path.match_indices('/').nth(3) {
+        Some((end, _)) => &path[..end],
+        None => path,
+    }
 }
 
 /// Returns true if `path` is `root` or lies below it.

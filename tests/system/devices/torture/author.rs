@@ -103,18 +103,6 @@ impl Author {
         outcome
     }
 
-    /// Stops requiring the contents of files whose inode numbers match `matches`. Such numbers are
-    /// valid only for one mount, and the next mount may assign them to other files.
-    pub fn forget(&mut self, matches: impl Fn(u64) -> bool) {
-        let inodes: Vec<u64> = self
-            .by_inode
-            .keys()
-            .copied()
-            .filter(|inode| matches(*inode))
-            .collect();
-        inodes.into_iter().for_each(|inode| self.release(inode));
-    }
-
     fn release(&mut self, inode: u64) {
         for id in self.by_inode.remove(&inode).unwrap_or_default() {
             self.required.remove(&id);

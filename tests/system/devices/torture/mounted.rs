@@ -18,9 +18,6 @@ use std::time::Duration;
 const BURST_FILES: u64 = 12;
 /// Number of records in a large file.
 const LARGE_FILE_RECORDS: u64 = 1500;
-/// The first inode number that a mount gives to replaced content. Source: larder-drive,
-/// mount/inodes.rs.
-const FIRST_RENUMBERED_INODE: u64 = 0xFF_FFFF << 40;
 /// Pause while the mount does not exist.
 const UNMOUNTED_PAUSE: Duration = Duration::from_millis(20);
 
@@ -108,16 +105,8 @@ impl MountWriter {
     /// detached, the ordinary path leads to the underlying folder, where no guarantees hold.
     fn root(&mut self) -> Option<PathBuf> {
         if self.mount_root.is_none() {
-            let mount_root = File::open(&self.mount).ok()?;
-            let parent = self
-                .mount
-                .parent()
-                .expect("the mount point has a parent")
-                .metadata()
-                .ok()?;
-            self.mount_root =
-                (mount_root.metadata().ok()?.dev() != parent.dev()).then_some(mount_root);
-            self.author.forget(|inode| inode >= FIRST_RENUMBERED_INODE);
+            // The folder underneath the mount has no project in it.
+            self.mount_root = Some(File::open(&self.mount).ok()?);
         }
         self.mount_root
             .as_ref()

@@ -241,7 +241,9 @@ fn suspend(id: i32, duration: Duration) {
 impl Device {
     #[track_caller]
     fn mount(&mut self) {
-        let attached = self.env.mount_home(self.proxy.address());
+        let attached = self
+            .env
+            .mount_project(&format!("http://{}/", self.proxy.address()));
         self.running =
             Some(attached.unwrap_or_else(|reason| panic!("{reason}\n{}", self.env.log())));
     }
@@ -250,15 +252,15 @@ impl Device {
         self.running.as_ref().expect("the device is running").id()
     }
 
-    /// Returns the mount point.
-    pub fn mount_point(&self) -> PathBuf {
-        self.env.mount_point()
+    /// Returns the folder of the project `home`.
+    pub fn project_root(&self) -> PathBuf {
+        self.env.project_root()
     }
 
-    /// Runs a `larder` command with the device's mount point as its first argument. Returns true if
+    /// Runs a `larder` command with the project's folder as its first argument. Returns true if
     /// it succeeded.
     fn larder(&self, arguments: &[&str]) -> bool {
-        let mount = self.mount_point().display().to_string();
+        let mount = self.project_root().display().to_string();
         let (first, rest) = arguments.split_first().expect("there is a command");
         self.env
             .run(
@@ -271,7 +273,7 @@ impl Device {
 
     /// Returns the number of changes that are not sent.
     pub fn unsent_changes(&self) -> u64 {
-        let mount = self.mount_point().display().to_string();
+        let mount = self.project_root().display().to_string();
         self.env.json(&["push", &mount], 60)["changes"]
             .as_u64()
             .expect("the value is a number")
@@ -282,7 +284,7 @@ impl Device {
     /// # Errors
     /// A description of what is not sent.
     pub fn push(&self) -> Result<(), String> {
-        let mount = self.mount_point().display().to_string();
+        let mount = self.project_root().display().to_string();
         let limit = (COMMAND_TIMEOUT_S - 60).to_string();
         let pushed = self.env.run(
             &["push", &mount, "--wait", "--timeout", &limit],

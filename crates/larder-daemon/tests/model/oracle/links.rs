@@ -244,6 +244,11 @@ impl Links {
     /// Checks what a visitor of a link gets.
     pub fn check_visit(&mut self, secret: &str, served: &Tree, server: &Tree) -> Checked {
         let link = &self.links[secret];
+        if let Some(path) = served.trash.keys().next() {
+            return Invariant::TrashedFilesHaveNoLinks
+                .violated(format!("the link to {} serves {path}", link.path));
+        }
+
         for (path, content) in &served.files {
             let document = self.document(*content);
             let is_shared = link

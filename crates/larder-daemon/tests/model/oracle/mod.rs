@@ -21,6 +21,7 @@ pub enum Invariant {
     LinksServeOnlyWhatWasShared,
     /// A file that an undo or a restore brings back has its link.
     LinksComeBack,
+    TrashedFilesHaveNoLinks,
     ExcludedFilesStayLocal,
     UndoKeepsOthersWork,
     RestoreReturnsThePast,
@@ -74,6 +75,7 @@ pub fn check_agreement(name: &str, replica: &Tree, server: &Tree) -> Checked {
         let files = tree
             .files
             .iter()
+            .chain(&tree.trash)
             .map(|(path, content)| (path, Some(content)));
         files
             .chain(tree.folders.keys().map(|path| (path, None)))

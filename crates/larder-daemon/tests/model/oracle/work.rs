@@ -3,12 +3,12 @@
 //! Writing, copying or moving a file makes a *claim* on its content. Deleting or replacing a file
 //! cancels the claims on its content, except for those that the deleter cannot have known about:
 //! a copy, or a move out of the deleted folder. Content with a claim must end up in a current
-//! file. The history does not count, because nobody would know to look there.
+//! file. The history and the trash do not count, because nobody would know to look there.
 
 use super::{Checked, Invariant, Links};
 use crate::clock;
 use crate::operation::{Client, Edit, User};
-use crate::tree::{Content, FolderId, Tree, is_within};
+use crate::tree::{Content, FolderId, Tree, is_within, project, trash_entry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -22,6 +22,10 @@ enum Reason {
         from: String,
         to: String,
     },
+    /// Moved here from another project.
+    Transferred {
+        project: String,
+    },
     /// A restored server has lost the content, but the client still has it.
     Cached,
 }
@@ -32,6 +36,7 @@ impl Reason {
         match self {
             Self::Wrote | Self::Cached => false,
             Self::Copied => true,
+            Self::Transferred { project: to } => project(path) != to,
             Self::Moved { from, to } => {
                 from != path && is_within(from, path) && !is_within(to, path)
             }
@@ -119,6 +124,35 @@ impl Work {
         self.may_send(client, content);
     }
 
+    pub fn transferred(&mut self, client: Client, content: Content, project: &str) {
+        let project = project.to_owned();
+        self.claim(client, content, Reason::Transferred { project });
+        self.may_send(client, content);
+    }
+
+    /// Records that `client` has moved `entry` from its trash to `path`, and shows `view` now.
+    pub fn put_back(&mut self, client: Client, view: &Tree, entry: &str, path: &str) {
+        self.contest(client, view, path);
+        for (_, content) in view.files_in(path) {
+            // This takes back one removal. Any other removal of the content still counts.
+            let is_undone = |(old, root): &(Content, String)| *old == content && root == path;
+            if let Some(index) = self.removals.iter().position(is_undone) {
+                self.removals.remove(index);
+            }
+
+            let (from, to) = (entry.to_owned(), path.to_owned());
+            self.moved(client, content, Reason::Moved { from, to });
+        }
+    }
+
+    fn contest(&mut self, client: Client, view: &Tree, root: &str) {
+        for (path, id) in &view.folders {
+            if is_within(path, root) {
+                self.contested.extend(id.clone().map(|id| (client, id)));
+            }
+        }
+    }
+
     /// Records that `client` has removed `content` by deleting or replacing `path`.
     pub fn removed(&mut self, client: Client, content: Content, path: &str) {
         self.claims.retain(|claim| {
@@ -143,13 +177,7 @@ impl Work {
         }
 
         if let Edit::Move(root, _) | Edit::Delete(root) = edit {
-            for (_, id) in view
-                .folders
-                .iter()
-                .filter(|(path, _)| is_within(path, root))
-            {
-                self.contested.extend(id.clone().map(|id| (client, id)));
-            }
+            self.contest(client, view, root);
         }
 
         match edit {
@@ -205,6 +233,7 @@ impl Work {
 
     pub fn observe_server(&mut self, server: &Tree) {
         self.arrived.extend(server.files.values());
+        self.arrived.extend(server.trash.values());
     }
 
     /// Gives up content that was never promised to survive.
@@ -228,7 +257,7 @@ impl Work {
         self.claims.retain(|claim| {
             let is_kept = match claim.reason {
                 Reason::Wrote => claim.made_at > until || server.count(claim.content) > 0,
-                Reason::Copied => claim.made_at > until,
+                Reason::Copied | Reason::Transferred { .. } => claim.made_at > until,
                 Reason::Moved { .. } | Reason::Cached => false,
             };
             claim.client != client || is_kept
@@ -316,6 +345,15 @@ impl Work {
         let changed: BTreeSet<Content> = unsent.map(|content| links.document(*content)).collect();
         let is_contested = |id: &FolderId| self.contested.contains(&(client, id.clone()));
 
+        // A late change takes its whole entry out of the trash.
+        let mut untrashed = BTreeSet::new();
+        for (path, content) in &before.trash {
+            let entry = trash_entry(path);
+            if !changed.is_empty() && !after.trash.keys().any(|file| is_within(file, entry)) {
+                untrashed.insert(*content);
+            }
+        }
+
         for (path, content) in &after.files {
             let mut ancestors = after
                 .folders
@@ -323,6 +361,7 @@ impl Work {
                 .filter(|(folder, _)| is_within(path, folder));
             let is_expected = changed.contains(&links.document(*content))
                 || ancestors.any(|(_, id)| id.as_ref().is_some_and(is_contested))
+                || untrashed.contains(content)
                 || *content == Content::Empty
                 || (*content == Content::Garbage && path.contains("incomplete"));
             let is_new = before.files.get(path) != Some(content)

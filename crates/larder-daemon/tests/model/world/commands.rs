@@ -3,7 +3,7 @@
 use super::{ADMIN, Backup, World};
 use crate::operation::{Client, Command, User};
 use crate::oracle::{Checked, Invariant};
-use crate::server::{Server, actor};
+use crate::server::{Server, actor, listen};
 use crate::tree::{FILE_BYTES, Tree, in_project, is_within, project};
 use larder_core::{ErrorCode, ErrorKind, Timestamp};
 use larder_drive::{ChangeFilter, RestorePoint};
@@ -48,7 +48,7 @@ impl World {
                 self.has_purged = true;
                 let had_deleted_files = self.server.purge(project)?;
                 self.look_at(ADMIN)?;
-                had_deleted_files
+                had_deleted_files || before.trash != self.tree.trash
             }
             Command::Limit(project, files) if before.has_path(project) => {
                 self.has_had_quota = true;
@@ -75,6 +75,10 @@ impl World {
             Command::RestoreServer if self.has_backup() => {
                 self.restore_server()?;
                 before != self.tree
+            }
+            Command::ChangeAddress => {
+                self.change_address()?;
+                true
             }
             _ => false,
         };
@@ -189,6 +193,19 @@ impl World {
             }
         }
         Ok(*before != self.tree)
+    }
+
+    fn change_address(&mut self) -> Checked {
+        self.socket = listen();
+        self.server.move_to(&self.socket)?;
+
+        for laptop in self.laptops.values_mut() {
+            laptop.is_stranded = true;
+        }
+        for (user, folder) in &mut self.folders {
+            folder.reconnect(&self.server, &self.tokens[&Client::Folder(*user)])?;
+        }
+        Ok(())
     }
 
     fn restore_server(&mut self) -> Checked {

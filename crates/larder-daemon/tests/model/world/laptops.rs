@@ -53,7 +53,7 @@ impl World {
                 return Ok(matches!(outcome, StepOutcome::Sent));
             }
             LaptopEvent::GoOffline if is_online => laptop.set_network_mode(NetworkMode::Paused),
-            LaptopEvent::GoOnline if !is_online => laptop.set_network_mode(NetworkMode::default()),
+            LaptopEvent::GoOnline if !is_online => laptop.go_online(&self.server),
             LaptopEvent::Hide(path) if is_online => {
                 laptop
                     .replica("home")

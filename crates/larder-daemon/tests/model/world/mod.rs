@@ -1,6 +1,7 @@
 //! Runs steps against the product, and tells the oracle what the users saw and did.
 
 mod commands;
+mod desktop;
 mod laptops;
 
 use crate::clock;
@@ -10,10 +11,11 @@ use crate::laptop::Laptop;
 use crate::operation::{Client, Edit, LaptopEvent, Operation, SaveStyle, Step, User};
 use crate::oracle::{Checked, Invariant, Links, Work, check_agreement};
 use crate::phone::Phone;
-use crate::server::Server;
+use crate::server::{Server, listen};
 use crate::tree::{Content, FolderId, Tree, is_within, parent, project};
 use larder_core::{Error, ErrorKind, Result, Timestamp};
 use parking_lot::MutexGuard;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -88,7 +90,7 @@ impl World {
         // No history cuts the power, so waiting for a disk would only cost time.
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let directory = directory.expect("the directory is created");
-        let socket = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+        let socket = listen();
         let server = Server::start(directory.path().join("server"), &socket)?;
 
         let mut work = Work::default();
@@ -159,6 +161,7 @@ impl World {
             Operation::Ignore(client, is_listed) => self.write_ignore_file(*client, *is_listed),
             Operation::Secret(user, path) => self.write_secret(*user, path, step.content()),
             Operation::Laptop(user, event) => self.laptop_event(*user, event, step.content()),
+            Operation::Desktop(user, action) => self.desktop_action(*user, action),
             Operation::Server(command) => self.command(command, step.number),
             Operation::Wait => {
                 for _ in 0..4 {
@@ -188,7 +191,6 @@ impl World {
         path: &str,
         change: impl FnOnce(&mut dyn Files) -> Result<()>,
     ) -> Checked<bool> {
-        self.note_change(client);
         let outcome = match client {
             Client::Phone(_) => change(&mut Phone {
                 token: self.token(client)?,
@@ -197,6 +199,12 @@ impl World {
             Client::Laptop(user) => change(self.laptop_mut(user).replica(path)),
             Client::Folder(user) => change(self.folders.get_mut(&user).expect("the folder exists")),
         };
+        self.check_change(client, outcome)
+    }
+
+    /// Looks at a client that has tried to change files, and returns true if it succeeded.
+    fn check_change(&mut self, client: Client, outcome: Result<()>) -> Checked<bool> {
+        self.note_change(client);
         self.look_at(client)?;
 
         match outcome {
@@ -365,12 +373,19 @@ impl World {
         let stall = match client {
             Client::Phone(_) => None,
             Client::Laptop(user) => {
-                let laptop = self
-                    .laptops
-                    .entry(user)
-                    .or_insert_with(|| Laptop::new(user));
+                let laptop = match self.laptops.entry(user) {
+                    Entry::Occupied(entry) => entry.into_mut(),
+                    Entry::Vacant(entry) => entry.insert(Laptop::new(user, &self.server, &token)?),
+                };
                 laptop.push();
                 if !laptop.is_online() {
+                    // Without its server, a laptop cannot know what a restore has lost.
+                    if laptop.is_stranded
+                        && !self.was_restored
+                        && laptop.unsent_projects()?.is_empty()
+                    {
+                        self.check_all_sent(client)?;
+                    }
                     return Ok(Some("offline".to_owned()));
                 }
                 laptop.pull(&self.server, &token)?;
@@ -403,12 +418,17 @@ impl World {
         self.check_exchange(client)?;
 
         if stall.is_none() {
-            self.drop_dangling_claims();
-            self.work
-                .check_all_sent(client, &self.tree, self.open_content(client))?;
-            self.links.all_sent(client, self.open_content(client));
+            self.check_all_sent(client)?;
         }
         Ok(stall)
+    }
+
+    fn check_all_sent(&mut self, client: Client) -> Checked {
+        let open = self.open_content(client);
+        self.drop_dangling_claims();
+        self.work.check_all_sent(client, &self.tree, open)?;
+        self.links.all_sent(client, open);
+        Ok(())
     }
 
     /// Checks the server after `client` has talked to it.
@@ -548,6 +568,7 @@ impl World {
         for (client, view) in &self.views {
             let (mut view, mut expected) = (view.clone(), self.tree.clone());
             if let Client::Folder(user) = client {
+                expected.trash.clear();
                 expected.files.retain(|path, _| project(path) == "home");
                 expected.folders.retain(|path, _| project(path) == "home");
 

@@ -1,0 +1,202 @@
+//! Fixed histories, for races that few random histories contain.
+
+use crate::History;
+use crate::generator::FIRST_STEP;
+use crate::operation::User::{Anna, Ben};
+use crate::operation::{
+    Client, Command, DesktopAction, Edit, LaptopEvent, Operation, SaveStyle, Step, User,
+};
+
+/// Runs `operations` after both laptops have synced. Returns true if each had an effect.
+fn run(operations: impl IntoIterator<Item = Operation>) -> bool {
+    let operations = [sync(Anna), sync(Ben)].into_iter().chain(operations);
+    let mut steps = (FIRST_STEP..)
+        .zip(operations)
+        .map(|(number, operation)| Step { number, operation });
+    let history = History::run(|_| steps.next());
+
+    history.print_story();
+    assert_eq!(history.violated_invariant(), None);
+    history.steps.iter().all(|(_, had_effect)| *had_effect)
+}
+
+fn check(operations: impl IntoIterator<Item = Operation>) {
+    assert!(run(operations), "a step had no effect");
+}
+
+fn sync(user: User) -> Operation {
+    Operation::Sync(Client::Laptop(user))
+}
+
+fn pull(user: User) -> Operation {
+    Operation::Laptop(user, LaptopEvent::Pull)
+}
+
+fn write(user: User, path: &str) -> Operation {
+    Operation::Edit(
+        Client::Laptop(user),
+        Edit::Save(path.into(), SaveStyle::InPlace),
+    )
+}
+
+fn rename(user: User, from: &str, to: &str) -> Operation {
+    Operation::Edit(Client::Laptop(user), Edit::Move(from.into(), to.into()))
+}
+
+fn trash(user: User, path: &str) -> Operation {
+    Operation::Desktop(user, DesktopAction::Trash(path.into()))
+}
+
+/// Makes Ben's laptop list Anna's trash, so that it follows the files that move there.
+fn show_trash_to_ben() -> [Operation; 3] {
+    [trash(Anna, "home/x.txt"), sync(Anna), sync(Ben)]
+}
+
+#[test]
+fn a_conflict_copy_of_a_trashed_file_stays_out_of_the_trash() {
+    let race = [
+        write(Anna, "home/a/x.txt"),
+        trash(Anna, "home/a/x.txt"),
+        sync(Anna),
+        write(Ben, "home/a/x.txt"),
+    ];
+    check(race.clone());
+    check(show_trash_to_ben().into_iter().chain(race));
+}
+
+#[test]
+fn late_work_does_not_return_to_an_emptied_or_purged_trash() {
+    let empty = [
+        Operation::Desktop(Anna, DesktopAction::EmptyTrash),
+        sync(Anna),
+    ];
+    let purge = [Operation::Server(Command::Purge("home".into()))];
+    for ending in [&empty[..], &purge] {
+        for (path, written) in [
+            ("home/a", "home/a/x.txt"),
+            ("home/a", "home/a/z.txt"),
+            ("home/a/b", "home/a/b/z.txt"),
+            ("home/a/y.txt", "home/a/y.txt"),
+            ("home/a/x.txt", "home/a/x.txt"),
+        ] {
+            let race = [
+                write(Ben, written),
+                trash(Anna, path),
+                sync(Anna),
+                pull(Ben),
+            ];
+            check([&show_trash_to_ben()[..], &race, ending].concat());
+        }
+    }
+}
+
+#[test]
+fn an_edit_that_an_unsent_move_has_hidden_stays_out_of_the_trash() {
+    check([
+        rename(Anna, "home/a/x.txt", "home/a/z.txt"),
+        write(Ben, "home/a/x.txt"),
+        write(Ben, "home/x.txt"),
+        sync(Ben),
+        pull(Anna),
+        trash(Anna, "home/a"),
+    ]);
+}
+
+#[test]
+fn an_edit_that_an_unsent_deletion_has_hidden_stays_out_of_the_trash() {
+    let delete = Operation::Edit(Client::Laptop(Anna), Edit::Delete("home/a/x.txt".into()));
+    check([
+        delete,
+        write(Ben, "home/a/x.txt"),
+        write(Ben, "home/x.txt"),
+        sync(Ben),
+        pull(Anna),
+        trash(Anna, "home/a"),
+    ]);
+}
+
+#[test]
+fn a_folder_with_hidden_files_cannot_be_trashed() {
+    let hide = Operation::Laptop(Anna, LaptopEvent::Hide("home/a/b".into()));
+    check([hide.clone(), trash(Anna, "home/a/x.txt")]);
+    assert!(!run([hide, trash(Anna, "home/a")]));
+}
+
+#[test]
+fn late_work_in_a_synced_folder_stays_out_of_the_trash() {
+    let folder = Client::Folder(Ben);
+    for path in ["home/a", "home/a/x.txt"] {
+        let edit = Edit::Save("home/a/x.txt".into(), SaveStyle::InPlace);
+        check([
+            Operation::Sync(folder),
+            trash(Anna, path),
+            sync(Anna),
+            Operation::Edit(folder, edit),
+        ]);
+    }
+}
+
+#[test]
+fn an_edit_that_an_unsent_edit_has_hidden_stays_out_of_the_trash() {
+    check([
+        write(Anna, "home/a/x.txt"),
+        write(Ben, "home/a/x.txt"),
+        write(Ben, "home/x.txt"),
+        sync(Ben),
+        pull(Anna),
+        trash(Anna, "home/a"),
+    ]);
+}
+
+#[test]
+fn late_work_does_not_return_to_a_shared_folder_that_took_the_old_path() {
+    check([
+        trash(Anna, "home/a/x.txt"),
+        rename(Anna, "home/a", "home/c"),
+        write(Anna, "home/a/z.txt"),
+        sync(Anna),
+        Operation::Server(Command::Share("home/a".into())),
+        write(Ben, "home/a/x.txt"),
+    ]);
+}
+
+#[test]
+fn an_edit_stays_out_of_the_trash_when_its_file_is_trashed_in_a_new_folder() {
+    check([
+        write(Ben, "home/x.txt"),
+        sync(Ben),
+        rename(Anna, "home/x.txt", "home/c/x.txt"),
+        trash(Anna, "home/c"),
+    ]);
+}
+
+#[test]
+fn trashing_a_file_that_is_already_deleted_does_not_revive_it() {
+    let delete = Operation::Edit(Client::Phone(Anna), Edit::Delete("home/x.txt".into()));
+    check([
+        trash(Ben, "home/x.txt"),
+        write(Anna, "home/x.txt"),
+        sync(Anna),
+        delete,
+    ]);
+}
+
+#[test]
+fn unsent_changes_reach_the_new_address_after_a_crash() {
+    check([
+        write(Ben, "home/x.txt"),
+        Operation::Server(Command::ChangeAddress),
+        write(Ben, "home/y.txt"),
+        Operation::Laptop(Ben, LaptopEvent::Crash),
+    ]);
+}
+
+#[test]
+fn a_download_finds_the_new_address() {
+    let copy = Edit::Copy("home/x.txt".into(), "home/z.txt".into());
+    check([
+        Operation::Server(Command::ChangeAddress),
+        Operation::Laptop(Ben, LaptopEvent::GoOnline),
+        Operation::Edit(Client::Laptop(Ben), copy),
+    ]);
+}

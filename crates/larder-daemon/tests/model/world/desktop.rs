@@ -1,0 +1,129 @@
+//! Runs what only a mount of all projects offers: moves between projects, and the trash.
+//!
+//! To the oracle, trashing is deleting, and emptying the trash is nothing at all. Work that the
+//! deleter has not seen therefore has to end up outside the trash.
+
+use super::World;
+use crate::files::{Files, make_folders};
+use crate::operation::{Client, DesktopAction, Edit, User};
+use crate::oracle::{Checked, Invariant};
+use crate::tree::{Content, Tree, is_within, moved, parent, project};
+use larder_core::Result;
+
+impl World {
+    pub(super) fn desktop_action(&mut self, user: User, action: &DesktopAction) -> Checked<bool> {
+        let client = Client::Laptop(user);
+        let Some(before) = self.view(client).cloned() else {
+            return Ok(false);
+        };
+
+        let had_effect = match action {
+            DesktopAction::Transfer(from, to)
+                if before.has_path(from)
+                    && before.has_path(project(to))
+                    && !before.has_path(to) =>
+            {
+                self.transfer(user, from, to, &before)?
+            }
+            DesktopAction::Trash(path) if before.has_path(path) => {
+                self.trash(user, path, &before)?
+            }
+            DesktopAction::PutBack(path)
+                if before.has_path(project(path)) && !before.has_path(path) =>
+            {
+                self.put_back(user, path, &before)?
+            }
+            DesktopAction::EmptyTrash => {
+                let outcome = self.laptop_mut(user).empty_trash();
+                self.check_change(client, outcome)? && before != self.views[&client]
+            }
+            _ => false,
+        };
+
+        self.observe_shared_folders();
+        Ok(had_effect)
+    }
+
+    /// Does what `mv` does after EXDEV: copies everything, and then deletes the source.
+    fn transfer(&mut self, user: User, from: &str, to: &str, before: &Tree) -> Checked<bool> {
+        let client = Client::Laptop(user);
+        let open = self.open_content(client);
+        if before.files_in(from).any(|(_, own)| Some(own) == open) {
+            return Ok(false);
+        }
+
+        let outcome = self.copy_tree(user, from, to, before);
+        let is_copied = self.check_change(client, outcome)?;
+        let copied = self.views[&client].clone();
+        if is_copied {
+            self.edit(client, &Edit::Delete(from.to_owned()), Content::Empty)?;
+        }
+
+        for (source, content) in before.files_in(from) {
+            let target = moved(source, from, to);
+            if is_copied || copied.files.get(&target) == Some(&content) {
+                self.work.transferred(client, content, project(to));
+                let edit = Edit::Copy(source.to_owned(), target);
+                self.links.edited(client, &edit, before, &copied);
+            }
+        }
+        Ok(is_copied)
+    }
+
+    fn copy_tree(&mut self, user: User, from: &str, to: &str, view: &Tree) -> Result<()> {
+        let laptop = self.laptop_mut(user);
+        make_folders(laptop.replica(to), view, parent(to))?;
+        for folder in view.folders.keys().filter(|path| is_within(path, from)) {
+            laptop.replica(to).make_folder(&moved(folder, from, to))?;
+        }
+
+        for (file, _) in view.files_in(from) {
+            let bytes = laptop.replica(from).read(file)?;
+            laptop.replica(to).write(&moved(file, from, to), &bytes)?;
+        }
+        Ok(())
+    }
+
+    fn trash(&mut self, user: User, path: &str, before: &Tree) -> Checked<bool> {
+        let client = Client::Laptop(user);
+        let outcome = self.laptop_mut(user).replica(path).trash(path);
+        if !self.check_change(client, outcome)? {
+            return Ok(false);
+        }
+
+        let edit = Edit::Delete(path.to_owned());
+        self.work.edited(client, before, &edit, Content::Empty);
+        self.links
+            .edited(client, &edit, before, &self.views[&client]);
+        Ok(true)
+    }
+
+    fn put_back(&mut self, user: User, path: &str, before: &Tree) -> Checked<bool> {
+        let client = Client::Laptop(user);
+        let Some(entry) = self.laptops[&user].trashed()?.remove(path) else {
+            return Ok(false);
+        };
+        let edit = Edit::Move(entry.clone(), path.to_owned());
+        let outcome = edit.apply(self.laptop_mut(user).replica(path), before, Content::Empty);
+        if !self.check_change(client, outcome)? {
+            return Ok(false);
+        }
+
+        let after = &self.views[&client];
+        for (file, content) in before
+            .trash
+            .iter()
+            .filter(|(file, _)| is_within(file, &entry))
+        {
+            let target = moved(file, &entry, path);
+            if after.files.get(&target) != Some(content) && !self.laptops[&user].has_rules {
+                return Invariant::NothingVanishes
+                    .violated(format!("{target} did not come back from the trash"));
+            }
+            self.work.may_send(client, *content);
+        }
+        self.work.put_back(client, after, &entry, path);
+        self.links.edited(client, &edit, before, after);
+        Ok(true)
+    }
+}
