@@ -24,7 +24,7 @@ pub struct Device {
 }
 
 impl Device {
-    /// Logs in to `http://127.0.0.1:PORT` as a new device and mounts the project. `name` is the
+    /// Logs in to `http://127.0.0.1:PORT` as a new device and mounts its projects. `name` is the
     /// device's folder.
     ///
     /// # Errors
@@ -48,7 +48,13 @@ impl Device {
         }
     }
 
-    /// Returns the mount point as a string.
+    /// Returns the mount point as a string. A command without a path would also reach the user's
+    /// real mounts.
+    pub fn mount_point(&self) -> String {
+        self.mounted.mount_point.display().to_string()
+    }
+
+    /// Returns the folder of the project `home` as a string.
     pub fn folder(&self) -> String {
         self.mounted.folder.display().to_string()
     }
@@ -93,7 +99,7 @@ impl LoggedInDevice {
         command(&options.larder, &self.dir)
     }
 
-    /// Mounts the project.
+    /// Mounts all projects.
     ///
     /// # Errors
     /// Fails if the mount does not appear in time.
@@ -102,7 +108,7 @@ impl LoggedInDevice {
         let mut mount = command(&options.larder, &self.dir);
         mount
             .arg("mount")
-            .arg(format!("http://127.0.0.1:{port}/home"))
+            .arg(format!("http://127.0.0.1:{port}/"))
             .arg(&folder);
         mount.arg("--data").arg(self.dir.join("data"));
         let process = Process::start(mount, &self.dir.join("log"))?;

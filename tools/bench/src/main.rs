@@ -20,6 +20,7 @@ mod work_backup;
 mod work_home;
 mod work_latency;
 mod work_mount;
+mod work_projects;
 mod work_remote;
 mod work_rest;
 mod work_send;
@@ -117,6 +118,7 @@ fn measure(options: &Options) -> io::Result<()> {
             "growth" => work_backup::run(options, &mut table),
             "large" => work_backup::large::run(options, &mut table),
             "latency" => work_latency::run(options, &mut table),
+            "projects" => work_projects::run(options, &mut table),
             _ => throttle::run(options, &mut table),
         };
         if let Err(error) = result {

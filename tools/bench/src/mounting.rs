@@ -27,8 +27,10 @@ pub const ALL: [&str; 4] = ["larder", "ext4", "rclone mount", "davfs2"];
 pub struct Mounted {
     /// The contender's name.
     pub name: &'static str,
-    /// The mount point.
+    /// The folder that the workloads use. For Larder, that is the project `home` in the mount.
     pub folder: PathBuf,
+    /// The mount point.
+    pub mount_point: PathBuf,
     watchdog: Option<Watchdog>,
     process: Option<Process>,
     /// The server behind a davfs2 mount, which must outlive the mount.
@@ -47,6 +49,7 @@ impl Mounted {
         fs::create_dir_all(dir.join("files"))?;
         let mut mounted = Mounted {
             name,
+            mount_point: folder.clone(),
             folder,
             watchdog: None,
             process: None,
@@ -57,7 +60,7 @@ impl Mounted {
                 let mut command = Command::new(&options.larder);
                 command
                     .arg("mount")
-                    .arg(dir.join("data"))
+                    .arg(dir.join("data/@projects"))
                     .arg(&mounted.folder);
                 command.env("LARDER_ADMIN_PASSWORD", "larder-bench");
                 mounted.process = Some(Process::start(command, &dir.join("log"))?);
@@ -104,6 +107,7 @@ impl Mounted {
         let folder = dir.join("mount");
         Mounted {
             name,
+            mount_point: folder.clone(),
             folder,
             watchdog: None,
             process: Some(process),
@@ -113,7 +117,7 @@ impl Mounted {
     }
 
     fn wait_and_watch(mut self, options: &Options, dir: &Path) -> io::Result<Mounted> {
-        let mount_point = self.folder.canonicalize()?;
+        let mount_point = self.mount_point.canonicalize()?;
         let minor = || {
             mounts()
                 .into_iter()
@@ -134,6 +138,9 @@ impl Mounted {
                 .join(minor().unwrap_or(0).to_string())
                 .join("abort"),
         ));
+        if self.name == "larder" {
+            self.folder.push("home");
+        }
         Ok(self)
     }
 
@@ -167,11 +174,11 @@ impl Drop for Mounted {
         if self.watchdog.is_some() {
             self.arm_watchdog(UNMOUNT_TIMEOUT);
             let unmount = Command::new("umount")
-                .arg(&self.folder)
+                .arg(&self.mount_point)
                 .stderr(Stdio::null())
                 .status();
             if !unmount.is_ok_and(|status| status.success()) {
-                detach_mounts(&self.folder);
+                detach_mounts(&self.mount_point);
             }
         }
         self.process = None;

@@ -20,9 +20,9 @@ const MIN_COUNT: usize = 64;
 const DEFAULT_NAMES: usize = 1_000_000;
 
 /// The benchmark's parts, in the order that `all` runs them.
-const PARTS: [&str; 15] = [
+const PARTS: [&str; 16] = [
     "webdav", "upload", "rest", "mount", "remote", "home", "tree", "sync", "send", "memory",
-    "start", "throttle", "growth", "large", "latency",
+    "start", "throttle", "growth", "large", "latency", "projects",
 ];
 /// The workloads of the `growth` part. That part has no choice of contenders, so `--only` also
 /// selects these workloads.
@@ -34,7 +34,7 @@ const LARGE_SIZE_FACTOR: u64 = 20;
 
 /// The help text.
 pub const USAGE: &str = "\
-larder-bench [all|webdav|upload|rest|mount|remote|home|tree|sync|send|memory|start|throttle|growth|large|latency]…
+larder-bench [all|webdav|upload|rest|mount|remote|home|tree|sync|send|memory|start|throttle|growth|large|latency|projects]…
   --rounds N      rounds of the interleaved parts (default 3)
   --size SIZE     size to use in place of 1 GiB, e.g. 64MiB; counts shrink with it (default 1GiB)
   --only NAME     only this contender, in webdav, mount, home, tree, sync and send; may be repeated

@@ -193,7 +193,7 @@ fn lift_limit(fixture: &Fixture) -> io::Result<Duration> {
 
 fn read_offline(fixture: &Fixture) -> io::Result<Duration> {
     let (device, file) = fixture.mount(fixture.server.port)?;
-    device.run(&["pause"])?;
+    device.run(&["pause", &device.mount_point()])?;
 
     time_until(Instant::now(), || {
         fails_with(fs::read(&file), ErrorKind::TimedOut)

@@ -13,7 +13,7 @@ pub enum Goal {
     Peer(&'static str, f64),
     /// At least this multiple of every peer except the named one.
     Except(&'static str, f64),
-    /// At most this multiple of the named peer's time.
+    /// At most this multiple of the named peer's time or other cost.
     Time(&'static str, f64),
     /// At most this absolute value.
     AtMost(f64),
@@ -38,7 +38,7 @@ impl Row {
     pub fn lower_is_better(&self) -> bool {
         matches!(
             self.unit,
-            "ms" | "s" | "MiB" | "%" | "RTT" | "s/GiB" | "ms/s" | "flushes"
+            "ms" | "s" | "MiB" | "%" | "RTT" | "s/GiB" | "ms/s" | "flushes" | "connections"
         )
     }
 }
@@ -753,5 +753,53 @@ pub const ROWS: &[Row] = &[
         "the owner's slowest small PUT while a member floods the server",
         "ms",
         &[Goal::AtMost(1000.0)],
+    ),
+    row(
+        "projects_first_mount",
+        "20 projects: first mount",
+        "ms",
+        &[Goal::Time("one project", 1.5)],
+    ),
+    row(
+        "projects_mount",
+        "20 projects: later mounts",
+        "ms",
+        &[Goal::Time("one project", 1.5)],
+    ),
+    row(
+        "projects_memory",
+        "20 projects: idle memory",
+        "MiB",
+        &[Goal::Time("one project", 1.5)],
+    ),
+    row(
+        "projects_connections",
+        "20 projects: idle connections",
+        "connections",
+        &[Goal::Time("one project", 1.5)],
+    ),
+    row(
+        "projects_up_error",
+        "20 projects: writes under one limit, deviation of rate",
+        "%",
+        &[Goal::AtMost(5.0)],
+    ),
+    row(
+        "projects_up_share",
+        "20 projects: writes under one limit, slowest ÷ fastest",
+        "ratio",
+        &[Goal::AtLeast(0.9)],
+    ),
+    row(
+        "projects_down_error",
+        "20 projects: reads under one limit, deviation of rate",
+        "%",
+        &[Goal::AtMost(5.0)],
+    ),
+    row(
+        "projects_down_share",
+        "20 projects: reads under one limit, slowest ÷ fastest",
+        "ratio",
+        &[Goal::AtLeast(0.9)],
     ),
 ];
