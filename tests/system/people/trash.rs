@@ -164,6 +164,12 @@ fn a_trashed_file_is_deleted_until_the_file_manager_restores_it() {
         assert_eq!(names(&env.project_root()), ["docs"]);
         assert_eq!(deleted_paths(&world), ["docs/a.txt"]);
         assert!(download().ends_with("404"));
+        let links = world.server_env.run(&["share", "list"], TIMEOUT_SECS);
+        assert!(links.stdout.contains("(deleted)"), "{links}");
+        let copy = env.path("copy");
+        let arguments = ["copy", "home", &copy.display().to_string()];
+        laptop.env.run(&arguments, TIMEOUT_SECS).ok();
+        assert_eq!(names(&copy), ["docs"]);
 
         let docs = doc(env, "").display().to_string();
         let listed = env.run(&["deleted", &docs], TIMEOUT_SECS).ok();
@@ -319,6 +325,8 @@ fn work_that_arrives_after_the_deletion_takes_its_folder_out_of_the_trash() {
         assert_eq!(deleted_paths(&world), ["docs/a.txt"]);
         let is_told = || anna.conflicts().contains("album");
         assert!(eventually(is_told), "{}", anna.conflicts());
+        let status = anna.env.run(&["status"], TIMEOUT_SECS);
+        assert!(status.stdout.contains("/docs/album"), "{status}");
         anna.stop();
         world.shut_down(Vec::new());
     }

@@ -10,6 +10,7 @@ use crate::peer_socket::PeerSocket;
 use crate::{ApiClient, HttpOrigin};
 use larder_core::{DrivePath, Error, ErrorKind, ManifestRoot, Node, Result};
 use larder_device_proto::{MAX_FETCH_CHUNKS, Origin};
+use larder_drive::is_trash_name;
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::folder_sync::TreePath;
 use larder_policy::folder_sync::path::parent;
@@ -149,8 +150,10 @@ impl FolderDownload<'_> {
         downloader.deps.show("Listing".to_owned());
         let mut entries = downloader.retry(downloader.deadline(), || {
             let start = vec![(TreePath::new(), folder.id)];
-            // Nothing is excluded.
-            list_tree(downloader.origin, folder.id, start, &|_, _| false)
+            // What is in a project's trash counts as deleted.
+            let is_trash =
+                |path: &[u8], is_folder| from.is_root() && is_folder && is_trash_name(path);
+            list_tree(downloader.origin, folder.id, start, &is_trash)
         })?;
         // Sorting by path puts each folder before its contents.
         entries.sort_by(|(a, _), (b, _)| a.cmp(b));

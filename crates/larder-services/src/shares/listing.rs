@@ -5,7 +5,7 @@ use crate::access::{ProjectAction, authorize};
 use crate::callers::Caller;
 use crate::records::{LinkVisits, MemberRecord, RecordPage, ShareLink, Versioned, project_range};
 use larder_core::{DrivePath, NodeId, Result, Role, existing, stop};
-use larder_drive::is_in_tree;
+use larder_drive::{desktop_trash, is_in_tree};
 use larder_rest_proto::{Share, time};
 use larder_store::Catalog;
 use larder_store::catalog::{RecordCursor, RecordRange};
@@ -197,7 +197,7 @@ impl ShareLinks {
     pub fn describe(&self, caller: &Caller, link: ShareLink) -> Result<Share> {
         let drive = self.drives.open(link.project)?;
         let id = link.current_node(drive.catalog())?;
-        let path = existing(drive.path_of(id))?;
+        let path = existing(desktop_trash::hide_in(&drive).path_of(id))?;
         let node = existing(drive.node(id))?;
 
         let inactive = path.is_none() || !self.is_active(&link)?;
