@@ -37,6 +37,7 @@ fn read_only_data_directory_is_exported_with_attributes_and_links() -> std::io::
         TIMEOUT_SECS,
     )
     .ok();
+    let mount = mount.join("home");
     let film = Random::seeded().bytes(3 * MIB);
     let modified = UNIX_EPOCH + Duration::new(1_500_000_000, 25);
     fs::create_dir_all(mount.join("a/empty"))?;

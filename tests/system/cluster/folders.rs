@@ -83,7 +83,9 @@ impl Folder {
             let frontend = match name {
                 "sync" => Frontend::Sync,
                 "nextcloud" => Frontend::Nextcloud,
-                _ => Frontend::Mount(eventually("a mount", || env.mount_home(address).ok())),
+                _ => Frontend::Mount(eventually("a mount", || {
+                    env.mount_project(&format!("http://{address}/")).ok()
+                })),
             };
             // After its first listing and its first change, a device can write while offline.
             eventually("the first change", || {

@@ -226,7 +226,7 @@ fn read_survives_a_host_crash_and_pause() {
     );
     let _publisher = sharing.publish();
     for command in ["pause", "resume"] {
-        sharing.owner.run(&[command, "--up"], 60).ok();
+        sharing.owner.run(&[command], 60).ok();
     }
     stream
         .read_exact(rest)
