@@ -11,6 +11,8 @@ use larder_daemon::config::{Config, StoreSettings, logging};
 use larder_daemon::control::client::decode;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::publication;
+use larder_daemon::remote::credentials::RegisteredServer;
+use larder_daemon::remote::problems::{self, DeviceProblem};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -246,6 +248,22 @@ impl CliContext {
             return Ok(vec![default_data]);
         }
         self.remote_sources()
+    }
+
+    /// Returns the problems of the drives that are not mounted, which a command without a path also
+    /// has to mention. With `--data`, there are none.
+    pub fn unmounted_problems(&self) -> Vec<DeviceProblem> {
+        if self.options.data.is_some() {
+            return Vec::new();
+        }
+
+        let mounted = target::devices().unwrap_or_default();
+        let mut servers = RegisteredServer::registered_urls();
+        servers.retain(|url| !mounted.iter().any(|(data, _)| target::mirrors(data, url)));
+        servers
+            .iter()
+            .filter_map(|url| problems::of_unmounted(url))
+            .collect()
     }
 
     /// Like [`CliContext::sources`], but skips the default drive.

@@ -244,6 +244,45 @@ fn commands_without_a_project_cover_the_whole_mount() {
 }
 
 #[test]
+fn unsent_work_of_an_unmounted_drive_spoils_the_good_news_of_another() {
+    let (Some(team), Some(other)) = (Team::start(), Team::start()) else {
+        return;
+    };
+    let mounted = team.mount();
+    team.device.log_in(other.server.address());
+    // Without `--data`, the second drive gets its default data directory.
+    let run = |arguments: &[&str]| {
+        let mut command = Command::new(binary());
+        command.args(arguments).current_dir(team.dir());
+        command.env("HOME", team.device.path("home"));
+        command
+            .env_remove("XDG_DATA_HOME")
+            .env_remove("XDG_CONFIG_HOME");
+        process::run(&mut command, TIMEOUT_SECS)
+    };
+    let url = format!("http://{}", other.server.address());
+    let dir = other.dir();
+
+    run(&["mount", &url, &dir, "--daemon"]).ok();
+    run(&["pause", &dir]).ok();
+    fs::write(other.file("home/f"), "unsent").expect("the file is written");
+    run(&["umount", &dir]).ok();
+    let pushed = run(&["push"]);
+    assert!(
+        pushed.code() == 1 && pushed.stdout.contains("not mounted"),
+        "{pushed}"
+    );
+
+    run(&["mount", &url, &dir, "--daemon"]).ok();
+    run(&["resume", &dir]).ok();
+    run(&["umount", &dir, "--wait"]).ok();
+    assert_eq!(run(&["push"]).ok().stdout, "All changes sent\n");
+    mounted.stop();
+    other.shut_down();
+    team.shut_down();
+}
+
+#[test]
 fn a_project_can_also_be_mounted_alone() {
     let Some(team) = Team::start() else { return };
     let other = Watchdog::start(&team.device.path("second"), TIMEOUT_SECS);

@@ -267,11 +267,18 @@ fn the_directory_of_each_project_is_taken_over_by_one_device() {
     for_each_release(|release| check_device(release, Layout::FolderPerProject));
 }
 
+#[test]
+fn a_second_mirror_of_a_project_is_a_problem_until_its_changes_are_sent() {
+    for_each_release(|release| check_device(release, Layout::TwoMirrors));
+}
+
 /// How an earlier version has used a device's data directory.
 #[derive(PartialEq)]
 enum Layout {
     OneProject,
     FolderPerProject,
+    /// One project was mounted twice, under different names.
+    TwoMirrors,
 }
 
 fn check_device(release: &Release, layout: Layout) {
@@ -297,6 +304,25 @@ fn check_device(release: &Release, layout: Layout) {
             .expect("the directory is moved");
     }
 
+    let push_second_mirror = || {
+        let mut command = std::process::Command::new(support::server::binary());
+        command
+            .args(["push", "--data"])
+            .arg(device.data_dir().join("@earlier/second"));
+        command
+            .env("HOME", device.path("home"))
+            .env_remove("XDG_CONFIG_HOME");
+        support::process::run(&mut command, TIMEOUT_SECS).ok();
+    };
+    if layout == Layout::TwoMirrors {
+        let [from, to] =
+            ["home", "second"].map(|name| device.data_dir().join(name).display().to_string());
+        support::process::ok("cp", &["-a", &from, &to], TIMEOUT_SECS);
+        device.mount_project(&url).expect("it mounts").stop();
+        // This follows the problem's advice, but cannot send anything yet.
+        push_second_mirror();
+    }
+
     let mounted = device
         .mount_project(&url)
         .unwrap_or_else(|reason| panic!("{reason}\n{}", device.log()));
@@ -318,6 +344,11 @@ fn check_device(release: &Release, layout: Layout) {
     );
 
     let server = server_env.start();
+    if layout == Layout::TwoMirrors {
+        let pushed = device.run(&["push", "--wait"], TIMEOUT_SECS);
+        assert!(pushed.stdout.contains("second mirror"), "{pushed}");
+        push_second_mirror();
+    }
     device
         .run(&["push", &mount_point, "--wait"], TIMEOUT_SECS)
         .ok();

@@ -83,6 +83,11 @@ impl PushArgs {
             combined.add(client::decode(&response)?);
             Ok(())
         })?;
+        if self.path.is_none() {
+            combined
+                .device_problems
+                .extend(context.unmounted_problems());
+        }
 
         context.show(&json!(combined), |response: PushResponse| {
             format_response(&response, context.options.verbose)
@@ -90,10 +95,12 @@ impl PushArgs {
 
         // Waiting for open files would not help, because a database or a log stays open for days.
         let has_skipped_files = self.wait && !combined.unsent.being_written.is_empty();
-        let has_skipped_project = combined
-            .device_problems
-            .iter()
-            .any(|problem| problem.code == DeviceProblemCode::ProjectUnavailable);
+        let has_skipped_project = combined.device_problems.iter().any(|problem| {
+            matches!(
+                problem.code,
+                DeviceProblemCode::ProjectUnavailable | DeviceProblemCode::NotMounted
+            )
+        });
         let needs_user = combined.held.is_some() || combined.unsent.project_gone;
         Ok(if needs_user || has_skipped_files || has_skipped_project {
             ExitCode::FAILURE

@@ -72,6 +72,18 @@ impl Stoppable for RequestHandler {
     }
 }
 
+impl Drop for RequestHandler {
+    fn drop(&mut self) {
+        // Only a long-running process calls `OpenDrive::close`, which does the same.
+        if self.daemon.is_none()
+            && let Some(device) = self.opened.device()
+        {
+            device.stop();
+            device.mark_if_all_sent();
+        }
+    }
+}
+
 impl RequestHandler {
     /// Creates a handler for a command that opened the drive itself.
     pub fn standalone(opened: OpenDrive) -> Self {

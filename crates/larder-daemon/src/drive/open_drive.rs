@@ -523,6 +523,9 @@ impl OpenDrive {
         self.space_meter.stop();
         self.shown_folders.stop();
         self.store_deferred_records();
+        if let Some(device) = &self.device {
+            device.mark_if_all_sent();
+        }
 
         let backup_sender = self.backup_sender.lock().take();
         // Skip the final backup in a cluster: the next primary reads the rest from the WAL tail,

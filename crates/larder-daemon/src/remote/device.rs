@@ -13,14 +13,15 @@ use super::known_projects::{KnownProject, KnownProjects, ProjectState};
 use super::meter::BandwidthMeter;
 use super::origin_file::OriginFile;
 use super::peer_server::PeerServer;
+use super::sent_marker;
 use super::session::{DeviceDeps, MirrorSettings, RemoteSession};
 use super::takeover::{self, EarlierMirror};
 use crate::config::StoreSettings;
 use crate::config::data_directory::create_private;
 use larder_client::{CallMetrics, SharedConnections};
 use larder_core::{DrivePath, Error, ErrorKind, ProjectNumber, Result};
-use larder_drive::Worker;
 use larder_drive::maintenance::Maintenance;
+use larder_drive::{Worker, has_autosaves};
 use larder_policy::{NetworkMode, Rate};
 use larder_server::bandwidth::limit_table::{LimitTable, LimitUpdate, RateLimits};
 use larder_server::bandwidth::limiter::{Limiter, LimiterStop};
@@ -100,6 +101,7 @@ impl Device {
     ) -> Result<Self> {
         let data = settings.data.clone();
         let client = RegisteredServer::load(server)?.connection()?;
+        sent_marker::remove(&data)?;
 
         let mut known = KnownProjects::read(&data)?;
         known.add_orphans(&maintenance.projects.numbers()?);
@@ -345,12 +347,24 @@ impl Device {
         let Some(session) = self.state.read().session(number).cloned() else {
             return true;
         };
-        let has_writers = !session.drive.files_in_use().writers().is_empty();
+        let drive = &session.drive;
+        let has_open_files =
+            !drive.files_in_use().writers().is_empty() || has_autosaves(drive.catalog());
         let is_sent = session
             .pusher
             .status()
             .is_ok_and(|status| status.entries == 0);
-        has_writers || !is_sent
+        has_open_files || !is_sent
+    }
+
+    /// Records on disk if all changes have been sent. Call this after the last change, and before
+    /// the store is closed.
+    pub(crate) fn mark_if_all_sent(&self) {
+        let projects = self.known().projects;
+        let has_work = projects.iter().any(|known| self.has_work(known.number));
+        if !has_work && self.left_behind.is_empty() {
+            sent_marker::create(&self.data);
+        }
     }
 
     /// Replaces the list of projects. The caller must hold the `settings` lock.

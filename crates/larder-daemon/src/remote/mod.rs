@@ -11,7 +11,7 @@
 //! - `credentials` stores the device's token, and `certificates` parses the certificates that the
 //!   user trusts.
 //! - `recent_login` caches a password login for a few minutes, for commands that require one.
-//! - `problems` lists what needs the user's attention.
+//! - `problems` lists what needs the user's attention, with `sent_marker` for unmounted drives.
 //! - `blocked_programs` lists the programs that may not download.
 //! - `desktop_thumbnails` shows the server's thumbnails in file managers.
 //! - `peer_server` serves chunks to peers on the same network.
@@ -30,5 +30,6 @@ mod peer_server;
 pub mod problems;
 pub mod project_url;
 mod recent_login;
+mod sent_marker;
 pub mod session;
 pub(crate) mod takeover;

@@ -3,8 +3,11 @@
 //! `status`, `push`, `doctor` and the event stream show this list, and decide nothing themselves.
 //! A problem's text has no times or rates in it, so that an unchanged problem causes no new event.
 
+use super::credentials::RegisteredServer;
 use super::device::{Device, DeviceProject};
 use super::known_projects::MAX_PROJECTS;
+use super::project_url::device_directory;
+use super::sent_marker;
 use super::session::RemoteSession;
 use crate::config::source;
 use crate::notify::shell_quote;
@@ -58,6 +61,8 @@ pub enum DeviceProblemCode {
     Unreachable,
     /// A change has not been sent for an hour.
     Unsent,
+    /// A drive that is not mounted may have unsent changes.
+    NotMounted,
     /// A program is downloading a large part of the project.
     BulkDownload,
     /// An error kept the device from checking for one of the other problems.
@@ -78,6 +83,7 @@ impl DeviceProblemCode {
             Self::Conflict => "conflict",
             Self::Unreachable => "no server",
             Self::Unsent => "uploads stuck",
+            Self::NotMounted => "not mounted",
             Self::BulkDownload => "bulk download",
             Self::CheckFailed => "not checked",
         }
@@ -126,13 +132,16 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
     }
 
     for (dir, reason) in device.left_behind() {
+        if !dir.exists() || sent_marker::exists(dir) {
+            continue;
+        }
         let dir = dir.display().to_string();
         problems.push(DeviceProblem::new(
             DeviceProblemCode::ProjectUnavailable,
             format!("the cache of an earlier version in {dir} was not taken over: {reason}"),
             format!(
                 "Send its changes with `larder push --data {0}`, or save its files with `larder \
-                 export {0} FOLDER`. Then delete it.",
+                 export {0} FOLDER` and delete it.",
                 shell_quote(&dir)
             ),
         ));
@@ -147,6 +156,23 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
 
     problems.sort_by_key(|problem| problem.code);
     problems
+}
+
+/// Returns the problem of a drive that is not mounted, unless all its changes are known to have
+/// been sent. `server` is the URL that identifies its login.
+pub fn of_unmounted(server: &str) -> Option<DeviceProblem> {
+    let data = device_directory(server)?;
+    if !data.exists() || sent_marker::exists(&data) {
+        return None;
+    }
+
+    let login = RegisteredServer::load(server).ok();
+    let address = login.as_ref().map_or(server, RegisteredServer::address);
+    Some(DeviceProblem::new(
+        DeviceProblemCode::NotMounted,
+        format!("{address} is not mounted, and may have unsent changes"),
+        format!("Run `larder mount {address}`."),
+    ))
 }
 
 /// Returns what keeps a project from being in sync with the server. The text for a lost connection
@@ -226,10 +252,18 @@ fn add_stored_problems(session: &RemoteSession, problems: &mut Vec<DeviceProblem
             "has an unresolved conflict",
         ),
     ] {
-        let summary = match &found[..] {
-            [] => continue,
-            [only] => format!("{} {state}", only.theirs),
-            [first, rest @ ..] => format!("{} {state}, and {} more", first.theirs, rest.len()),
+        let [first, rest @ ..] = &found[..] else {
+            continue;
+        };
+        // A conflict with a deletion has only one side.
+        let path = if first.theirs.is_root() {
+            &first.ours
+        } else {
+            &first.theirs
+        };
+        let summary = match rest.len() {
+            0 => format!("{path} {state}"),
+            more => format!("{path} {state}, and {more} more"),
         };
         let next_step = "Run `larder conflicts`, and choose what to keep.";
         problems.push(DeviceProblem::new(code, summary, next_step));

@@ -6,10 +6,13 @@
 
 use super::known_projects::KnownProjects;
 use super::origin_file::{OriginFile, read_json};
+use super::sent_marker;
 use crate::config::data_directory::{ORIGIN_FILE, contains_drive, create_private};
 use larder_core::{Error, ProjectNumber, Result};
 use larder_drive::maintenance::Maintenance;
+use larder_policy::NetworkMode;
 use larder_server::bandwidth::limit_table::LimitTable;
+use larder_store::catalog::{CatalogRecords, RawTable};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::{CHUNK_KEY_PREFIXES, LogDeps, LogStore};
 use larder_store::{ChunkStore, KvCatalog, ProjectKv};
@@ -35,6 +38,8 @@ const KEPT_ENTRIES: [&str; 5] = [
     "lost+found",
     "publication.json",
 ];
+/// The record of an earlier `larder pause`: a byte for each direction, and one for both.
+const PAUSE_FLAGS_KEY: &[u8] = b"paused";
 /// The number of keys or chunks that are copied at a time.
 const BATCH: usize = 1024;
 
@@ -107,8 +112,13 @@ pub(crate) fn move_aside(data: &Path) -> Result<()> {
 
 /// Returns the data directories that [`move_aside`] has moved, and that are not taken over yet.
 pub(super) fn earlier_mirrors(data: &Path) -> Vec<EarlierMirror> {
-    let dirs = entries(&data.join(EARLIER_FOLDER));
-    dirs.iter().filter_map(|dir| read_earlier(dir)).collect()
+    let mut mirrors = Vec::new();
+    for dir in entries(&data.join(EARLIER_FOLDER)) {
+        if let Ok(Some(origin)) = OriginFile::read(&dir) {
+            mirrors.push(EarlierMirror { dir, origin });
+        }
+    }
+    mirrors
 }
 
 fn read_earlier(dir: &Path) -> Option<EarlierMirror> {
@@ -152,7 +162,13 @@ impl EarlierMirror {
         device: &Maintenance,
         log_deps: &LogDeps,
     ) -> Result<()> {
-        let mounted_as = self.origin.project.as_deref().unwrap_or_default();
+        let Some(mounted_as) = self.origin.project.as_deref() else {
+            // `larder push --data` has turned the directory into a device of its own.
+            if !sent_marker::exists(&self.dir) {
+                return Err(second_mirror_error());
+            }
+            return self.delete(data);
+        };
         let id = self.origin.id.as_deref().unwrap_or(mounted_as);
         let is_past = id.contains('@');
         if is_past || !contains_drive(&self.dir) {
@@ -214,11 +230,13 @@ fn check_all_sent(store: &Arc<LogStore>) -> Result<()> {
     let catalog = Arc::new(KvCatalog::open_for_salvage(store.kv()));
     let has_open_files = larder_drive::has_autosaves(&*catalog);
     if has_open_files || MirrorStore::new(catalog).queue_state()?.len > 0 {
-        return Err(Error::exists(
-            "it is a second mirror of a project, and has unsent changes",
-        ));
+        return Err(second_mirror_error());
     }
     Ok(())
+}
+
+fn second_mirror_error() -> Error {
+    Error::exists("it is a second mirror of a project, and has unsent changes")
 }
 
 /// Copies the chunks and the catalog in `from`, and makes the copy durable.
@@ -250,7 +268,12 @@ fn copy_project(from: &Arc<LogStore>, device: &Maintenance, number: ProjectNumbe
     }
 
     // The limits were per project. The first project that has any passes them on.
-    let limits = LimitTable::load(&KvCatalog::open_for_salvage(from.kv()))?;
+    let catalog = KvCatalog::open_for_salvage(from.kv());
+    let mut limits = LimitTable::load(&catalog)?;
+    let pause_flags = catalog.record(RawTable::Fetches, PAUSE_FLAGS_KEY)?;
+    if pause_flags.is_some_and(|flags| flags.contains(&1)) {
+        limits.network_mode = NetworkMode::Paused;
+    }
     let own_limits = LimitTable::load(&*device.catalog)?;
     if own_limits == LimitTable::default() && limits != own_limits {
         limits.save(&device.drive, &own_limits, Vec::new())?;

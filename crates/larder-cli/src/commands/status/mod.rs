@@ -7,6 +7,7 @@ mod line;
 pub mod servers;
 mod text;
 
+use crate::commands::push::add_device_problems;
 use crate::commands::serve::command_prefix;
 use crate::context::CliContext;
 use crate::systemd::{SERVICE, Unit};
@@ -66,7 +67,9 @@ impl StatusArgs {
         let (stores, request) = self.drives(context)?;
         if stores.is_empty() {
             print_servers(context)?;
-        } else if self.watch {
+            return Ok(ExitCode::SUCCESS);
+        }
+        if self.watch {
             // Drives that are not being served cannot change, so skip them.
             let is_served = |store: &&StoreSettings| client::is_running(store).unwrap_or(true);
             let running: Vec<StoreSettings> = stores.iter().filter(is_served).cloned().collect();
@@ -87,6 +90,11 @@ impl StatusArgs {
             }
             Ok(())
         })?;
+        if self.path.is_none() && !context.options.json {
+            let mut fields = output::Fields::default();
+            add_device_problems(&mut fields, &context.unmounted_problems());
+            output::print(&fields.to_string());
+        }
 
         Ok(if is_healthy {
             ExitCode::SUCCESS
@@ -386,6 +394,13 @@ fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
             },
         }
     }
+    if path.is_none() {
+        statuses.push(StatusResponse {
+            device_problems: context.unmounted_problems(),
+            ..StatusResponse::default()
+        });
+    }
+
     let text = line::summarize(&statuses, dead);
     context.print(&text, &json!({ "text": text }));
     Ok(ExitCode::SUCCESS)

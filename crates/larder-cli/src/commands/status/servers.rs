@@ -10,7 +10,7 @@ use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::StatusResponse;
 use larder_daemon::remote::credentials::RegisteredServer;
-use larder_daemon::remote::problems::DeviceProblem;
+use larder_daemon::remote::problems::{self, DeviceProblem};
 use larder_daemon::remote::project_url::device_directory;
 use serde::Serialize;
 use std::path::PathBuf;
@@ -60,7 +60,10 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
         }
 
         let status = if mounts.is_empty() {
-            unmounted_status(context, &url).unwrap_or_default()
+            unmounted_status(context, &url).unwrap_or_else(|| StatusResponse {
+                device_problems: Vec::from_iter(problems::of_unmounted(&url)),
+                ..StatusResponse::default()
+            })
         } else {
             StatusResponse::default()
         };
