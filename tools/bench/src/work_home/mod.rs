@@ -312,7 +312,10 @@ impl Trial<'_> {
             LoggedInDevice::start(options, &name, link.port)?;
         }
         let mut mounted = None;
-        let mut folder = dir.join("mount/data");
+        let mut folder = match contender {
+            "larder" => dir.join("mount/home/data"),
+            _ => dir.join("mount/data"),
+        };
         match work.kind {
             Kind::Read | Kind::Fetch => mounted = Some(self.mount(contender, &name, &link)?),
             Kind::Upload => folder = data.copy_to(&dir)?,
