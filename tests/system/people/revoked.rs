@@ -8,7 +8,6 @@ use crate::support::websocket::HANDSHAKE;
 use crate::support::within;
 use rustix::io::Errno;
 use serde_json::{Value, json};
-use std::fs;
 use std::io::{BufReader, Read};
 use std::net::{SocketAddr, TcpStream};
 use std::thread::{self, JoinHandle};
