@@ -23,7 +23,7 @@ use std::path::{Component, Path, PathBuf};
 /// The drive and path that a PATH argument refers to.
 #[derive(Debug, PartialEq, Eq)]
 pub struct DriveTarget {
-    /// The [source](larder_daemon::config::source) of the mounted project that contains the path;
+    /// The [source] of the mounted project that contains the path;
     /// `None` for a path in the drive itself.
     pub source: Option<PathBuf>,
     pub path: DrivePath,

@@ -172,7 +172,7 @@ pub struct StoreSettings {
 }
 
 impl StoreSettings {
-    /// Returns the [source](source) that selects this data directory and project.
+    /// Returns the [source] that selects this data directory and project.
     pub fn source(&self) -> PathBuf {
         match &self.project {
             Some(project) => source::one_project(&self.data, project),
