@@ -166,9 +166,10 @@ fn a_trashed_file_is_deleted_until_the_file_manager_restores_it() {
         assert!(download().ends_with("404"));
         let links = world.server_env.run(&["share", "list"], TIMEOUT_SECS);
         assert!(links.stdout.contains("(deleted)"), "{links}");
+
         let copy = env.path("copy");
         let arguments = ["copy", "home", &copy.display().to_string()];
-        laptop.env.run(&arguments, TIMEOUT_SECS).ok();
+        world.server_env.run(&arguments, TIMEOUT_SECS).ok();
         assert_eq!(names(&copy), ["docs"]);
 
         let docs = doc(env, "").display().to_string();
