@@ -2,8 +2,13 @@
 //! not modify them.
 
 use larder_core::{NodeId, RefCounts};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Condvar, Mutex, RwLock};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a writer waits for another mount to release a file. The kernel sends `FUSE_RELEASE` in
+/// the background, so a file is still open in its mount for a moment after close(2) has returned.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type LockProbe = Box<dyn Fn(NodeId) -> bool + Send + Sync>;
 /// Returns whether a mount has a file open for writing, or `None` once that mount is gone.
@@ -12,8 +17,8 @@ type WriterProbe = Box<dyn Fn(NodeId) -> Option<bool> + Send + Sync>;
 /// The files in use, as the mounts report them.
 #[derive(Default)]
 pub struct FilesInUse {
-    writers: Arc<Mutex<RefCounts<NodeId>>>,
-    unpublished: Arc<Mutex<RefCounts<NodeId>>>,
+    writers: Arc<Marks>,
+    unpublished: Arc<Marks>,
     lock_probes: RwLock<Vec<LockProbe>>,
     /// The mounts, by number.
     mounts: RwLock<Vec<(u64, WriterProbe)>>,
@@ -22,31 +27,40 @@ pub struct FilesInUse {
 /// Marks a file as open for writing, or as having unpublished changes, until it is dropped.
 pub struct WriteGuard {
     node: NodeId,
-    writers: Arc<Mutex<RefCounts<NodeId>>>,
+    marks: Arc<Marks>,
+}
+
+/// The files that have a [`WriteGuard`].
+#[derive(Default)]
+struct Marks {
+    files: Mutex<RefCounts<NodeId>>,
+    removed: Condvar,
+}
+
+impl Marks {
+    fn add(self: &Arc<Self>, node: NodeId) -> WriteGuard {
+        self.files.lock().add(node);
+        WriteGuard {
+            node,
+            marks: self.clone(),
+        }
+    }
 }
 
 impl FilesInUse {
     /// Marks `node` as open for writing.
     pub fn mark_writing(&self, node: NodeId) -> WriteGuard {
-        self.writers.lock().add(node);
-        WriteGuard {
-            node,
-            writers: self.writers.clone(),
-        }
+        self.writers.add(node)
     }
 
     /// Marks `node` as having changes that only its mount can see.
     pub(crate) fn mark_unpublished(&self, node: NodeId) -> WriteGuard {
-        self.unpublished.lock().add(node);
-        WriteGuard {
-            node,
-            writers: self.unpublished.clone(),
-        }
+        self.unpublished.add(node)
     }
 
     /// Returns the files with unpublished changes, including deleted files.
     pub(crate) fn unpublished(&self) -> Vec<NodeId> {
-        self.unpublished.lock().keys().copied().collect()
+        self.unpublished.files.lock().keys().copied().collect()
     }
 
     /// Registers a callback that reports whether a process holds a lock on a file. It runs before
@@ -74,26 +88,40 @@ impl FilesInUse {
             .any(|(number, has_writer)| *number != mount && has_writer(node) == Some(true))
     }
 
+    /// Waits up to [`RELEASE_TIMEOUT`] if a mount other than `mount` has `node` open for writing.
+    pub(crate) fn wait_for_other_mounts(&self, node: NodeId, mount: u64) {
+        if !self.is_written_elsewhere(node, mount) {
+            return;
+        }
+        let Marks { files, removed } = &*self.writers;
+        removed.wait_while_for(
+            &mut files.lock(),
+            |files| files.contains(&node),
+            RELEASE_TIMEOUT,
+        );
+    }
+
     /// Returns true if no mount exists and no file is open for writing, in which case no file can
     /// be busy.
     pub fn is_empty(&self) -> bool {
-        self.writers.lock().is_empty() && self.lock_probes.read().is_empty()
+        self.writers.files.lock().is_empty() && self.lock_probes.read().is_empty()
     }
 
     /// Returns the files that are open for writing.
     pub fn writers(&self) -> Vec<NodeId> {
-        self.writers.lock().keys().copied().collect()
+        self.writers.files.lock().keys().copied().collect()
     }
 
     /// Returns true if a mount has the file open for writing or locked.
     pub fn is_busy(&self, node: NodeId) -> bool {
-        self.writers.lock().contains(&node)
+        self.writers.files.lock().contains(&node)
             || self.lock_probes.read().iter().any(|probe| probe(node))
     }
 }
 
 impl Drop for WriteGuard {
     fn drop(&mut self) {
-        self.writers.lock().remove(&self.node);
+        self.marks.files.lock().remove(&self.node);
+        self.marks.removed.notify_all();
     }
 }

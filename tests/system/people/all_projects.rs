@@ -303,6 +303,11 @@ fn a_project_can_also_be_mounted_alone() {
     let writer = append(team.file("photos/note")).expect("the file opens");
     assert_eq!(errno(append(other.point().join("note"))), Some(libc::EBUSY));
     drop(writer);
+    // A closed file is free, although the kernel tells its mount only afterwards.
+    for _ in 0..200 {
+        append(other.point().join("note")).expect("the file opens");
+        append(team.file("photos/note")).expect("the file opens");
+    }
 
     team.run(&["umount", &team.dir()]).ok();
     fs::write(other.point().join("later"), "two").expect("the project is still served");

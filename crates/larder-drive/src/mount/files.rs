@@ -88,8 +88,10 @@ impl Mount {
     /// the node is not a file. When opening for writing: `Locked`, `ReadOnly`, or `Unavailable` on
     /// a device that has not yet received node ids from its server.
     pub fn open(&self, actor: &Actor, id: NodeId, flags: OpenFlags) -> Result<Handle> {
+        let files_in_use = self.drive.files_in_use();
         if flags.is_modifying() {
             self.drive.check_writable()?;
+            files_in_use.wait_for_other_mounts(id, self.number());
         }
 
         let mut tries = 0;
@@ -98,7 +100,6 @@ impl Mount {
             let handle = self.open_handle(id, flags)?;
             // Two mounts share neither pages nor locks, so their writers would undo each other's
             // changes. Checking after the open means that two racing writers cannot both pass.
-            let files_in_use = self.drive.files_in_use();
             if flags.is_modifying() && files_in_use.is_written_elsewhere(id, self.number()) {
                 let _ = self.release(handle);
                 let message = "the file is open for writing in another mount";
