@@ -42,7 +42,7 @@ pub(crate) const HOME_PROJECT: &str = "home";
 pub struct SharedConnections {
     chunks: Arc<ChunkConnections>,
     channels: Arc<Channels>,
-    uploads: Arc<UploadTurns>,
+    uploads: UploadTurns,
 }
 
 impl SharedConnections {
@@ -60,7 +60,7 @@ pub struct HttpOrigin {
     /// Carries this project's WebSockets. `None` if each has its own connection.
     channels: Option<Arc<Channels>>,
     /// `None` if no other project uploads through the same client.
-    pub(crate) uploads: Option<Arc<UploadTurns>>,
+    pub(crate) uploads: Option<UploadTurns>,
     /// The peers that can serve chunks instead of the server.
     peers: Peers,
     known_hosts: KnownHosts,
@@ -99,7 +99,7 @@ impl HttpOrigin {
         Self {
             chunk_connections: shared.chunks.clone(),
             channels: Some(shared.channels.clone()),
-            uploads: Some(shared.uploads.clone()),
+            uploads: Some(shared.uploads.sibling()),
             ..self
         }
     }
