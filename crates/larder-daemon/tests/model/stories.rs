@@ -91,28 +91,21 @@ fn late_work_does_not_return_to_an_emptied_or_purged_trash() {
 }
 
 #[test]
-fn an_edit_that_an_unsent_move_has_hidden_stays_out_of_the_trash() {
-    check([
+fn an_edit_that_an_unsent_change_has_hidden_stays_out_of_the_trash() {
+    for unsent in [
+        write(Anna, "home/a/x.txt"),
         rename(Anna, "home/a/x.txt", "home/a/z.txt"),
-        write(Ben, "home/a/x.txt"),
-        write(Ben, "home/x.txt"),
-        sync(Ben),
-        pull(Anna),
-        trash(Anna, "home/a"),
-    ]);
-}
-
-#[test]
-fn an_edit_that_an_unsent_deletion_has_hidden_stays_out_of_the_trash() {
-    let delete = Operation::Edit(Client::Laptop(Anna), Edit::Delete("home/a/x.txt".into()));
-    check([
-        delete,
-        write(Ben, "home/a/x.txt"),
-        write(Ben, "home/x.txt"),
-        sync(Ben),
-        pull(Anna),
-        trash(Anna, "home/a"),
-    ]);
+        Operation::Edit(Client::Laptop(Anna), Edit::Delete("home/a/x.txt".into())),
+    ] {
+        check([
+            unsent,
+            write(Ben, "home/a/x.txt"),
+            write(Ben, "home/x.txt"),
+            sync(Ben),
+            pull(Anna),
+            trash(Anna, "home/a"),
+        ]);
+    }
 }
 
 #[test]
@@ -134,18 +127,6 @@ fn late_work_in_a_synced_folder_stays_out_of_the_trash() {
             Operation::Edit(folder, edit),
         ]);
     }
-}
-
-#[test]
-fn an_edit_that_an_unsent_edit_has_hidden_stays_out_of_the_trash() {
-    check([
-        write(Anna, "home/a/x.txt"),
-        write(Ben, "home/a/x.txt"),
-        write(Ben, "home/x.txt"),
-        sync(Ben),
-        pull(Anna),
-        trash(Anna, "home/a"),
-    ]);
 }
 
 #[test]
