@@ -329,7 +329,7 @@ impl ApiServer {
                 .running()
                 .map(|running| running.public_url.unwrap_or(running.url));
         };
-        if is_loopback_url(&login.url)
+        if is_loopback_url(login.address())
             && let Ok(server) = self.request("GET", "/api/server", None)
             && let Some(url) = server["public_url"]
                 .as_str()
@@ -337,7 +337,7 @@ impl ApiServer {
         {
             return Some(url.to_owned());
         }
-        Some(login.url.clone())
+        Some(login.address().to_owned())
     }
 
     /// Makes a relative `link` in `created` absolute by prepending the server's URL.

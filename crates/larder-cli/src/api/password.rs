@@ -44,7 +44,7 @@ impl PasswordArgs {
         let text = format!(
             "Changed the password for {} on {}\n{}",
             server.user,
-            server.url,
+            server.address(),
             format_access(&changed)
         );
         let mut value = json!(changed);

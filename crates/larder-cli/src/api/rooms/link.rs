@@ -81,7 +81,7 @@ impl RoomServer {
     /// `Unavailable` if no server is running for the local drive.
     pub(super) fn for_sender(server: &ApiServer) -> Result<Self> {
         let (direct_url, trusted) = match server.login() {
-            Some(RegisteredServer { url, ca, .. }) => (url.clone(), ca.clone()),
+            Some(login) => (login.address().to_owned(), login.ca.clone()),
             None => running(server).map(|running| (running.url, running.fingerprint))?,
         };
         let url = server
@@ -136,7 +136,7 @@ impl RoomServer {
     pub(super) fn for_receiver(server: &ApiServer) -> Result<Self> {
         if let Some(login) = server.login() {
             return Ok(Self {
-                url: login.url.clone(),
+                url: login.address().to_owned(),
                 fingerprint: None,
                 is_guest: false,
             });
