@@ -337,7 +337,10 @@ fn commit(
     // The entries are applied either way, and whatever stays in a trash can still be restored.
     let history = drive.history();
     let decode = |cursor: &Cursor| service.decode_cursor(cursor);
-    if let Err(error) = history.keep_later_work(actor, entries, &committed.changes, decode) {
+    let shares = service.services().shares();
+    let return_folder = |folder, since| shares.avoid_links_since(service.number, folder, since);
+    let kept = history.keep_later_work(actor, entries, &committed.changes, decode, &return_folder);
+    if let Err(error) = kept {
         tracing::warn!(%error, "failed to take changed files out of the trash");
     }
 

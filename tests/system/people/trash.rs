@@ -378,3 +378,29 @@ fn an_entry_expires_with_the_history() {
     }
     world.shut_down(Vec::new());
 }
+
+#[test]
+fn a_folder_that_comes_back_stays_out_of_links_made_since_its_deletion() {
+    let Some(world) = start_world() else { return };
+    let server = &world.server_env;
+    let laptop = Laptop::with_cached_files(&world);
+    world.disconnect();
+    fs::write(doc(&laptop.env, "album/new.txt"), "new").expect("the file is written");
+
+    trash(server, &doc(server, "album"));
+    let [folder_link, project_link] = ["home/docs", "home"].map(|path| share(server, &[path]).1);
+    world.reconnect();
+    laptop.push();
+
+    assert_eq!(
+        names(&server.project_root().join("album")),
+        ["b.txt", "new.txt"]
+    );
+    let download = |link, path| curl(world.server(), &format!("{link}/{path}"), &[]).stdout;
+    assert_eq!(download(&folder_link, "a.txt"), "old200");
+    for link in [&folder_link, &project_link] {
+        assert!(download(link, "album/b.txt").ends_with("404"));
+    }
+    laptop.stop();
+    world.shut_down(Vec::new());
+}

@@ -17,8 +17,8 @@ use larder_core::{
     stop,
 };
 use larder_store::catalog::{
-    Arrival, Author, Cursor, Deleted, OutboxEntry, OutboxStep, PAGE_SIZE, Replace, Unlink,
-    XattrMode, paginate, versions,
+    Arrival, Cursor, Deleted, OutboxEntry, OutboxStep, PAGE_SIZE, Replace, Unlink, XattrMode,
+    paginate, versions,
 };
 use larder_store::{CatalogChange, DirEntry, Durability, Expect, Op};
 use std::collections::{BTreeMap, HashMap};
@@ -29,6 +29,10 @@ const MAX_TRASHES: usize = 1000;
 const MIN_RETENTION_NS: i64 = DAY_NS;
 /// Maximum number of names to try for an entry that comes back by itself.
 const MAX_NUMBERED_NAMES: u32 = 1000;
+
+/// Takes the folder that an entry came from and the time of its deletion, and returns a folder in
+/// which no share link made since then shows the entry.
+type ReturnFolderFn<'a> = &'a dyn Fn(NodeId, Timestamp) -> Result<NodeId>;
 
 /// Finds the trash entry that a node is part of.
 struct EntryFinder<'a> {
@@ -86,7 +90,8 @@ impl EntryFinder<'_> {
             _ if id == entry.id => return Ok(None),
             _ => node.ctime,
         };
-        let is_by_others = history.author_at(changed_at)? != history.deleter(&entry)?;
+        let deleter = history.author_at(history.trashed_at(&entry)?)?;
+        let is_by_others = history.author_at(changed_at)? != deleter;
         Ok(is_by_others.then_some(entry))
     }
 }
@@ -335,6 +340,7 @@ impl History<'_> {
     /// Takes the entries out of the trash that hold work which their deleter has not seen, and
     /// records a conflict for each. Call this after committing what a device has `sent`, with the
     /// resulting `changes`. `decode` converts a device's cursor into a position in the change feed.
+    /// `return_folder` keeps the entries out of the share links that are newer than their deletion.
     ///
     /// # Errors
     /// Catalog errors.
@@ -344,6 +350,7 @@ impl History<'_> {
         sent: &[OutboxEntry],
         changes: &[CatalogChange],
         decode: impl Fn(&Cursor) -> Result<Cursor>,
+        return_folder: ReturnFolderFn<'_>,
     ) -> Result<()> {
         let folders = self.trash_folders()?;
         if folders.is_empty() {
@@ -364,7 +371,7 @@ impl History<'_> {
                 && name == CONFLICT_XATTR
                 && let Some(shared) = SharedConflict::from_xattr(*node, value)
             {
-                self.keep_conflict(actor, &mut finder, &shared.conflict)?;
+                self.keep_conflict(actor, &mut finder, &shared.conflict, return_folder)?;
             }
         }
 
@@ -399,7 +406,7 @@ impl History<'_> {
         }
 
         for entry in changed.into_values() {
-            self.bring_back(actor, &entry)?;
+            self.bring_back(actor, &entry, return_folder)?;
         }
         Ok(())
     }
@@ -411,11 +418,12 @@ impl History<'_> {
         actor: &Actor,
         finder: &mut EntryFinder<'_>,
         conflict: &Conflict,
+        return_folder: ReturnFolderFn<'_>,
     ) -> Result<()> {
         let Some(entry) = finder.entry_of(conflict.theirs())? else {
             return Ok(());
         };
-        self.bring_back(actor, &entry)?;
+        self.bring_back(actor, &entry, return_folder)?;
         finder.known.clear();
 
         // A conflict copy is created next to its original, so it may be an entry of its own.
@@ -453,7 +461,12 @@ impl History<'_> {
     }
 
     /// Restores an entry under a free name, and marks it as a conflict.
-    fn bring_back(&self, actor: &Actor, entry: &Node) -> Result<()> {
+    fn bring_back(
+        &self,
+        actor: &Actor,
+        entry: &Node,
+        return_folder: ReturnFolderFn<'_>,
+    ) -> Result<()> {
         let Some(name) = entry.name.clone() else {
             return Ok(());
         };
@@ -463,6 +476,10 @@ impl History<'_> {
         let (mut folder, name) = self.target(&self.return_path(&trashed)?, None)?;
         if Origin::read(self.catalog(), entry.id)?.is_some_and(|origin| origin.folder != folder) {
             folder = NodeId::ROOT;
+        }
+        // A folder also brings back the files that nobody has changed.
+        if entry.is_folder() {
+            folder = return_folder(folder, self.trashed_at(entry)?)?;
         }
         let to = self.free_location(folder, &name)?;
 
@@ -496,20 +513,20 @@ impl History<'_> {
         Ok((folder, name))
     }
 
-    /// Returns who moved `entry` to its place in the trash.
-    fn deleter(&self, entry: &Node) -> Result<Author> {
+    /// Returns when `entry` was moved to its place in the trash.
+    fn trashed_at(&self, entry: &Node) -> Result<Timestamp> {
         if let Some(name) = &entry.name {
             let location = (entry.parent, name.clone());
             let page = |last: Option<&Arrival>| self.catalog().arrivals(&location, last, PAGE_SIZE);
             for arrival in paginate(page) {
                 let arrival = arrival?;
                 if arrival.node == entry.id {
-                    return self.author_at(arrival.at);
+                    return Ok(arrival.at);
                 }
             }
         }
         // A device that trashes a new file before sending it creates the file in the trash.
-        self.author_at(entry.btime)
+        Ok(entry.btime)
     }
 
     /// Returns when a file got its current content.
