@@ -221,6 +221,9 @@ impl Filesystem for Adapter {
             if mask.contains(AccessFlags::W_OK) {
                 view.check_writable(&actor, ino.0)?;
             }
+            if mask.contains(AccessFlags::X_OK) {
+                view.check_executable(ino.0)?;
+            }
             Ok(())
         });
     }

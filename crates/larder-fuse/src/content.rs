@@ -137,6 +137,16 @@ impl View {
         Ok((handle, self.open_flags(node, flags)))
     }
 
+    /// Checks that a file has an execute bit, as execve(2) would. File managers ask this before they
+    /// decide whether to open a file or to run it.
+    pub(crate) fn check_executable(&self, ino: u64) -> FuseResult<()> {
+        let node = self.mount.inode_node(Inode(ino))?;
+        if !node.is_folder() && node.mode & 0o111 == 0 {
+            return Err(Errno::EACCES.into());
+        }
+        Ok(())
+    }
+
     /// Returns true if the path that is being opened may lead to newer content than `inode`. That
     /// happens if the file was replaced, but the kernel still caches the old directory entry.
     /// ESTALE then makes the kernel look up the path again. The retry can lead to the same inode,
