@@ -9,7 +9,7 @@ use crate::operation::Dispatcher;
 use crate::replies::{ReplyWith, reply_to_ioctl, reply_to_xattr};
 use crate::requests::Op;
 use crate::view::View;
-use crate::xattrs::SetxattrArgs;
+use crate::xattrs::{REFRESH_XATTR, SetxattrArgs};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, INodeNo, IoctlFlags,
     KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
@@ -324,8 +324,9 @@ impl Filesystem for Adapter {
 
     fn opendir(&self, req: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         let op = self.0.operation(Op::Opendir, ino, req);
-        self.0
-            .reply(op, reply, move |view| Ok(view.open_folder(ino.0)));
+        self.0.open_folder(op, move |view, op| {
+            reply.send(op.run(|| Ok(view.open_folder(ino.0))));
+        });
     }
 
     fn readdir(
@@ -397,6 +398,12 @@ impl Filesystem for Adapter {
         _: u32,
         reply: ReplyEmpty,
     ) {
+        if name == REFRESH_XATTR {
+            // This is no change, so it also works in a viewer's project.
+            let op = self.0.operation(Op::Access, ino, req);
+            return self.0.reply(op, reply, |_| Ok(()));
+        }
+
         let caller = self.0.caller(req, ino);
         let args = SetxattrArgs {
             name: name.to_owned(),

@@ -32,6 +32,7 @@
 
 mod adapter;
 mod attributes;
+mod blocked_opens;
 mod cache;
 mod content;
 mod dir_cursor;
@@ -89,9 +90,17 @@ pub type FolderCommand = fn(&Drive, NodeId, &[u8], &dyn Fn(&Node) -> bool) -> Ve
 
 /// Supplies thumbnails for files that a desktop's thumbnailer may not download.
 pub trait ThumbnailProvider: std::fmt::Debug + Send + Sync {
-    /// Called before a thumbnailer of the mounting user learns that it may not read `file`. May
+    /// Called before a thumbnailer of the mounting user learns that it may not open `file`. May
     /// block.
     fn provide(&self, file: NodeId);
+
+    /// Like [`ThumbnailProvider::provide`], for Xfce's Tumbler, which deletes a file's thumbnails
+    /// when it fails.
+    fn provide_for_tumbler(self: Arc<Self>, file: NodeId);
+
+    /// Called before a file manager lists a folder whose thumbnails it looks for only once. May
+    /// block for a few seconds.
+    fn provide_folder(&self, folder: NodeId);
 }
 
 /// The mount options.

@@ -1,7 +1,9 @@
 //! Dispatches kernel requests: picks a thread, records metrics, and logs failures. The kernel only
 //! gets an errno, so the log is the only record of which operation failed and why.
 
+use crate::ThumbnailProvider;
 use crate::attributes::CallingProcess;
+use crate::blocked_opens::Blocked;
 use crate::cache::pages::PendingRead;
 use crate::content::{ReadRequest, is_read_only};
 use crate::errno::{self, FuseResult};
@@ -17,7 +19,7 @@ use crate::views::Views;
 use bytes::Bytes;
 use fuser::{Errno, INodeNo, Request};
 use larder_core::Error;
-use larder_drive::fetch::{ProcessLookup, ReadContext};
+use larder_drive::fetch::ReadContext;
 use larder_drive::{Actor, FileOffset, Inode, Mount, StartedRead};
 use std::any::Any;
 use std::ffi::OsStr;
@@ -48,6 +50,14 @@ impl Operation {
     /// indexer must still be able to save its own files.
     pub(crate) fn context(&self) -> ReadContext {
         ReadContext::new(self.pid, &PROCFS)
+    }
+
+    /// Returns the provider of thumbnails, which fills the cache of the mounting user only.
+    fn thumbnails(&self) -> Option<Arc<dyn ThumbnailProvider>> {
+        if self.user != rustix::process::geteuid().as_raw() {
+            return None;
+        }
+        self.view.thumbnails.lock().clone()
     }
 
     fn span(&self) -> tracing::span::EnteredSpan {
@@ -355,19 +365,62 @@ impl Dispatcher {
         self.finish();
     }
 
-    /// Runs an open request with the given open(2) flags. A read-only open needs no server, so it
-    /// runs on this thread.
+    /// Runs an open request with the given open(2) flags. A read-only open runs on this thread,
+    /// unless it has to wait for a thumbnail.
     pub(crate) fn open(
         &self,
-        op: Operation,
+        mut op: Operation,
         flags: i32,
         work: impl FnOnce(&View, Operation) + Send + 'static,
     ) {
-        if is_read_only(flags) {
-            work(&op.view.clone(), op)
-        } else {
-            self.dispatch(op, work)
+        if !is_read_only(flags) {
+            return self.run(op, work);
         }
+
+        let view = op.view.clone();
+        let blocked = op
+            .begin(|| Ok(view.check_download(op.ino, op.pid)))
+            .unwrap_or(None);
+        if blocked.is_some() {
+            op.rejection = Some(Errno::EACCES);
+        }
+
+        match blocked {
+            // The thumbnail comes before the reply, because a file manager checks its cache as soon
+            // as the thumbnailer exits.
+            Some(Blocked::Thumbnailer { file, is_tumbler }) => {
+                self.dispatch(op, move |view, op| {
+                    match op.thumbnails() {
+                        Some(thumbnails) if is_tumbler => thumbnails.provide_for_tumbler(file),
+                        Some(thumbnails) => thumbnails.provide(file),
+                        None => {}
+                    }
+                    view.expect_thumbnail_fallback(file, op.pid);
+                    work(view, op);
+                })
+            }
+            Some(Blocked::Program) | None => work(&view, op),
+        }
+        self.finish();
+    }
+
+    /// Runs an opendir request, after fetching the folder's thumbnails if the caller needs that.
+    pub(crate) fn open_folder(
+        &self,
+        op: Operation,
+        work: impl FnOnce(&View, Operation) + Send + 'static,
+    ) {
+        let view = op.view.clone();
+        if !view.needs_thumbnails_first(op.ino, op.pid) {
+            return self.run(op, work);
+        }
+
+        self.run_in(&view.shared.content_pool, op, move |view, op| {
+            if let Some(thumbnails) = op.thumbnails() {
+                thumbnails.provide_folder(view.folder(op.ino));
+            }
+            work(view, op);
+        });
         self.finish();
     }
 
@@ -385,7 +438,6 @@ impl Dispatcher {
             len,
         } = request;
         let context = op.context();
-        let reply = self.with_thumbnail(&op, reply);
 
         let started = op.begin(|| {
             op.view
@@ -410,38 +462,6 @@ impl Dispatcher {
             Err(failure) => reply(op.run(|| Err(failure))),
         }
         self.finish();
-    }
-
-    /// Wraps the `reply` of a read. A desktop's thumbnailer is denied reads that would fetch a
-    /// file. In that case, the wrapper stores the server's thumbnail before it replies, because
-    /// the file manager checks its thumbnail cache as soon as the thumbnailer exits.
-    fn with_thumbnail<F: FnOnce(Result<Vec<Bytes>, Errno>) + Send + 'static>(
-        &self,
-        op: &Operation,
-        reply: F,
-    ) -> impl FnOnce(Result<Vec<Bytes>, Errno>) + Send + use<F> {
-        let Operation { ino, user, pid, .. } = *op;
-        let view = Arc::downgrade(&op.view);
-        move |result: Result<Vec<Bytes>, Errno>| {
-            let is_denied = result.as_ref().is_err_and(|errno| *errno == Errno::EACCES);
-            let is_denied_thumbnailer = is_denied
-                && user == rustix::process::geteuid().as_raw()
-                && PROCFS
-                    .process(pid)
-                    .is_some_and(|process| process.is_thumbnailer());
-            if is_denied_thumbnailer
-                && let Some(view) = view.upgrade()
-                && let Some(thumbnails) = view.thumbnails.lock().clone()
-                && let Ok(file) = view.node_id(ino)
-            {
-                view.shared.content_pool.run(Box::new(move || {
-                    thumbnails.provide(file);
-                    reply(result);
-                }));
-            } else {
-                reply(result);
-            }
-        }
     }
 
     /// Runs a write request on this thread, unless it may have to wait for a fetch.

@@ -1,5 +1,5 @@
 //! Looks up information in /proc about the processes that make requests. Source:
-//! proc_pid_status(5), proc_pid_comm(5), proc_pid_exe(5).
+//! proc_pid_status(5), proc_pid_comm(5), proc_pid_exe(5), proc_pid_cmdline(5).
 
 use larder_drive::fetch::{ProcessLookup, ReadingProcess};
 use parking_lot::Mutex;
@@ -14,15 +14,25 @@ const MAX_CACHED_THREADS: usize = 64;
 /// How long a lookup is cached. Thread ids are not reused this quickly, and an exec is detected by
 /// the change of name.
 const CACHE_TTL: Duration = Duration::from_secs(1);
+/// How many generations to look back. A thumbnailer may run its decoder through a shell and bwrap.
+const MAX_ANCESTORS: usize = 3;
 
 /// The processes of this machine.
 pub(crate) static PROCFS: Procfs = Procfs {
     cached: Mutex::new(VecDeque::new()),
+    look_up: process,
+};
+/// Like [`PROCFS`], and recognizes thumbnailers. That may wait for the memory map of a process, so a
+/// read, which may come from a page fault that holds the map, must not use it.
+pub(crate) static OPENERS: Procfs = Procfs {
+    cached: Mutex::new(VecDeque::new()),
+    look_up: opener,
 };
 
 /// Looks up processes in /proc. A lookup takes about 40 µs, so recent results are cached.
 pub(crate) struct Procfs {
     cached: Mutex<VecDeque<CachedThread>>,
+    look_up: fn(u32) -> Option<ReadingProcess>,
 }
 
 /// A thread that was looked up, and its process.
@@ -46,7 +56,7 @@ impl ProcessLookup for Procfs {
         }
         drop(cached);
 
-        let found = process(thread)?;
+        let found = (self.look_up)(thread)?;
         let mut cached = self.cached.lock();
         if cached.len() >= MAX_CACHED_THREADS {
             cached.pop_front();
@@ -92,7 +102,78 @@ fn process(thread: u32) -> Option<ReadingProcess> {
         pid,
         name: process_name(pid)?,
         executable,
+        is_thumbnailer: false,
     })
+}
+
+fn opener(thread: u32) -> Option<ReadingProcess> {
+    let mut process = process(thread)?;
+    // PCManFM decodes photos in a thread of its own process.
+    let is_thumbnail_thread = process.name == "pcmanfm" && process_name(thread)? == "loader";
+    process.is_thumbnailer = is_thumbnail_thread || lineage(process.pid).any(is_thumbnailer);
+    Some(process)
+}
+
+/// Returns a process or thread, followed by its nearest ancestors.
+fn lineage(id: u32) -> impl Iterator<Item = u32> {
+    let parent = |id: &u32| {
+        let status = std::fs::read_to_string(proc_dir(*id).join("status")).ok()?;
+        field(&status, "PPid:")?
+            .parse()
+            .ok()
+            .filter(|parent| *parent > 1)
+    };
+    std::iter::successors(Some(id), parent).take(1 + MAX_ANCESTORS)
+}
+
+/// Returns true if `thread` or one of its nearest ancestors has this name.
+pub(crate) fn has_ancestor(thread: u32, name: &str) -> bool {
+    lineage(thread).any(|id| process_name(id).as_deref() == Some(name))
+}
+
+/// Returns true if the process of `thread` has an inotify watch on an inode with this number.
+/// Source: proc_pid_fdinfo(5).
+pub(crate) fn is_watching(thread: u32, ino: u64) -> bool {
+    let watch = format!(" ino:{ino:x} ");
+    let descriptors = proc_dir(thread).join("fdinfo").read_dir();
+    descriptors
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(|descriptor| {
+            std::fs::read_to_string(descriptor.path()).is_ok_and(|info| info.contains(&watch))
+        })
+}
+
+fn is_thumbnailer(pid: u32) -> bool {
+    let Some(name) = process_name(pid) else {
+        return false;
+    };
+    if name == "tumblerd" || name == "thumbnail.so" {
+        return true;
+    }
+
+    let program = std::fs::read_link(proc_dir(pid).join("exe")).unwrap_or_default();
+    if is_thumbnailer_path(&program.to_string_lossy()) {
+        return true;
+    }
+
+    // The first argument is the plugin of KDE's worker, or the script of an interpreter. A script's
+    // process has the first 15 bytes of its name.
+    let is_kde_worker = name == "kioslave5" || name == "kioworker";
+    if !is_kde_worker && !name.contains("-th") {
+        return false;
+    }
+    let line = std::fs::read(proc_dir(pid).join("cmdline")).unwrap_or_default();
+    let line = String::from_utf8_lossy(&line);
+    let argument = line.split('\0').nth(1).unwrap_or_default();
+    (is_kde_worker || argument.contains(&name)) && is_thumbnailer_path(argument)
+}
+
+/// Returns true for a thumbnailer's program or script, and for KDE's thumbnail plugin.
+fn is_thumbnailer_path(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    name.contains("thumbnailer") || name == "thumbnail.so" || name == "gnome-thumbnail-font"
 }
 
 /// Returns true if thread `tid` has the supplementary group `group`. False if the thread is not

@@ -19,6 +19,7 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 /// A command that a user has sent to a folder.
 pub(crate) struct SentCommand {
@@ -98,6 +99,8 @@ pub(crate) struct View {
     /// Threads whose last open was rejected because the content had been replaced.
     pub(crate) rejected_threads: Mutex<HashSet<u32>>,
     pub(crate) thumbnails: Mutex<Option<Arc<dyn ThumbnailProvider>>>,
+    /// The files that Nemo is about to open for a thumbnail, with a deadline on the monotonic clock.
+    pub(crate) thumbnail_fallbacks: Mutex<HashMap<NodeId, Duration>>,
     /// Commands whose responses have not been read yet, keyed by uid and thread.
     pub(crate) commands: Mutex<BTreeMap<(u32, u32), SentCommand>>,
     /// The folders of this project's trashes, each with the folder that shows it in the top folder.
@@ -129,6 +132,7 @@ impl View {
             running_executables: RunningExecutables::default(),
             rejected_threads: Mutex::default(),
             thumbnails: Mutex::default(),
+            thumbnail_fallbacks: Mutex::default(),
             commands: Mutex::default(),
             trash_parts: Mutex::default(),
             has_privileges: AtomicBool::new(false),

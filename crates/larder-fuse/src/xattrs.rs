@@ -8,7 +8,7 @@ use crate::view::{SentCommand, View};
 use fuser::{Errno, FileAttr};
 use larder_core::{ErrorKind, Node, NodeId, name};
 use larder_drive::acl::{self, Acl};
-use larder_drive::{Actor, Inode, Placement, Xattr};
+use larder_drive::{Actor, Inode, LocalState, Placement, Xattr};
 use larder_store::catalog::{Attrs, XattrMode, versions};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -26,6 +26,8 @@ const SEARCH: u16 = 0o1;
 /// The prefix of the virtual attributes. They are not listed, so that tools which copy a tree do
 /// not try to copy them.
 const VIRTUAL_PREFIX: &[u8] = b"user.larder.";
+/// Setting this attribute changes nothing, but the kernel then sends an inotify event for the file.
+pub(crate) const REFRESH_XATTR: &str = "user.larder.refresh";
 
 /// Maximum number of commands whose responses have not been read yet. Each takes up to 64 KiB.
 const MAX_COMMANDS: usize = 1024;
@@ -295,8 +297,15 @@ impl View {
         }
 
         let text = match (name, node.manifest_root()) {
+            // Whether a folder is available takes a walk, which `larder admin emblems` does.
+            (b"state", None) if node.is_folder() && self.drive.is_remote() => {
+                return Err(Errno::ENODATA.into());
+            }
             (b"state", _) => {
-                let (state, _) = self.drive.local_state(&node)?;
+                let (mut state, _) = self.drive.local_state(&node)?;
+                if state == LocalState::Partial && self.drive.is_unsent(node.id)? {
+                    state = LocalState::Pending;
+                }
                 state.label().to_owned()
             }
             (b"percent", Some(_)) => {

@@ -41,11 +41,11 @@ impl CacheEntry {
     }
 
     /// Stores a thumbnail that a server has generated. It is valid while the file's mtime is
-    /// `mtime_secs`.
+    /// `mtime`, in seconds as the reader of the cache formats them.
     ///
     /// # Errors
     /// Fails if the image is invalid or larger than 2048 pixels, or if the cache cannot be written.
-    pub fn store(&self, thumbnail: &[u8], mtime_secs: i64) -> io::Result<()> {
+    pub fn store(&self, thumbnail: &[u8], mtime: &str) -> io::Result<()> {
         let mut limits = Limits::default();
         limits.max_image_width = Some(MAX_SIDE_PIXELS);
         limits.max_image_height = Some(MAX_SIDE_PIXELS);
@@ -60,20 +60,41 @@ impl CacheEntry {
                 .recursive(true)
                 .mode(0o700)
                 .create(self.cache.join(folder))?;
+            // The desktop agent recognizes these thumbnails by the temporary name.
             let temporary = self.path(folder).with_extension("larder");
-            self.write_png(&temporary, &image, mtime_secs)?;
+            self.write_png(&temporary, &image, mtime)?;
             fs::rename(temporary, self.path(folder))?;
         }
         Ok(())
     }
 
-    /// Removes GNOME's record of a failed attempt, if there is one. GNOME never retries while it
-    /// exists.
-    pub fn forget_failure(&self) {
-        let _ = fs::remove_file(self.path("fail/gnome-thumbnail-factory"));
+    /// Returns true if the cache has all sizes of the thumbnail for the file's mtime `mtime`.
+    pub fn is_current(&self, mtime: &str) -> bool {
+        SIZES
+            .iter()
+            .all(|(folder, _)| self.stored_mtime(folder).as_deref() == Some(mtime))
     }
 
-    fn write_png(&self, path: &Path, image: &DynamicImage, mtime_secs: i64) -> io::Result<()> {
+    fn stored_mtime(&self, folder: &str) -> Option<String> {
+        let file = io::BufReader::new(fs::File::open(self.path(folder)).ok()?);
+        let reader = png::Decoder::new(file).read_info().ok()?;
+        let mut texts = reader.info().uncompressed_latin1_text.iter();
+        Some(
+            texts
+                .find(|text| text.keyword == "Thumb::MTime")?
+                .text
+                .clone(),
+        )
+    }
+
+    /// Removes any record of a failed attempt. GNOME and MATE never retry while they have one.
+    pub fn forget_failure(&self) {
+        for desktop in ["gnome", "mate"] {
+            let _ = fs::remove_file(self.path(&format!("fail/{desktop}-thumbnail-factory")));
+        }
+    }
+
+    fn write_png(&self, path: &Path, image: &DynamicImage, mtime: &str) -> io::Result<()> {
         let file = OpenOptions::new()
             .write(true)
             .create(true)
@@ -83,7 +104,7 @@ impl CacheEntry {
         let mut encoder = png::Encoder::new(file, image.width(), image.height());
         encoder.set_color(png::ColorType::Rgba);
         encoder.add_text_chunk("Thumb::URI".to_owned(), self.uri.clone())?;
-        encoder.add_text_chunk("Thumb::MTime".to_owned(), mtime_secs.to_string())?;
+        encoder.add_text_chunk("Thumb::MTime".to_owned(), mtime.to_owned())?;
         let mut writer = encoder.write_header()?;
         writer.write_image_data(&image.to_rgba8())?;
         Ok(writer.finish()?)

@@ -104,6 +104,34 @@ fn indexers_read_cached_files_and_fail_fast_for_others() {
 }
 
 #[test]
+fn a_blocked_program_cannot_even_open_an_incomplete_file() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    world.put("far", &world.random_bytes(8 * MIB));
+    let device = world.mount();
+
+    // If the open succeeded, a program could map the file, and would die of SIGBUS on a missing page.
+    for (name, script, may_open) in [
+        ("updatedb", "true <\"$0\"", false),
+        ("tumblerd", "true <\"$0\"", false),
+        ("tumblerd", "head -c0 \"$0\" || false", false),
+        ("editor", "true <\"$0\"", true),
+    ] {
+        let shell = world.device.path(name);
+        let _ = std::os::unix::fs::symlink("/bin/sh", &shell);
+        let output = run(
+            Command::new(shell)
+                .args(["-c", script])
+                .arg(world.file("far")),
+            60,
+        );
+        assert_eq!(output.code() == 0, may_open, "{output}");
+    }
+    world.shut_down(device);
+}
+
+#[test]
 fn programs_are_blocked_and_unblocked_in_current_and_future_mounts() {
     let Some(world) = RemoteWorld::new() else {
         return;

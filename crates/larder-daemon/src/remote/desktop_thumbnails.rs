@@ -1,25 +1,30 @@
 //! Puts the server's thumbnails into the desktop's cache, so that file managers show online-only
 //! photos without downloading them.
 //!
-//! This happens when a thumbnailer tries to read a file. If listing a folder did it, `find` would
+//! This happens when a thumbnailer tries to open a file. If every listing did it, `find` would
 //! request every thumbnail. A thumbnailer of our own would not work, because GNOME runs it without
 //! network access.
 
 use super::session::RemoteSession;
+use crate::clock::tick;
 use crate::config::paths;
 use larder_client::HttpOrigin;
-use larder_core::{DrivePath, Error, ManifestRoot, NodeId, Result};
-use larder_drive::Drive;
+use larder_core::{Error, ManifestRoot, NodeId, Result, Timestamp};
+use larder_drive::{Drive, is_media_name};
 use larder_fuse::ThumbnailProvider;
+use larder_store::DirEntry;
+use larder_store::catalog::entries;
+use larder_sync::parallel_for_each;
 use larder_thumbnails::desktop::CacheEntry;
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 
 /// A thumbnailer cannot read an online-only file, and GNOME records that failure. The record is
 /// removed after this delay, so that GNOME tries again later, when the server may be reachable or
@@ -27,6 +32,14 @@ use tokio::runtime::Handle;
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// The maximum number of files that are handled within [`RETRY_DELAY`].
 const MAX_RECENT_FILES: usize = 1024;
+/// How many files of a folder get their thumbnails in advance: a few screens full.
+const MAX_FOLDER_FILES: usize = 200;
+/// How long a listing waits for those thumbnails.
+const FOLDER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of thumbnails that are requested at a time.
+const MAX_REQUESTS: usize = 6;
+/// How often a thumbnail is downloaded for Tumbler, which keeps deleting it if it wants another size.
+const MAX_TUMBLER_ATTEMPTS: u64 = 5;
 
 /// Provides the thumbnails for one mount point of a device.
 #[derive(Debug)]
@@ -35,8 +48,11 @@ pub struct DesktopThumbnails {
     origin: Weak<HttpOrigin>,
     runtime: Handle,
     mount_point: PathBuf,
-    /// The files that were just handled, because a thumbnailer tries several reads.
+    /// The files that were just handled, because a thumbnailer tries several times.
     recent: Arc<Mutex<HashSet<NodeId>>>,
+    /// How often each thumbnail was downloaded, for up to [`MAX_RECENT_FILES`] files.
+    download_counts: Mutex<HashMap<NodeId, u64>>,
+    tumbler_requests: Semaphore,
 }
 
 impl DesktopThumbnails {
@@ -49,59 +65,100 @@ impl DesktopThumbnails {
             runtime: Handle::current(),
             mount_point: mount_point.to_owned(),
             recent: Arc::default(),
+            download_counts: Mutex::default(),
+            tumbler_requests: Semaphore::new(MAX_REQUESTS),
         })
     }
 
-    fn download(
-        &self,
-        drive: &Drive,
-        file: NodeId,
-        path: &DrivePath,
-        entry: &CacheEntry,
-    ) -> Result<()> {
-        let Some(origin) = self.origin.upgrade() else {
-            return Ok(());
-        };
-        let node = drive.node(file)?;
-        // Send the ETag, because after a rename that has not been pushed, `path` may lead to
-        // another file on the server.
-        let etag = node
-            .manifest_root()
-            .map(ManifestRoot::etag)
-            .unwrap_or_default();
-        let thumbnail = origin.thumbnail(path, &etag)?;
-        entry
-            .store(&thumbnail, node.mtime.secs())
-            .map_err(|e| Error::io("store a thumbnail", e))
-    }
-}
-
-impl ThumbnailProvider for DesktopThumbnails {
-    fn provide(&self, file: NodeId) {
-        let (Some(drive), Some(cache)) = (self.drive.upgrade(), paths::desktop_thumbnails()) else {
-            return;
-        };
-        let Ok(path) = drive.path_of(file) else {
-            return;
-        };
-
+    /// Marks a file as being handled. Returns false if it already is, or if too many are.
+    fn begin(&self, file: NodeId) -> bool {
         let mut recent = self.recent.lock();
-        if recent.len() >= MAX_RECENT_FILES || recent.contains(&file) {
-            return;
-        }
-        recent.insert(file);
-        drop(recent);
+        recent.len() < MAX_RECENT_FILES && recent.insert(file)
+    }
 
+    fn cache_entry(&self, file: NodeId) -> Option<CacheEntry> {
+        let path = self.drive.upgrade()?.path_of(file).ok()?;
         let mut local_path = self.mount_point.clone();
         local_path.extend(
             path.names()
                 .iter()
                 .map(|name| OsStr::from_bytes(name.as_bytes())),
         );
-        let entry = CacheEntry::new(cache, &local_path);
-        if let Err(error) = self.download(&drive, file, &path, &entry) {
-            tracing::debug!(%error, %path, "no thumbnail for the desktop");
+        Some(CacheEntry::new(paths::desktop_thumbnails()?, &local_path))
+    }
+
+    fn download(&self, file: NodeId, format_mtime: fn(Timestamp) -> String) {
+        if let Err(error) = self.try_download(file, format_mtime) {
+            tracing::debug!(%error, %file, "no thumbnail for the desktop");
         }
+    }
+
+    fn try_download(&self, file: NodeId, format_mtime: fn(Timestamp) -> String) -> Result<()> {
+        let (Some(drive), Some(origin), Some(entry)) = (
+            self.drive.upgrade(),
+            self.origin.upgrade(),
+            self.cache_entry(file),
+        ) else {
+            return Ok(());
+        };
+        let node = drive.node(file)?;
+        let mtime = format_mtime(node.mtime);
+
+        // Each new thumbnail makes file managers look again, so storing it twice could never end.
+        if entry.is_current(&mtime) {
+            return Ok(());
+        }
+
+        // Send the ETag, because after a rename that has not been pushed, the path may lead to
+        // another file on the server.
+        let etag = node
+            .manifest_root()
+            .map(ManifestRoot::etag)
+            .unwrap_or_default();
+        let thumbnail = origin.thumbnail(&drive.path_of(file)?, &etag)?;
+
+        let mut downloads = self.download_counts.lock();
+        if downloads.len() >= MAX_RECENT_FILES {
+            downloads.clear();
+        }
+        *downloads.entry(file).or_default() += 1;
+        drop(downloads);
+
+        entry
+            .store(&thumbnail, &mtime)
+            .map_err(|e| Error::io("store a thumbnail", e))
+    }
+}
+
+impl ThumbnailProvider for DesktopThumbnails {
+    fn provide_folder(&self, folder: NodeId) {
+        let Some(drive) = self.drive.upgrade() else {
+            return;
+        };
+        let deadline = tick().after(FOLDER_TIMEOUT);
+
+        let is_wanted = |DirEntry { name, node }: &DirEntry| {
+            let is_pdf = name.as_bytes().to_ascii_lowercase().ends_with(b".pdf");
+            (is_media_name(name) || is_pdf) && matches!(drive.local_state(node), Ok((_, ..100)))
+        };
+        let listed = entries(drive.catalog(), folder).map_while(Result::ok);
+        let files: Vec<DirEntry> = listed.filter(is_wanted).take(MAX_FOLDER_FILES).collect();
+
+        let in_time = files.iter().take_while(|_| tick() < deadline);
+        let _ = parallel_for_each("larder-thumbs", MAX_REQUESTS, in_time, |file| {
+            self.provide(file.node.id);
+            Ok(())
+        });
+    }
+
+    fn provide(&self, file: NodeId) {
+        let Some(entry) = self.cache_entry(file) else {
+            return;
+        };
+        if !self.begin(file) {
+            return;
+        }
+        self.download(file, |mtime| mtime.secs().to_string());
 
         let recent = self.recent.clone();
         self.runtime.spawn(async move {
@@ -110,4 +167,32 @@ impl ThumbnailProvider for DesktopThumbnails {
             tokio::task::spawn_blocking(move || entry.forget_failure());
         });
     }
+
+    /// Waits until Tumbler has given up. The desktop agent then makes Thunar look again.
+    fn provide_for_tumbler(self: Arc<Self>, file: NodeId) {
+        let is_used_up = self.download_counts.lock().get(&file) >= Some(&MAX_TUMBLER_ATTEMPTS);
+        if is_used_up || !self.begin(file) {
+            return;
+        }
+
+        let this = self.clone();
+        self.runtime.spawn(async move {
+            tokio::time::sleep(RETRY_DELAY).await;
+            let _permit = this.tumbler_requests.acquire().await;
+            this.recent.lock().remove(&file);
+
+            let provider = this.clone();
+            let download = move || provider.download(file, with_microseconds);
+            let _ = tokio::task::spawn_blocking(download).await;
+        });
+    }
+}
+
+/// Formats an mtime as Tumbler does. It accepts no other form, and other readers reject this one.
+fn with_microseconds(mtime: Timestamp) -> String {
+    format!(
+        "{}.{:06}",
+        mtime.secs(),
+        mtime.0.rem_euclid(1_000_000_000) / 1000
+    )
 }

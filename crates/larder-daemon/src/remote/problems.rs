@@ -369,6 +369,7 @@ mod tests {
                 pid: 7,
                 name: "restic".to_owned(),
                 executable: None,
+                is_thumbnailer: false,
             };
             download_problem(&Download {
                 process: process.into(),

@@ -1,6 +1,7 @@
 //! Reports the local state of a file to tools, without using the network or reading the file's
 //! content.
 
+use crate::fetch::ReadingProcess;
 use crate::{Drive, LocalState};
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result, existing};
 
@@ -98,6 +99,13 @@ impl Drive {
             _ => LocalState::OnlineOnly,
         };
         Ok((state, percent as u64))
+    }
+
+    /// Returns true if `process` may read only the content that is on this machine.
+    pub fn is_blocked(&self, process: &ReadingProcess) -> bool {
+        self.contents()
+            .fetcher()
+            .is_some_and(|fetcher| fetcher.is_blocked(process))
     }
 
     /// Returns the names of the devices that published a file, omitting removed devices.

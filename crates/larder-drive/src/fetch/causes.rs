@@ -121,6 +121,7 @@ mod tests {
                 pid,
                 name: "cat".into(),
                 executable: None,
+                is_thumbnailer: false,
             }))
         };
         for at in 0..10 {

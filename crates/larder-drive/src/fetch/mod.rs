@@ -228,6 +228,11 @@ impl Fetcher {
         shared.pump(&mut scheduler);
     }
 
+    /// Returns true if nothing may be fetched for `process`.
+    pub(crate) fn is_blocked(&self, process: &ReadingProcess) -> bool {
+        process.is_one_of(&self.shared.blocked_programs.read())
+    }
+
     /// Stops fetching. Pending and future reads of missing chunks fail.
     pub fn shut_down(&self) {
         self.shared.stop();

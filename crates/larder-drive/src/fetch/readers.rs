@@ -364,6 +364,7 @@ mod tests {
             pid: 7,
             name: "cat".into(),
             executable: None,
+            is_thumbnailer: false,
         }));
         let reader = Reader {
             file: NodeId(2),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 /// Programs that read whole trees and for which nothing should be fetched: builders of file name
 /// databases, desktop search indexers and thumbnailers.
-pub const INDEXERS: [&str; 25] = [
+pub const INDEXERS: [&str; 17] = [
     "updatedb",
     "updatedb.mlocate",
     "updatedb.plocate",
@@ -20,18 +20,12 @@ pub const INDEXERS: [&str; 25] = [
     "localsearch-extractor-3",
     "baloo_file",
     "baloo_file_extractor",
+    "baloo_filemetadata_temp_extractor",
     "recollindex",
-    "gdk-pixbuf-thumbnailer",
-    "totem-video-thumbnailer",
-    "ffmpegthumbnailer",
-    "evince-thumbnailer",
-    "papers-thumbnailer",
-    "glycin-thumbnailer",
-    "heif-thumbnailer",
-    "gnome-thumbnail-font",
-    "tumblerd",
-    "thumbnail.so",
+    THUMBNAILERS,
 ];
+/// Stands for all thumbnailers in a list of programs.
+const THUMBNAILERS: &str = "thumbnailers";
 /// Length to which the kernel truncates a process name. Source: TASK_COMM_LEN of proc_pid_comm(5),
 /// without its NUL.
 const MAX_NAME_BYTES: usize = 15;
@@ -45,24 +39,21 @@ pub struct ReadingProcess {
     pub name: String,
     /// The file name of its executable, if it can be determined.
     pub executable: Option<String>,
+    /// True if the process is opening a file to generate a thumbnail for the desktop.
+    pub is_thumbnailer: bool,
 }
 
 impl ReadingProcess {
-    /// Returns true if the process is one of the thumbnailers among the [`INDEXERS`].
-    pub fn is_thumbnailer(&self) -> bool {
-        let names = INDEXERS
-            .into_iter()
-            .filter(|name| name.contains("thumbnail") || *name == "tumblerd");
-        self.is_one_of(&names.map(str::to_owned).collect::<Vec<_>>())
-    }
-
     /// Returns true if the process's name, which may be truncated, or the name of its executable is
-    /// one of `names`.
+    /// one of `names`. A thumbnailer also has the name [`THUMBNAILERS`].
     pub(super) fn is_one_of(&self, names: &[String]) -> bool {
         let matches_truncated =
             |name: &str| name.as_bytes().get(..MAX_NAME_BYTES) == Some(self.name.as_bytes());
         names.iter().any(|name| {
-            *name == self.name || matches_truncated(name) || self.executable.as_ref() == Some(name)
+            *name == self.name
+                || matches_truncated(name)
+                || self.executable.as_ref() == Some(name)
+                || (self.is_thumbnailer && name == THUMBNAILERS)
         })
     }
 }
@@ -115,6 +106,7 @@ mod tests {
             pid: 1,
             name: name.to_owned(),
             executable: file.map(str::to_owned),
+            is_thumbnailer: false,
         };
         for indexer in [
             process("updatedb", None),

@@ -546,6 +546,7 @@ impl ProcessLookup for Killed {
             pid: thread,
             name: self.0.to_owned(),
             executable: None,
+            is_thumbnailer: false,
         })
     }
 
