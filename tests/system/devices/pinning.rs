@@ -276,3 +276,34 @@ fn admin_why_names_the_excluding_rule() {
     assert!(eventually(is_missing), "the film is still visible");
     world.shut_down(device);
 }
+
+#[test]
+fn pausing_a_pinned_folder_covers_the_files_that_are_queued_later() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    world.send("MKCOL", "kept", &[]);
+    for name in ["kept/one", "kept/two"] {
+        world.put(name, &world.random_bytes(4 * MIB));
+    }
+    let device = world.mount();
+    let folder = world.file("kept").display().to_string();
+    let run = |arguments: &[&str]| world.device.run(arguments, 30).ok().stdout;
+    let paused_files = || {
+        run(&["status", &folder])
+            .to_lowercase()
+            .matches("paused")
+            .count()
+    };
+
+    run(&["limit", "--down", "8KiB/s"]);
+    run(&["pin", &folder]);
+    assert!(eventually(|| run(&["status", &folder]).contains("two")));
+    run(&["pause", &folder]);
+    run(&["limit", "--down", "off"]);
+    world.put("kept/three", b"text");
+    assert!(eventually(|| paused_files() == 3));
+
+    assert_eq!(run(&["resume", &folder]), "Resumed 3 files\n");
+    world.shut_down(device);
+}

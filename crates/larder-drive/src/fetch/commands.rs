@@ -78,6 +78,18 @@ impl Fetcher {
         read_files.retain(|file| !requested_files.contains(file));
 
         requested_files.retain(|id| is_at_or_below(&*shared.catalog, *id, root));
+
+        let catalog = &*shared.catalog;
+        let mut paused_roots = shared.scheduler.lock().requested.paused_roots.clone();
+        if command != FetchCommand::Pause {
+            paused_roots.retain(|other| {
+                !is_at_or_below(catalog, *other, root) && !is_at_or_below(catalog, root, *other)
+            });
+        } else if requested_files.len() > 1 {
+            paused_roots.insert(root);
+        }
+        shared.scheduler.lock().requested.paused_roots = paused_roots;
+
         if requested_files.is_empty() && read_files.is_empty() {
             return Err(Error::not_found("nothing is being fetched at this path"));
         }

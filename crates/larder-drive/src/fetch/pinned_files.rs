@@ -4,6 +4,7 @@
 
 use super::Fetcher;
 use super::commands::{FetchCommand, MAX_REQUESTED_FILES};
+use super::downloads::is_at_or_below;
 use super::records::FetchRecord;
 use super::residency;
 use larder_core::{ChunkId, NodeId, Result, existing};
@@ -35,6 +36,13 @@ impl Fetcher {
             return Ok(PinOutcome::Local);
         };
 
+        // This lock keeps a concurrent pause or resume from missing the file.
+        let _guard = shared.records.lock();
+        let paused_roots = shared.scheduler.lock().requested.paused_roots.clone();
+        let is_paused = paused_roots
+            .iter()
+            .any(|root| is_at_or_below(&*shared.catalog, id, *root));
+
         let mut scheduler = shared.scheduler.lock();
         let now = shared.now();
         let requested = &mut scheduler.requested;
@@ -49,6 +57,7 @@ impl Fetcher {
 
         let request = FetchRecord {
             order: requested.next_order,
+            is_paused,
             ..FetchRecord::new(PRIORITY, None, None)
         };
         requested.add(id, request, Some((scan.total, scan.local)), now);
@@ -81,7 +90,13 @@ impl Fetcher {
             }
         }
         self.apply_to_files(FetchCommand::Cancel, unwanted.into_iter())?;
+        shared.scheduler.lock().requested.has_given_up = false;
         Ok(())
+    }
+
+    /// Returns true if a fetch has failed or was canceled since the last [`Fetcher::retain`].
+    pub fn has_given_up(&self) -> bool {
+        self.shared.scheduler.lock().requested.has_given_up
     }
 
     /// Returns the locally stored chunks of a file, with their lengths in bytes.

@@ -98,6 +98,10 @@ pub(super) struct RequestedFiles {
     /// Indexed by priority.
     chunks_in_planner: [usize; MAX_PRIORITY as usize + 1],
     pub(super) next_order: u64,
+    /// The paused folders. Pinned files are queued in batches, and later batches start out paused.
+    pub(super) paused_roots: BTreeSet<NodeId>,
+    /// True if a fetch has failed or was canceled since the pins were last scanned.
+    pub(super) has_given_up: bool,
 }
 
 impl From<FetchRecords> for RequestedFiles {
@@ -216,6 +220,10 @@ impl RequestedFiles {
         }
 
         // Enter the new phase.
+        self.has_given_up |= matches!(
+            phase,
+            Phase::Finished(TransferState::Failed | TransferState::Cancelled, _)
+        );
         file.timer = match &phase {
             Phase::Backoff => Some(now.after(RESCAN_DELAY)),
             Phase::Waiting | Phase::Paused => file
