@@ -103,6 +103,13 @@ test("rows do not shift while several are selected", async ({ openFolder }) => {
   expectNoFaults(page);
 });
 
+test("a file manager's link opens the versions of a file", async ({ openFolder }) => {
+  const page = await openFolder("Linked", ["a.txt", "b.txt"]);
+  await page.goto(`${page.url()}/?open=b.txt&details`);
+  await expect(page.getByRole("dialog").getByRole("heading", { name: "Versions" })).toBeVisible();
+  expectNoFaults(page);
+});
+
 test("on a phone, menus offer a folder's commands and a file's versions", async ({ openFolder }) => {
   const name = "The second floor and the attic above the garage";
   const page = await openFolder(name, ["a.txt", "b.txt"], { size: "phone" });

@@ -1,12 +1,13 @@
-// Whether the details pane is open. This persists across folders.
+// Whether the details pane is open. This persists across folders. A URL with `&details` starts with it open.
 
 import { createSignal } from "solid-js";
 import { isGuest } from "../router";
 
-const [isDetailsOpen, setDetailsOpen] = createSignal(false);
-export { isDetailsOpen };
+const [isOpen, setOpen] = createSignal(new URLSearchParams(location.search).has("details"));
+
+// Guests may not see the versions of a file.
+export const isDetailsOpen = () => isOpen() && !isGuest();
 
 export function toggleDetails() {
-  // Guests may not see the versions of a file.
-  if (!isGuest()) setDetailsOpen(!isDetailsOpen());
+  setOpen(!isOpen());
 }
