@@ -74,12 +74,18 @@ impl Addresses {
         }
     }
 
-    /// Waits until the user logs in at another address. Returns the error for the calls in
-    /// progress, which would otherwise wait for the old address until they time out.
+    /// Waits until the user logs in at another address, or until [`Addresses::abandon_current`].
+    /// Returns the error for the calls in progress, which would otherwise wait until they time out.
     pub(crate) async fn replaced(&self) -> Error {
         // This cannot fail, because `self` owns the sender.
         let _ = self.login.subscribe().changed().await;
-        Error::unavailable("the server has a new address")
+        Error::unavailable("the route to the server has changed")
+    }
+
+    /// Ends the calls in progress, and lets the next one choose an address again.
+    pub(crate) fn abandon_current(&self) {
+        self.doubt();
+        self.login.send_modify(|_| {});
     }
 
     /// Records that the current address has failed.

@@ -261,6 +261,13 @@ impl ApiClient {
         });
     }
 
+    /// Aborts the calls of this client and its siblings, because the network has changed. Later
+    /// calls use new connections.
+    pub fn abandon_connections(&self) {
+        self.drop_idle();
+        self.server.addresses.abandon_current();
+    }
+
     /// Probes all addresses if the current one is in doubt.
     pub(crate) async fn choose_address(&self) {
         let addresses = &self.server.addresses;
@@ -307,7 +314,7 @@ impl ApiClient {
 
     /// Records that the server has stopped responding. Until it sends something, the calls that an
     /// application is waiting for fail at once.
-    pub(crate) fn record_silence(&self) {
+    pub fn record_silence(&self) {
         self.silent_at.store(self.received(), Ordering::Relaxed);
     }
 

@@ -46,6 +46,11 @@ pub struct SharedConnections {
 }
 
 impl SharedConnections {
+    /// Closes the connections that are kept for later downloads.
+    pub fn drop_idle(&self) {
+        self.chunks.drop_idle();
+    }
+
     /// Waits until the server says that the user's projects may have changed. It does so only while
     /// a project is waiting for notifications.
     pub async fn projects_changed(&self) {

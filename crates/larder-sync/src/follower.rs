@@ -15,7 +15,7 @@ use larder_store::workers::{self, WaitQueue};
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Maximum number of changes applied in one commit.
@@ -52,6 +52,8 @@ struct FollowTask {
     document_locks: DocumentLocks,
     stopped: Mutex<bool>,
     wake: WaitQueue,
+    /// True if a failure of the current attempt should be retried without a delay.
+    skips_backoff: AtomicBool,
     /// The number of times that the connection was lost.
     disconnects: AtomicU64,
     /// The time at which the mirror was last known to have all of the server's changes.
@@ -74,6 +76,7 @@ impl FeedFollower {
             crawler,
             stopped: Mutex::new(false),
             wake: WaitQueue::new(),
+            skips_backoff: AtomicBool::new(false),
             disconnects,
             synced_at: Mutex::default(),
             failure: Mutex::default(),
@@ -96,8 +99,11 @@ impl FeedFollower {
         })
     }
 
-    /// Retries immediately if the last attempt failed. Its error stays until an attempt succeeds.
+    /// Retries immediately if the last attempt has failed or the current one fails. The error stays
+    /// until an attempt succeeds.
     pub fn skip_backoff(&self) {
+        let _guard = self.shared.stopped.lock();
+        self.shared.skips_backoff.store(true, Ordering::Relaxed);
         self.shared.wake.notify_all();
     }
 
@@ -150,6 +156,7 @@ impl FollowTask {
         let mut is_rejected = false;
 
         while !*self.stopped.lock() {
+            self.skips_backoff.store(false, Ordering::Relaxed);
             let Err(error) = self.follow(has_rules) else {
                 retry.succeeded();
                 has_rules = true;
@@ -188,7 +195,9 @@ impl FollowTask {
             }
 
             let delay = self.retry_delay(&mut retry, Some(&error));
-            self.wake.wait_for(&mut stopped, delay);
+            if !self.skips_backoff.load(Ordering::Relaxed) {
+                self.wake.wait_for(&mut stopped, delay);
+            }
         }
     }
 

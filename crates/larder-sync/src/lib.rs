@@ -45,6 +45,7 @@ pub mod conflict;
 mod crawler;
 mod document_locks;
 mod download;
+mod emblems;
 pub mod evictor;
 pub mod folder;
 mod follower;
@@ -65,6 +66,7 @@ mod watcher;
 
 pub use conflict::{ConflictPolicy, ResolveOptions, RetryStage};
 pub use download::Download;
+pub use emblems::{Emblem, Emblems};
 pub use evictor::{CachedProject, Evictor};
 pub use follower::{FeedFailure, FeedFollower, catch_up};
 pub use mirror::{Mirror, MirrorPush};

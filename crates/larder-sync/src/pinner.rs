@@ -30,6 +30,7 @@ const QUEUE_FULL_DELAY: Duration = Duration::from_millis(250);
 /// Fetches pinned files on a dedicated thread until stopped.
 pub struct Pinner {
     worker: Worker<PinTask>,
+    queue: Arc<ScanQueue>,
     _changes: Subscription,
 }
 
@@ -52,6 +53,8 @@ struct ScanState {
     retry: Retry,
     /// The time of the next retry; `None` if nothing has failed since the last one.
     retry_at: Option<Instant>,
+    /// True while the thread waits without any task.
+    is_waiting: bool,
     stopped: bool,
 }
 
@@ -90,6 +93,7 @@ impl ScanQueue {
             failed: VecDeque::new(),
             retry: Retry::new(MAX_SYNC_DELAY),
             retry_at: None,
+            is_waiting: false,
             stopped: false,
         };
         Self {
@@ -166,7 +170,9 @@ impl ScanQueue {
             }
 
             if state.failed.is_empty() {
+                state.is_waiting = true;
                 self.changed.wait(&mut state);
+                state.is_waiting = false;
             } else if let Some(retry_at) = state.retry_at
                 && Instant::now() < retry_at
             {
@@ -244,8 +250,15 @@ impl Pinner {
         let worker = Worker::spawn("larder-pin", &shared, PinTask::run)?;
         Ok(Some(Self {
             worker,
+            queue: shared.queue.clone(),
             _changes: changes,
         }))
+    }
+
+    /// Returns true if every pinned file that is not on this device has been queued for fetching.
+    pub fn is_idle(&self) -> bool {
+        let state = self.queue.state.lock();
+        state.is_waiting && !state.needs_full_scan && state.nodes.is_empty()
     }
 
     /// Stops the thread. The caller must abort any server request in progress.

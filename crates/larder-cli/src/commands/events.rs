@@ -32,10 +32,12 @@ impl EventsArgs {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (store, path) = match self.path {
             Some(path) => match target::all_projects_at(&path)? {
-                Some(mount) => (context.store_in(Some(mount.source))?, Vec::new()),
-                None => context.resolve(&path)?,
+                Some(mount) => (context.store_in(Some(mount.source))?, None),
+                None => context
+                    .resolve(&path)
+                    .map(|(store, path)| (store, Some(path)))?,
             },
-            None => (context.store_or_mount()?, Vec::new()),
+            None => (context.store_or_mount()?, Some(Vec::new())),
         };
         let mut out = std::io::stdout().lock();
         let mut outcome = Ok(());

@@ -10,7 +10,7 @@ use larder_daemon::control::limits::LimitsResponse;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_policy::NetworkMode;
 use larder_server::bandwidth::accounts::LimitTarget;
-use larder_server::bandwidth::limit_table::LimitTexts;
+use larder_server::bandwidth::limit_table::{LimitTexts, ModeChoice};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -48,9 +48,13 @@ pub struct LimitArgs {
     #[arg(long, conflicts_with_all = ["online", "user", "device"])]
     #[arg(help_heading = "Network mode")]
     metered: bool,
-    /// Return to normal after --metered or `larder pause`
+    /// Transfer everything, even if the desktop says that the network is metered
     #[arg(long, conflicts_with_all = ["user", "device"], help_heading = "Network mode")]
     online: bool,
+    /// Return to the default: metered if the desktop says that the network is, and otherwise online
+    #[arg(long, conflicts_with_all = ["metered", "online", "user", "device"])]
+    #[arg(help_heading = "Network mode")]
+    auto: bool,
 }
 
 impl LimitArgs {
@@ -125,11 +129,13 @@ impl LimitArgs {
         Ok(ExitCode::SUCCESS)
     }
 
-    fn network_mode(&self) -> Option<NetworkMode> {
+    fn network_mode(&self) -> Option<ModeChoice> {
         if self.metered {
-            Some(NetworkMode::Metered)
+            Some(ModeChoice::Metered)
         } else if self.online {
-            Some(NetworkMode::Online)
+            Some(ModeChoice::Online)
+        } else if self.auto {
+            Some(ModeChoice::Auto)
         } else {
             None
         }
@@ -145,7 +151,7 @@ impl LimitArgs {
             &self.user,
             &self.device,
         ];
-        let has_mode = self.metered || self.online;
+        let has_mode = self.network_mode().is_some();
         self.mount.is_none() && !has_mode && texts.into_iter().all(Option::is_none)
     }
 }
@@ -220,7 +226,8 @@ pub fn mode(link: NetworkMode) -> &'static str {
     match link {
         NetworkMode::Online => "online",
         NetworkMode::Metered => {
-            "metered, downloading only what applications read; undo with `larder limit --online`"
+            "metered, downloading only what applications read; change with `larder limit \
+             --online` or `--auto`"
         }
         NetworkMode::Paused => "paused, only cached files can be read; undo with `larder resume`",
     }

@@ -35,6 +35,27 @@ pub fn user_data() -> Option<PathBuf> {
     user_directory("XDG_DATA_HOME", ".local/share")
 }
 
+/// Returns the base directories for the application data of all users, most important first.
+pub fn system_data() -> Vec<PathBuf> {
+    let list = std::env::var_os("XDG_DATA_DIRS").filter(|list| !list.is_empty());
+    let list = list.unwrap_or_else(|| "/usr/local/share:/usr/share".into());
+    std::env::split_paths(&list)
+        .filter(|folder| folder.is_absolute())
+        .collect()
+}
+
+/// Returns true if a folder in `PATH` contains `program`.
+pub fn is_in_path(program: &str) -> bool {
+    let list = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&list).any(|folder| folder.join(program).is_file())
+}
+
+/// Returns true if this process has a display and a session bus.
+pub fn is_desktop_session() -> bool {
+    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    (is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")) && is_set("DBUS_SESSION_BUS_ADDRESS")
+}
+
 /// Returns the thumbnail cache of the user's desktop.
 pub fn desktop_thumbnails() -> Option<PathBuf> {
     Some(user_directory("XDG_CACHE_HOME", ".cache")?.join("thumbnails"))

@@ -375,10 +375,10 @@ fn round_trip(
 /// Returns true for read-only requests, which are safe to abandon. A suspended process would still
 /// execute any other request when it resumes, even though the command had reported failure.
 fn is_read_only(request: &ControlRequest) -> bool {
-    use ControlRequest::{Metrics, Push, Status, Why, WhyFetched};
+    use ControlRequest::{Emblems, Metrics, Push, Status, Why, WhyFetched};
     matches!(
         request,
-        Status { .. } | Metrics | Push { .. } | Why { .. } | WhyFetched { .. }
+        Status { .. } | Emblems { .. } | Metrics | Push { .. } | Why { .. } | WhyFetched { .. }
     )
 }
 

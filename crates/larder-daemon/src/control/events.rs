@@ -6,6 +6,7 @@
 //! changes it missed.
 
 use super::fetches::{self, TransferResponse};
+use crate::clock::tick;
 use crate::drive::open_drive::OpenDrive;
 use crate::drive::projects::OpenProject;
 use crate::remote::device::Device;
@@ -192,28 +193,30 @@ impl<'a> WatchedProject<'a> {
     }
 }
 
-/// Streams the events at or under `root` in `project` to `send`. Without a project, a device
-/// streams the events of all its projects. Returns when `subscription` is closed, or when `send`
-/// returns false because the client has disconnected.
+/// Streams the events at or under `root` in `project` to `send`. Without a root, or on a device
+/// without a project, streams the events of all projects. Returns when `subscription` is closed, or
+/// when `send` returns false because the client has disconnected.
 ///
 /// # Errors
 /// `NotFound` if the project or the path does not exist, and index errors.
 pub fn send_events(
     opened: &OpenDrive,
-    (project, root): (Option<&str>, &DrivePath),
+    (project, root): (Option<&str>, Option<DrivePath>),
     subscription: &Arc<EventSubscription>,
     send: &mut dyn FnMut(DriveEvent) -> bool,
 ) -> Result<()> {
-    let is_whole_device = project.is_none()
-        && root.is_root()
-        && opened
-            .device()
-            .is_some_and(|device| device.known().only().is_none());
+    let has_several = opened
+        .device()
+        .is_some_and(|device| device.known().only().is_none());
+    let watches_all = root
+        .as_ref()
+        .is_none_or(|root| root.is_root() && project.is_none() && has_several);
+    let root = &root.unwrap_or_default();
 
     let mut watched = Vec::new();
     let mut reported = ReportedState::default();
-    if is_whole_device {
-        watch_all_projects(opened, &mut watched, subscription);
+    if watches_all {
+        watch_all_projects(opened, &mut watched, subscription)?;
     } else {
         let project = opened.project(project)?;
         project.drive.resolve(root)?;
@@ -226,6 +229,7 @@ pub fn send_events(
         return Ok(());
     }
 
+    let mut next_poll = tick();
     while let Some((changes, missed)) = subscription.next_batch() {
         let mut events = Vec::new();
         for (number, frontend, change) in changes {
@@ -237,14 +241,18 @@ pub fn send_events(
             events.push(DriveEvent::Missed { changes: missed });
         }
 
-        if is_whole_device {
-            watch_all_projects(opened, &mut watched, subscription);
-        }
-        if let Some(device) = opened.device() {
-            for project in &mut watched {
-                events.extend(project.poll_fetches(root));
+        // Polling after each batch would slow down a program that changes many files.
+        if tick() >= next_poll {
+            next_poll = tick().after(POLL_INTERVAL / 2);
+            if watches_all {
+                watch_all_projects(opened, &mut watched, subscription)?;
             }
-            events.extend(reported.poll(device, &watched));
+            if let Some(device) = opened.device() {
+                for project in &mut watched {
+                    events.extend(project.poll_fetches(root));
+                }
+                events.extend(reported.poll(device, &watched));
+            }
         }
 
         for event in events {
@@ -256,15 +264,14 @@ pub fn send_events(
     Ok(())
 }
 
-/// Brings `watched` up to date with the projects of a device and their names.
+/// Brings `watched` up to date with the projects of a drive and their names.
 fn watch_all_projects<'a>(
     opened: &'a OpenDrive,
     watched: &mut Vec<WatchedProject<'a>>,
     subscription: &Arc<EventSubscription>,
-) {
+) -> Result<()> {
     let mut before = std::mem::take(watched);
-    for session in opened.device().map(Device::sessions).unwrap_or_default() {
-        let project = OpenProject::mirror(opened, session);
+    for project in opened.shown_projects()? {
         let prefix = format!("/{}", project.name);
         let is_same = |old: &WatchedProject<'_>| Arc::ptr_eq(&old.project.drive, &project.drive);
         let kept = match before.iter().position(is_same) {
@@ -273,6 +280,7 @@ fn watch_all_projects<'a>(
         };
         watched.push(WatchedProject { prefix, ..kept });
     }
+    Ok(())
 }
 
 /// Converts a catalog change to an event. Returns `None` if the change is outside `root`, or if its
@@ -322,7 +330,7 @@ struct ReportedState {
     /// The project to which the client has limited its events.
     only: Option<ProjectNumber>,
     push: Option<PushEvent>,
-    problems: Vec<DeviceProblem>,
+    problems: Option<Vec<DeviceProblem>>,
     network_mode: Option<NetworkMode>,
 }
 
@@ -338,8 +346,8 @@ impl ReportedState {
         }
 
         let problems = problems::list(device, self.only);
-        if self.problems != problems {
-            self.problems = problems.clone();
+        if self.problems.as_ref() != Some(&problems) {
+            self.problems = Some(problems.clone());
             events.push(DriveEvent::Problems { problems });
         }
 

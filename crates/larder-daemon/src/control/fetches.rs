@@ -10,6 +10,7 @@ use larder_policy::plan::Priority;
 use larder_policy::transfer::percent_of;
 use larder_policy::{NetworkMode, TransferProgress, TransferState};
 use larder_rest_proto::FileProgress;
+use larder_server::bandwidth::limit_table::ModeChoice;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::HashSet;
@@ -297,7 +298,7 @@ pub fn apply_to_device(device: &Device, command: FetchCommand) -> Result<Transfe
     }
 
     if command == FetchCommand::Pause {
-        device.set_network_mode(NetworkMode::Paused)?;
+        device.set_network_mode(ModeChoice::Paused)?;
     } else {
         if command == FetchCommand::Resume && device.network_mode() == NetworkMode::Paused {
             device.set_network_mode(device.limiter().table().resumed_mode)?;

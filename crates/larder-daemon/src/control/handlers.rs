@@ -9,7 +9,7 @@ use super::phases::report_phases;
 use super::protocol::{ControlRequest, MountPoint, StoreRequest, Unmounted, encode};
 use super::rules::{self, RulesEditor, RulesResponse};
 use super::store::{self, GcResponse, RebuildResponse, ScrubResponse};
-use super::{backup, conflicts, fetches, residency, workers};
+use super::{backup, conflicts, emblems, fetches, residency, workers};
 use crate::actor;
 use crate::address::ServerAddress;
 use crate::clock::tick;
@@ -203,6 +203,25 @@ impl RequestHandler {
                 keep,
             )),
             ControlRequest::Events { .. } => Err(not_running_error("cannot stream events")),
+            ControlRequest::Emblems {
+                path,
+                known_revision,
+            } => {
+                let path = path.map(DrivePath::parse).transpose()?;
+                encode(emblems::list(
+                    opened,
+                    selected,
+                    path.as_ref(),
+                    known_revision,
+                ))
+            }
+            ControlRequest::SystemEvent { event } => {
+                let device = opened
+                    .device()
+                    .ok_or_else(|| fetches::not_remote_error("the drive"))?;
+                device.handle_system_event(event);
+                Ok(Value::Null)
+            }
             ControlRequest::Rules { device, change } => {
                 encode(list_or_change_rules(&project()?, device.as_deref(), change))
             }

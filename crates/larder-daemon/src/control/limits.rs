@@ -9,7 +9,7 @@ use larder_core::{Error, Result};
 use larder_policy::{NetworkMode, Timetable};
 use larder_server::bandwidth::accounts::LimitTarget;
 use larder_server::bandwidth::limit_table::{
-    self, LimitTable, LimitTexts, LimitUpdate, RateLimits,
+    self, LimitTable, LimitTexts, LimitUpdate, ModeChoice, RateLimits,
 };
 use larder_server::bandwidth::limiter::Limiter;
 use larder_server::system::clock;
@@ -146,7 +146,7 @@ impl RequestHandler {
         &self,
         account: Option<LimitTarget>,
         limits: &LimitTexts,
-        network_mode: Option<NetworkMode>,
+        network_mode: Option<ModeChoice>,
     ) -> Result<LimitsResponse> {
         if let Some(account) = &account {
             self.check_account_exists(account)?;

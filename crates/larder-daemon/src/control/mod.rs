@@ -7,7 +7,7 @@
 //! - `handlers` executes requests that concern the process itself. Each subject has its own module
 //!   with its response types: `status`, `conflicts`, `backup`, `fetches`, `limits`, `manifest`,
 //!   `residency` (`larder free` and `admin why`), `rules` and `store`.
-//! - `events` streams a drive's events.
+//! - `events` streams a drive's events, and `emblems` lists the states that file managers show.
 //! - `publication` finds the processes that publish local folders.
 //! - `handover` passes a mount created by root to an unprivileged server.
 //! - `workers` lets tests wait for the background workers.
@@ -15,6 +15,7 @@
 pub mod backup;
 pub mod client;
 pub mod conflicts;
+pub mod emblems;
 pub mod events;
 pub mod fetches;
 pub mod handlers;

@@ -7,14 +7,14 @@
 use super::json_path;
 use crate::config::backup::Destination;
 use crate::config::options::MountPolicy;
+use crate::remote::device::SystemEvent;
 use larder_core::{Error, ErrorCode, ErrorKind, Result};
 use larder_drive::fetch::FetchCommand;
 use larder_drive::maintenance::TaskProgress;
-use larder_policy::NetworkMode;
 use larder_policy::selective_sync::RulesChange;
 use larder_rest_api::{ProblemCode, RestCall};
 use larder_server::bandwidth::accounts::LimitTarget;
-use larder_server::bandwidth::limit_table::LimitTexts;
+use larder_server::bandwidth::limit_table::{LimitTexts, ModeChoice};
 use larder_sync::UnsentFiles;
 use larder_sync::conflict::Keep;
 use serde::{Deserialize, Serialize};
@@ -104,8 +104,20 @@ pub enum ControlRequest {
     /// Stream changes and transfer progress at or under a path as [`ControlReply::Event`]s, until
     /// the client disconnects.
     Events {
-        /// The file or folder to watch.
-        path: Vec<u8>,
+        /// The file or folder to watch, or `None` for all projects, as folders.
+        path: Option<Vec<u8>>,
+    },
+    /// List the emblems in a folder.
+    Emblems {
+        /// The folder, or `None` for the one that lists the projects.
+        path: Option<Vec<u8>>,
+        /// The revision for which the response can be empty.
+        known_revision: Option<u64>,
+    },
+    /// Tell a device about an event of its machine.
+    SystemEvent {
+        /// What has happened.
+        event: SystemEvent,
     },
     /// Show or change the rules of a device.
     Rules {
@@ -156,7 +168,7 @@ pub enum ControlRequest {
         /// Limits to set.
         limits: LimitTexts,
         /// New network mode of a device.
-        link: Option<NetworkMode>,
+        link: Option<ModeChoice>,
     },
     /// Mount the open drive.
     Mount {

@@ -339,9 +339,9 @@ async fn send_events(
     writer: &mut OwnedWriteHalf,
     mut state: CommandState,
     project: Option<String>,
-    path: Vec<u8>,
+    path: Option<Vec<u8>>,
 ) -> Result<()> {
-    let root = DrivePath::parse(path)?;
+    let root = path.map(DrivePath::parse).transpose()?;
     let Ok(_permit) = state.subscriber_permits.clone().try_acquire_owned() else {
         return Err(Error::unavailable(format!(
             "too many event subscribers (maximum {MAX_SUBSCRIBERS})"
@@ -354,7 +354,7 @@ async fn send_events(
     let handler = state.handler.clone();
     let job = tokio::task::spawn_blocking(move || {
         let mut send = |event: DriveEvent| sender.blocking_send(event).is_ok();
-        let scope = (project.as_deref(), &root);
+        let scope = (project.as_deref(), root);
         events::send_events(handler.opened(), scope, &job_subscription, &mut send)
     });
 

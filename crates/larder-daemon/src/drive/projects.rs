@@ -82,6 +82,29 @@ impl OpenDrive {
         })
     }
 
+    /// Returns the projects that have a folder in a mount of all projects.
+    pub(crate) fn shown_projects(&self) -> Result<Vec<OpenProject<'_>>> {
+        let Some(device) = self.device() else {
+            let open = |folder: ProjectFolder| OpenProject {
+                opened: self,
+                number: folder.number,
+                name: folder.name.to_string(),
+                drive: folder.drive,
+                session: None,
+            };
+            return Ok(self.owner_folders()?.into_iter().map(open).collect());
+        };
+
+        let shown = device
+            .projects()
+            .into_iter()
+            .filter(|project| project.known.is_shown());
+        let sessions = shown.filter_map(|project| project.session.ok());
+        Ok(sessions
+            .map(|session| OpenProject::mirror(self, session))
+            .collect())
+    }
+
     /// Makes a device mirror the projects in `scope`. Returns true if the user may not change them.
     ///
     /// # Errors

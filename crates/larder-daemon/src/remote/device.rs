@@ -23,13 +23,14 @@ use larder_core::{DrivePath, Error, ErrorKind, ProjectNumber, Result};
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{Worker, has_autosaves};
 use larder_policy::{NetworkMode, Rate};
-use larder_server::bandwidth::limit_table::{LimitTable, LimitUpdate, RateLimits};
+use larder_server::bandwidth::limit_table::{LimitTable, LimitUpdate, ModeChoice, RateLimits};
 use larder_server::bandwidth::limiter::{Limiter, LimiterStop};
 use larder_store::log::LogDeps;
 use larder_store::{Capacity, ProjectStore};
 use larder_sync::evictor::FreeReport;
 use larder_sync::{CachedProject, ConflictPolicy, Evictor, FeedFailure};
 use parking_lot::{Mutex, RwLock};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -77,6 +78,24 @@ pub struct DeviceProject {
     pub known: KnownProject,
     /// The project's mirror, or why it cannot be opened.
     pub session: Result<Arc<RemoteSession>, Arc<Error>>,
+}
+
+/// An event of the machine that a device runs on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum SystemEvent {
+    /// The network is metered.
+    Metered,
+    /// The network is not metered.
+    Unmetered,
+    /// The network has changed, so an unreachable server may be back.
+    NetworkChanged,
+    /// The network is gone, and so are its connections.
+    NetworkLost,
+    /// The machine is about to sleep, which a waiting read would prevent.
+    Sleep,
+    /// The machine has woken up.
+    Wake,
 }
 
 impl DeviceState {
@@ -527,7 +546,7 @@ impl Device {
     }
 
     /// Stores and applies a network mode.
-    pub fn set_network_mode(&self, mode: NetworkMode) -> Result<()> {
+    pub fn set_network_mode(&self, mode: ModeChoice) -> Result<()> {
         let update = LimitUpdate {
             account: None,
             limits: RateLimits::default(),
@@ -546,6 +565,43 @@ impl Device {
         self.deps.client.set_network_mode(mode);
         for session in self.sessions() {
             session.set_network_mode(mode);
+        }
+    }
+
+    /// Adapts to an event of the machine.
+    pub fn handle_system_event(&self, event: SystemEvent) {
+        match event {
+            SystemEvent::Metered | SystemEvent::Unmetered => {
+                self.deps
+                    .limiter
+                    .set_system_metered(event == SystemEvent::Metered);
+                self.apply_network_mode();
+            }
+            // Routes change all the time, which is no reason to interrupt working connections.
+            SystemEvent::NetworkChanged if self.connection_failure().is_none() => {}
+            SystemEvent::NetworkChanged | SystemEvent::NetworkLost => self.reconnect(),
+            SystemEvent::Sleep | SystemEvent::Wake => {
+                for session in self.sessions() {
+                    if let Some(fetcher) = session.drive.fetcher() {
+                        fetcher.set_sleeping(event == SystemEvent::Sleep);
+                    }
+                }
+
+                // Waiting lookups end with their connections, and must not start again.
+                if event == SystemEvent::Sleep {
+                    self.deps.client.record_silence();
+                }
+                self.reconnect();
+            }
+        }
+    }
+
+    /// Abandons all connections to the server, and opens new ones without delay.
+    fn reconnect(&self) {
+        self.deps.connections.drop_idle();
+        self.deps.client.abandon_connections();
+        for session in self.sessions() {
+            session.reconnect_now();
         }
     }
 

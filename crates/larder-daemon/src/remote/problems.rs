@@ -35,6 +35,16 @@ pub struct DeviceProblem {
     pub summary: String,
     /// What to do, in English. Commands are enclosed in backticks.
     pub next_step: String,
+    /// The name of the project, unless the problem is the whole device's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// What the problem is about, depending on the code: the server's URL, a program's name, or the
+    /// path of the first file in conflict.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
+    /// The number of conflicts or rejected changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub count: Option<usize>,
 }
 
 /// The kinds of problem, most urgent first.
@@ -100,6 +110,23 @@ impl DeviceProblem {
             code,
             summary: summary.into(),
             next_step: next_step.into(),
+            project: None,
+            subject: None,
+            count: None,
+        }
+    }
+
+    fn about(self, subject: &str) -> Self {
+        Self {
+            subject: Some(subject.to_owned()),
+            ..self
+        }
+    }
+
+    fn in_project(self, name: &str) -> Self {
+        Self {
+            project: Some(name.to_owned()),
+            ..self
         }
     }
 }
@@ -127,7 +154,7 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
             if names_projects {
                 problem.summary = format!("{}: {}", project.known.name, problem.summary);
             }
-            problems.push(problem);
+            problems.push(problem.in_project(&project.known.name));
         }
     }
 
@@ -168,11 +195,14 @@ pub fn of_unmounted(server: &str) -> Option<DeviceProblem> {
 
     let login = RegisteredServer::load(server).ok();
     let address = login.as_ref().map_or(server, RegisteredServer::address);
-    Some(DeviceProblem::new(
-        DeviceProblemCode::NotMounted,
-        format!("{address} is not mounted, and may have unsent changes"),
-        format!("Run `larder mount {address}`."),
-    ))
+    Some(
+        DeviceProblem::new(
+            DeviceProblemCode::NotMounted,
+            format!("{address} is not mounted, and may have unsent changes"),
+            format!("Run `larder mount {address}`."),
+        )
+        .about(address),
+    )
 }
 
 /// Returns what keeps a project from being in sync with the server. The text for a lost connection
@@ -187,22 +217,30 @@ fn availability_problem(device: &Device, project: &DeviceProject) -> Option<Devi
     );
 
     if project.is_gone() {
-        return Some(DeviceProblem::new(
-            DeviceProblemCode::ProjectGone,
-            format!("project {name} is no longer available on the server"),
-            rescue,
-        ));
+        return Some(
+            DeviceProblem::new(
+                DeviceProblemCode::ProjectGone,
+                format!("project {name} is no longer available on the server"),
+                rescue,
+            )
+            .in_project(name),
+        );
     }
     match &project.session {
         Ok(session) => connection_problem(&session.connection_failure()?, &device.address()),
-        Err(error) => Some(DeviceProblem::new(
-            DeviceProblemCode::ProjectUnavailable,
-            format!("project {name} cannot be opened: {error}"),
-            match error.kind() {
-                ErrorKind::Corrupt => rescue,
-                _ => "Larder tries again every minute. Run `larder doctor` if this lasts.".into(),
-            },
-        )),
+        Err(error) => Some(
+            DeviceProblem::new(
+                DeviceProblemCode::ProjectUnavailable,
+                format!("project {name} cannot be opened: {error}"),
+                match error.kind() {
+                    ErrorKind::Corrupt => rescue,
+                    _ => {
+                        "Larder tries again every minute. Run `larder doctor` if this lasts.".into()
+                    }
+                },
+            )
+            .in_project(name),
+        ),
     }
 }
 
@@ -266,18 +304,24 @@ fn add_stored_problems(session: &RemoteSession, problems: &mut Vec<DeviceProblem
             more => format!("{path} {state}, and {more} more"),
         };
         let next_step = "Run `larder conflicts`, and choose what to keep.";
-        problems.push(DeviceProblem::new(code, summary, next_step));
+        problems.push(DeviceProblem {
+            count: Some(found.len()),
+            ..DeviceProblem::new(code, summary, next_step).about(&path.to_string())
+        });
     }
     Ok(())
 }
 
 fn connection_problem(failure: &FeedFailure, server: &str) -> Option<DeviceProblem> {
     if failure.needs_login {
-        return Some(DeviceProblem::new(
-            DeviceProblemCode::LoginNeeded,
-            "the server no longer accepts this device",
-            format!("Run `larder login {server}`."),
-        ));
+        return Some(
+            DeviceProblem::new(
+                DeviceProblemCode::LoginNeeded,
+                "the server no longer accepts this device",
+                format!("Run `larder login {server}`."),
+            )
+            .about(server),
+        );
     }
     if failure.since.elapsed() < PATIENCE {
         return None;
@@ -287,7 +331,7 @@ fn connection_problem(failure: &FeedFailure, server: &str) -> Option<DeviceProbl
         format!("{server} has been unreachable for more than an hour"),
         "Check that the server is running, and that this machine is online. If the server has a \
          new address, run `larder login ADDRESS`.",
-    ))
+    ).about(server))
 }
 
 fn upload_problem(status: &PushStatus) -> Option<DeviceProblem> {
@@ -328,14 +372,17 @@ fn download_problem(download: &Download) -> Option<DeviceProblem> {
     }
 
     let program = &download.process.name;
-    Some(DeviceProblem::new(
-        DeviceProblemCode::BulkDownload,
-        format!("{program} is downloading file after file"),
-        format!(
-            "If you do not want that, run `larder block {}`.",
-            shell_quote(program)
-        ),
-    ))
+    Some(
+        DeviceProblem::new(
+            DeviceProblemCode::BulkDownload,
+            format!("{program} is downloading file after file"),
+            format!(
+                "If you do not want that, run `larder block {}`.",
+                shell_quote(program)
+            ),
+        )
+        .about(program),
+    )
 }
 
 #[cfg(test)]

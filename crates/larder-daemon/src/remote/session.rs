@@ -20,9 +20,9 @@ use larder_server::system::clock::format_day;
 use larder_store::projects::ReceivedChunks;
 use larder_store::{Capacity, CapacityStore, Catalog, KvCatalog};
 use larder_sync::{
-    ConflictPolicy, ConflictSettings, FeedFailure, FeedFollower, HeldChanges, LabelFn, Mirror,
-    Pinner, Publication, PublishSettings, PublishStatus, Pusher, ServedChunks, ServedProject,
-    SyncDeps,
+    ConflictPolicy, ConflictSettings, Emblems, FeedFailure, FeedFollower, HeldChanges, LabelFn,
+    Mirror, Pinner, Publication, PublishSettings, PublishStatus, Pusher, ServedChunks,
+    ServedProject, SyncDeps,
 };
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
@@ -308,6 +308,16 @@ impl RemoteSession {
         }
     }
 
+    /// See [`Pinner::is_idle`].
+    pub(crate) fn are_pins_queued(&self) -> bool {
+        self.pinner.as_ref().is_some_and(Pinner::is_idle)
+    }
+
+    /// Returns the current emblems of the project's files.
+    pub(crate) fn emblems(&self) -> Result<Emblems<'_>> {
+        Emblems::new(&self.drive, &self.mirror, self.are_pins_queued())
+    }
+
     /// See [`Mirror::load_tree`].
     pub(crate) fn load_tree(&self, top: NodeId) -> Result<()> {
         self.mirror.load_tree(top)
@@ -365,13 +375,13 @@ impl RemoteSession {
         if let Some(fetcher) = self.drive.fetcher() {
             fetcher.set_network_mode(mode);
         }
-        self.follower.skip_backoff();
-        self.pusher.retry_now();
+        self.reconnect_now();
     }
 
-    /// Asks the server for its changes now, if the mirror is waiting to reconnect.
+    /// Exchanges changes with the server now, if the mirror is waiting to try again.
     pub fn reconnect_now(&self) {
         self.follower.skip_backoff();
+        self.pusher.retry_now();
     }
 
     /// Returns the unfiltered local catalog of the project, including entries hidden by rules.

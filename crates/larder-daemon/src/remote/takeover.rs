@@ -10,8 +10,7 @@ use super::sent_marker;
 use crate::config::data_directory::{ORIGIN_FILE, contains_drive, create_private};
 use larder_core::{Error, ProjectNumber, Result};
 use larder_drive::maintenance::Maintenance;
-use larder_policy::NetworkMode;
-use larder_server::bandwidth::limit_table::LimitTable;
+use larder_server::bandwidth::limit_table::{LimitTable, ModeChoice};
 use larder_store::catalog::{CatalogRecords, RawTable};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::{CHUNK_KEY_PREFIXES, LogDeps, LogStore};
@@ -272,7 +271,7 @@ fn copy_project(from: &Arc<LogStore>, device: &Maintenance, number: ProjectNumbe
     let mut limits = LimitTable::load(&catalog)?;
     let pause_flags = catalog.record(RawTable::Fetches, PAUSE_FLAGS_KEY)?;
     if pause_flags.is_some_and(|flags| flags.contains(&1)) {
-        limits.network_mode = NetworkMode::Paused;
+        limits.network_mode = ModeChoice::Paused;
     }
     let own_limits = LimitTable::load(&*device.catalog)?;
     if own_limits == LimitTable::default() && limits != own_limits {

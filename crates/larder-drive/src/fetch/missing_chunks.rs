@@ -6,7 +6,7 @@
 use super::readers::{ChunkBodies, Chunks, PendingRead, ReadCallback, Reader, WaitingRead};
 use super::reading_process::{ReadContext, ReadingProcess};
 use super::scheduler::Scheduler;
-use super::{ChunkSource, FetchState, Fetcher, shutdown_error};
+use super::{ChunkSource, FetchState, Fetcher, shutdown_error, sleep_error};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result, chunker};
 use larder_device_proto::Origin;
@@ -229,8 +229,11 @@ impl FetchState {
         if let Some(rejection) = scheduler.read_rejection() {
             return Err(rejection);
         }
-
         let now = self.now();
+        if now < scheduler.sleeps_until {
+            return Err(sleep_error());
+        }
+
         let is_requesting = scheduler.has_requests_in_flight();
         let outage = scheduler.outage.update(now, self.received());
         let deadline = match outage.read_wait(now, is_requesting) {

@@ -286,3 +286,7 @@ impl FetchState {
 fn shutdown_error() -> Error {
     Error::unavailable("the mount is shutting down")
 }
+
+fn sleep_error() -> Error {
+    Error::unavailable("this machine is going to sleep")
+}

@@ -1,10 +1,15 @@
 //! Applies the network mode (online, metered or paused) and tracks server outages. In
 //! metered mode, only reads fetch data.
 
-use super::Fetcher;
+use super::{Fetcher, sleep_error};
 use larder_core::NodeId;
 use larder_policy::NetworkMode;
 use larder_policy::plan::PlannerEvent;
+use std::time::Duration;
+
+/// How long reads are rejected if nobody reports the end of a sleep. The clock stands still during
+/// the sleep itself, and the kernel gives up on falling asleep after 20 seconds.
+const SLEEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Fetcher {
     /// Returns how the network may be used.
@@ -49,6 +54,23 @@ impl Fetcher {
         scheduler.update_pause(now);
         shared.pump(&mut scheduler);
         shared.feed_cv.notify_one();
+    }
+
+    /// Fails all reads that need the server, including paused ones, until the machine has woken up.
+    /// The kernel cannot freeze a process that is waiting for a mount.
+    pub fn set_sleeping(&self, is_sleeping: bool) {
+        let shared = &*self.shared;
+        let mut scheduler = shared.scheduler.lock();
+        let now = shared.now();
+        if !is_sleeping {
+            scheduler.sleeps_until = now;
+            return;
+        }
+
+        scheduler.sleeps_until = now.after(SLEEP_TIMEOUT);
+        scheduler.fail_reads(now, Some(&sleep_error()), |_| true);
+        scheduler.fail_held_reads(&sleep_error(), |_| true);
+        shared.pump(&mut scheduler);
     }
 
     /// Records a failed attempt to reach the server. `is_first` is true for the first failure of an

@@ -43,6 +43,8 @@ pub(super) struct Scheduler {
     calls: HashMap<RequestId, (Cancel, usize)>,
     /// When the timer thread wakes next.
     next_timer: Option<Tick>,
+    /// Reads are rejected until this time, because the machine is going to sleep.
+    pub(super) sleeps_until: Tick,
     pub(super) is_shut_down: bool,
     pub(super) network_mode: NetworkMode,
     pub(super) outage: ServerOutage,
@@ -84,6 +86,7 @@ impl Scheduler {
             in_flight: HashMap::new(),
             calls: HashMap::new(),
             next_timer: None,
+            sleeps_until: Tick::default(),
             is_shut_down: false,
             network_mode: NetworkMode::default(),
             outage: ServerOutage::default(),

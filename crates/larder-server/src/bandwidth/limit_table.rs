@@ -4,7 +4,7 @@
 use super::accounts::LimitTarget;
 use larder_core::{Error, Result, existing};
 use larder_drive::{Actor, Drive, Frontend};
-use larder_policy::{Direction, NetworkMode, Timetable};
+use larder_policy::{Direction, Timetable};
 use larder_services::{Caller, SERVER, Services};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{RawTable, records};
@@ -163,6 +163,24 @@ impl RateLimits {
     }
 }
 
+/// The user's choice of a device's network mode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ModeChoice {
+    /// Metered if the system says that its network is, and online otherwise.
+    #[default]
+    #[serde(alias = "online")]
+    Auto,
+    /// Online, whatever the system says. Earlier versions stored "online" after every pause.
+    #[serde(rename = "always-online")]
+    Online,
+    /// Metered, whatever the system says.
+    Metered,
+    /// Paused.
+    #[serde(alias = "offline")]
+    Paused,
+}
+
 /// All limits that are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LimitTable {
@@ -171,9 +189,9 @@ pub struct LimitTable {
     /// Limits for individual users and devices.
     pub per_account: BTreeMap<LimitTarget, RateLimits>,
     /// How much a device may use its network.
-    pub network_mode: NetworkMode,
+    pub network_mode: ModeChoice,
     /// The mode before the latest pause, so that resuming does not flood a metered network.
-    pub resumed_mode: NetworkMode,
+    pub resumed_mode: ModeChoice,
 }
 
 /// A change to the limits.
@@ -184,7 +202,7 @@ pub struct LimitUpdate {
     /// The limits that change.
     pub limits: RateLimits,
     /// The new network mode, if it changes.
-    pub network_mode: Option<NetworkMode>,
+    pub network_mode: Option<ModeChoice>,
 }
 
 impl LimitTable {
@@ -238,7 +256,7 @@ impl LimitTable {
     pub fn with_update(&self, change: LimitUpdate) -> Result<Self> {
         let mut table = self.clone();
         table.network_mode = change.network_mode.unwrap_or(table.network_mode);
-        if table.network_mode == NetworkMode::Paused && self.network_mode != NetworkMode::Paused {
+        if table.network_mode == ModeChoice::Paused && self.network_mode != ModeChoice::Paused {
             table.resumed_mode = self.network_mode;
         }
 

@@ -3,7 +3,7 @@
 //! themselves are delayed by `shaper`.
 
 use super::accounts::{AccountTree, LimitPair, LimitTarget, RatePair};
-use super::limit_table::{LimitTable, LimitUpdate};
+use super::limit_table::{LimitTable, LimitUpdate, ModeChoice};
 use super::shaper::{LimitNode, Shaper};
 use crate::system::clock;
 use larder_core::{Error, NodeId, ProjectNumber, Result, Timestamp};
@@ -16,6 +16,7 @@ use larder_store::Op;
 use larder_store::workers;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -33,6 +34,8 @@ pub struct Limiter {
     table: Arc<Mutex<LimitTable>>,
     /// On a device, the limits that its server has set for it. They cap the device's own limits.
     server_limits: Mutex<WireLimits>,
+    /// On a device, true if the system has said that its network is metered.
+    is_system_metered: AtomicBool,
     changed: Notify,
     /// Notified after the current rates have been applied.
     applied: watch::Sender<()>,
@@ -81,6 +84,7 @@ impl Limiter {
             accounts,
             table,
             server_limits: Mutex::default(),
+            is_system_metered: AtomicBool::new(false),
             changed: Notify::new(),
             applied: watch::Sender::default(),
             update_lock: Mutex::default(),
@@ -182,7 +186,19 @@ impl Limiter {
 
     /// Returns how much a device may use its network.
     pub fn network_mode(&self) -> NetworkMode {
-        self.table.lock().network_mode
+        match self.table.lock().network_mode {
+            ModeChoice::Auto if self.is_system_metered.load(Ordering::SeqCst) => {
+                NetworkMode::Metered
+            }
+            ModeChoice::Auto | ModeChoice::Online => NetworkMode::Online,
+            ModeChoice::Metered => NetworkMode::Metered,
+            ModeChoice::Paused => NetworkMode::Paused,
+        }
+    }
+
+    /// Records whether the system's network is metered, which [`ModeChoice::Auto`] follows.
+    pub fn set_system_metered(&self, is_metered: bool) {
+        self.is_system_metered.store(is_metered, Ordering::SeqCst);
     }
 
     /// Runs the limiter on a dedicated thread, for callers that may not have an async runtime.

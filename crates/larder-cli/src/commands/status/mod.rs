@@ -13,7 +13,7 @@ use crate::context::CliContext;
 use crate::systemd::{SERVICE, Unit};
 use crate::{escape, output, progress, screen, target};
 use clap::Args;
-use larder_core::{Error, Result};
+use larder_core::{Error, ErrorKind, Result};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::config::paths::{self, SERVICE_DATA};
 use larder_daemon::control::client;
@@ -21,6 +21,8 @@ use larder_daemon::control::fetches::FetchCauseResponse;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::{PathStatus, StatusResponse, UnsentChanges};
 use larder_daemon::drive::mount_table::{self, MountEntry};
+use larder_daemon::remote::origin_file::OriginFile;
+use larder_daemon::remote::problems;
 use larder_rest_api::ServerProblem;
 use serde_json::{Value, json};
 use servers::ServerState;
@@ -374,35 +376,54 @@ fn watch(context: &CliContext, stores: &[StoreSettings], request: &ControlReques
 /// Prints a one-line summary of the transfers of the drive that contains `path`, or of all remote
 /// mounts.
 fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
+    let mut unmounted = Vec::new();
     let stores = match path {
         Some(path) => vec![context.store_at(path)?],
         None => {
-            let sources = context.remote_sources()?.into_iter();
+            unmounted = context.unmounted_problems();
+            let sources = match context.remote_sources() {
+                Err(error) if error.kind() == ErrorKind::NotFound && !unmounted.is_empty() => {
+                    Vec::new()
+                }
+                sources => sources?,
+            };
             sources
+                .into_iter()
                 .map(|data| context.store_in(Some(data)))
                 .collect::<Result<_>>()?
         }
     };
     let mut dead = 0;
+    let mut problems = Vec::new();
     let mut statuses = Vec::new();
     for store in &stores {
         match client::status(store)? {
             Some(status) => statuses.push(status),
             None => match mount_table::abandoned(&store.data).len() {
                 0 => return Err(not_running_error(store)),
-                mounts => dead += mounts,
+                mounts => {
+                    dead += mounts;
+                    if let Some(origin) = OriginFile::read(&store.data)? {
+                        problems.extend(problems::of_unmounted(&origin.server));
+                    }
+                }
             },
         }
     }
     if path.is_none() {
         statuses.push(StatusResponse {
-            device_problems: context.unmounted_problems(),
+            device_problems: unmounted,
             ..StatusResponse::default()
         });
     }
 
     let text = line::summarize(&statuses, dead);
-    context.print(&text, &json!({ "text": text }));
+    problems.extend(
+        statuses
+            .into_iter()
+            .flat_map(|status| status.device_problems),
+    );
+    context.print(&text, &json!({ "text": text, "problems": problems }));
     Ok(ExitCode::SUCCESS)
 }
 
