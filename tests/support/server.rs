@@ -287,6 +287,7 @@ impl TestEnv {
             "XDG_CONFIG_HOME",
             "XDG_RUNTIME_DIR",
             "NOTIFY_SOCKET",
+            "DBUS_SESSION_BUS_ADDRESS",
         ] {
             command.env_remove(variable);
         }

@@ -5,6 +5,7 @@ mod backup;
 mod cli;
 mod cluster;
 mod config;
+mod desktop;
 #[path = "../support/mod.rs"]
 mod support;
 mod sync;

@@ -358,6 +358,31 @@ const EXAMPLES: &[(&str, &str)] = &[
         "larder admin events ~/Larder/home/Documents",
     ),
     (
+        "Check which packages the desktop lacks",
+        "larder admin desktop install",
+    ),
+    (
+        "Turn off the desktop integration",
+        "larder admin desktop remove",
+    ),
+    (
+        "Show notifications in a desktop without autostart",
+        "larder admin desktop run agent",
+    ),
+    (
+        "Follow the folders that are given on standard input",
+        "larder admin emblems",
+    ),
+    (
+        "Reconnect from a hook of the network manager",
+        "larder admin system-event network-changed",
+    ),
+    (
+        "Find a file in the web app",
+        "larder admin url ~/Larder/home/plan.odt",
+    ),
+    ("Copy a link again", "larder share show photos/2026"),
+    (
         "Release a lock that a crashed editor left behind",
         "larder admin unlock ~/Larder/home/plan.odt",
     ),

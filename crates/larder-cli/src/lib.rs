@@ -45,6 +45,7 @@ use api::share::ShareArgs;
 use api::token::AccessArgs;
 use api::transfers::TransfersArgs;
 use api::undo::UndoArgs;
+use api::url::UrlArgs;
 use api::user::UserArgs;
 use backup::BackupCommand;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -52,8 +53,10 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use commands::block::{BlockArgs, UnblockArgs};
 use commands::completions::{CompletionsArgs, ManArgs};
 use commands::conflicts::ConflictsArgs;
+use commands::desktop::DesktopArgs;
 use commands::dismiss::DismissArgs;
 use commands::doctor::DoctorArgs;
+use commands::emblems::EmblemsArgs;
 use commands::events::EventsArgs;
 use commands::export::ExportArgs;
 use commands::fetch::FetchArgs;
@@ -75,6 +78,7 @@ use commands::status::StatusArgs;
 use commands::stop::StopArgs;
 use commands::store::{GcArgs, RebuildArgs, ScrubArgs, StatsArgs};
 use commands::sync::SyncArgs;
+use commands::system_event::SystemEventArgs;
 use commands::unlock::UnlockArgs;
 use commands::up::{UpArgs, check_service_options};
 use commands::why::WhyArgs;
@@ -168,6 +172,10 @@ enum AdminCommand {
     Forget(ForgetArgs),
     Manifest(ManifestArgs),
     Events(EventsArgs),
+    Desktop(DesktopArgs),
+    Emblems(EmblemsArgs),
+    SystemEvent(SystemEventArgs),
+    Url(UrlArgs),
     Unlock(UnlockArgs),
     Audit(AuditArgs),
     Notify(NotifyArgs),
@@ -331,6 +339,10 @@ impl AdminCommand {
             AdminCommand::Why(args) => args.run(context),
             AdminCommand::Manifest(args) => args.run(context),
             AdminCommand::Events(args) => args.run(context),
+            AdminCommand::Desktop(args) => args.run(context),
+            AdminCommand::Emblems(args) => args.run(context),
+            AdminCommand::SystemEvent(args) => args.run(context),
+            AdminCommand::Url(args) => args.run(context),
             AdminCommand::Unlock(args) => args.run(context),
             AdminCommand::Audit(args) => args.run(context),
             AdminCommand::Notify(args) => args.run(context),

@@ -1,14 +1,14 @@
-//! Tests desktop integration: the systemd user unit that mounts a server's project, and the emblems
-//! for GNOME Files. Also tests that a dead mount does not block the next one.
+//! Tests the systemd user unit that mounts a server's project, and that a dead mount does not block
+//! the next one.
 
 #![cfg(target_os = "linux")]
 
 use crate::support;
+use crate::support::eventually;
 use crate::support::process::{run, signal};
-use crate::support::remote::{MIB, RemoteWorld, errno, names};
+use crate::support::remote::{RemoteWorld, errno, names};
 use crate::support::server::{LineProcess, binary};
 use crate::support::watchdog::Watchdog;
-use crate::support::{eventually, missing_requirement, skip};
 use rustix::fs::statfs;
 use rustix::io::Errno;
 use std::fs;
@@ -186,137 +186,5 @@ fn systemd_unit_mounts_a_project() {
     assert!(service.exit_status().success());
     assert!(!is_mounted(&folder));
     let device = world.mount();
-    world.shut_down(device);
-}
-
-/// Stubs for the GNOME APIs that the extension uses.
-const GNOME_STUBS: &str = "
-class GObject:
-    class GObject:
-        pass
-
-class GLib:
-    @staticmethod
-    def idle_add(call, *arguments):
-        call(*arguments)
-
-class Nautilus:
-    class InfoProvider:
-        pass
-    class ColumnProvider:
-        pass
-    class Column:
-        def __init__(self, **fields):
-            self.fields = fields
-";
-
-/// Passes files to the extension as Nautilus does.
-const NAUTILUS_DRIVER: &str = "
-import json, os, sys, time
-import larder_nautilus
-
-class File:
-    def __init__(self, path):
-        self.path, self.emblems, self.words, self.again = path, [], {}, False
-    def get_location(self):
-        return self
-    def get_path(self):
-        return self.path
-    def is_directory(self):
-        return os.path.isdir(self.path)
-    def is_gone(self):
-        return not os.path.exists(self.path)
-    def add_emblem(self, name):
-        self.emblems.append(name)
-    def add_string_attribute(self, name, text):
-        self.words[name] = text
-    def invalidate_extension_info(self):
-        self.again = True
-
-extension = larder_nautilus.LarderExtension()
-assert extension.get_columns()[0].fields['attribute'] == 'larder_state'
-files = [File(path) for path in sys.argv[1:]]
-for file in files:
-    extension.update_file_info(file)
-print(json.dumps([[file.emblems, file.words.get('larder_state')] for file in files]), flush=True)
-# The test changes the first file until the extension invalidates it.
-while not files[0].again:
-    time.sleep(0.01)
-print('updated', flush=True)
-";
-
-#[test]
-fn gnome_files_shows_emblems() {
-    if let Some(reason) = missing_requirement(false, &["python3"]) {
-        return skip(&reason);
-    }
-    let Some(world) = RemoteWorld::new() else {
-        return;
-    };
-    world.put("big", &world.random_bytes(16 * MIB));
-    world.put("pinned", b"stays");
-    world.put("read", b"content");
-    let device = world.mount();
-    assert_eq!(
-        names(&world.device.project_root()),
-        ["big", "pinned", "read"]
-    );
-    world
-        .device
-        .run(&["pin", &world.file("pinned").display().to_string()], 30)
-        .ok();
-    world.read("pinned").expect("the file is read");
-    world.read("read").expect("the file is read");
-    world.proxy.redirect(None);
-    fs::write(world.file("new"), b"waits").expect("the file is written");
-    fs::create_dir(world.file("folder")).expect("folder was created");
-
-    let python_dir = world.device.path("python");
-    let repository = python_dir.join("gi/repository");
-    fs::create_dir_all(&repository).expect("the folders are created");
-    fs::write(python_dir.join("gi/__init__.py"), "").expect("the file is written");
-    fs::write(repository.join("__init__.py"), GNOME_STUBS).expect("the file is written");
-    fs::copy(
-        repo_path("packaging/desktop/larder_nautilus.py"),
-        python_dir.join("larder_nautilus.py"),
-    )
-    .expect("the file is copied");
-    fs::write(python_dir.join("shown.py"), NAUTILUS_DRIVER).expect("the file is written");
-    let outside = world.device.path("outside");
-    fs::write(&outside, b"not ours").expect("the file is written");
-    let mut command = Command::new("python3");
-    command
-        .arg("-B")
-        .arg(python_dir.join("shown.py"))
-        .env("PYTHONPATH", &python_dir)
-        .env("HOME", world.device.path("home"));
-    command
-        .env("PATH", path_with_larder())
-        .env_remove("LARDER_DATA");
-    command
-        .args(["big", "read", "pinned", "new", "folder"].map(|name| world.file(name)))
-        .arg(&outside);
-    let python = LineProcess::start(&mut command);
-    let actual: serde_json::Value =
-        serde_json::from_str(&python.line(TIMEOUT_SECS)).expect("the text is valid JSON");
-    let expected = serde_json::json!([
-        [["emblem-web"], "Online-only"],
-        [["emblem-default"], "Available on this device"],
-        [["emblem-favorite"], "Always keep on this device"],
-        [["emblem-synchronizing"], "Not sent yet"],
-        [[], null],
-        [[], null],
-    ]);
-    assert_eq!(actual, expected);
-    world.proxy.redirect(Some(world.server().address()));
-    // The test cannot tell when the extension has subscribed to events, so it keeps changing the
-    // file until the extension reacts.
-    let updated = std::thread::spawn(move || python.line(TIMEOUT_SECS));
-    let changed = || {
-        world.put("big", b"other");
-        updated.is_finished()
-    };
-    assert!(eventually(changed), "the emblem was not updated");
-    assert_eq!(updated.join().expect("no panic"), "updated");
     world.shut_down(device);
 }

@@ -9,7 +9,7 @@ use crate::{progress, prompt, target};
 use clap::Args;
 use larder_client::Session;
 use larder_core::percent::encoded;
-use larder_core::{Error, ErrorKind, Result, Stop};
+use larder_core::{Error, ErrorCode, ErrorKind, Result, Stop};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::config::paths::is_set_up;
 use larder_daemon::control::client;
@@ -458,7 +458,8 @@ impl ApiServer {
             Some(password) => password.clone(),
             None => match server.recent_session() {
                 Some(session) => return Ok(session),
-                None => prompt::password(&server.user)?,
+                None => prompt::password(&server.user)
+                    .map_err(|error| error.with_code(ErrorCode::RecentLoginRequired))?,
             },
         };
         server.start_session(&Login {

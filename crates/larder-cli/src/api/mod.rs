@@ -20,6 +20,7 @@ pub mod token;
 pub mod transfers;
 pub mod undo;
 mod upload;
+pub mod url;
 pub mod user;
 
 use crate::output::{number, size};

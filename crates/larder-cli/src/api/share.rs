@@ -7,8 +7,8 @@ use crate::context::CliContext;
 use crate::output::{Fields, Table, count, size};
 use crate::project_path::ProjectPath;
 use clap::{Args, Subcommand};
-use larder_core::Result;
 use larder_core::percent::encoded;
+use larder_core::{Error, Result};
 use larder_rest_proto::{NewShare, Project, Share, ShareKind};
 use larder_services::generate_password;
 use serde_json::{Value, json};
@@ -38,6 +38,11 @@ enum ShareCommand {
     List {
         /// Project, or a file or folder in a project [default: all your projects]
         path: Option<String>,
+    },
+    /// Show the link that you have created for viewing a file or folder
+    Show {
+        /// A path in a mount, or a project path such as photos/2024
+        path: String,
     },
     /// Revoke a share link
     Revoke {
@@ -82,7 +87,7 @@ struct CreateArgs {
 }
 
 impl ShareArgs {
-    /// Creates, lists or revokes share links.
+    /// Creates, shows, lists or revokes share links.
     ///
     /// # Errors
     /// `Invalid` for a malformed time; errors from the requests and from reading the password.
@@ -92,6 +97,7 @@ impl ShareArgs {
             | ShareCommand::Revoke {
                 project: target, ..
             }
+            | ShareCommand::Show { path: target }
             | ShareCommand::List { path: Some(target) } => ProjectPath::parse(target)?,
             ShareCommand::List { path: None } => {
                 list_all(context, &self.server.find(context)?)?;
@@ -109,6 +115,7 @@ impl ShareArgs {
                     format_created(&share.entry, share.added_field("generated_password"), note)
                 })?;
             }
+            ShareCommand::Show { .. } => show_own(context, server, &shares_path, &target.path)?,
             ShareCommand::List { .. } => {
                 let api_path = if target.path.is_empty() {
                     shares_path
@@ -179,6 +186,39 @@ impl CreateArgs {
         }
         Ok(created)
     }
+}
+
+/// Prints the user's newest link for viewing `path`. Asks for the password only if there is one.
+fn show_own(context: &CliContext, server: ApiServer, shares_path: &str, path: &str) -> Result<()> {
+    let find = |server: &ApiServer| {
+        let mut shares: Vec<Share> =
+            server.list(&format!("{shares_path}?path={}", encoded(path)))?;
+        shares.retain(|share| {
+            let is_own =
+                share.link.is_some() || server.login().is_some_and(|login| login.user == share.by);
+            // A link with a password or a download limit was meant for particular people.
+            let is_reusable =
+                share.kind == ShareKind::Read && !share.password && share.downloads.is_none();
+            is_own && is_reusable && share.path.as_deref() == Some(path)
+        });
+
+        let newest = shares
+            .into_iter()
+            .max_by_key(|share| share.created_at.clone());
+        newest.ok_or_else(|| {
+            Error::not_found(format!("you have no link to /{path}"))
+                .with_hint("create one with `larder share create`")
+        })
+    };
+    find(&server)?;
+
+    // The server reveals a link only to those who could create it.
+    let server = server.with_password();
+    let mut share = json!(find(&server)?);
+    let note = server.make_link_absolute(&mut share);
+    context.show(&share, |share: ApiObject<Share>| {
+        format_created(&share.entry, None, note)
+    })
 }
 
 /// Prints the links of all projects of which the user is a member.

@@ -8,8 +8,10 @@
 pub mod block;
 pub mod completions;
 pub mod conflicts;
+pub mod desktop;
 pub mod dismiss;
 pub mod doctor;
+pub mod emblems;
 pub mod events;
 pub mod export;
 pub mod fetch;
@@ -31,6 +33,7 @@ pub mod status;
 pub mod stop;
 pub mod store;
 pub mod sync;
+pub mod system_event;
 pub mod unlock;
 pub mod up;
 pub mod why;

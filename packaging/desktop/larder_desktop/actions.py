@@ -1,0 +1,307 @@
+"""What the menu items and the buttons of notifications do. Each action runs `larder` commands."""
+
+import os
+import stat
+import subprocess
+
+from gi.repository import Gio, GLib
+
+from . import command, dialogs, mounts
+from .command import CommandError
+from .texts import has_text, text
+
+# The maximum number of failures in one dialog, and of browser tabs that open without a question.
+MAX_LISTED = 8
+# How long a new link works, in days.
+LINK_DAYS = 30
+SECOND_FACTOR_CODES = ("second-factor-required", "second-factor-wrong")
+LOGIN_CODES = ("recent-login-required", "invalid-credentials", *SECOND_FACTOR_CODES)
+
+
+class Refused(Exception):
+    """An action did not have its effect. The argument is the key of the explanation."""
+
+
+def run(name, arguments):
+    """Runs an action, shows what has failed, and returns the exit status."""
+    failures = []
+
+    def for_each(action, items):
+        """Continues after a failure, and returns the results of the other items."""
+        results = {}
+        for item in items:
+            try:
+                results[item] = action(item)
+            except dialogs.Canceled:
+                raise
+            except Exception as error:
+                failures.append((item, error))
+        return results
+
+    try:
+        if name in PROBLEM_ACTIONS:
+            for_each(PROBLEM_ACTIONS[name], arguments)
+        elif paths := list(for_each(_in_mount, arguments).values()):
+            _run_on_paths(name, paths, for_each)
+    except dialogs.Canceled:
+        pass
+
+    if failures:
+        _show_failures(name, failures)
+    return 1 if failures else 0
+
+
+def _run_on_paths(name, paths, for_each):
+    if name == "link":
+        _copy_links(paths, for_each)
+        return
+    if name == "resolve":
+        _resolve_conflicts(paths, for_each)
+        return
+
+    if name in ("browse", "versions") and len(paths) > MAX_LISTED:
+        dialogs.ask(text("many-tabs", count=len(paths)), ["continue"])
+    results = for_each(PATH_ACTIONS[name], paths)
+
+    # These actions return how much they found to do. Dolphin offers them for every file.
+    if has_text(f"nothing.{name}") and len(results) == len(paths) and not any(results.values()):
+        dialogs.tell(text(f"nothing.{name}"))
+
+
+def _show_failures(name, failures):
+    lines = [text("failed", action=text(f"action.{name}").rstrip("…"))]
+    details = set()
+    for item, error in failures[:MAX_LISTED]:
+        if isinstance(error, Refused):
+            key = f"refused.{error}"
+        else:
+            key = f"error.{error.code}" if isinstance(error, CommandError) else "error.internal"
+            details.add(error.message if isinstance(error, GLib.Error) else str(error))
+        lines.append(f"{_name(item)}: {text(key if has_text(key) else 'error.internal')}")
+
+    if len(failures) > MAX_LISTED:
+        lines.append(text("and-more", first="…", count=len(failures) - MAX_LISTED))
+    dialogs.tell("\n".join(lines), "\n".join(sorted(details)))
+
+
+def _name(path):
+    return GLib.filename_display_basename(path)
+
+
+def _in_mount(path):
+    """Resolves the symbolic links that lead to `path`, but not a link that is the selected item."""
+    folder, name = os.path.split(os.path.abspath(path))
+    path = os.path.join(os.path.realpath(folder), name)
+    if not mounts.containing(path):
+        raise Refused("outside")
+    return path
+
+
+def _unless_missing(action):
+    """Returns the result of `action`, or None if its command finds nothing to act on."""
+    try:
+        return action()
+    except CommandError as error:
+        if error.code != "not-found":
+            raise
+        return None
+
+
+def _is_pinned(path):
+    try:
+        return os.getxattr(path, "user.larder.pinned", follow_symlinks=False) == b"yes"
+    except OSError:
+        return False
+
+
+def _keep(path):
+    if not _is_pinned(path):
+        command.run("pin", path)
+
+
+def _free(path):
+    if _is_pinned(path):
+        _unless_missing(lambda: command.run("unpin", path))
+    if _is_pinned(path):
+        raise Refused("pinned-above")
+
+    report = command.run("free", path)
+    if report["pinned_files"]:
+        raise Refused("pinned-below")
+    if report["fetching_files"]:
+        _unless_missing(lambda: command.run("admin", "cancel", path))
+        report = command.run("free", path)
+
+    if report["unsent_files"] or report["open_files"]:
+        raise Refused("unsent")
+    if report["kept_bytes"] and not report["freed_bytes"]:
+        raise Refused("in-use")
+
+
+def _pause(path):
+    return _unless_missing(lambda: command.run("pause", path))
+
+
+def _resume(path):
+    mode = command.run("limit", path)["link"]
+    if mode == "paused":
+        dialogs.ask(text("resume-all"), ["continue"], default="continue")
+        return _resume_all(path)
+
+    report = _unless_missing(lambda: command.run("resume", path))
+    if report and not report["files"] and mode == "metered":
+        raise Refused("metered")
+    return report
+
+
+def _pause_all(path):
+    return command.run("pause", "--data", mounts.containing(path).data)
+
+
+def _resume_all(path):
+    return command.run("resume", "--data", mounts.containing(path).data)
+
+
+def _open_page(url):
+    # The URL may come from the server, which must not get to start other applications.
+    if url.startswith(("https://", "http://")):
+        Gio.AppInfo.launch_default_for_uri(url)
+
+
+def _browse(path, *options):
+    _open_page(command.run("admin", "url", *options, path)["url"])
+
+
+def _run_with_password(arguments, question, use_browser):
+    """Asks for the password until a command accepts it, and returns the command's result."""
+    message = question
+    needs_code = False
+    while answer := dialogs.ask_password(message, needs_code):
+        password, code = answer
+        if not password:
+            continue
+        try:
+            return command.run(*arguments, *([f"--code={code}"] if code else []), stdin=password)
+        except CommandError as error:
+            if error.code not in LOGIN_CODES:
+                raise
+            needs_code |= error.code in SECOND_FACTOR_CODES
+            message = f"{question}\n\n{text(f'error.{error.code}')}"
+
+    use_browser()
+    raise dialogs.Canceled
+
+
+def _share(path, *arguments):
+    """Runs `larder share`, which needs the password unless the user has just entered it."""
+    arguments = ["share", *arguments, path]
+    try:
+        return command.run(*arguments)
+    except CommandError as error:
+        if error.code not in LOGIN_CODES:
+            raise
+    return _run_with_password(arguments, text("link.password"), lambda: _browse(path))
+
+
+def _copy_links(paths, for_each):
+    links = for_each(lambda path: _unless_missing(lambda: _share(path, "show")), paths)
+
+    if missing := [path for path, link in links.items() if link is None]:
+        names = text("quoted", name=_name(missing[0]))
+        if len(missing) > 1:
+            names = text("and-more", first=names, count=len(missing) - 1)
+        dialogs.ask(text("link.create", names=names, days=LINK_DAYS), ["create"])
+        links |= for_each(lambda path: _share(path, "create", f"--expires={LINK_DAYS}d"), missing)
+
+    if found := [link for link in links.values() if link]:
+        message = text("link.copied")
+        if expiry := min((link["expires"] for link in found if link["expires"]), default=None):
+            date = GLib.DateTime.new_from_iso8601(expiry).to_local().format("%x")
+            message += "\n" + text("link.expires", date=date)
+        dialogs.copy(message, "\n".join(link["link"] for link in found))
+
+
+def _resolve_conflicts(paths, for_each):
+    lists = for_each(lambda path: command.run("conflicts", path), paths)
+
+    # Both sides of a conflict may have been selected.
+    by_copy = {}
+    for conflicts in lists.values():
+        for conflict in conflicts:
+            by_copy[conflict["mount"] + (conflict["copy"] or conflict["path"])] = conflict
+
+    if lists and not by_copy:
+        dialogs.tell(text("nothing.resolve"))
+    for_each(lambda copy: _resolve(by_copy[copy], copy), by_copy)
+
+
+def _resolve(conflict, copy):
+    file = conflict["mount"] + conflict["path"]
+    kind = conflict["over"] if conflict["over"] in ("deleted", "recovered") else "content"
+    message = text(f"conflict.{kind}", name=_name(file), copy=_name(copy))
+
+    # Someone else's symbolic link could lead anywhere on this machine.
+    if kind == "content" and all(stat.S_ISREG(os.lstat(path).st_mode) for path in (file, copy)):
+        links = [_version_link("conflict.open-file", file), _version_link("conflict.open-copy", copy)]
+        keep = dialogs.ask(message, ["file", "copy", "both"], links)
+    else:
+        dialogs.ask(
+            message, ["done"], [dialogs.file_link(text("conflict.open-folder"), os.path.dirname(copy))]
+        )
+        keep = "both"
+    command.run("conflicts", copy, "--keep", keep)
+
+
+def _version_link(key, path):
+    status = os.lstat(path)
+    time = GLib.DateTime.new_from_unix_local(int(status.st_mtime)).format("%x %X")
+    return dialogs.file_link(f"{text(key)} ({time}, {GLib.format_size(status.st_size)})", path)
+
+
+def _review_held(folder):
+    if held := command.run("push", folder).get("held"):
+        examples = "\n".join(_name(path) for path in held["paths"][:MAX_LISTED])
+        choice = dialogs.ask(text("held", examples=examples, **held), ["discard", "send"])
+        if choice == "discard":
+            dialogs.ask(text("held.discard"), ["discard"])
+        command.run("push", folder, f"--{choice}-held")
+
+
+def _log_in(address):
+    # A device has a plain HTTP address only if the user has allowed that.
+    arguments = ["login", address, *(["--insecure-http"] if address.startswith("http://") else [])]
+    question = text("log-in", address=address)
+    _run_with_password([*arguments, "--password-stdin"], question, lambda: _log_in_with_browser(arguments))
+
+
+def _log_in_with_browser(arguments):
+    line = ""
+    with subprocess.Popen(
+        command.command_line(*arguments, "--browser"), stderr=subprocess.PIPE, text=True
+    ) as login:
+        # One of the lines is the URL of the login page.
+        for line in login.stderr:
+            _open_page(line.strip())
+    if login.returncode:
+        raise CommandError(line)
+
+
+# The actions on a file or folder in a mount, except for "link" and "resolve".
+PATH_ACTIONS = {
+    "keep": _keep,
+    "free": _free,
+    "pause": _pause,
+    "resume": _resume,
+    "pause-all": _pause_all,
+    "resume-all": _resume_all,
+    "browse": _browse,
+    "versions": lambda path: _browse(path, "--versions"),
+    "review": _review_held,
+}
+# The actions on the subject of a problem.
+PROBLEM_ACTIONS = {
+    "log-in": _log_in,
+    "mount": lambda address: command.run("mount", address),
+    "block": lambda program: command.run("block", "--", program),
+    "details": lambda details: dialogs.tell(text("action.details"), details),
+}

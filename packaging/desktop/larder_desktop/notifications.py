@@ -1,0 +1,98 @@
+"""Shows one notification for each problem. Source: the Desktop Notifications Specification."""
+
+import html
+import os
+from typing import NamedTuple
+
+from gi.repository import Gio, GLib
+
+from . import command
+from .bus import Service
+from .texts import has_text, text
+
+# The action for the next step of each problem, and the field of `Problem` that is its argument.
+NEXT_STEPS = {
+    "login_needed": ("log-in", "subject"),
+    "not_mounted": ("mount", "subject"),
+    "bulk_download": ("block", "subject"),
+    "conflict": ("resolve", "folder"),
+    "rejected": ("resolve", "folder"),
+    "held": ("review", "folder"),
+    "quota_full": ("browse", "folder"),
+}
+
+
+class Problem(NamedTuple):
+    """An entry of a device's list of problems, with the local folder that it is about."""
+
+    code: str
+    folder: str
+    subject: str
+    count: int
+    details: str
+
+    @classmethod
+    def parse(cls, entry, folder):
+        details = f"{entry['summary']}\n\n{entry['next_step']}"
+        return cls(entry["code"], folder, entry.get("subject", ""), entry.get("count", 1), details)
+
+
+class Notifications:
+    def __init__(self):
+        self._problems = {}
+        # The ID of the notification of each problem. 0 once the notification has been closed.
+        self._ids = {}
+
+        self._service = Service(Gio.BusType.SESSION, "org.freedesktop.Notifications")
+        self._service.subscribe("ActionInvoked", self._on_action)
+        self._service.subscribe("NotificationClosed", self._on_closed)
+        self._service.when_started(lambda: self.update(self._problems))
+
+    def update(self, problems):
+        """Announces the problems that are new or affect more files, and withdraws the solved ones.
+
+        `problems` is a dictionary, whose keys identify each problem for as long as it lasts.
+        """
+        for key in self._ids.keys() - problems.keys():
+            if notification := self._ids.pop(key):
+                self._service.call("CloseNotification", "u", notification)
+
+        for key, problem in problems.items():
+            if key not in self._ids or problem.count > self._problems[key].count:
+                notification = self._show(problem, replaces=self._ids.get(key, 0))
+                if notification is not None:
+                    self._ids[key] = notification
+        self._problems = problems
+
+    def _show(self, problem, replaces):
+        key = f"problem.{problem.code}" if has_text(f"problem.{problem.code}") else "problem.check_failed"
+        subject = problem.subject.lstrip("/")
+        if problem.count > 1:
+            subject = text("and-more", first=subject, count=problem.count - 1)
+        project = GLib.filename_display_name(os.path.basename(problem.folder))
+        title, _, body = text(key, subject=subject, project=project).partition("\n")
+
+        # Other people choose the names of files, and most notification servers interpret markup.
+        body = html.escape(body, quote=False)
+        action, _ = next_step(problem)
+        label = text(f"action.{action}")
+        buttons = ["default", label, action, label]
+        never_expires = 0
+        return self._service.call(
+            "Notify", "susssasa{sv}i", "Larder", replaces, "larder", title, body, buttons, {}, never_expires
+        )
+
+    def _on_action(self, notification, _button):
+        for key, shown in self._ids.items():
+            if shown == notification:
+                action, argument = next_step(self._problems[key])
+                command.start_action(action, [argument])
+
+    def _on_closed(self, notification, _reason):
+        self._ids = {key: 0 if shown == notification else shown for key, shown in self._ids.items()}
+
+
+def next_step(problem):
+    """Returns the action behind a problem's button, and its argument."""
+    action, field = NEXT_STEPS.get(problem.code, ("details", "details"))
+    return action, getattr(problem, field)
