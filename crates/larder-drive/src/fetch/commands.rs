@@ -68,6 +68,7 @@ impl Fetcher {
             return Err(rejection);
         }
 
+        self.update_paused_roots(command, root);
         let mut read_files = match command {
             FetchCommand::Pause => self.pause_downloads(root),
             FetchCommand::Resume => self.resume_downloads(root),
@@ -78,22 +79,31 @@ impl Fetcher {
         read_files.retain(|file| !requested_files.contains(file));
 
         requested_files.retain(|id| is_at_or_below(&*shared.catalog, *id, root));
-
-        let catalog = &*shared.catalog;
-        let mut paused_roots = shared.scheduler.lock().requested.paused_roots.clone();
-        if command != FetchCommand::Pause {
-            paused_roots.retain(|other| {
-                !is_at_or_below(catalog, *other, root) && !is_at_or_below(catalog, root, *other)
-            });
-        } else if requested_files.len() > 1 {
-            paused_roots.insert(root);
-        }
-        shared.scheduler.lock().requested.paused_roots = paused_roots;
-
         if requested_files.is_empty() && read_files.is_empty() {
             return Err(Error::not_found("nothing is being fetched at this path"));
         }
         Ok(self.apply_to_files(command, requested_files.into_iter())? + read_files.len())
+    }
+
+    /// Makes a pause of several files cover those that are queued later, until any other command
+    /// concerns that folder. The caller must hold the records lock.
+    fn update_paused_roots(&self, command: FetchCommand, root: NodeId) {
+        let shared = &*self.shared;
+        let is_within = |node, top| is_at_or_below(&*shared.catalog, node, top);
+        let mut roots = shared.scheduler.lock().requested.paused_roots.clone();
+
+        if command == FetchCommand::Pause {
+            let files = self
+                .unfinished()
+                .into_iter()
+                .filter(|id| is_within(*id, root));
+            if files.count() > 1 {
+                roots.insert(root);
+            }
+        } else {
+            roots.retain(|other| !is_within(*other, root) && !is_within(root, *other));
+        }
+        shared.scheduler.lock().requested.paused_roots = roots;
     }
 
     /// Applies a command to `files` and returns how many changed. The caller must hold the records

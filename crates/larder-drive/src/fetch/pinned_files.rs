@@ -36,8 +36,6 @@ impl Fetcher {
             return Ok(PinOutcome::Local);
         };
 
-        // This lock keeps a concurrent pause or resume from missing the file.
-        let _guard = shared.records.lock();
         let paused_roots = shared.scheduler.lock().requested.paused_roots.clone();
         let is_paused = paused_roots
             .iter()
@@ -48,6 +46,11 @@ impl Fetcher {
         let requested = &mut scheduler.requested;
         if requested.get(id).is_some() {
             return Ok(PinOutcome::Fetching);
+        }
+        if requested.paused_roots != paused_roots {
+            // A pause or resume has come in between.
+            drop(scheduler);
+            return self.pin(id);
         }
         let queued = requested.waiting_with_priority(PRIORITY);
         let is_queue_full = queued.take(MAX_QUEUED).count() == MAX_QUEUED;
