@@ -137,8 +137,8 @@ impl View {
         Ok((handle, self.open_flags(node, flags)))
     }
 
-    /// Checks that a file has an execute bit, as execve(2) would. File managers ask this before they
-    /// decide whether to open a file or to run it.
+    /// Checks that a file has an execute bit, as execve(2) would. File managers ask this before
+    /// they decide whether to open a file or to run it.
     pub(crate) fn check_executable(&self, ino: u64) -> FuseResult<()> {
         let node = self.mount.inode_node(Inode(ino))?;
         if !node.is_folder() && node.mode & 0o111 == 0 {

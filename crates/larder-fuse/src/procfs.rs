@@ -22,8 +22,8 @@ pub(crate) static PROCFS: Procfs = Procfs {
     cached: Mutex::new(VecDeque::new()),
     look_up: process,
 };
-/// Like [`PROCFS`], and recognizes thumbnailers. That may wait for the memory map of a process, so a
-/// read, which may come from a page fault that holds the map, must not use it.
+/// Like [`PROCFS`], and recognizes thumbnailers. That may wait for the memory map of a process, so
+/// a read, which may come from a page fault that holds the map, must not use it.
 pub(crate) static OPENERS: Procfs = Procfs {
     cached: Mutex::new(VecDeque::new()),
     look_up: opener,

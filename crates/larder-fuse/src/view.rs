@@ -99,7 +99,7 @@ pub(crate) struct View {
     /// Threads whose last open was rejected because the content had been replaced.
     pub(crate) rejected_threads: Mutex<HashSet<u32>>,
     pub(crate) thumbnails: Mutex<Option<Arc<dyn ThumbnailProvider>>>,
-    /// The files that Nemo is about to open for a thumbnail, with a deadline on the monotonic clock.
+    /// The files that Nemo is about to open for a thumbnail, with a monotonic deadline.
     pub(crate) thumbnail_fallbacks: Mutex<HashMap<NodeId, Duration>>,
     /// Commands whose responses have not been read yet, keyed by uid and thread.
     pub(crate) commands: Mutex<BTreeMap<(u32, u32), SentCommand>>,

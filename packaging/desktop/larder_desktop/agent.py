@@ -48,6 +48,7 @@ class Agent(Gio.Application):
         self._mount_monitor = Gio.UnixMountMonitor.get()
         self._mount_monitor.connect("mounts-changed", lambda _: self._update_mounts())
         self._update_mounts()
+        self._check_status_later()
 
     def do_activate(self):
         """Does nothing, because the agent has no window."""
@@ -57,6 +58,7 @@ class Agent(Gio.Application):
         for mount in self._mounts.keys() - current:
             if stream := self._mounts.pop(mount).stream:
                 stream.close()
+            self._check_status_later()
 
         for mount in current - self._mounts.keys():
             self._mounts[mount] = MountState()
@@ -67,7 +69,6 @@ class Agent(Gio.Application):
         for mount in current:
             self._follow(mount)
         self._publish()
-        self._check_status_later()
 
     def _follow(self, mount):
         state = self._mounts.get(mount)

@@ -3,9 +3,11 @@
 The four have nearly the same API, which the classes here receive as `api`.
 """
 
+import itertools
 import os
-import re
+import time
 
+import gi
 from gi.repository import Gio, GLib
 
 from . import command
@@ -14,6 +16,8 @@ from .texts import text
 
 # How long a file manager gets to notice a change by itself before it is reloaded, in milliseconds.
 RELOAD_DELAY = 1000
+# How long the selection of a single file puts off a reload that would clear it, in seconds.
+SELECTION_GRACE = 5
 
 
 def actions_for(emblems, is_device, is_one_file):
@@ -42,7 +46,7 @@ class Menus:
 
     def __init__(self, api):
         self.api = api
-        self.folders = Folders(self.on_change, self.is_shown)
+        self.folders = Folders(self.on_change, self.should_keep)
 
     def selection_items(self, files):
         paths = []
@@ -74,7 +78,7 @@ class Menus:
     def on_change(self, folder, names):
         """Does nothing, because Thunar asks for its menus when it opens them."""
 
-    def is_shown(self, folder):
+    def should_keep(self, folder):
         return False
 
     def _item(self, menu, action, paths):
@@ -84,16 +88,13 @@ class Menus:
 
 
 class LiveView(Menus):
-    """Keeps the emblems, menus and listings of a file manager up to date.
-
-    This class holds no references to files. The file manager drops a file when no window shows it,
-    which is how `is_shown` can tell.
-    """
+    """Keeps the emblems, menus and listings of a file manager up to date."""
 
     def __init__(self, api, update_menus):
         super().__init__(api)
         self._update_menus = update_menus
         self._selected = set()
+        self._selected_at = 0
         # The folder of the latest background menu, and the network mode that the menu was made for.
         self._current = None
         self._menu_mode = None
@@ -110,12 +111,16 @@ class LiveView(Menus):
 
         name = decode_name(name)
         folder.shown[name] = uri
+        folder.was_asked_about = True
         emblem = folder.emblem(name)
         if emblem not in (None, "none"):
             file.add_emblem(f"larder-{emblem}")
 
     def selection_items(self, files):
-        self._selected = {file.get_uri() for file in files}
+        selected = {file.get_uri() for file in files}
+        if selected != self._selected:
+            self._selected = selected
+            self._selected_at = time.monotonic()
         return super().selection_items(files)
 
     def background_items(self, file):
@@ -143,10 +148,22 @@ class LiveView(Menus):
         if not folder.renamed.isdisjoint(names):
             self._check_listing_later(folder)
 
-    def is_shown(self, folder):
-        return folder is self._current or any(
-            self._find(uri) for uri in folder.shown.values() or [folder.uri]
-        )
+    def should_keep(self, folder):
+        """Finds out whether a folder is on display, which the API does not say.
+
+        A file manager asks again about an invalidated file when it shows that file. Each call
+        therefore invalidates one file, and checks the outcome of the previous call.
+        """
+        if folder is self._current:
+            return True
+
+        is_shown = folder.was_asked_about
+        folder.was_asked_about = False
+        files = filter(None, map(self._find, list(folder.shown.values())))
+        # The other files of a dropped folder must not come back with their old emblems.
+        for file in itertools.islice(files, 1 if is_shown else None):
+            GLib.idle_add(file.invalidate_extension_info)
+        return is_shown
 
     def _find(self, uri):
         file = self.api.FileInfo.lookup_for_uri(uri)
@@ -162,35 +179,43 @@ class LiveView(Menus):
         folders, self._to_check = self._to_check, set()
         for folder in folders:
             folder.renamed = {name for name in folder.renamed if self._is_outdated(folder, name)}
-        if any(folder.renamed and self.is_shown(folder) for folder in folders):
-            self._reload_windows()
+            if folder.renamed:
+                self._reload(folder)
 
     def _is_outdated(self, folder, name):
+        # Lock files and backups come and go all the time, and are usually hidden.
+        if name.startswith(".") or name.endswith("~"):
+            return False
         uri = Gio.File.new_for_uri(folder.uri).get_child(name).get_uri()
         return (self._find(uri) is None) != (folder.emblem(name) is None)
 
-    def _reload_windows(self):
-        if self.api.__name__.endswith("Nautilus"):
-            _reload_nautilus()
-            return
-
-        # GNOME Files must never get here, because it may load another version of GTK than its own.
+    def _reload(self, folder):
+        """Reloads the windows that have the folder in their title, unless the user is busy there."""
+        # Loading another version of GTK than the file manager's own would hang it.
+        is_gtk4 = self.api.__name__.endswith("Nautilus") and self.api._version != "3.0"
+        gi.require_version("Gtk", "4.0" if is_gtk4 else "3.0")
         from gi.repository import Gtk
 
+        title = GLib.filename_display_basename(decode_name(folder.uri))
         for window in Gtk.Window.list_toplevels():
-            Gtk.accel_groups_activate(window, *Gtk.accelerator_parse("<Control>r"))
+            if title not in (window.get_title() or ""):
+                continue
 
+            focus = window.get_focus()
+            if is_gtk4:
+                is_busy = self._has_selection_in(folder) or (focus and focus.get_ancestor(Gtk.Popover))
+            else:
+                is_busy = Gtk.grab_get_current()
 
-def _reload_nautilus():
-    """Activates the `reload` action that GTK exports on D-Bus for each window."""
-    bus = Gio.bus_get_sync(Gio.BusType.SESSION)
-    windows = "/org/gnome/Nautilus/window"
+            if is_busy or isinstance(focus, Gtk.Editable):
+                self._check_listing_later(folder)
+            elif not is_gtk4:
+                Gtk.accel_groups_activate(window, *Gtk.accelerator_parse("<Control>r"))
+            elif not Gtk.Widget.activate_action(window, "win.reload", None):
+                # Later versions of GNOME Files have moved the action.
+                Gtk.Widget.activate_action(focus or window, "slot.reload", None)
 
-    def on_listed(_bus, result):
-        for number in re.findall(r'<node name="(\d+)"', bus.call_finish(result)[0]):
-            Gio.DBusActionGroup.get(bus, bus.get_unique_name(), f"{windows}/{number}").activate_action(
-                "reload"
-            )
-
-    method = ("org.freedesktop.DBus.Introspectable", "Introspect")
-    bus.call(bus.get_unique_name(), windows, *method, None, None, Gio.DBusCallFlags.NONE, -1, None, on_listed)
+    def _has_selection_in(self, folder):
+        """Returns true for a selection that is worth keeping, because GNOME Files clears it."""
+        count = sum(uri.rpartition("/")[0] == folder.uri for uri in self._selected)
+        return count > 1 or (count == 1 and time.monotonic() < self._selected_at + SELECTION_GRACE)

@@ -30,6 +30,8 @@ class Folder:
         self.mode = None
         # The URIs of the entries that the file manager has asked about, by name.
         self.shown = {}
+        # True if it has asked about any of them since the last cleanup.
+        self.was_asked_about = True
         # True if a window has listed the folder, and not just shown a search result from it.
         self.is_listed = False
         # The names that have come or gone, which the file manager may not have noticed.
@@ -46,13 +48,13 @@ def decode_name(text):
 class Folders:
     """The folders that are being followed.
 
-    `on_change(folder, names)` receives the entries whose emblems have changed. `is_shown(folder)`
+    `on_change(folder, names)` receives the entries whose emblems have changed. `should_keep(folder)`
     tells whether the file manager still has any use for a folder.
     """
 
-    def __init__(self, on_change, is_shown):
+    def __init__(self, on_change, should_keep):
         self._on_change = on_change
-        self._is_shown = is_shown
+        self._should_keep = should_keep
         self._by_uri = {}
         self._stream = None
         self._cleanup_timer = None
@@ -123,7 +125,7 @@ class Folders:
 
     def _clean_up(self):
         self._last_outside = None
-        self._by_uri = {uri: folder for uri, folder in self._by_uri.items() if self._is_shown(folder)}
+        self._by_uri = {uri: folder for uri, folder in self._by_uri.items() if self._should_keep(folder)}
         if self._by_uri:
             self._send_list()
             return GLib.SOURCE_CONTINUE

@@ -97,8 +97,8 @@ fn a_failed_action_says_why_in_the_language_of_the_user() {
         return;
     };
     desktop.put("docs/letter.txt", b"text");
-    desktop.sh("larder pin $D/docs");
-    desktop.spawn("larder admin desktop run free $D/docs/letter.txt");
+    desktop.sh(r"touch $D/docs/$'not UTF-8 \377'; larder pin $D/docs");
+    desktop.spawn("larder admin desktop run free $D/docs/*");
     desktop.answer("folder above", "");
 
     desktop.world.disconnect();

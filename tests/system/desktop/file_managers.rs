@@ -2,11 +2,10 @@
 
 use super::screen::{Color, is_near};
 use super::session::{Desktop, TIMEOUT_SECS};
+use crate::support::process;
 use crate::support::remote::names;
 use crate::support::server::PASSWORD;
-use crate::support::{process, within};
 use std::fs;
-use std::time::Duration;
 
 pub fn browsing_shows_thumbnails_and_downloads_nothing(program: &str) {
     let Some(desktop) = Desktop::start(&[program, "ffmpeg"]) else {
@@ -44,15 +43,15 @@ pub fn browsing_shows_thumbnails_and_downloads_nothing(program: &str) {
 
     // Copying a file whose thumbnail was just rejected still downloads it, and so does opening one.
     desktop.click("photo-17");
-    desktop.sh("xdotool key ctrl+c");
-    desktop.wait_for_output("xclip -o -selection clipboard -t text/uri-list", "photo-17");
+    let clipboard = || {
+        desktop
+            .run("xclip -o -selection clipboard -t text/uri-list")
+            .stdout
+    };
+    desktop.repeat_input("key ctrl+c", || clipboard().contains("photo-17"));
     desktop.open(program, "../../Copies");
-    // A window ignores the key until it has loaded its folder.
-    desktop.wait_until("the paste", || {
-        desktop.sh("xdotool mousemove 900 600 click 1 key ctrl+v");
-        within(Duration::from_secs(5), || {
-            !desktop.sh("ls Copies").is_empty()
-        })
+    desktop.repeat_input("mousemove 900 600 click 1 key ctrl+v", || {
+        !desktop.sh("ls Copies").is_empty()
     });
     let original = fs::read(album.join("photo-17.jpg")).ok();
     desktop.wait_until("the copy", || {
@@ -61,8 +60,7 @@ pub fn browsing_shows_thumbnails_and_downloads_nothing(program: &str) {
 
     desktop.open(program, "notes");
     desktop.click("zebra");
-    desktop.sh("xdotool key Return");
-    desktop.wait_for_output("cat opened", "opened");
+    desktop.repeat_input("key Return", || desktop.sh("cat opened").contains("opened"));
 }
 
 /// Returns the background color of an emblem.
@@ -141,8 +139,8 @@ pub fn a_window_shows_what_others_add_and_delete(program: &str) {
 #[track_caller]
 fn choose(desktop: &Desktop, program: &str, (x, y): (usize, usize), item: &str) {
     let open_menu = || {
-        desktop.sh(&format!("xdotool mousemove {x} {y} click 3"));
-        desktop.wait_for_text("Properties");
+        let click = format!("mousemove {x} {y} click 3");
+        desktop.repeat_input(&click, || desktop.find("Properties").is_some());
     };
     if program == "dolphin" {
         open_menu();
@@ -205,6 +203,7 @@ pub fn each_menu_item_has_its_effect(program: &str) {
     assert_eq!(links, desktop.sh(script));
     desktop.answer("Valid", "");
 
+    desktop.sh("xdotool mousemove 900 600 click 1");
     desktop.cause_conflict("docs/zebra.txt");
     let copy = desktop.wait_for_text("(conflict");
     self::choose(&desktop, program, copy, "Resolve conflict");
@@ -212,4 +211,24 @@ pub fn each_menu_item_has_its_effect(program: &str) {
     desktop.wait_until("the chosen version", || {
         fs::read(desktop.on_server("docs/zebra.txt")).is_ok_and(|text| text == b"ours")
     });
+}
+
+#[test]
+fn a_reload_waits_for_a_rename_and_a_folder_is_released_after_leaving_it() {
+    let Some(desktop) = Desktop::start(&["nautilus", "tesseract"]) else {
+        return;
+    };
+    desktop.put("docs/apple.txt", b"text");
+    desktop.open("nautilus", "docs");
+    desktop.click("apple");
+    desktop.repeat_input("key F2", || desktop.find("Rename").is_some());
+
+    // The typing takes longer than the extension needs to notice the new file.
+    desktop.put("docs/zebra.txt", b"text");
+    desktop.sh("xdotool type --delay 1000 watermelon; xdotool key Return");
+    desktop.wait_for_output("ls $D/docs", "watermelon.txt");
+    desktop.wait_for_text("zebra");
+
+    desktop.sh("xdotool key alt+Home");
+    desktop.wait_for_output("pgrep -cU $UID -f 'admin [e]mblems'", "0");
 }

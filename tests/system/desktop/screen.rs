@@ -1,8 +1,10 @@
 //! Uses a desktop as a person does: by the colors and words on the screen, with mouse and keyboard.
 
 use super::session::Desktop;
+use crate::support::within;
 use std::collections::BTreeSet;
 use std::fs;
+use std::time::Duration;
 
 pub type Color = [u8; 3];
 type Point = (usize, usize);
@@ -111,6 +113,16 @@ impl Desktop {
     pub fn click(&self, text: &str) {
         let (x, y) = self.wait_for_text(text);
         self.sh(&format!("xdotool mousemove {x} {y} click 1"));
+    }
+
+    /// Repeats the xdotool command `input` until it has had its effect. Programs ignore input while
+    /// they load a folder, close a menu or update their actions, and nothing tells when that ends.
+    #[track_caller]
+    pub fn repeat_input(&self, input: &str, mut has_worked: impl FnMut() -> bool) {
+        self.wait_until(&format!("the effect of {input:?}"), || {
+            self.sh(&format!("xdotool {input}"));
+            within(Duration::from_secs(8), &mut has_worked) || has_worked()
+        });
     }
 
     /// Waits for one of Larder's dialogs to show `text`, and types `input` and the Enter key.

@@ -66,7 +66,11 @@ fn attributes_show_what_is_cached_without_the_network() {
     let requests = world.proxy.requests();
     assert_state(&world, "big", "online-only", "0");
     let hash = attribute(&world, "big", "hash").expect("the attribute exists");
-    assert!(attribute(&world, "", "state").is_ok());
+    assert_eq!(
+        attribute(&world, "", "state"),
+        Err(Errno::NODATA),
+        "a folder must not claim to be available"
+    );
     assert_eq!(
         attribute(&world, "", "percent"),
         Err(Errno::NODATA),

@@ -111,7 +111,7 @@ fn a_blocked_program_cannot_even_open_an_incomplete_file() {
     world.put("far", &world.random_bytes(8 * MIB));
     let device = world.mount();
 
-    // If the open succeeded, a program could map the file, and would die of SIGBUS on a missing page.
+    // If the open succeeded, a program could map the file, and die of SIGBUS on a missing page.
     for (name, script, may_open) in [
         ("updatedb", "true <\"$0\"", false),
         ("tumblerd", "true <\"$0\"", false),

@@ -2,6 +2,7 @@
 //! Specification 0.8.
 
 use larder_core::{Error, Result};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 /// Returns the home directory.
@@ -37,8 +38,7 @@ pub fn user_data() -> Option<PathBuf> {
 
 /// Returns the base directories for the application data of all users, most important first.
 pub fn system_data() -> Vec<PathBuf> {
-    let list = std::env::var_os("XDG_DATA_DIRS").filter(|list| !list.is_empty());
-    let list = list.unwrap_or_else(|| "/usr/local/share:/usr/share".into());
+    let list = variable("XDG_DATA_DIRS").unwrap_or_else(|| "/usr/local/share:/usr/share".into());
     std::env::split_paths(&list)
         .filter(|folder| folder.is_absolute())
         .collect()
@@ -46,14 +46,23 @@ pub fn system_data() -> Vec<PathBuf> {
 
 /// Returns true if a folder in `PATH` contains `program`.
 pub fn is_in_path(program: &str) -> bool {
-    let list = std::env::var_os("PATH").unwrap_or_default();
+    let list = variable("PATH").unwrap_or_default();
     std::env::split_paths(&list).any(|folder| folder.join(program).is_file())
 }
 
 /// Returns true if this process has a display and a session bus.
 pub fn is_desktop_session() -> bool {
-    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let is_set = |name| variable(name).is_some();
     (is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")) && is_set("DBUS_SESSION_BUS_ADDRESS")
+}
+
+/// Returns the value of an environment variable, unless it is empty.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the program itself reads the environment"
+)]
+fn variable(name: &str) -> Option<OsString> {
+    std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
 /// Returns the thumbnail cache of the user's desktop.
@@ -158,14 +167,10 @@ pub fn no_home_error() -> Error {
     Error::invalid("--data is required: this user has no home directory")
 }
 
-/// Returns the directory named by the XDG variable `variable`, falling back to `in_home` under the
+/// Returns the directory named by the XDG variable `name`, falling back to `in_home` under the
 /// home directory.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "only the program itself reads the environment"
-)]
-fn user_directory(variable: &str, in_home: &str) -> Option<PathBuf> {
-    let from_env = std::env::var_os(variable)
+fn user_directory(name: &str, in_home: &str) -> Option<PathBuf> {
+    let from_env = variable(name)
         .map(PathBuf::from)
         .filter(|path| path.is_absolute());
     from_env.or_else(|| home().map(|home| home.join(in_home)))

@@ -38,7 +38,7 @@ const MAX_FOLDER_FILES: usize = 200;
 const FOLDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of thumbnails that are requested at a time.
 const MAX_REQUESTS: usize = 6;
-/// How often a thumbnail is downloaded for Tumbler, which keeps deleting it if it wants another size.
+/// How often a thumbnail is downloaded for Tumbler, which deletes it if it wants another size.
 const MAX_TUMBLER_ATTEMPTS: u64 = 5;
 
 /// Provides the thumbnails for one mount point of a device.

@@ -39,6 +39,12 @@ pub(super) fn missing() -> Vec<&'static str> {
         "gir1.2-gtk-3.0",
         "import gi; gi.require_version('Gtk', '3.0')",
     );
+    if is_in_path("nautilus") {
+        check(
+            "gir1.2-gtk-4.0",
+            "import gi; gi.require_version('Gtk', '4.0')",
+        );
+    }
     if is_in_path("thunar") {
         check(
             "gir1.2-thunarx-3.0",
