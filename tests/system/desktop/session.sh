@@ -10,7 +10,8 @@ mkdir -m 700 "$XDG_RUNTIME_DIR"
 # One application stands in for the browser and the editor. It records what it is given.
 cat >opener <<'END'
 #!/bin/sh
-if [ -f "$1" ]; then cat "$1"; else echo "$1"; fi >>~/opened
+path=${1#file://}
+if [ -f "$path" ]; then cat "$path"; else echo "$1"; fi >>~/opened
 END
 chmod +x opener
 touch opened
