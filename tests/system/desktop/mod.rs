@@ -21,7 +21,8 @@ macro_rules! test_in {
     };
 }
 
-test_in!(nautilus, nemo, caja => [
+test_in!(nautilus => [each_menu_item_has_its_effect, a_window_shows_what_others_add_and_delete]);
+test_in!(nemo, caja => [
     emblems_follow_the_state_of_files_and_folders,
     each_menu_item_has_its_effect,
     a_window_shows_what_others_add_and_delete
@@ -29,3 +30,9 @@ test_in!(nautilus, nemo, caja => [
 test_in!(dolphin => [each_menu_item_has_its_effect, a_window_shows_what_others_add_and_delete]);
 test_in!(thunar => [each_menu_item_has_its_effect]);
 test_in!(pcmanfm => []);
+
+// This test is written out so that `tools/tidy` can find it by its name in `tests/gate`.
+#[test]
+fn nautilus_shows_the_state_of_files_and_folders() {
+    file_managers::emblems_follow_the_state_of_files_and_folders("nautilus");
+}
