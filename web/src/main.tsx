@@ -7,6 +7,7 @@ import { watchNetwork } from "./api/events";
 import { App } from "./app";
 import { showError } from "./components/toasts";
 import { trackPointer } from "./components/pointer";
+import { toggleDetails } from "./details/visibility";
 import { trackDragEnd } from "./files/drag";
 import { startClock } from "./format";
 import { initI18n } from "./i18n/load";
@@ -31,6 +32,8 @@ watchNetwork();
 trackPointer();
 trackDragEnd();
 restorePreferences();
+// File managers link to the versions of a file in this way.
+if (new URLSearchParams(location.search).has("details")) toggleDetails();
 
 // The session request runs while the translation catalog downloads, so the catalog adds no round trip.
 const i18nReady = initI18n();

@@ -1,13 +1,12 @@
-// Whether the details pane is open. This persists across folders. A URL with `&details` starts with it open.
+// Whether the details pane is open. This persists across folders.
 
 import { createSignal } from "solid-js";
 import { isGuest } from "../router";
 
-const [isOpen, setOpen] = createSignal(new URLSearchParams(location.search).has("details"));
-
-// Guests may not see the versions of a file.
-export const isDetailsOpen = () => isOpen() && !isGuest();
+const [isDetailsOpen, setDetailsOpen] = createSignal(false);
+export { isDetailsOpen };
 
 export function toggleDetails() {
-  setOpen(!isOpen());
+  // Guests may not see the versions of a file.
+  if (!isGuest()) setDetailsOpen(!isDetailsOpen());
 }
