@@ -87,6 +87,10 @@ impl MountWorker {
                 content
                     .chunks(50_000)
                     .try_for_each(|block| file.write_all(block))?;
+                // A close does not acknowledge a bare truncation. See `Mount::flush`.
+                if content.is_empty() {
+                    file.sync_all()?;
+                }
                 close(file)?;
             }
         }
