@@ -45,7 +45,8 @@ pub enum Emblem {
 pub struct Emblems<'a> {
     drive: &'a Drive,
     mirror: &'a Mirror,
-    are_pins_queued: bool,
+    /// True if every pinned file that is missing or unsent has marked its folders.
+    are_marks_complete: bool,
     marks: HashMap<NodeId, Emblem>,
     visits_left: usize,
 }
@@ -60,14 +61,19 @@ impl<'a> Emblems<'a> {
         let mut emblems = Self {
             drive,
             mirror,
-            are_pins_queued,
+            are_marks_complete: are_pins_queued,
             marks: HashMap::new(),
             visits_left: MAX_VISITED_NODES,
         };
 
-        for id in mirror.store.dirty_nodes().take(MAX_VISITED_NODES) {
+        let mut unsent = mirror.store.dirty_nodes();
+        for id in unsent.by_ref().take(MAX_VISITED_NODES) {
             emblems.mark(id?, Emblem::Unsent)?;
         }
+        if unsent.next().is_some() {
+            emblems.are_marks_complete = false;
+        }
+
         for id in drive.unpublished_files()? {
             emblems.mark(id, Emblem::Unsent)?;
         }
@@ -80,7 +86,7 @@ impl<'a> Emblems<'a> {
         }
         if let Some(fetcher) = drive.fetcher() {
             emblems.mark_downloads(fetcher)?;
-            emblems.are_pins_queued &= !fetcher.has_given_up();
+            emblems.are_marks_complete &= !fetcher.has_given_up();
         }
         Ok(emblems)
     }
@@ -161,8 +167,7 @@ impl<'a> Emblems<'a> {
         });
         Ok(match found {
             Emblem::Cached if is_pinned => Emblem::Pinned,
-            // A missing file would be in the queue, and so would have marked this folder.
-            Emblem::None if is_pinned && self.are_pins_queued => Emblem::Pinned,
+            Emblem::None if is_pinned && self.are_marks_complete => Emblem::Pinned,
             other => other,
         })
     }
