@@ -1,5 +1,5 @@
 //! Installs the desktop integration for one user, unless a package has done so for all users. The
-//! package puts the same files below `/usr/share`, as listed in the workspace's `Cargo.toml`.
+//! package puts the same files into system folders, as listed in the workspace's `Cargo.toml`.
 
 use larder_core::{Error, Result};
 use larder_daemon::config::paths;
@@ -57,8 +57,7 @@ pub(super) struct Installation {
     user_data: PathBuf,
     /// The data folder in which a package has installed the files, if any.
     packaged_in: Option<PathBuf>,
-    /// The entry that starts the agent. It is always the user's own, so that people who never mount
-    /// a drive run no agent.
+    /// The user's entry that starts the agent. It overrides the package's entry of the same name.
     autostart: PathBuf,
 }
 
@@ -112,19 +111,22 @@ impl Installation {
 
     /// Brings the user's files up to date with this binary. Returns true if any has changed.
     pub(super) fn update(&self) -> Result<bool> {
+        if self.is_packaged() {
+            // File managers would load both copies.
+            self.remove_data_files()?;
+            unless_missing(&self.autostart, fs::remove_file(&self.autostart))?;
+            return Ok(false);
+        }
+
         let program = std::env::current_exe().map_err(|e| Error::io("find this program", e))?;
         let exec = format!("\nExec={} ", quote_for_exec(&program));
         let install = |path: &Path, text: &str| {
+            // `TryExec` is for the package's entry, which stays when the package is removed.
+            let text = text.replace("\nTryExec=larder", "");
             write_if_changed(path, &text.replace("\nExec=larder ", &exec))
         };
 
         let mut has_changed = install(&self.autostart, AGENT_ENTRY[0].1)?;
-        if self.is_packaged() {
-            // File managers would load both copies.
-            self.remove_data_files()?;
-            return Ok(has_changed);
-        }
-
         for (path, text) in self.data_files() {
             has_changed |= install(&path, text)?;
         }
@@ -248,12 +250,11 @@ mod tests {
         let installation = Installation {
             user_data: "usr/share".into(),
             packaged_in: None,
-            autostart: PathBuf::new(),
+            autostart: "etc/xdg/autostart/larder.desktop".into(),
         };
-        assert_eq!(
-            packaged,
-            installation.data_files().map(|(path, _)| path).collect()
-        );
+        let mut own: BTreeSet<_> = installation.data_files().map(|(path, _)| path).collect();
+        own.insert(installation.autostart);
+        assert_eq!(packaged, own);
     }
 
     #[test]

@@ -99,7 +99,7 @@ impl MountArgs {
             }
         };
 
-        if address.is_some() && !background::is_child() && !sd_notify::is_enabled() {
+        if !background::is_child() && !sd_notify::is_enabled() {
             super::desktop::set_up_for_mount();
         }
         if let Some(mount_point) = self.existing_mount(context, &dir)? {
