@@ -48,6 +48,8 @@ struct Shared {
     corrupted_bytes: AtomicU64,
     /// Requests whose path ends with this suffix are dropped.
     dropped_path: Mutex<Option<&'static str>>,
+    /// How long each request is delayed.
+    round_trip: Mutex<Duration>,
     /// A search string and its replacement.
     replacement: Mutex<Option<[&'static str; 2]>>,
     /// The number of reads in which the search string was replaced.
@@ -166,6 +168,11 @@ impl Proxy {
         *self.shared.dropped_path.lock() = path;
     }
 
+    /// Delays each request, as a distant server would.
+    pub fn set_round_trip(&self, round_trip: Duration) {
+        *self.shared.round_trip.lock() = round_trip;
+    }
+
     /// Replaces the first string with the second in both directions.
     pub fn edit(&self, edit: Option<[&'static str; 2]>) {
         *self.shared.replacement.lock() = edit;
@@ -240,6 +247,10 @@ impl Shared {
 
             if !to_device && contains(&buffer[..len], " HTTP/1.1") {
                 self.requests.fetch_add(1, Ordering::Relaxed);
+                let round_trip = *self.round_trip.lock();
+                #[expect(clippy::disallowed_methods, reason = "imitates a slow network")]
+                std::thread::sleep(round_trip);
+
                 let dropped_path = *self.dropped_path.lock();
                 if dropped_path
                     .is_some_and(|path| contains(&buffer[..len], &format!("{path} HTTP/1.1")))

@@ -6,6 +6,7 @@ use crate::support::process;
 use crate::support::remote::names;
 use crate::support::server::PASSWORD;
 use std::fs;
+use std::time::Duration;
 
 pub fn browsing_shows_thumbnails_and_downloads_nothing(program: &str) {
     let Some(desktop) = Desktop::start(&[program, "ffmpeg"]) else {
@@ -20,13 +21,15 @@ pub fn browsing_shows_thumbnails_and_downloads_nothing(program: &str) {
     for name in names(&album) {
         album_bytes += fs::metadata(album.join(&name)).expect("it exists").len();
         // PCManFM would not wait for a busy server to generate them all.
-        client.ok(
-            "GET",
-            &format!("/api/projects/home/files/album/{name}?thumb=256"),
-            &[],
-            b"",
-        );
+        if program == "pcmanfm" {
+            let url = format!("/api/projects/home/files/album/{name}?thumb=256");
+            client.ok("GET", &url, &[], b"");
+        }
     }
+    desktop
+        .world
+        .proxy
+        .set_round_trip(Duration::from_millis(100));
     desktop.put("notes/zebra.txt", b"opened");
 
     let before = desktop.world.proxy.bytes_to_devices();
