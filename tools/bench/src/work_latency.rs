@@ -7,6 +7,9 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use larder_core::{DrivePath, NodeKind};
+use larder_policy::selective_sync::{MAX_RULES, Rules};
+
 use crate::contender::{Server, ServerKind, output};
 use crate::device::{self, Device};
 use crate::http::{Body, Connection, run_on};
@@ -41,7 +44,8 @@ const SHARED_LOCK: &[u8] = b"<lockinfo xmlns=\"DAV:\"><lockscope><shared/></lock
 type Workload = fn(&Fixture) -> io::Result<Duration>;
 
 /// The workloads, each with the id of its row.
-const WORKLOADS: [(&str, Workload); 8] = [
+const WORKLOADS: [(&str, Workload); 9] = [
+    ("latency_placement", apply_many_rules),
     ("latency_rule", change_rule),
     ("latency_changes", change_files),
     ("latency_revoke", revoke_device),
@@ -285,4 +289,23 @@ fn list_repeatedly(http: &mut Connection, folder: &str) -> io::Result<()> {
             .success("PROPFIND")?;
     }
     Ok(())
+}
+
+/// Returns the mean time that the largest rule set takes for a path that no rule matches.
+fn apply_many_rules(_: &Fixture) -> io::Result<Duration> {
+    const REPETITIONS: u32 = 1000;
+    let rule = |number| match number % 20 {
+        0 => format!("exclude *-{number}.bak\n"),
+        _ => format!("exclude Projects/customer-{number}/old\n"),
+    };
+    let text: String = (0..MAX_RULES).map(rule).collect();
+    let rules: Rules = text.parse().map_err(io::Error::other)?;
+    let path = DrivePath::parse("Projects/customer-77/reports/2024/march/numbers.ods");
+    let path = path.map_err(io::Error::other)?;
+
+    let start = Instant::now();
+    for _ in 0..REPETITIONS {
+        std::hint::black_box(rules.placement(&path, NodeKind::File));
+    }
+    Ok(start.elapsed() / REPETITIONS)
 }

@@ -371,37 +371,6 @@ fn huge_patterns_are_rejected_as_new_rules_and_work_as_stored_ones() {
     }
 }
 
-/// Prints the CPU time. The limit is generous, so that the test passes on a slow machine.
-#[test]
-fn thousand_rules_decide_in_less_than_a_millisecond() {
-    let rules: Vec<Rule> = (0..MAX_RULES)
-        .map(|number| match number % 20 {
-            0 => rule(&format!("*-{number}.bak"), Placement::Excluded),
-            _ => rule(
-                &format!("Projects/customer-{number}/old"),
-                Placement::Excluded,
-            ),
-        })
-        .collect();
-    let start = thread_cpu_time();
-    let rules = Rules::new(rules).expect("the maximum number of rules is allowed");
-    let compiled_us = (thread_cpu_time() - start).as_micros();
-    let at = path("Projects/customer-77/reports/2024/march/numbers.ods");
-
-    // Even CPU time grows by half while the machine is busy with other tests.
-    let mut decided_us = f64::INFINITY;
-    for _ in 0..200 {
-        decided_us = fastest_us(|| assert_eq!(rules.placement(&at, NodeKind::File).rule, None));
-        if decided_us < 1000.0 {
-            break;
-        }
-    }
-    println!(
-        "{MAX_RULES} rules compiled in {compiled_us} us; a path of 6 names decided in {decided_us} us"
-    );
-    assert!(decided_us < 1000.0, "{decided_us} us");
-}
-
 /// Returns the CPU time of the fastest of 100 calls.
 fn fastest_us(mut call: impl FnMut()) -> f64 {
     let times = (0..100).map(|_| {

@@ -707,6 +707,12 @@ pub const ROWS: &[Row] = &[
     ),
     row("large_kept", "read all others", "MiB/s", &[]),
     row(
+        "latency_placement",
+        "1,000 rules decide about a path",
+        "ms",
+        &[Goal::AtMost(1.0)],
+    ),
+    row(
         "latency_rule",
         "a rule change on the server reaches a mount",
         "ms",
