@@ -274,7 +274,7 @@ impl Engine {
         let tables = self.tables.read();
         let index = self.index()?;
         tables
-            .merge(start, index.range(start, prefix), |key, slot| {
+            .merge(start, prefix, index.range(start, prefix), |key, slot| {
                 if !key.starts_with(prefix) {
                     return false;
                 }

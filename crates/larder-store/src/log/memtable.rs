@@ -228,12 +228,19 @@ impl Memtable {
         Some(slot)
     }
 
-    fn range_from(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+    /// Returns the edits from `start` to the last key that starts with `prefix`. Without that end,
+    /// every scan would also walk over all deleted keys that follow its own.
+    fn range(
+        &self,
+        start: Bound<&[u8]>,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
         let start = start.map(|key| (key_prefix(key), key));
         let start = start.as_ref().map(|key| key as &dyn PrefixedKey);
         self.edits
             .range::<dyn PrefixedKey + '_, _>((start, Bound::Unbounded))
             .map(Edit::parts)
+            .take_while(move |(key, _)| key.starts_with(prefix))
     }
 }
 
@@ -268,19 +275,20 @@ impl Memtables {
             .or_else(|| self.frozen.as_ref()?.find(key))
     }
 
-    /// Merges the tables with `index`, which yields the pairs of the index from `start` on in key
+    /// Merges the tables with `index`, which yields the pairs with `prefix` from `start` on in key
     /// order. Calls `visit` for each existing pair until it returns false.
     pub(crate) fn merge<E>(
         &self,
         start: Bound<&[u8]>,
+        prefix: &[u8],
         index: impl Iterator<Item = Result<KeyValue, E>>,
         mut visit: impl FnMut(Cow<'_, [u8]>, Cow<'_, [u8]>) -> bool,
     ) -> Result<(), E> {
-        let mut active = self.active.range_from(start).peekable();
+        let mut active = self.active.range(start, prefix).peekable();
         let mut frozen = self
             .frozen
             .iter()
-            .flat_map(|frozen| frozen.range_from(start))
+            .flat_map(|frozen| frozen.range(start, prefix))
             .peekable();
         let mut index = index.peekable();
 
@@ -404,12 +412,21 @@ mod tests {
             assert_eq!(table.find(key), Some(Some(&b"slot"[..])), "{key:?}");
             assert!(
                 table
-                    .range_from(Bound::Excluded(&key[..]))
+                    .range(Bound::Excluded(&key[..]), b"")
                     .map(|(key, _)| key)
                     .eq(&keys[i + 1..]),
                 "{key:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_scan_does_not_visit_the_deleted_keys_after_its_prefix() {
+        let mut table = Memtable::default();
+        for key in ["a1", "a2", "b1", "b2", "c"] {
+            table.set(key.into(), None);
+        }
+        assert_eq!(table.range(Bound::Included(b"a"), b"a").count(), 2);
     }
 
     #[test]
@@ -472,7 +489,7 @@ mod tests {
             *key != *b"d"
         };
         tables
-            .merge(Bound::Included(b"a"), indexed.into_iter(), collect)
+            .merge(Bound::Included(b"a"), b"", indexed.into_iter(), collect)
             .expect("the index has no errors");
         assert_eq!(seen, ["a=frozen", "c=index", "d=active"]);
     }
