@@ -1,7 +1,7 @@
 //! Opens TCP and TLS connections.
 
 use super::confinement::{Confinement, bare_host};
-use super::quick_ack::QuickAck;
+use super::socket::QuickAck;
 use super::tls::{self, Verifier};
 use http::Uri;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};

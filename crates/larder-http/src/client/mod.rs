@@ -11,7 +11,7 @@
 mod body;
 mod confinement;
 mod connector;
-mod quick_ack;
+mod socket;
 mod tls;
 
 pub use body::{BodyError, RequestBody, ResponseBody};
