@@ -450,8 +450,14 @@ impl Origin for HttpOrigin {
     ) -> Result<()> {
         let path = self.path("/chunks/read");
         let ids: Vec<ChunkId> = chunks.iter().map(|chunk| chunk.id).collect();
-        // The chunks belong to several files, so the root serves as a placeholder.
-        let wanted = ChunkFetch::new(NodeId::ROOT, &ids, cancel);
+        // If the chunks belong to several files, the root serves as a placeholder.
+        let file = match chunks {
+            [first, others @ ..] if others.iter().all(|other| other.node == first.node) => {
+                first.node
+            }
+            _ => NodeId::ROOT,
+        };
+        let wanted = ChunkFetch::new(file, &ids, cancel);
         let Self {
             peers,
             connection: server,

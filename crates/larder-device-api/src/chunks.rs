@@ -121,6 +121,7 @@ pub(crate) async fn send_batch(
         let chunks = ids.into_iter().map(|id| FrameChunk {
             node,
             id,
+            slice: None,
             is_referenced: referenced.contains(&id),
         });
         build_frames(&shared.drive, chunks.collect(), pin)
@@ -169,11 +170,16 @@ pub(crate) async fn send_file_chunks(
                 Err(error) if error.kind() == ErrorKind::NotFound => HashSet::new(),
                 referenced => referenced?,
             };
-            chunks.extend(file_chunks.iter().map(|FileChunk { node, id }| FrameChunk {
-                node: *node,
-                id: *id,
-                is_referenced: referenced.contains(id),
-            }));
+            chunks.extend(
+                file_chunks
+                    .iter()
+                    .map(|FileChunk { node, id, slice }| FrameChunk {
+                        node: *node,
+                        id: *id,
+                        slice: *slice,
+                        is_referenced: referenced.contains(id),
+                    }),
+            );
         }
 
         let ids: Vec<ChunkId> = chunks.iter().map(|chunk| chunk.id).collect();

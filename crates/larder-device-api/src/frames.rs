@@ -16,7 +16,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use larder_api_common::Body;
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result, existing};
-use larder_device_proto::FrameHeader;
+use larder_device_proto::{FrameHeader, SLICE_BYTES, SliceProver};
 use larder_drive::{Drive, SnapshotPin};
 use larder_http::{Job, UserQueue};
 use larder_store::compression::{self, MAX_SMALL_BYTES, MIN_COMPRESSED_BYTES};
@@ -45,6 +45,8 @@ type PendingFetch = oneshot::Receiver<Result<()>>;
 pub(crate) struct FrameChunk {
     pub(crate) node: NodeId,
     pub(crate) id: ChunkId,
+    /// The index of the wanted slice, or `None` for the whole chunk.
+    pub(crate) slice: Option<u8>,
     /// True if the node references the chunk.
     pub(crate) is_referenced: bool,
 }
@@ -60,6 +62,8 @@ enum Encoding {
     Small,
     /// Compressed if it shrinks. The chunk is not in the store, so it has to come from a device.
     Remote,
+    /// Only the slice with this index, after its proof. Compressed if it shrinks.
+    Slice(u8),
 }
 
 /// The chunks of one request.
@@ -70,6 +74,8 @@ pub(crate) struct Frames {
     encodings: Vec<Encoding>,
     /// See [`Frames::read_in_place`].
     is_in_place: bool,
+    /// The chunk of the last slice, because the next slice is often its neighbor.
+    sliced_chunk: Option<(ChunkId, SliceProver)>,
     /// Protects the chunks from being purged.
     _pin: SnapshotPin,
 }
@@ -125,6 +131,10 @@ impl Frames {
                 // The chunk is sent as absent, in a frame without a payload.
                 Some(0)
             };
+            if let Some(index) = chunk.slice {
+                encodings.push(Encoding::Slice(index));
+                continue;
+            }
             encodings.push(match len.map(|len| len as usize) {
                 None => Encoding::Remote,
                 Some(len @ ..MIN_COMPRESSED_BYTES) => Encoding::Plain(len),
@@ -139,6 +149,7 @@ impl Frames {
             chunks,
             encodings,
             is_in_place: false,
+            sliced_chunk: None,
             _pin: pin,
         })
     }
@@ -166,14 +177,23 @@ impl Frames {
         Some(bytes)
     }
 
-    /// Appends the frame of the chunk at `position`, and returns the chunk's uncompressed length.
-    fn read_frame(&self, position: usize, out: &mut VecDeque<Bytes>) -> Result<usize> {
+    /// Appends the frame of the chunk at `position`, and returns how many bytes it has read.
+    fn read_frame(&mut self, position: usize, out: &mut VecDeque<Bytes>) -> Result<usize> {
         let FrameChunk {
             node,
             id,
             is_referenced,
+            ..
         } = self.chunks[position];
         let encoding = self.encodings[position];
+        if let Encoding::Slice(index) = encoding
+            && let Some((sliced_id, prover)) = &self.sliced_chunk
+            && *sliced_id == id
+            && is_referenced
+        {
+            push_slice(out, prover, index);
+            return Ok(SLICE_BYTES);
+        }
         if let Encoding::Stored(len) = encoding {
             match self.drive.chunks().get_compressed(&id) {
                 Ok(Some(payload)) => {
@@ -201,7 +221,12 @@ impl Frames {
         };
 
         let len = body.len();
-        push_chunk(out, body, encoding);
+        if let Encoding::Slice(index) = encoding {
+            let (_, prover) = self.sliced_chunk.insert((id, SliceProver::new(body)));
+            push_slice(out, prover, index);
+        } else {
+            push_chunk(out, body, encoding);
+        }
         Ok(len)
     }
 
@@ -385,6 +410,13 @@ impl Progress {
             .collect();
         self.frames.drive.chunks().read_ahead(&ids);
         self.read_ahead_end = end;
+    }
+}
+
+fn push_slice(out: &mut VecDeque<Bytes>, prover: &SliceProver, index: u8) {
+    match prover.prove(index) {
+        Some(payload) => push_chunk(out, payload, Encoding::Slice(index)),
+        None => out.push_back(ABSENT_FRAME),
     }
 }
 

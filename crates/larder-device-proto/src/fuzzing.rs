@@ -2,6 +2,7 @@
 
 /// Runs this crate's checks for the `device_protocol` target.
 pub fn device_protocol(input: &[u8]) {
+    crate::chunk_slice::fuzz_check(input);
     crate::host::fuzz_check(input);
     crate::node::fuzz_check(input);
     crate::slices::fuzz_check(input);

@@ -30,6 +30,7 @@
 
 mod cancel;
 mod channels;
+mod chunk_slice;
 mod drive;
 mod entry;
 mod file_chunk;
@@ -52,6 +53,7 @@ pub use cancel::Cancel;
 pub use channels::{
     ChannelEvent, ChannelMessage, MAX_CHANNEL_MESSAGE_BYTES, MAX_CHANNELS, PROJECTS_CHANGED,
 };
+pub use chunk_slice::{ChunkSlice, SLICE_BYTES, SliceProver};
 pub use drive::WireDrive;
 pub use entry::{WireOutboxEntry, WireTimes};
 pub use file_chunk::FileChunk;

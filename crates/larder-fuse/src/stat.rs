@@ -7,6 +7,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The value of st_blksize. stdio and cp use it as their write size, and each write is one request.
 const BLOCK_BYTES: u32 = 64 * 1024;
+/// The st_blksize of a file that is already large. Python and others also read in this unit, and
+/// with the kernel's read-ahead, [`BLOCK_BYTES`] would download 256 KiB for a tag of 128 bytes.
+const LARGE_FILE_BLOCK_BYTES: u32 = 4096;
+const LARGE_FILE_BYTES: u64 = 1 << 20;
 /// The reported size of a folder, as on ext4. Some applications treat 0 as "does not exist".
 const FOLDER_BYTES: u64 = 4096;
 /// The unit of st_blocks. Source: stat(2).
@@ -40,7 +44,11 @@ pub(crate) fn to_file_attr(node: &Node) -> FileAttr {
         } else {
             0
         },
-        blksize: BLOCK_BYTES,
+        blksize: if node.size_bytes() < LARGE_FILE_BYTES {
+            BLOCK_BYTES
+        } else {
+            LARGE_FILE_BLOCK_BYTES
+        },
         flags: 0,
     }
 }

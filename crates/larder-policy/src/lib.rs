@@ -28,6 +28,7 @@
 //! assert_eq!(read_ahead.read(&(50 * MIB..51 * MIB), file_size), None);
 //! ```
 
+pub mod bandwidth_delay;
 pub mod bucket;
 pub mod bursts;
 pub mod conflict;
@@ -50,6 +51,7 @@ pub mod retry;
 pub mod schedule;
 pub mod selective_sync;
 pub mod server_outage;
+pub mod slicing;
 mod speed;
 pub mod tick;
 pub mod timetable;

@@ -38,7 +38,7 @@ impl ReadAhead {
             };
             return None;
         }
-        self.sequential_bytes += range.end.saturating_sub(self.read_end);
+        self.sequential_bytes += range.end.saturating_sub(range.start);
         self.read_end = self.read_end.max(range.end);
         let window = (self.sequential_bytes / 2).min(MAX_WINDOW_BYTES);
         let from = self.requested_end.max(self.read_end);
@@ -102,6 +102,14 @@ mod tests {
         // Read-ahead resumes as soon as the reader stops seeking.
         let has_resumed = (0..16).any(|i| ahead.read(&(i * STEP..(i + 1) * STEP), SIZE).is_some());
         assert!(has_resumed);
+    }
+
+    #[test]
+    fn skipped_bytes_do_not_count_as_read() {
+        let mut ahead = ReadAhead::default();
+        for offset in [0, 1 << 20, 2 << 20] {
+            assert_eq!(ahead.read(&(offset..offset + 4096), SIZE), None);
+        }
     }
 
     #[test]

@@ -1,35 +1,36 @@
 //! Predicts which files a program will read next, so that a device can fetch them in batches.
 //!
 //! The remote files that one program reads form a *run*. A run earns *credit* by reading, and
-//! spends it on prefetching the files nearest to the last one read. Reading a file that was not
-//! prefetched (a *miss*) earns its own size, and reading a prefetched file (a *hit*) earns four
-//! times its size. The window therefore grows only while there are hits, and a program that reads
-//! at random transfers about twice what it needs.
+//! spends it on prefetching the files nearest to the last one read. A file that was not prefetched
+//! (a *miss*) has cost the program a round trip and a transfer, and earns the bytes that the line
+//! carries in that time. Wrong guesses can therefore at most double the program's time, in whatever
+//! order it reads. A prefetched file (a *hit*) earns four times its size, to keep the line busy.
 //!
-//! Prefetched files resemble what the run has read. They are inside the smallest folder that
-//! contains all of its reads, have one of the same extensions, and are large only if the run has
-//! read a large file.
+//! Prefetches resemble what the run has read. They are inside the smallest folder that contains all
+//! of its reads, have one of the same extensions, and cover the same [`Portion`] of a large file.
 //!
 //! [`ReadAhead`](crate::ReadAhead) does the same job within a file.
 
 use crate::Tick;
 use larder_core::{Name, NodeId};
 use std::collections::{HashMap, HashSet};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::time::Duration;
 
-/// How much of a file is prefetched. Read-ahead within the file takes over from there.
-pub const MAX_BYTES_PER_FILE: u64 = 4 << 20;
+/// Reads within this distance of either end of a file may be part of a header scan.
+const MAX_HEADER_BYTES: u64 = 512 << 10;
 /// A run ends after this long without a read, which is longer than most songs.
 pub const MAX_IDLE: Duration = Duration::from_secs(15 * 60);
 /// Files up to this size are usually a single chunk, so any read fetches all of them.
 const SMALL_FILE_BYTES: u64 = 256 << 10;
 /// Smaller files count as this size, which bounds the number of prefetched files.
-const MIN_BYTES_PER_FILE: u64 = 4 << 10;
+const MIN_BYTES_PER_FILE: u64 = 2 << 10;
 /// The window (credit plus unread prefetched files) stops growing at this size: 1.3 s at 50 Mbit/s.
 const MAX_WINDOW_BYTES: u64 = 8 << 20;
 /// A hit earns this multiple of its size.
 const GROWTH: u64 = 4;
+/// A run changes its direction after at most this many steps against it.
+const MAX_TREND: i8 = 4;
 /// After a longer gap, an unexpected read in another folder starts a new run.
 const MAX_GAP: Duration = Duration::from_secs(2);
 /// A run that has read more different extensions than this is assumed to read every kind of file.
@@ -49,8 +50,8 @@ pub trait Tree {
     /// Returns the next page of a folder's entries in name order, or an empty page at the end.
     fn entries(&self, folder: NodeId, after: Option<&Name>) -> Vec<Entry>;
 
-    /// Returns true if the file is neither on this device nor being fetched.
-    fn is_missing(&self, file: NodeId) -> bool;
+    /// Returns true if some of the portion is neither on this device nor being fetched.
+    fn is_missing(&self, file: NodeId, portion: Portion) -> bool;
 }
 
 /// An entry of a folder.
@@ -64,28 +65,77 @@ pub struct Entry {
     pub size_bytes: Option<u64>,
 }
 
+/// The bytes at both ends of a file that were read, or are to be prefetched.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Portion {
+    /// The number of bytes at the start.
+    pub head_bytes: u64,
+    /// The number of bytes at the end.
+    pub tail_bytes: u64,
+}
+
+impl Portion {
+    /// Stands for a whole file. Read-ahead within the file takes over after this much.
+    pub const WHOLE: Self = Self {
+        head_bytes: 4 << 20,
+        tail_bytes: 0,
+    };
+
+    /// Returns the head and the tail of a file of `size_bytes`. Either may be empty.
+    pub fn ranges(self, size_bytes: u64) -> [Range<u64>; 2] {
+        let head_end = self.head_bytes.min(size_bytes);
+        let tail_start = size_bytes.saturating_sub(self.tail_bytes).max(head_end);
+        [0..head_end, tail_start..size_bytes]
+    }
+
+    /// Returns the credit that this portion of a file of `size_bytes` stands for.
+    fn cost(self, size_bytes: u64) -> u64 {
+        size_bytes
+            .min(self.head_bytes + self.tail_bytes)
+            .max(MIN_BYTES_PER_FILE)
+    }
+}
+
 /// How much of one open file has been read.
 #[derive(Debug, Default)]
 pub struct ReadProgress {
     read_bytes: u64,
+    ends: Portion,
+    has_read_middle: bool,
     is_remote: bool,
     is_reported: bool,
 }
 
 impl ReadProgress {
-    /// Records a read of `bytes` from a file of `size_bytes`. `is_remote` is true if the read
-    /// needed data from the server, whether prefetched or not.
+    /// Records a read from a file of `size_bytes`. `is_remote` is true if the read needed data from
+    /// the server, whether prefetched or not.
     ///
-    /// Returns true once, when the file should be passed to [`TreePrefetch::record_read`]. A large
-    /// file counts only after half of it was read, so that a program that reads only headers
-    /// triggers no prefetching.
-    pub fn record(&mut self, bytes: u64, size_bytes: u64, is_remote: bool) -> bool {
-        self.read_bytes += bytes;
+    /// Returns true once, when the file should be passed to [`TreePrefetch::record_read`] as
+    /// [`Portion::WHOLE`]. A large file counts after half of it was read.
+    pub fn record(&mut self, range: &Range<u64>, size_bytes: u64, is_remote: bool) -> bool {
+        self.read_bytes += range.end.saturating_sub(range.start);
         self.is_remote |= is_remote;
+
+        let tail_bytes = size_bytes.saturating_sub(range.start);
+        if range.end.min(tail_bytes) > MAX_HEADER_BYTES {
+            self.has_read_middle = true;
+        } else if range.end <= tail_bytes {
+            self.ends.head_bytes = self.ends.head_bytes.max(range.end);
+        } else {
+            self.ends.tail_bytes = self.ends.tail_bytes.max(tail_bytes);
+        }
+
         let is_read = size_bytes <= SMALL_FILE_BYTES || self.read_bytes >= size_bytes / 2;
         let should_report = is_read && self.is_remote && !self.is_reported;
         self.is_reported |= should_report;
         should_report
+    }
+
+    /// Returns what was read of a remote file, if that was only its ends. Until the file is closed,
+    /// a sequential reader looks the same.
+    pub fn scanned_headers(&self) -> Option<Portion> {
+        let is_header_scan = self.is_remote && !self.is_reported && !self.has_read_middle;
+        is_header_scan.then_some(self.ends)
     }
 }
 
@@ -96,6 +146,8 @@ pub struct FileRead {
     pub path: Vec<(NodeId, Name)>,
     /// The size of the file.
     pub size_bytes: u64,
+    /// What the program has read.
+    pub portion: Portion,
 }
 
 /// The runs of all programs. Programs are identified by name, because a build or a shell loop
@@ -125,16 +177,22 @@ impl TreePrefetch {
         self.runs.push((program.to_owned(), run));
     }
 
-    /// Returns the files to prefetch for `program` now, the most likely first.
-    pub fn next_files(&mut self, program: &str, tree: &dyn Tree) -> Vec<NodeId> {
+    /// Returns what to prefetch for `program` now, the most likely first. The misses since the last
+    /// call have overlapped, so together they earn `round_trip_bytes`.
+    pub fn next_files(
+        &mut self,
+        program: &str,
+        tree: &dyn Tree,
+        round_trip_bytes: u64,
+    ) -> Vec<(NodeId, Portion)> {
         match self.runs.iter_mut().find(|(name, _)| name == program) {
-            Some((_, run)) if run.is_search_due() => run.search(tree),
+            Some((_, run)) if run.is_search_due() => run.search(tree, round_trip_bytes),
             _ => Vec::new(),
         }
     }
 }
 
-/// A series of related reads by one program. All sizes are measured by [`cost`].
+/// A series of related reads by one program. All sizes are measured by [`Portion::cost`].
 #[derive(Default)]
 struct Run {
     /// The path of the last file read.
@@ -143,7 +201,12 @@ struct Run {
     /// The depth of the smallest folder that contains all reads. The root has depth 0.
     scope_depth: usize,
     extensions: Vec<Vec<u8>>,
-    reads_large_files: bool,
+    /// What was read of the last large file. Large files are not prefetched until there is one.
+    large_portion: Option<Portion>,
+    /// Recent steps forward in name order, minus those backward.
+    trend: i8,
+    /// True once a folder has turned out to be too large to search backward.
+    is_forward_only: bool,
     read_bytes: u64,
     credit_bytes: u64,
     /// The number of entries that searches may still examine.
@@ -182,22 +245,15 @@ impl Run {
             return;
         };
 
-        let bytes = cost(read.size_bytes);
+        let bytes = read.portion.cost(read.size_bytes);
         let is_first = self.path.is_empty();
         let mut earned_bytes = bytes;
         if let Some(prefetch) = self.prefetches.remove(file) {
             self.prefetched_bytes -= prefetch.bytes;
             self.used_bytes += prefetch.bytes;
-            let room = MAX_WINDOW_BYTES.saturating_sub(self.prefetched_bytes + self.credit_bytes);
-            earned_bytes = room.clamp(bytes, GROWTH * bytes);
+            earned_bytes = self.room_bytes().clamp(bytes, GROWTH * bytes);
         } else if !is_first && self.path != read.path {
-            // A miss triggers a search, unless it is a step back to a large file. Searches go
-            // forward in name order, which is of no use to someone who browses photos backward.
-            let is_backward = match self.path.split_last() {
-                Some(((_, last_name), last_folders)) => last_folders == folders && name < last_name,
-                None => false,
-            };
-            self.has_missed |= !is_backward || read.size_bytes <= SMALL_FILE_BYTES;
+            self.has_missed = true;
             // This file was missing, so its folder may contain other new or evicted files.
             let parent = folders.last().map_or(NodeId::ROOT, |(folder, _)| *folder);
             self.exhausted_folders.remove(&parent);
@@ -208,12 +264,21 @@ impl Run {
             (self.credit_entries + SEARCHED_ENTRIES_PER_READ).min(MAX_SEARCHED_ENTRIES);
         self.read_bytes += bytes;
 
-        if !self.resembles_reads(name, read.size_bytes) {
-            if !self.reads_extension_of(name) {
-                self.extensions.push(extension(name).to_vec());
-            }
-            self.reads_large_files |= read.size_bytes > SMALL_FILE_BYTES;
+        if self.portion_of(name, read.size_bytes).is_none() {
             self.exhausted_folders.clear();
+        }
+        if !self.reads_extension_of(name) {
+            self.extensions.push(extension(name).to_vec());
+        }
+        if read.size_bytes > SMALL_FILE_BYTES {
+            self.large_portion = Some(read.portion);
+        }
+
+        if !is_first {
+            let [names, last_names] =
+                [&read.path, &self.path].map(|path| path.iter().map(|(_, name)| name));
+            let step = names.cmp(last_names) as i8;
+            self.trend = (self.trend + step).clamp(-MAX_TREND, MAX_TREND);
         }
 
         let common_depth = folders
@@ -230,6 +295,11 @@ impl Run {
         self.path = read.path;
     }
 
+    /// Returns by how much the window may still grow.
+    fn room_bytes(&self) -> u64 {
+        MAX_WINDOW_BYTES.saturating_sub(self.prefetched_bytes + self.credit_bytes)
+    }
+
     fn reads_extension_of(&self, name: &Name) -> bool {
         self.extensions.len() > MAX_EXTENSIONS
             || self
@@ -238,8 +308,15 @@ impl Run {
                 .any(|known| known.eq_ignore_ascii_case(extension(name)))
     }
 
-    fn resembles_reads(&self, name: &Name, size_bytes: u64) -> bool {
-        self.reads_extension_of(name) && (self.reads_large_files || size_bytes <= SMALL_FILE_BYTES)
+    /// Returns what the run would read of a file, or `None` if it has read no file of this kind.
+    fn portion_of(&self, name: &Name, size_bytes: u64) -> Option<Portion> {
+        if !self.reads_extension_of(name) {
+            None
+        } else if size_bytes <= SMALL_FILE_BYTES {
+            Some(Portion::WHOLE)
+        } else {
+            self.large_portion
+        }
     }
 
     /// Returns true after a miss, or once a fifth of the prefetched files have been read. Refilling
@@ -250,7 +327,10 @@ impl Run {
     }
 
     /// Spends the credit on the files nearest to the last one read.
-    fn search(&mut self, tree: &dyn Tree) -> Vec<NodeId> {
+    fn search(&mut self, tree: &dyn Tree, round_trip_bytes: u64) -> Vec<(NodeId, Portion)> {
+        if self.has_missed {
+            self.credit_bytes += round_trip_bytes.min(self.room_bytes());
+        }
         self.has_missed = false;
         self.used_bytes = 0;
         self.prefetches
@@ -268,7 +348,6 @@ impl Run {
             run: self,
             tree,
             found: Vec::new(),
-            reserve_bytes: 0,
         };
         // The files found so far are wanted even if the search ran out of credit.
         let _ = search.visit_scope();
@@ -280,12 +359,14 @@ impl Run {
 struct Search<'a> {
     run: &'a mut Run,
     tree: &'a dyn Tree,
-    found: Vec<NodeId>,
-    /// Credit that must not be spent.
-    reserve_bytes: u64,
+    found: Vec<(NodeId, Portion)>,
 }
 
 impl Search<'_> {
+    fn is_backward(&self) -> bool {
+        self.run.trend < 0 && !self.run.is_forward_only
+    }
+
     /// Visits the folder of the last file read, then its subfolders, and then the same for each
     /// parent up to [`Run::scope_depth`].
     fn visit_scope(&mut self) -> ControlFlow<()> {
@@ -308,9 +389,13 @@ impl Search<'_> {
             } else if !self.run.exhausted_folders.contains(&folder) {
                 let mut subfolders = Vec::new();
                 if folder == root {
-                    // Visit the entries after `start` first, and then those before it.
-                    self.visit_entries(folder, Some(start), None, &mut subfolders)?;
-                    self.visit_entries(folder, None, Some(start), &mut subfolders)?;
+                    let mut halves = [(Some(start), None), (None, Some(start))];
+                    if self.is_backward() {
+                        halves.reverse();
+                    }
+                    for (after, before) in halves {
+                        self.visit_entries(folder, after, before, &mut subfolders)?;
+                    }
                 } else {
                     self.visit_entries(folder, None, None, &mut subfolders)?;
                 }
@@ -319,10 +404,6 @@ impl Search<'_> {
                     stack.push((subfolder, false));
                 }
             }
-
-            // Predictions beyond the program's current folder are less certain. Keep half of the
-            // credit for the folder where the program turns up next.
-            self.reserve_bytes = self.reserve_bytes.max(self.run.credit_bytes / 2);
         }
         ControlFlow::Continue(())
     }
@@ -335,39 +416,56 @@ impl Search<'_> {
         before: Option<&Name>,
         subfolders: &mut Vec<NodeId>,
     ) -> ControlFlow<()> {
-        let mut page = self.tree.entries(folder, after);
-        while let Some(last) = page.last() {
-            for entry in &page {
-                if before.is_some_and(|before| entry.name >= *before) {
-                    return ControlFlow::Continue(());
-                }
-                if self.run.credit_entries == 0 {
-                    return ControlFlow::Break(());
-                }
+        let tree = self.tree;
+        let pages = std::iter::successors(Some(tree.entries(folder, after)), |page| {
+            Some(tree.entries(folder, Some(&page.last()?.name)))
+        });
+        let mut entries = pages
+            .flatten()
+            .take_while(|entry| before.is_none_or(|before| entry.name < *before));
 
-                self.run.credit_entries -= 1;
-                match entry.size_bytes {
-                    Some(size_bytes) => self.visit_file(entry, size_bytes)?,
-                    // Many programs skip hidden folders such as `.git`.
-                    None if entry.name.as_bytes().starts_with(b".") => {}
-                    None => subfolders.push(entry.node),
-                }
-            }
-            page = self.tree.entries(folder, Some(&last.name));
+        if !self.is_backward() {
+            return entries.try_for_each(|entry| self.visit_entry(&entry, subfolders));
+        }
+
+        // Folders can be listed only forward.
+        let entries: Vec<Entry> = entries.take(MAX_SEARCHED_ENTRIES).collect();
+        if entries.len() == MAX_SEARCHED_ENTRIES {
+            self.run.is_forward_only = true;
+            return ControlFlow::Break(());
+        }
+        entries
+            .iter()
+            .rev()
+            .try_for_each(|entry| self.visit_entry(entry, subfolders))
+    }
+
+    fn visit_entry(&mut self, entry: &Entry, subfolders: &mut Vec<NodeId>) -> ControlFlow<()> {
+        if self.run.credit_entries == 0 {
+            return ControlFlow::Break(());
+        }
+        self.run.credit_entries -= 1;
+
+        match entry.size_bytes {
+            Some(size_bytes) => self.visit_file(entry, size_bytes)?,
+            // Many programs skip hidden folders such as `.git`.
+            None if entry.name.as_bytes().starts_with(b".") => {}
+            None => subfolders.push(entry.node),
         }
         ControlFlow::Continue(())
     }
 
     fn visit_file(&mut self, file: &Entry, size_bytes: u64) -> ControlFlow<()> {
         let run = &mut *self.run;
-        let is_candidate = run.resembles_reads(&file.name, size_bytes)
-            && !run.prefetches.contains_key(&file.node)
-            && self.tree.is_missing(file.node);
-        if !is_candidate {
+        let Some(portion) = run.portion_of(&file.name, size_bytes) else {
+            return ControlFlow::Continue(());
+        };
+        if run.prefetches.contains_key(&file.node) || !self.tree.is_missing(file.node, portion) {
             return ControlFlow::Continue(());
         }
-        let bytes = cost(size_bytes);
-        if bytes + self.reserve_bytes > run.credit_bytes {
+
+        let bytes = portion.cost(size_bytes);
+        if bytes > run.credit_bytes {
             return ControlFlow::Break(());
         }
         run.credit_bytes -= bytes;
@@ -379,14 +477,9 @@ impl Search<'_> {
                 expires_at_bytes: run.read_bytes + 2 * MAX_WINDOW_BYTES,
             },
         );
-        self.found.push(file.node);
+        self.found.push((file.node, portion));
         ControlFlow::Continue(())
     }
-}
-
-/// Returns the amount of credit that a file of this size stands for.
-fn cost(size_bytes: u64) -> u64 {
-    size_bytes.clamp(MIN_BYTES_PER_FILE, MAX_BYTES_PER_FILE)
 }
 
 /// Returns the part of a name after its last dot, which is empty if there is no dot.

@@ -86,7 +86,7 @@ impl<'a> Receiver<'a> {
             for &Extent { id, len_bytes } in self.missing_from_batch(root) {
                 let is_first_occurrence = lengths.insert(id, len_bytes).is_none();
                 if is_first_occurrence {
-                    wanted.push(FileChunk { node, id });
+                    wanted.push(FileChunk::whole(node, id));
                 }
             }
         }

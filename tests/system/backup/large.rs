@@ -231,6 +231,8 @@ fn every_frontend_reads_offloaded_files_with_few_requests() {
             .and_then(|id| id.parse::<u64>().ok());
         request.extend(id.expect("the file has an id").to_le_bytes());
         request.extend(ChunkId::from_body(&notes[number]).0);
+        let whole_chunk = 0xff;
+        request.push(whole_chunk);
     }
     let check = |name: &str, max_gets: u64, read: &mut dyn FnMut()| {
         backup(&home, "offload");

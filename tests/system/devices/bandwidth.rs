@@ -9,6 +9,8 @@ use crate::support::remote::{ENDLESS_READ_DEADLINE, RemoteWorld, errno, names};
 use serde_json::Value;
 use std::cell::Cell;
 use std::fs;
+use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Barrier;
 use std::time::Instant;
 
@@ -321,5 +323,32 @@ fn a_metered_device_fetches_only_what_is_read() {
         || run_json(&world, "status", "big", &[])["fetches"][0]["state"] == "done"
     ));
     assert!(world.read("big").expect("the file is read") == big);
+    world.shut_down(device);
+}
+
+#[test]
+fn a_header_scan_downloads_slices_and_rejects_a_damaged_one() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    let songs: Vec<_> = (0..12).map(|_| world.random_bytes(2 * MIB_BYTES)).collect();
+    for (number, song) in songs.iter().enumerate() {
+        world.put(&format!("{number:02}.mp3"), song);
+    }
+    let device = world.mount();
+    let before = world.wait_until_idle();
+
+    world.proxy.corrupt_bytes(1);
+    for (number, song) in songs.iter().enumerate() {
+        let mut file = fs::File::open(world.file(&format!("{number:02}.mp3"))).expect("it opens");
+        // A buffered reader takes the block size as its unit.
+        let mut header = vec![0; file.metadata().expect("it exists").blksize() as usize];
+        file.read_exact(&mut header).expect("the header is read");
+        assert!(song.starts_with(&header));
+    }
+
+    assert_eq!(world.proxy.corrupted_bytes(), 1);
+    let bytes = world.wait_until_idle() - before;
+    assert!(bytes < 12 * 25_000, "{bytes}");
     world.shut_down(device);
 }

@@ -41,10 +41,7 @@ fn fetch_with_frames(frames: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>> {
             peer.write_all(&response).expect("response is sent");
         });
         let origin = HttpOrigin::new(connection, "home");
-        let wanted = [1, 2, 3].map(|node| FileChunk {
-            node: NodeId(node),
-            id: ChunkId([7; 32]),
-        });
+        let wanted = [1, 2, 3].map(|node| FileChunk::whole(NodeId(node), ChunkId([7; 32])));
         let mut arrived = Vec::new();
         origin.file_chunks(&wanted, &Cancel::new(), &mut |at, body| {
             assert_eq!(at, arrived.len());

@@ -56,11 +56,10 @@ impl Contents {
 
     /// Hints that a reader of `file` will probably need `upcoming` next.
     pub(crate) fn read_ahead(&self, file: NodeId, upcoming: Chunks, context: ReadContext) {
-        // On a server, the store itself fetches chunks that were offloaded to the backup.
-        if self.server_fetcher.is_none() {
-            self.chunks
-                .read_ahead(&upcoming.iter().map(|(id, _)| *id).collect::<Vec<_>>());
-        }
+        // The store passes the hint to the disk, and fetches what was offloaded to the backup.
+        let ids: Vec<ChunkId> = upcoming.iter().map(|(id, _)| *id).collect();
+        self.chunks.read_ahead(&ids);
+
         if let Some(fetcher) = self.fetcher() {
             fetcher.read_ahead(file, upcoming, context);
         }

@@ -1,12 +1,12 @@
 //! Executes the planner's fetch calls: verifies each chunk, completes the reads waiting for it, and
 //! stores it. Chunks that arrive in quick succession are stored in batches, which is faster.
 //!
-//! An ordinary call asks for chunks of one file. A *shared* call covers several small files, and a
+//! An ordinary call asks for chunks of one file. A *shared* call covers small files and slices, and a
 //! *focused* call asks peers instead of the server (see `focused_sync`).
 
 use super::readers::Reader;
-use super::scheduler::{Call, Scheduler};
-use super::{FetchReason, FetchState};
+use super::scheduler::{Call, Scheduler, SchedulerGuard};
+use super::{FetchReason, FetchState, slices};
 use crate::components::jitter;
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, NodeId};
@@ -57,11 +57,18 @@ impl FetchState {
 
         let mut unstored = UnstoredChunks::default();
         let mut last_arrival = None;
+        let started_at = self.now();
+        let mut received_bytes = 0;
         let mut on_chunk = |index: usize, body| {
             let Some(body) = self.verify(call, index, body) else {
                 return Ok(());
             };
-            let (request, FileChunk { node, id }) = call.requests[index];
+            let (request, FileChunk { node, id, .. }) = call.requests[index];
+            received_bytes += body.len() as u64;
+            if let Some(slice) = call.slices.get(&request) {
+                self.deliver_slice(request, node, slices::key(slice), &body);
+                return Ok(());
+            }
             if call.is_prefetch {
                 let is_held = self.hold_prefetched(call.requests[index], &body);
                 if is_held {
@@ -108,8 +115,35 @@ impl FetchState {
             }
             Err(error) => self.fail_remaining(call, &error),
             Ok(()) if call.is_focused => self.requeue_remaining(call),
-            Ok(()) => {}
+            Ok(()) => {
+                let estimate = &mut self.scheduler.lock().bandwidth_delay;
+                estimate.record_call(started_at, self.now(), received_bytes);
+            }
         }
+    }
+
+    /// Passes a verified slice to the waiting reads, and keeps it in memory for later ones.
+    fn deliver_slice(&self, request: RequestId, file: NodeId, key: ChunkId, data: &Bytes) {
+        let mut scheduler = self.scheduler.lock();
+        self.fetch_buffer.add_slice(&key, data);
+
+        let deadline = self.read_deadline();
+        let reader = scheduler.readers.deliver(&key, data, deadline);
+        let expected_reader = scheduler.prefetches.deliver(&key, data, deadline);
+        self.record_arrival(&mut scheduler, file, reader.or(expected_reader), data);
+        self.finish_request(&mut scheduler, request, key);
+    }
+
+    /// Reports a chunk or slice that is kept in memory to the planner.
+    fn finish_request(&self, scheduler: &mut SchedulerGuard<'_>, request: RequestId, id: ChunkId) {
+        let was_in_flight = scheduler.close_request(request);
+        let event = if was_in_flight {
+            PlannerEvent::Arrived(request)
+        } else {
+            PlannerEvent::Stored(id)
+        };
+        scheduler.dispatch(self.now(), event);
+        self.pump(scheduler);
     }
 
     /// Keeps a prefetched chunk in memory instead of storing it. Returns false if the chunk has
@@ -126,15 +160,8 @@ impl FetchState {
             .prefetches
             .deliver(&chunk.id, body, self.read_deadline());
         self.record_arrival(&mut scheduler, chunk.node, reader, body);
-
-        let was_in_flight = scheduler.close_request(request);
-        let event = if was_in_flight {
-            PlannerEvent::Arrived(request)
-        } else {
-            PlannerEvent::Stored(chunk.id)
-        };
-        scheduler.dispatch(self.now(), event);
-        self.pump(&mut scheduler);
+        self.finish_request(&mut scheduler, request, chunk.id);
+        self.prefetch_queue.record_arrival();
         true
     }
 
@@ -155,16 +182,23 @@ impl FetchState {
     /// Verifies the chunk body received for entry `index` of a call. Reports a corrupt or missing
     /// body to the planner as a failure.
     fn verify(&self, call: &Call, index: usize, body: Option<Bytes>) -> Option<Bytes> {
-        let (request, FileChunk { node, id }) = call.requests[index];
+        let (request, FileChunk { node, id, .. }) = call.requests[index];
         let (failure, error) = match body {
-            Some(body) if ChunkId::from_body(&body) == id => return Some(body),
-            Some(_) => {
+            Some(body) => {
+                let verified = match call.slices.get(&request) {
+                    Some(slice) => slice.verify(&body),
+                    None => (ChunkId::from_body(&body) == id).then_some(body),
+                };
+                if verified.is_some() {
+                    return verified;
+                }
+
                 let error = Error::corrupt(format!("the server sent wrong content for chunk {id}"));
                 tracing::warn!(%node, %error, "received wrong content; retrying");
                 (RequestFailure::HashMismatch, error)
             }
             None if call.is_shared => {
-                self.requeue_absent(request, node);
+                self.requeue_absent(call, request, node);
                 return None;
             }
             None => (
@@ -272,16 +306,12 @@ impl FetchState {
     /// Requeues a chunk that the server left out of a shared call. The chunk may be on another
     /// device, where only a call for its file alone will find it. Prefetches of the file are
     /// canceled, because they are not worth such a call.
-    fn requeue_absent(&self, request: RequestId, file: NodeId) {
+    fn requeue_absent(&self, call: &Call, request: RequestId, file: NodeId) {
         let mut scheduler = self.scheduler.lock();
-        let mut events = scheduler.prefetches.cancel(|reader| reader.file == file);
-        let was_in_flight = scheduler.close_request(request);
-        if was_in_flight {
-            events.push(PlannerEvent::Requeued(request));
-        }
-        for event in events {
+        for event in scheduler.prefetches.cancel(|reader| reader.file == file) {
             scheduler.dispatch(self.now(), event);
         }
+        self.requeue(&mut scheduler, call, request);
         self.pump(&mut scheduler);
     }
 
@@ -291,12 +321,33 @@ impl FetchState {
         let mut scheduler = self.scheduler.lock();
         // Iterate in reverse, because each request goes to the front of the queue.
         for (request, _) in call.requests.iter().rev() {
-            let was_in_flight = scheduler.close_request(*request);
-            if was_in_flight {
-                scheduler.dispatch(self.now(), PlannerEvent::Requeued(*request));
-            }
+            self.requeue(&mut scheduler, call, *request);
         }
         self.pump(&mut scheduler);
+    }
+
+    /// Hands an unsatisfied request back to the planner. If it was for a slice, its reads start
+    /// again with whole chunks, which peers and host devices can send too.
+    fn requeue(&self, scheduler: &mut Scheduler, call: &Call, request: RequestId) {
+        let was_in_flight = scheduler.close_request(request);
+        if !was_in_flight {
+            return;
+        }
+        scheduler.dispatch(self.now(), PlannerEvent::Requeued(request));
+
+        let Some(key) = call.slices.get(&request).map(slices::key) else {
+            return;
+        };
+        let mut jobs = scheduler.readers.take_jobs_for(&key);
+        jobs.extend(scheduler.prefetches.take_jobs_for(&key));
+        for (job, read) in jobs {
+            scheduler.cancel(self.now(), job);
+            if let Some(mut read) = read {
+                scheduler.slices.unsliceable_file = Some(read.reader.file);
+                slices::replace_with_chunks(&mut read.chunks, std::mem::take(&mut read.slices));
+                self.begin_read(scheduler, read);
+            }
+        }
     }
 
     /// Fails the requests that had not been satisfied yet when their call failed.

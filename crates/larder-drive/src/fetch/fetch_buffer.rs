@@ -44,6 +44,8 @@ struct BufferState {
     prefetches: BufferedChunks,
     /// Prefetched chunks that have been read, and now have to be stored.
     used_prefetches: Vec<(ChunkId, Bytes)>,
+    /// Slices of chunks, by key. They are never stored.
+    slices: BufferedChunks,
     prefetched_bytes: u64,
     used_bytes: u64,
 }
@@ -81,6 +83,7 @@ impl FetchBuffer {
             .buffered
             .take(id, bytes)
             .or_else(|| state.unstored.get(id).cloned())
+            .or_else(|| state.slices.get(id))
     }
 
     pub(super) fn contains(&self, id: &ChunkId) -> bool {
@@ -88,6 +91,18 @@ impl FetchBuffer {
         state.buffered.chunks.contains_key(id)
             || state.unstored.contains_key(id)
             || state.prefetches.chunks.contains_key(id)
+            || state.slices.chunks.contains_key(id)
+    }
+
+    /// Returns a chunk without marking it as read or used.
+    pub(super) fn peek(&self, id: &ChunkId) -> Option<Bytes> {
+        let state = self.0.lock();
+        state.prefetches.get(id).or_else(|| state.buffered.get(id))
+    }
+
+    /// Keeps a slice until it is evicted for space.
+    pub(super) fn add_slice(&self, key: &ChunkId, data: &Bytes) {
+        self.0.lock().slices.add(key, data, usize::MAX);
     }
 
     /// Retains a chunk, regardless of capacity, until [`FetchBuffer::remove_unstored`] is
@@ -145,9 +160,11 @@ impl FetchBuffer {
         std::mem::take(&mut self.0.lock().used_prefetches)
     }
 
-    /// Frees the memory of all unused prefetched chunks.
+    /// Frees the memory of all slices and unused prefetched chunks.
     pub(super) fn drop_prefetches(&self) {
-        self.0.lock().prefetches = BufferedChunks::default();
+        let mut state = self.0.lock();
+        state.prefetches = BufferedChunks::default();
+        state.slices = BufferedChunks::default();
     }
 
     pub(super) fn counts(&self) -> PrefetchCounts {
@@ -187,6 +204,10 @@ impl BufferedChunks {
         if unread_bytes == 0 {
             self.mark_consumed(id);
         }
+    }
+
+    fn get(&self, id: &ChunkId) -> Option<Bytes> {
+        Some(self.chunks.get(id)?.body.clone())
     }
 
     fn take(&mut self, id: &ChunkId, bytes: usize) -> Option<Bytes> {

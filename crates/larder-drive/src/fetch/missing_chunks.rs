@@ -6,6 +6,7 @@
 use super::readers::{ChunkBodies, Chunks, PendingRead, ReadCallback, Reader, WaitingRead};
 use super::reading_process::{ReadContext, ReadingProcess};
 use super::scheduler::Scheduler;
+use super::slices::{self, ChunkPart};
 use super::{ChunkSource, FetchState, Fetcher, shutdown_error, sleep_error};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result, chunker};
@@ -34,6 +35,8 @@ pub(crate) struct MissingChunks {
     /// The size of the file, if it is known.
     pub(crate) file_bytes: Option<u64>,
     pub(crate) chunks: Chunks,
+    /// The needed parts of `chunks`, if the read accepts slices instead of whole chunks.
+    pub(crate) parts: Vec<ChunkPart>,
     /// The chunks that will probably be read next.
     pub(crate) upcoming: Chunks,
     pub(crate) context: ReadContext,
@@ -46,6 +49,7 @@ impl MissingChunks {
             file,
             file_bytes: None,
             chunks,
+            parts: Vec::new(),
             upcoming: Vec::new(),
             context: ReadContext::default(),
         }
@@ -81,9 +85,10 @@ impl Fetcher {
             context: missing.context,
             process,
         };
-        let read = PendingRead {
+        let mut read = PendingRead {
             reader: reader.clone(),
             chunks: missing.chunks,
+            slices: Vec::new(),
             bodies: ChunkBodies::new(),
             may_share_call: missing
                 .file_bytes
@@ -98,6 +103,11 @@ impl Fetcher {
         let mut scheduler = shared.scheduler.lock();
         if was_paused && scheduler.downloads.is_paused(&reader) {
             return scheduler.downloads.hold(read);
+        }
+
+        if shared.is_device() && scheduler.slices.unsliceable_file != Some(reader.file) {
+            let is_known = |id: &ChunkId| shared.is_known(&scheduler, id);
+            read.slices = slices::replace_with_slices(&mut read.chunks, &missing.parts, is_known);
         }
         let is_admitted = shared.begin_read(&mut scheduler, read);
         if is_admitted {
@@ -176,6 +186,11 @@ impl FetchState {
             self.prefetch_queue.wake();
         }
         self.fetch_buffer.take(id, bytes)
+    }
+
+    /// Returns true if a chunk or slice is in memory or on its way.
+    pub(super) fn is_known(&self, scheduler: &Scheduler, id: &ChunkId) -> bool {
+        scheduler.planner.is_wanted(id) || self.fetch_buffer.contains(id)
     }
 
     /// Checks that the reading process may trigger downloads, and returns the process if it is
@@ -282,6 +297,7 @@ impl FetchState {
         }
         let deadline = deadline.min(max_deadline);
 
+        scheduler.register_slices(&read.slices);
         let transfer = TransferRequest {
             job: scheduler.new_job(),
             urgency: Urgency::Reader,

@@ -10,6 +10,7 @@
 //! - `missing_chunks` starts reads, `readers` tracks waiting reads, and `fetch_buffer` holds
 //!   fetched chunks until they are read. `prefetcher` fetches the files that a program will
 //!   probably read next. `downloads` reports and pauses these reads, program by program.
+//! - `slices` lets small reads fetch less than a chunk.
 //! - `requested_files` tracks the state of each requested file. `commands` applies user commands to
 //!   it, `planner_feed` passes missing chunks to the planner, `progress` reports progress, and
 //!   `records` persists the requests.
@@ -41,6 +42,7 @@ mod records;
 mod requested_files;
 mod residency;
 mod scheduler;
+mod slices;
 mod source;
 
 pub use causes::{Cause, FetchReason};
@@ -49,11 +51,13 @@ pub use downloads::Download;
 pub use fetch_buffer::PrefetchCounts;
 pub(crate) use missing_chunks::MissingChunks;
 pub use pinned_files::PinOutcome;
+pub(crate) use prefetcher::FileReads;
 pub use progress::{FetchCounts, FetchReport, FileFetch};
 pub(crate) use readers::{ChunkBodies, Chunks};
 pub use reading_process::{INDEXERS, ProcessLookup, ReadContext, ReadingProcess};
 pub use residency::{FileResidency, LocalState};
 pub(crate) use residency::{PAGE_BYTES, file_residency, local_page};
+pub(crate) use slices::ChunkPart;
 pub use source::ChunkSource;
 
 use crate::{Clock, DriveDeps, Stoppable, Worker};

@@ -9,22 +9,51 @@
 use super::missing_chunks::BACKGROUND_TIMEOUT;
 use super::readers::{Chunks, Reader};
 use super::reading_process::ReadContext;
-use super::{FetchState, Fetcher};
+use super::slices::{self, ChunkPart};
+use super::{FetchState, Fetcher, PAGE_BYTES, local_page};
 use crate::device_rules::NodePath;
-use larder_core::{ChunkId, Name, Node, NodeId, Result};
+use larder_core::manifest::LocatedExtent;
+use larder_core::{ChunkId, LazyManifest, ManifestEntry, ManifestRoot, Name, NodeId, Result};
+use larder_device_proto::ChunkSlice;
 use larder_policy::plan::{TransferRequest, Urgency};
+use larder_policy::slicing;
 use larder_policy::tree_prefetch::{
-    Entry, FileRead, MAX_BYTES_PER_FILE, MAX_IDLE, Tree, TreePrefetch,
+    Entry, FileRead, MAX_IDLE, Portion, ReadProgress, Tree, TreePrefetch,
 };
 use larder_policy::{Amount, NetworkMode, Tick};
 use larder_store::catalog::PAGE_SIZE;
 use larder_store::workers::WaitQueue;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// Maximum number of reads that wait for the prefetch thread. Further reads are not taken into
 /// account.
 const MAX_QUEUED_READS: usize = 4096;
+
+/// What has been read of one open file, and by whom.
+#[derive(Default)]
+pub(crate) struct FileReads {
+    progress: ReadProgress,
+    /// The first reader that needed the server. It may have exited by the time the file is closed.
+    reader: Option<Reader>,
+}
+
+/// What is missing for a portion of a file.
+struct Prefetch {
+    chunks: Chunks,
+    slices: Vec<ChunkSlice>,
+    /// The manifest pages that have to arrive before the rest of the portion can be requested.
+    pages: Vec<ChunkId>,
+    may_share_call: bool,
+}
+
+/// A prefetch that continues once its manifest pages have arrived.
+struct AwaitedPages {
+    reader: Reader,
+    portion: Portion,
+    pages: Vec<ChunkId>,
+}
 
 /// The work of the prefetch thread.
 #[derive(Default)]
@@ -35,7 +64,8 @@ pub(super) struct PrefetchQueue {
 
 #[derive(Default)]
 struct QueueState {
-    reads: Vec<(Tick, Reader)>,
+    reads: Vec<(Tick, Reader, Portion)>,
+    awaited: Vec<AwaitedPages>,
     has_work: bool,
     is_working: bool,
 }
@@ -47,6 +77,14 @@ impl PrefetchQueue {
         self.changed.notify_one();
     }
 
+    /// Wakes the prefetch thread if a chunk that has just arrived may be an awaited page.
+    pub(super) fn record_arrival(&self) {
+        let is_awaiting = !self.state.lock().awaited.is_empty();
+        if is_awaiting {
+            self.wake();
+        }
+    }
+
     /// Returns true if the prefetch thread has handled all reads so far.
     pub(super) fn is_idle(&self) -> bool {
         let state = self.state.lock();
@@ -54,7 +92,7 @@ impl PrefetchQueue {
     }
 
     /// Waits to be woken, and returns the queued reads. Returns `None` after [`MAX_IDLE`].
-    fn wait(&self) -> Option<Vec<(Tick, Reader)>> {
+    fn wait(&self) -> Option<Vec<(Tick, Reader, Portion)>> {
         let mut state = self.state.lock();
         state.is_working = false;
         self.changed
@@ -75,32 +113,56 @@ impl Fetcher {
         self.shared.fetch_buffer.is_prefetched(id)
     }
 
-    /// Reports that a program has read a remote file, which may start prefetching its neighbors.
-    pub(crate) fn record_file_read(&self, file: NodeId, context: ReadContext) {
+    /// Records a read in a file of `size_bytes`, which may start prefetching the file's neighbors.
+    /// `remote` has the file and the reader if the read needed the server, or prefetched data.
+    pub(crate) fn record_read(
+        &self,
+        reads: &mut FileReads,
+        range: &Range<u64>,
+        size_bytes: u64,
+        remote: Option<(NodeId, ReadContext)>,
+    ) {
         let shared = &*self.shared;
         if !shared.is_device() {
             return;
         }
-        let Ok(process) = shared.permitted_reader(context) else {
-            return;
-        };
-        let mut state = shared.prefetch_queue.state.lock();
-        if state.reads.len() < MAX_QUEUED_READS {
-            state.reads.push((
-                shared.now(),
-                Reader {
-                    file,
-                    context,
-                    process,
-                },
-            ));
+        if reads.reader.is_none()
+            && let Some((file, context)) = remote
+            && let Ok(process) = shared.permitted_reader(context)
+        {
+            reads.reader = Some(Reader {
+                file,
+                context,
+                process,
+            });
         }
-        drop(state);
-        shared.prefetch_queue.wake();
+
+        let counts_as_read = reads.progress.record(range, size_bytes, remote.is_some());
+        if counts_as_read && let Some(reader) = reads.reader.clone() {
+            shared.queue_read(reader, Portion::WHOLE);
+        }
+    }
+
+    /// Records that a file was closed, which may start prefetching the headers of its neighbors.
+    pub(crate) fn record_close(&self, reads: &mut FileReads) {
+        if let Some(portion) = reads.progress.scanned_headers()
+            && let Some(reader) = reads.reader.take()
+        {
+            self.shared.queue_read(reader, portion);
+        }
     }
 }
 
 impl FetchState {
+    fn queue_read(&self, reader: Reader, portion: Portion) {
+        let mut state = self.prefetch_queue.state.lock();
+        if state.reads.len() < MAX_QUEUED_READS {
+            state.reads.push((self.now(), reader, portion));
+        }
+        drop(state);
+        self.prefetch_queue.wake();
+    }
+
     /// Prefetches files and stores the ones that are read, until shutdown.
     pub(super) fn run_prefetcher(&self) {
         let mut policy = TreePrefetch::default();
@@ -145,7 +207,7 @@ impl FetchState {
         }
     }
 
-    fn prefetch_neighbors(&self, policy: &mut TreePrefetch, reads: Vec<(Tick, Reader)>) {
+    fn prefetch_neighbors(&self, policy: &mut TreePrefetch, reads: Vec<(Tick, Reader, Portion)>) {
         // Prefetches fail to arrive during a pause or an outage, or on a very slow connection. The
         // policy then starts over, with only a few files at a time.
         let has_lost_prefetches = std::mem::take(&mut self.scheduler.lock().has_lost_prefetches);
@@ -153,9 +215,9 @@ impl FetchState {
             *policy = TreePrefetch::default();
         }
         let mut last_readers = BTreeMap::new();
-        for (at, reader) in reads {
+        for (at, reader, portion) in reads {
             // The file may have been deleted since.
-            let Ok(read) = self.describe_read(reader.file) else {
+            let Ok(read) = self.describe_read(reader.file, portion) else {
                 continue;
             };
             let program = reader
@@ -166,48 +228,92 @@ impl FetchState {
             policy.record_read(at, &program, read);
             last_readers.insert(program, reader);
         }
+
+        let mut wanted = self.take_arrived_pages();
         for (program, reader) in last_readers {
-            self.request_prefetches(&policy.next_files(&program, self), &reader);
+            for (file, portion) in policy.next_files(&program, self, self.round_trip_bytes()) {
+                wanted.push((
+                    Reader {
+                        file,
+                        ..reader.clone()
+                    },
+                    portion,
+                ));
+            }
         }
+        self.request_prefetches(wanted);
     }
 
-    fn describe_read(&self, file: NodeId) -> Result<FileRead> {
+    /// Returns how much more the line can carry in the next round trip. A batch of that size takes
+    /// two round trips to arrive, so two of them keep the line full.
+    fn round_trip_bytes(&self) -> u64 {
+        let scheduler = self.scheduler.lock();
+        let bytes = scheduler.bandwidth_delay.bytes();
+        bytes.min((2 * bytes).saturating_sub(scheduler.planner.prefetching_bytes()))
+    }
+
+    /// Returns the prefetches whose manifest pages have arrived, and drops those that have failed.
+    fn take_arrived_pages(&self) -> Vec<(Reader, Portion)> {
+        let scheduler = self.scheduler.lock();
+        let mut state = self.prefetch_queue.state.lock();
+        let is_finished = |awaited: &mut AwaitedPages| {
+            !awaited
+                .pages
+                .iter()
+                .any(|id| scheduler.planner.is_wanted(id))
+        };
+
+        let mut arrived = Vec::new();
+        for awaited in state.awaited.extract_if(.., is_finished) {
+            if awaited
+                .pages
+                .iter()
+                .all(|id| self.fetch_buffer.contains(id))
+            {
+                arrived.push((awaited.reader, awaited.portion));
+            }
+        }
+        arrived
+    }
+
+    fn describe_read(&self, file: NodeId, portion: Portion) -> Result<FileRead> {
         let node = self.catalog.node(file)?;
         let size_bytes = node.size_bytes();
         let mut path = NodePath::folders(&*self.catalog, node.parent)?;
         if let Some(name) = node.name {
             path.push((file, name));
         }
-        Ok(FileRead { path, size_bytes })
+        Ok(FileRead {
+            path,
+            size_bytes,
+            portion,
+        })
     }
 
     /// Queues all files before any call starts, so that they share calls.
-    fn request_prefetches(&self, files: &[NodeId], reader: &Reader) {
-        let nodes = files
+    fn request_prefetches(&self, wanted: Vec<(Reader, Portion)>) {
+        let prefetches: Vec<Option<Prefetch>> = wanted
             .iter()
-            .filter_map(|file| self.catalog.node(*file).ok());
-        let prefetches: Vec<(Chunks, Node)> = nodes
-            .map(|node| (self.chunks_to_prefetch(&node), node))
+            .map(|(reader, portion)| self.plan_prefetch(reader.file, *portion))
             .collect();
-        if prefetches.is_empty() {
-            return;
-        }
 
         let mut scheduler = self.scheduler.lock();
-        if scheduler.downloads.is_paused(reader) {
-            scheduler.has_lost_prefetches = true;
-            return;
-        }
-
         let now = self.now();
-        for (chunks, node) in prefetches {
-            let ids = chunks.iter().map(|(id, _)| *id).collect();
+        for ((reader, portion), prefetch) in wanted.into_iter().zip(prefetches) {
+            let Some(prefetch) = prefetch else { continue };
+            if scheduler.downloads.is_paused(&reader) {
+                scheduler.has_lost_prefetches = true;
+                continue;
+            }
+
+            let ids = prefetch.chunks.iter().map(|(id, _)| *id).collect();
+            scheduler.register_slices(&prefetch.slices);
             let transfer = TransferRequest {
                 job: scheduler.new_job(),
                 urgency: Urgency::Prefetch,
-                file: node.id,
-                may_share_call: self.may_share_call(node.size_bytes()),
-                chunks,
+                file: reader.file,
+                may_share_call: prefetch.may_share_call,
+                chunks: prefetch.chunks,
                 already_local: Amount::default(),
                 deadline: Some(now.after(BACKGROUND_TIMEOUT)),
                 ttl: None,
@@ -215,40 +321,40 @@ impl FetchState {
             let Ok(job) = scheduler.transfer(now, transfer) else {
                 break;
             };
-            let reader = Reader {
-                file: node.id,
-                ..reader.clone()
-            };
-            scheduler.prefetches.add(job, reader, ids, None);
+            scheduler.prefetches.add(job, reader.clone(), ids, None);
+
+            if !prefetch.pages.is_empty() {
+                let awaited = AwaitedPages {
+                    reader,
+                    portion,
+                    pages: prefetch.pages,
+                };
+                self.prefetch_queue.state.lock().awaited.push(awaited);
+            }
         }
         self.pump(&mut scheduler);
     }
 
-    /// Returns the chunks at the start of a file that are neither on this device nor being fetched.
-    fn chunks_to_prefetch(&self, file: &Node) -> Chunks {
-        // A file with manifest pages has about 16 MiB or more. Downloading it takes far longer than
-        // the round trips that prefetching would save.
-        let Some(root) = file.manifest_root().filter(|root| root.depth == 0) else {
-            return Chunks::new();
-        };
-
-        let mut chunks = Chunks::new();
-        let mut offset = 0;
-        for extent in &root.extents {
-            if offset < MAX_BYTES_PER_FILE
-                && !extent.id.is_hole()
-                && let Ok(len) = u32::try_from(extent.len_bytes)
-            {
-                chunks.push((extent.id, len));
-            }
-            offset = extent.len_bytes.saturating_add(offset);
+    /// Returns what is neither on this device nor being fetched of a portion, if there is anything.
+    fn plan_prefetch(&self, file: NodeId, portion: Portion) -> Option<Prefetch> {
+        let node = self.catalog.node(file).ok()?;
+        let root = node.manifest_root()?;
+        // A file with manifest pages has about 16 MiB or more. Downloading all of it takes far
+        // longer than the round trips that prefetching would save.
+        let is_header_scan = portion != Portion::WHOLE;
+        if root.depth > 0 && !is_header_scan {
+            return None;
         }
+
+        let (mut parts, pages) = self.locate(root, portion).ok()?;
+        let mut chunks: Chunks = pages.iter().map(|id| (*id, PAGE_BYTES)).collect();
+        chunks.extend(parts.iter().map(|part| (part.chunk, part.chunk_bytes)));
 
         let scheduler = self.scheduler.lock();
         // Skip a requested file, because prefetching would bypass its priority, pause and rate
         // limit.
-        if scheduler.requested.get(file.id).is_some() {
-            return Chunks::new();
+        if scheduler.requested.get(file).is_some() {
+            return None;
         }
 
         // A chunk moves from the planner to the fetch buffer to the store, so checking in that
@@ -263,7 +369,67 @@ impl FetchState {
                 .is_ok_and(|lengths| lengths == [None])
         };
         chunks.retain(|(id, _)| !self.fetch_buffer.contains(id) && is_unstored(*id));
-        chunks
+
+        let mut slices = Vec::new();
+        if is_header_scan && root.size_bytes >= slicing::MIN_FILE_BYTES {
+            parts.retain(|part| chunks.contains(&(part.chunk, part.chunk_bytes)));
+            let scheduler = self.scheduler.lock();
+            let is_known = |id: &ChunkId| self.is_known(&scheduler, id);
+            slices = slices::replace_with_slices(&mut chunks, &parts, is_known);
+            chunks.retain(|(id, _)| !is_known(id));
+        }
+
+        if chunks.is_empty() {
+            return None;
+        }
+        Some(Prefetch {
+            chunks,
+            slices,
+            pages,
+            may_share_call: is_header_scan || self.may_share_call(root.size_bytes),
+        })
+    }
+
+    /// Returns the parts of chunks that make up a portion, and the missing pages that list more.
+    fn locate(
+        &self,
+        root: &ManifestRoot,
+        portion: Portion,
+    ) -> Result<(Vec<ChunkPart>, Vec<ChunkId>)> {
+        let mut manifest = LazyManifest::new(root)?;
+        let mut parts = Vec::new();
+        let mut pages = Vec::new();
+        for range in portion.ranges(root.size_bytes) {
+            if range.is_empty() {
+                continue;
+            }
+            for _ in 0..root.depth {
+                manifest.expand_pages(&range, |id| match self.fetch_buffer.peek(id) {
+                    None => local_page(&*self.chunks, id),
+                    page => Ok(page),
+                })?;
+            }
+
+            let entries = manifest.locate(range.start);
+            for entry in entries.take_while(|entry| entry.located().start < range.end) {
+                let LocatedExtent { start, extent } = entry.located();
+                if let ManifestEntry::Page(_) = entry {
+                    pages.push(extent.id);
+                } else if let Some(chunk) = entry.chunk()
+                    && let Ok(chunk_bytes) = u32::try_from(extent.len_bytes)
+                {
+                    let end = extent.len_bytes.min(range.end - start);
+                    parts.push(ChunkPart {
+                        chunk,
+                        chunk_bytes,
+                        range: range.start.saturating_sub(start) as usize..end as usize,
+                    });
+                }
+            }
+        }
+
+        pages.dedup();
+        Ok((parts, pages))
     }
 }
 
@@ -288,9 +454,7 @@ impl Tree for FetchState {
         entries
     }
 
-    fn is_missing(&self, file: NodeId) -> bool {
-        self.catalog
-            .node(file)
-            .is_ok_and(|node| !self.chunks_to_prefetch(&node).is_empty())
+    fn is_missing(&self, file: NodeId, portion: Portion) -> bool {
+        self.plan_prefetch(file, portion).is_some()
     }
 }

@@ -6,6 +6,7 @@
 use super::reading_process::{ReadContext, ReadingProcess};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
+use larder_device_proto::ChunkSlice;
 use larder_policy::Tick;
 use larder_policy::plan::{JobId, JobOutcome, PlannerEvent, Urgency};
 use std::collections::HashMap;
@@ -45,6 +46,8 @@ pub(super) struct PendingRead {
     pub(super) reader: Reader,
     /// The chunks that were missing when the read was last started.
     pub(super) chunks: Chunks,
+    /// The slices whose keys stand in `chunks` and `bodies` instead of their chunks.
+    pub(super) slices: Vec<ChunkSlice>,
     /// The chunks that have arrived so far.
     pub(super) bodies: ChunkBodies,
     pub(super) may_share_call: bool,
@@ -315,6 +318,17 @@ impl Readers {
         selected.map(|(id, _)| PlannerEvent::Cancel(*id)).collect()
     }
 
+    /// Removes the jobs that need a chunk, and returns each with its read if that is still waiting.
+    pub(super) fn take_jobs_for(&mut self, id: &ChunkId) -> Vec<(JobId, Option<PendingRead>)> {
+        let mut taken = Vec::new();
+        for job_id in self.jobs_by_chunk.remove(id).unwrap_or_default() {
+            if let Some(job) = self.remove(job_id) {
+                taken.push((job_id, job.waiting.map(|waiting| waiting.read)));
+            }
+        }
+        taken
+    }
+
     /// Returns the file of each job of the process `pid`.
     pub(super) fn files_of(&self, pid: u32) -> impl Iterator<Item = NodeId> {
         let readers = self.jobs.values().map(|job| &job.reader);
@@ -375,6 +389,7 @@ mod tests {
             reader: reader.clone(),
             chunks: IDS.map(|id| (id, 1)).to_vec(),
             bodies: ChunkBodies::new(),
+            slices: Vec::new(),
             may_share_call: false,
             is_blocking: false,
             callback: Box::new(|_| {}),

@@ -4,9 +4,11 @@ use super::downloads::Downloads;
 use super::readers::{PendingRead, Readers};
 use super::reading_process::ReadingProcess;
 use super::requested_files::RequestedFiles;
+use super::slices::RequestedSlices;
 use super::{CHUNKS_PER_CALL, FetchSettings, FetchState};
 use larder_core::{Error, NodeId, Result};
-use larder_device_proto::{Cancel, FileChunk};
+use larder_device_proto::{Cancel, ChunkSlice, FileChunk};
+use larder_policy::bandwidth_delay::BandwidthDelay;
 use larder_policy::plan::{
     ChunkRequest, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings,
     RequestId, TransferRequest, Urgency,
@@ -33,6 +35,8 @@ pub(super) struct Scheduler {
     pub(super) has_lost_prefetches: bool,
     pub(super) requested: RequestedFiles,
     pub(super) downloads: Downloads,
+    pub(super) slices: RequestedSlices,
+    pub(super) bandwidth_delay: BandwidthDelay,
     next_job: u64,
     /// Calls waiting for a worker, bounded by the planner's number of slots.
     ready_calls: VecDeque<Call>,
@@ -59,7 +63,9 @@ pub(super) struct Call {
     /// The file of the first chunk.
     pub(super) file: NodeId,
     pub(super) requests: Vec<(RequestId, FileChunk)>,
-    /// True if the chunks belong to more than one file.
+    /// The requests that are for slices.
+    pub(super) slices: HashMap<RequestId, ChunkSlice>,
+    /// True if the call covers several files or has slices, which only the server can send.
     pub(super) is_shared: bool,
     /// True if the chunks are being prefetched.
     pub(super) is_prefetch: bool,
@@ -81,6 +87,8 @@ impl Scheduler {
             has_lost_prefetches: false,
             requested,
             downloads: Downloads::default(),
+            slices: RequestedSlices::default(),
+            bandwidth_delay: BandwidthDelay::default(),
             next_job: 0,
             ready_calls: VecDeque::new(),
             in_flight: HashMap::new(),
@@ -128,6 +136,11 @@ impl Scheduler {
     pub(super) fn new_job(&mut self) -> JobId {
         self.next_job += 1;
         JobId(self.next_job)
+    }
+
+    /// Makes the keys of `slices` valid in the next call of [`Scheduler::transfer`].
+    pub(super) fn register_slices(&mut self, slices: &[ChunkSlice]) {
+        self.slices.add(slices, &self.planner);
     }
 
     /// Requests chunks from the planner and returns the job.
@@ -195,27 +208,32 @@ impl Scheduler {
             cancel.mark_urgent();
         }
 
-        let chunk = FileChunk {
-            node: file,
-            id: chunk,
-        };
-        match self.ready_calls.back_mut() {
-            Some(call) if call.call_id == call_id => {
-                call.requests.push((id, chunk));
-                call.is_shared |= file != call.file;
-            }
-            _ => {
-                self.ready_calls.push_back(Call {
-                    call_id,
-                    file,
-                    requests: vec![(id, chunk)],
-                    is_shared: false,
-                    is_prefetch: urgency == Urgency::Prefetch,
-                    cancel: cancel.clone(),
-                    is_focused: is_grouped,
-                });
-            }
+        if self
+            .ready_calls
+            .back()
+            .is_none_or(|call| call.call_id != call_id)
+        {
+            self.ready_calls.push_back(Call {
+                call_id,
+                file,
+                requests: Vec::new(),
+                slices: HashMap::new(),
+                is_shared: false,
+                is_prefetch: urgency == Urgency::Prefetch,
+                cancel: cancel.clone(),
+                is_focused: is_grouped,
+            });
         }
+        let call = self.ready_calls.back_mut().expect("the call is queued");
+
+        let mut wanted = FileChunk::whole(file, chunk);
+        if let Some(slice) = self.slices.get(&chunk) {
+            wanted.id = slice.chunk;
+            wanted.slice = Some(slice.index);
+            call.slices.insert(id, slice);
+        }
+        call.is_shared |= file != call.file || wanted.slice.is_some();
+        call.requests.push((id, wanted));
     }
 
     /// Returns the time of the next planner timer, read deadline or process liveness check.

@@ -315,6 +315,10 @@ impl Mount {
 
     /// Closes the file of a handle that has been removed from the table of open files.
     fn close(&self, open: Arc<OpenHandle>) {
+        if let Some(fetcher) = self.drive.fetcher() {
+            fetcher.record_close(&mut open.file.reads.lock());
+        }
+
         self.table.close(&open.file);
         let id = open.file.id;
         drop(open);

@@ -7,7 +7,7 @@ use super::working_file::{OpenFileGuard, WorkingFile};
 use super::{Handle, Mount};
 use crate::drive::content::ChunkUse;
 use crate::drive::content::ZEROS;
-use crate::fetch::{ChunkBodies, Chunks, MissingChunks, PAGE_BYTES, ReadContext};
+use crate::fetch::{ChunkBodies, ChunkPart, Chunks, MissingChunks, PAGE_BYTES, ReadContext};
 use bytes::Bytes;
 use larder_core::{Error, NodeId, Result};
 use larder_store::Lease;
@@ -34,6 +34,10 @@ pub struct PartialRead {
     file_bytes: u64,
     parts: Vec<ReadPart>,
     missing: Chunks,
+    /// True if the read needs the server, or uses data that was fetched on a guess or in slices.
+    is_remote: bool,
+    /// True if slices should be fetched instead of the `missing` chunks.
+    wants_slices: bool,
     upcoming: Chunks,
     /// Protects chunks that no commit refers to yet.
     _lease: Option<Arc<Lease>>,
@@ -114,6 +118,7 @@ impl PartialRead {
             file: self.node,
             file_bytes: Some(self.file_bytes),
             chunks,
+            parts: self.parts_to_slice(),
             upcoming,
             context,
         };
@@ -127,22 +132,39 @@ impl PartialRead {
         fetch.request(missing_chunks, Box::new(finish));
     }
 
-    /// Returns the bytes. `bodies` are the chunks that were missing.
+    fn parts_to_slice(&self) -> Vec<ChunkPart> {
+        let parts = self.parts.iter().filter_map(|part| match part {
+            ReadPart::Missing(fragment) if self.wants_slices => chunk_part(fragment),
+            _ => None,
+        });
+        parts.collect()
+    }
+
+    /// Returns the bytes. `bodies` are the chunks that were missing, or their slices.
     fn finish(self, bodies: &ChunkBodies) -> Result<Vec<Bytes>> {
-        let drive = &self.file.shared.drive;
-        let into_bytes = |part| match part {
-            ReadPart::Bytes(bytes) => Ok(bytes),
-            ReadPart::Missing(fragment) => {
-                let id = fragment.chunk().expect("only chunks are missing");
-                let body = bodies.get(&id).expect("a read gets all of its chunks");
-                if let Some(fetcher) = drive.contents().fetcher() {
-                    // Mark the bytes as read, so that the fetch buffer can release the chunk.
-                    fetcher.take_fetched(&id, fragment.len as usize);
+        let mut pieces = Vec::with_capacity(self.parts.len());
+        for part in self.parts {
+            let fragment = match part {
+                ReadPart::Missing(fragment) => fragment,
+                ReadPart::Bytes(bytes) => {
+                    pieces.push(bytes);
+                    continue;
                 }
-                slice_chunk(body, &fragment)
+            };
+
+            let part = chunk_part(&fragment).expect("only chunks are missing");
+            let Some(body) = bodies.get(&part.chunk) else {
+                let slices = part.assemble(|key| bodies.get(key).cloned());
+                pieces.extend(slices.expect("a read gets each chunk or its slices"));
+                continue;
+            };
+            if let Some(fetcher) = self.file.shared.drive.contents().fetcher() {
+                // Mark the bytes as read, so that the fetch buffer can release the chunk.
+                fetcher.take_fetched(&part.chunk, part.range.len());
             }
-        };
-        self.parts.into_iter().map(into_bytes).collect()
+            pieces.push(slice_chunk(body, &fragment)?);
+        }
+        Ok(pieces)
     }
 }
 
@@ -160,6 +182,7 @@ impl WorkingFile {
             file: node,
             file_bytes: Some(read.file_bytes),
             chunks: chunks.clone(),
+            parts: read.parts_to_slice(),
             upcoming: read.upcoming.clone(),
             context,
         };
@@ -227,10 +250,7 @@ impl WorkingFile {
             _ => Default::default(),
         };
 
-        let drive = &self.shared.drive;
-        let should_read_ahead = offset < end
-            && (drive.contents().fetcher().is_some() || drive.chunks().has_offloaded());
-        let upcoming = if should_read_ahead {
+        let upcoming = if offset < end {
             self.upcoming(&data, offset..end)
         } else {
             Chunks::new()
@@ -245,13 +265,15 @@ impl WorkingFile {
             file_bytes,
             parts: Vec::with_capacity(fragments.len() + tail.len()),
             missing: Chunks::new(),
+            is_remote: false,
+            wants_slices: false,
             upcoming,
             _lease: lease,
         };
 
         // Check this first, because a chunk no longer counts as prefetched once it has been read.
         let fetcher = self.shared.drive.contents().fetcher();
-        let was_prefetched = fetcher.is_some_and(|fetcher| {
+        read.is_remote = fetcher.is_some_and(|fetcher| {
             fragments
                 .iter()
                 .filter_map(|fragment| fragment.chunk())
@@ -278,13 +300,15 @@ impl WorkingFile {
         );
 
         if let Some(fetcher) = fetcher {
-            // Once enough of a remote file has been read, its neighbors may be prefetched.
-            let is_remote = was_prefetched || !read.missing.is_empty();
-            let len = end.saturating_sub(offset);
-            let counts_as_read = self.read_progress.lock().record(len, file_bytes, is_remote);
-            if counts_as_read {
-                fetcher.record_file_read(read.node, context);
-            }
+            let range = offset..end;
+            let mut slicing = self.slicing.lock();
+            read.wants_slices = slicing.read(&range, file_bytes, &read.missing);
+            read.upcoming
+                .extend(slicing.take_chunks_to_complete(file_bytes));
+            drop(slicing);
+
+            let remote = read.is_remote.then_some((read.node, context));
+            fetcher.record_read(&mut self.reads.lock(), &range, file_bytes, remote);
         }
         Ok(read)
     }
@@ -314,25 +338,25 @@ impl WorkingFile {
 }
 
 impl PartialRead {
-    /// Adds a fragment's bytes if its chunk is local, and otherwise records the chunk as missing.
+    /// Adds a fragment's bytes if they are local, and otherwise records the chunk as missing.
     fn add_fragment(&mut self, fragment: Fragment) -> Result<()> {
-        let Some(id) = fragment.chunk() else {
+        let Some(part) = chunk_part(&fragment) else {
             return Ok(());
         };
         let usage = ChunkUse {
             bytes: fragment.len as usize,
             should_cache: !fragment.is_whole_chunk(),
         };
-        match self
-            .file
-            .shared
-            .drive
-            .contents()
-            .local_chunk(self.node, &id, usage)?
-        {
-            Some(body) => self
-                .parts
-                .push(ReadPart::Bytes(slice_chunk(&body, &fragment)?)),
+        let contents = self.file.shared.drive.contents();
+        if let Some(body) = contents.local_chunk(self.node, &part.chunk, usage)? {
+            self.parts
+                .push(ReadPart::Bytes(slice_chunk(&body, &fragment)?));
+            return Ok(());
+        }
+
+        self.is_remote = true;
+        match part.assemble(|key| contents.fetcher()?.take_fetched(key, 0)) {
+            Some(slices) => self.parts.extend(slices.into_iter().map(ReadPart::Bytes)),
             None => {
                 add_chunk(&mut self.missing, &fragment);
                 self.parts.push(ReadPart::Missing(fragment));
@@ -340,6 +364,23 @@ impl PartialRead {
         }
         Ok(())
     }
+}
+
+/// Returns the part of a chunk that `fragment` refers to, if any.
+fn chunk_part(fragment: &Fragment) -> Option<ChunkPart> {
+    let BackingStore::Chunk {
+        id,
+        skip,
+        chunk_len,
+    } = fragment.backing
+    else {
+        return None;
+    };
+    Some(ChunkPart {
+        chunk: id,
+        chunk_bytes: chunk_len,
+        range: skip as usize..skip as usize + fragment.len as usize,
+    })
 }
 
 /// Adds the chunk or page of a fragment, with its length, if it is not in the list.

@@ -12,10 +12,11 @@ use super::stream::{self, AppendStream, Block, MAX_WRITE_BYTES};
 use super::worker::Queue;
 use crate::drive::quota::OpenFileGrowth;
 use crate::drive::temp_file::StagingDir;
+use crate::fetch::FileReads;
 use crate::{Actor, Drive, SnapshotPin, WriteGuard};
 use larder_core::{Error, ErrorKind, MemoryBudget, Node, NodeId, Result, existing};
 use larder_policy::ReadAhead;
-use larder_policy::tree_prefetch::ReadProgress;
+use larder_policy::slicing::Slicing;
 use larder_store::Lease;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use std::ops::Range;
@@ -105,7 +106,9 @@ pub(super) struct WorkingFile {
     /// The read-ahead window of sequential reads.
     pub read_ahead: Mutex<ReadAhead>,
     /// Decides when the file counts as read, for prefetching its neighbors.
-    pub read_progress: Mutex<ReadProgress>,
+    pub reads: Mutex<FileReads>,
+    /// Decides which reads fetch slices instead of whole chunks.
+    pub slicing: Mutex<Slicing>,
 }
 
 /// The result of refreshing an open file against the catalog.
@@ -149,7 +152,8 @@ impl WorkingFile {
             writers: AtomicUsize::new(0),
             retries: AtomicUsize::new(0),
             read_ahead: Mutex::default(),
-            read_progress: Mutex::default(),
+            reads: Mutex::default(),
+            slicing: Mutex::default(),
             pin: Mutex::new(pin),
             shared,
         }

@@ -536,7 +536,7 @@ impl Dispatcher {
     }
 
     /// Returns the chunks in flight, in the order in which they were requested.
-    fn in_flight(&self) -> impl Iterator<Item = &Chunk> {
+    pub(super) fn in_flight(&self) -> impl Iterator<Item = &Chunk> {
         self.requests
             .iter()
             .map(|flight| self.chunks.get(flight.slot))

@@ -173,6 +173,18 @@ impl Planner {
         Some(job.progress(state, now.max(self.now)))
     }
 
+    /// Returns true if any job wants the chunk.
+    pub fn is_wanted(&self, id: &ChunkId) -> bool {
+        self.dispatcher.chunks.slot(id).is_some()
+    }
+
+    /// Returns the total size of the prefetches in flight.
+    pub fn prefetching_bytes(&self) -> u64 {
+        let in_flight = self.dispatcher.in_flight();
+        let prefetches = in_flight.filter(|chunk| chunk.class == Some(Class::PREFETCH));
+        prefetches.map(|chunk| u64::from(chunk.size_bytes)).sum()
+    }
+
     /// Returns true if a job other than a [`Urgency::Prefetch`] wants the chunk.
     pub fn is_needed(&self, id: &ChunkId) -> bool {
         let chunks = &self.dispatcher.chunks;

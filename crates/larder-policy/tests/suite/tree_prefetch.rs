@@ -2,11 +2,14 @@
 
 use larder_core::{Name, NodeId};
 use larder_policy::Tick;
-use larder_policy::tree_prefetch::{Entry, FileRead, ReadProgress, Tree, TreePrefetch};
+use larder_policy::tree_prefetch::{Entry, FileRead, Portion, ReadProgress, Tree, TreePrefetch};
 use larder_testkit::property_config;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// What a line of 50 Mbit/s carries in 50 ms.
+const ROUND_TRIP_BYTES: u64 = 312_500;
 
 /// A device on which every request completes before the next read.
 #[derive(Default)]
@@ -39,7 +42,7 @@ impl Tree for RemoteTree {
             .collect()
     }
 
-    fn is_missing(&self, file: NodeId) -> bool {
+    fn is_missing(&self, file: NodeId, _: Portion) -> bool {
         !self.fetched.contains(&file)
     }
 }
@@ -69,8 +72,14 @@ impl Device {
                     .node;
                 path.push((parent, name));
             }
-            self.files
-                .insert(text.clone(), FileRead { path, size_bytes });
+            self.files.insert(
+                text.clone(),
+                FileRead {
+                    path,
+                    size_bytes,
+                    portion: Portion::WHOLE,
+                },
+            );
         }
     }
 
@@ -92,9 +101,11 @@ impl Device {
             return;
         }
         self.policy.record_read(self.now, program, read);
-        let prefetches = self.policy.next_files(program, &self.tree);
+        let prefetches = self
+            .policy
+            .next_files(program, &self.tree, ROUND_TRIP_BYTES);
         self.batches += usize::from(!prefetches.is_empty());
-        for prefetch in prefetches {
+        for (prefetch, _) in prefetches {
             assert!(
                 self.tree.fetched.insert(prefetch),
                 "no file is fetched twice"
@@ -198,12 +209,12 @@ fn the_next_songs_of_an_album_are_prefetched() {
 }
 
 #[test]
-fn browsing_photos_backward_wastes_nothing() {
+fn browsing_photos_backward_prefetches_the_earlier_ones() {
     let mut device = Device::default();
-    let photos: Vec<String> = (0..40).map(|n| format!("{n:02}.jpg")).collect();
+    let photos: Vec<String> = (0..2000).map(|n| format!("{n:04}.jpg")).collect();
     device.add(&photos, 2 << 20);
-    device.read_all(photos[10..20].iter().rev());
-    device.assert_at_most(10, 0, 0);
+    device.read_all(photos[1970..1980].iter().rev());
+    device.assert_at_most(2, 9, 4);
 }
 
 #[test]
@@ -219,28 +230,47 @@ fn evicted_files_are_prefetched_again() {
 
 #[test]
 fn a_file_counts_once_and_only_if_it_is_remote_and_mostly_read() {
+    const SIZE: u64 = 4 << 20;
     let mut song = ReadProgress::default();
-    assert!(
-        !song.record(128 << 10, 4 << 20, true) && !song.record(4096, 4 << 20, true),
-        "only the tags"
-    );
-    assert!(song.record(2 << 20, 4 << 20, false));
-    assert!(!song.record(1 << 20, 4 << 20, true));
-    assert!(ReadProgress::default().record(10, 5000, true));
-    assert!(!ReadProgress::default().record(5000, 5000, false));
+    assert!(!song.record(&(0..16_384), SIZE, true));
+    assert!(!song.record(&(SIZE - 4096..SIZE), SIZE, true));
+    let tags = song.scanned_headers().expect("only the ends were read");
+    assert_eq!((tags.head_bytes, tags.tail_bytes), (16_384, 4096));
+
+    assert!(song.record(&(0..2 << 20), SIZE, false));
+    assert!(!song.record(&(2 << 20..3 << 20), SIZE, true));
+    assert_eq!(song.scanned_headers(), None);
+
+    assert!(ReadProgress::default().record(&(0..10), 5000, true));
+    assert!(!ReadProgress::default().record(&(0..5000), 5000, false));
+}
+
+#[test]
+fn walks_in_any_order_are_served_in_batches() {
+    type Order = fn(usize) -> usize;
+    let reverse: Order = |n| 999 - n;
+    let shuffled: Order = |n| (n * 377 + n * n * 10) % 1000;
+    let eight_threads: Order = |n| n % 8 * 125 + n / 8;
+    for (order, max_misses) in [(reverse, 4), (shuffled, 25), (eight_threads, 25)] {
+        let mut device = Device::default();
+        let paths = device.add_tree("a", 1000, "c");
+        device.read_all((0..1000).map(|n| &paths[order(n)]));
+        device.assert_at_most(max_misses, 30, 0);
+    }
 }
 
 proptest! {
     #![proptest_config(property_config(64))]
 
     #[test]
-    fn waste_is_bounded_by_what_was_read(reads in prop::collection::vec(0..512usize, 1..200)) {
+    fn waste_is_bounded_by_the_time_that_the_reads_would_take(reads in prop::collection::vec(0..512usize, 1..200)) {
         let mut device = Device::default();
         let paths = device.add_tree("a", 512, "c");
         for index in reads {
             device.read("program", &paths[index]);
             let hits = device.tree.fetched.len() - device.unread.len() - device.misses;
-            prop_assert!(device.unread.len() <= device.misses + 3 * hits);
+            let files_per_miss = 1 + ROUND_TRIP_BYTES.div_ceil(7000) as usize;
+            prop_assert!(device.unread.len() <= files_per_miss * device.misses + 3 * hits);
         }
     }
 }

@@ -249,15 +249,7 @@ impl PhotosProject {
             RequestBody::Nothing => ("", Vec::new()),
             RequestBody::Json(text) => ("application/json", text.into()),
             RequestBody::ChunkId => (BYTES, id.0.to_vec()),
-            RequestBody::FileChunk => (
-                BYTES,
-                FileChunk {
-                    node: self.file,
-                    id,
-                }
-                .encode()
-                .to_vec(),
-            ),
+            RequestBody::FileChunk => (BYTES, FileChunk::whole(self.file, id).encode().to_vec()),
             RequestBody::Chunk => (
                 BYTES,
                 [&(CONTENT.len() as u32).to_le_bytes()[..], CONTENT].concat(),

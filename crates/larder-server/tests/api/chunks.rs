@@ -116,20 +116,13 @@ fn chunks_of_many_files_arrive_in_one_response() {
     let world = World::new();
     let vic = world.device("vic");
     let files = ["a", "b"].map(|name| world.put(NodeId::ROOT, name, name.as_bytes()));
-    let [a, b] = files.each_ref().map(|file| FileChunk {
-        node: file.id,
-        id: world.chunk_ids(file)[0],
-    });
+    let [a, b] = files
+        .each_ref()
+        .map(|file| FileChunk::whole(file.id, world.chunk_ids(file)[0]));
     // A chunk that is not in the file, and a file that does not exist.
     let wrong = [
-        FileChunk {
-            node: a.node,
-            id: b.id,
-        },
-        FileChunk {
-            node: NodeId(99),
-            id: a.id,
-        },
+        FileChunk::whole(a.node, b.id),
+        FileChunk::whole(NodeId(99), a.id),
     ];
     let read = |wanted: &[FileChunk]| {
         let body: Vec<u8> = wanted.iter().flat_map(FileChunk::encode).collect();
@@ -145,6 +138,41 @@ fn chunks_of_many_files_arrive_in_one_response() {
         let status = if count == 0 { 400 } else { 413 };
         read(&vec![a; count]).assert_problem(status, "invalid");
     }
+}
+
+#[test]
+fn a_slice_comes_with_its_proof_and_only_from_a_file_that_has_the_chunk() {
+    let world = World::new();
+    let content = random(50_000);
+    let file = world.put(NodeId::ROOT, "file", &content).id;
+    let other = world.put(NodeId::ROOT, "other", b"other").id;
+    let id = ChunkId::from_body(&content);
+
+    let wanted = [(file, 1), (other, 1), (file, 4)].map(|(node, index)| {
+        FileChunk {
+            node,
+            id,
+            slice: Some(index),
+        }
+        .encode()
+    });
+    let response = world.post(
+        &world.device("vic"),
+        "/chunks/read",
+        "application/octet-stream",
+        &wanted.concat(),
+    );
+    let [Some(payload), None, None] = &frames(&response.body)[..] else {
+        panic!("only the first slice is available");
+    };
+
+    let slice = larder_device_proto::ChunkSlice {
+        chunk: id,
+        chunk_bytes: 50_000,
+        index: 1,
+    };
+    let data = slice.verify(&payload.clone().into());
+    assert!(data.as_deref() == Some(&content[slice.range()]));
 }
 
 #[test]

@@ -94,10 +94,7 @@ fn compare(
     for batch in extents.chunks(MAX_FETCH_CHUNKS) {
         let wanted: Vec<FileChunk> = batch
             .iter()
-            .map(|(file, at)| FileChunk {
-                node: originals[*file].node,
-                id: at.extent.id,
-            })
+            .map(|(file, at)| FileChunk::whole(originals[*file].node, at.extent.id))
             .collect();
 
         let mut matches = vec![false; batch.len()];

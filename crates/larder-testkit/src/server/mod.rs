@@ -9,8 +9,8 @@ use larder_core::{
 };
 use larder_device_proto::{
     FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, Origin, PushOutcome,
-    PushRejection, QuotaSpace, RemoteChange, RemoteProject, RulesRecord, SplitProject, TreePage,
-    WaitOutcome,
+    PushRejection, QuotaSpace, RemoteChange, RemoteProject, RulesRecord, SliceProver, SplitProject,
+    TreePage, WaitOutcome,
 };
 use larder_store::catalog::{
     CatalogFeed, Cursor, NewNode, OutboxEntry, OutboxStep, Unlink, splits,
@@ -393,10 +393,11 @@ impl Origin for Server {
         // These chunks stand for device-hosted content, which needs a request for its own file.
         let chunk_files = self.chunk_files.lock().clone();
         self.chunks.send(&ids, cancel, &mut |index, body| {
-            on_chunk(
-                index,
-                body.filter(|_| !chunk_files.contains_key(&ids[index])),
-            )
+            let body = body.filter(|_| !chunk_files.contains_key(&ids[index]));
+            match (body, wanted[index].slice) {
+                (Some(body), Some(slice)) => on_chunk(index, SliceProver::new(body).prove(slice)),
+                (body, _) => on_chunk(index, body),
+            }
         })
     }
 

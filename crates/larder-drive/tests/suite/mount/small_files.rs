@@ -1,4 +1,5 @@
-//! Tests that work on many remote files costs far fewer requests than there are files.
+//! Tests that work on many remote files costs far fewer requests than there are files, and that
+//! small reads of large files cost far less than a chunk.
 
 use super::name;
 use super::world::{RDONLY, ROOT, noise};
@@ -15,10 +16,12 @@ use larder_store::catalog::NewNode;
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
 use larder_testkit::Server;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 const FILE_BYTES: usize = 1000;
+/// The size of each chunk of a large file.
+const CHUNK_BYTES: usize = 256 << 10;
 
 #[expect(
     clippy::disallowed_methods,
@@ -35,32 +38,56 @@ fn wait_until(expectation: &str, is_met: impl Fn() -> bool) {
     }
 }
 
+/// Returns a chunk of a large file, which differs from all others in its first bytes.
+fn large_chunk(file: u64, index: u64) -> Vec<u8> {
+    static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| noise(0, CHUNK_BYTES - 16));
+    [&file.to_le_bytes(), &index.to_le_bytes(), &NOISE[..]].concat()
+}
+
 /// A device that knows the files `0000.txt`, `0001.txt` and so on, but has none of their content.
 struct Device {
     server: Arc<Server>,
     drive: Arc<Drive>,
     mount: Mount,
     files: Vec<NodeId>,
-    /// The only chunk of each file.
+    /// The chunks of all files, in order.
     chunks: Vec<ChunkId>,
 }
 
 impl Device {
     fn new(count: u64, rules: &str) -> Self {
+        Self::with_content(count, rules, |number| vec![noise(number, FILE_BYTES)])
+    }
+
+    /// Creates files of `chunk_count` chunks. See [`large_chunk`].
+    fn with_large_files(count: u64, chunk_count: u64) -> Self {
+        Self::with_content(count, "", |number| {
+            (0..chunk_count)
+                .map(|index| large_chunk(number, index))
+                .collect()
+        })
+    }
+
+    fn with_content(count: u64, rules: &str, content: impl Fn(u64) -> Vec<Vec<u8>>) -> Self {
         let server = Server::new();
         let clock = Clock::manual(Timestamp(1));
         let catalog =
             KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
         let (mut files, mut chunks, mut ops) = (Vec::new(), Vec::new(), Vec::new());
         for number in 0..count {
-            let chunk = server.chunks.add(noise(number, FILE_BYTES).into());
             let mut manifest = Manifest::default();
-            manifest.push(chunk, FILE_BYTES as u64);
-            let content = NodeContent::File(
-                manifest
-                    .to_root(|_, _| Ok(()))
-                    .expect("the manifest is valid"),
-            );
+            for body in content(number) {
+                let len = body.len() as u64;
+                let chunk = server.chunks.add(body.into());
+                manifest.push(chunk, len);
+                chunks.push(chunk);
+            }
+            let store_page = |_, page: &[u8]| {
+                server.chunks.add(page.to_vec().into());
+                Ok(())
+            };
+            let content =
+                NodeContent::File(manifest.to_root(store_page).expect("the manifest is valid"));
             let id = catalog.new_id().expect("an id is reserved");
             let kind = NodeKind::File;
             let node = NewNode {
@@ -79,7 +106,6 @@ impl Device {
                 node: node.into(),
             });
             files.push(id);
-            chunks.push(chunk);
         }
         catalog
             .commit(Commit::new(clock.now(), ops, Durability::Process))
@@ -142,6 +168,32 @@ impl Device {
         assert!(content == noise(number as u64, FILE_BYTES));
         self.mount.release(handle).expect("the file closes");
         wait_until("the fetcher is idle", || self.fetcher().is_idle());
+    }
+
+    /// Like [`Device::read`], for 4 KiB at each of the `offsets` in a large file.
+    fn read_pages(&self, number: usize, offsets: impl IntoIterator<Item = usize>) {
+        let actor = Actor::new(Frontend::Mount, 0, 0, "");
+        let handle = self.mount.open(&actor, self.files[number], RDONLY);
+        let handle = handle.expect("the file opens");
+        for offset in offsets {
+            let index = (offset / CHUNK_BYTES) as u64;
+            let expected = [index, index + 1].map(|index| large_chunk(number as u64, index));
+            let page = self.mount.read(handle, offset as u64, 4096);
+            assert!(
+                page.expect("it is read").concat()
+                    == expected.concat()[offset % CHUNK_BYTES..][..4096]
+            );
+        }
+        self.mount.release(handle).expect("the file closes");
+        wait_until("the fetcher is idle", || self.fetcher().is_idle());
+    }
+
+    fn received_bytes(&self) -> u64 {
+        self.fetcher()
+            .causes()
+            .iter()
+            .map(|cause| cause.bytes)
+            .sum()
     }
 
     /// Fetches all files. They are queued during a pause, so that the calls do not depend on
@@ -292,4 +344,75 @@ fn excluded_files_are_not_prefetched() {
             .iter()
             .all(|id| !requested.contains(id))
     );
+}
+
+#[test]
+fn small_reads_fetch_slices_that_do_not_count_as_cached() {
+    let device = Device::with_large_files(1, 16);
+    // Within a slice, across two slices, and across two chunks.
+    let offsets = [100, 5 * CHUNK_BYTES + 16_000, 9 * CHUNK_BYTES - 1];
+    device.read_pages(0, offsets);
+    device.read_pages(0, offsets);
+
+    assert_eq!(device.call_lengths(), [1, 2, 2]);
+    assert_eq!(device.received_bytes(), 5 * 16_384);
+    assert_eq!(device.stored_count(), 0);
+}
+
+#[test]
+fn a_file_that_is_read_completely_in_small_pieces_ends_up_cached() {
+    let page_count = 8 * CHUNK_BYTES / 4096;
+    for stride in [1, 67, page_count - 1] {
+        let device = Device::with_large_files(1, 8);
+        device.read_pages(0, (0..page_count).map(|n| n * stride % page_count * 4096));
+        assert_eq!(device.stored_count(), 8);
+        assert!(device.call_lengths().len() <= 16);
+    }
+}
+
+#[test]
+fn a_document_that_is_mostly_read_also_caches_the_chunk_of_its_index() {
+    let device = Device::with_large_files(1, 32);
+    let body = (0..17 * CHUNK_BYTES).step_by(4096);
+    device.read_pages(0, [32 * CHUNK_BYTES - 4096].into_iter().chain(body));
+    assert!(device.drive.chunks().get(&device.chunks[31]).is_ok());
+}
+
+#[test]
+fn a_chunk_without_slices_is_fetched_whole() {
+    let device = Device::with_large_files(1, 8);
+    let hosted = device.chunks.iter().map(|id| (*id, device.files[0]));
+    device.server.chunk_files.lock().extend(hosted);
+
+    device.read_pages(0, [16_000, 7 * CHUNK_BYTES]);
+    assert_eq!(device.call_lengths(), [2, 1, 1]);
+    assert_eq!(device.stored_count(), 2);
+}
+
+#[test]
+fn a_header_scan_prefetches_the_same_ranges_of_the_neighbors() {
+    let device = Device::with_large_files(40, 4);
+    for number in 0..40 {
+        device.read_pages(number, [0, 4 * CHUNK_BYTES - 4096]);
+    }
+    assert_eq!(device.received_bytes(), 40 * 2 * 16_384);
+    assert!(
+        device.call_lengths().len() <= 16,
+        "{:?}",
+        device.call_lengths()
+    );
+}
+
+#[test]
+fn a_header_scan_also_prefetches_behind_manifest_pages() {
+    let device = Device::with_large_files(3, 70);
+    device.read_pages(0, [0]);
+    device.read_pages(1, [0]);
+
+    // Each file needs its page and one slice.
+    wait_until("the third header is sent", || {
+        device.server.chunks.sent() == 6
+    });
+    device.read_pages(2, [0]);
+    assert_eq!(device.server.chunks.sent(), 6);
 }
