@@ -163,6 +163,10 @@ impl Origin for CountedOrigin {
         self.origin.warm_up();
     }
 
+    fn min_round_trip(&self) -> Duration {
+        self.origin.min_round_trip()
+    }
+
     fn received_counter(&self) -> u64 {
         self.origin.received_counter()
     }

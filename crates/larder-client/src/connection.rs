@@ -27,6 +27,8 @@ use tokio::sync::watch;
 
 /// The maximum size of a JSON response.
 const MAX_JSON_BYTES: usize = 64 << 20;
+/// A request body of up to this size cannot fill a queue, so it never yields to other traffic.
+const SMALL_BODY_BYTES: usize = 16 << 10;
 /// The media type of most requests and responses.
 pub(crate) const JSON: &str = "application/json";
 /// The content coding that a server may use for long listings. Source: RFC 8878.
@@ -505,8 +507,14 @@ impl ApiClient {
         self.choose_address().await;
 
         let is_urgent = !options.is_background;
-        let (body, upload_progress) =
-            PacedBody::new(body, is_urgent, self.rate_limiter.stream(Flow::Up));
+        let yields = options.is_background && body.len() > SMALL_BODY_BYTES;
+        let flow = if yields { Flow::BackgroundUp } else { Flow::Up };
+        let (mut body, upload_progress) =
+            PacedBody::new(body, is_urgent, self.rate_limiter.stream(flow));
+        if yields {
+            body.monitor = Some(self.http.monitor().clone());
+        }
+
         let authorization = self.server.authorization();
         let request = Request::builder().method(method).uri(self.server.url(path));
         let mut request = self.server.add_credentials(request, &authorization);

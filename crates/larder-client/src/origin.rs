@@ -482,6 +482,10 @@ impl Origin for HttpOrigin {
         self.chunk_connections.prepare(&self.connection);
     }
 
+    fn min_round_trip(&self) -> Duration {
+        self.connection.http.monitor().stats().min_round_trip
+    }
+
     fn received_counter(&self) -> u64 {
         self.connection.received()
     }

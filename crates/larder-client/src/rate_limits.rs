@@ -6,6 +6,8 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use larder_core::NodeId;
 use larder_device_proto::{Cancel, WireLimits};
+use larder_http::client::TcpMonitor;
+use larder_policy::auto_rate::LineSample;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,6 +23,8 @@ const MAX_FRAME_BYTES: usize = 64 << 10;
 pub enum Flow {
     /// To the server.
     Up,
+    /// To the server, and yielding to other traffic on the line.
+    BackgroundUp,
     /// From the server. Carries the file's node id if the stream transfers a file's content.
     Down(Option<NodeId>),
 }
@@ -53,6 +57,9 @@ pub trait StreamLimiter: Send {
 
     /// Records that bytes have been transferred.
     fn record_transferred(&mut self, bytes: usize);
+
+    /// Reports the state of the line during a [`Flow::BackgroundUp`].
+    fn observe_line(&mut self, _sample: LineSample) {}
 }
 
 /// A rate limiter that imposes no limit.
@@ -134,6 +141,8 @@ pub(crate) struct PacedBody {
     is_urgent: bool,
     limiter: Box<dyn StreamLimiter>,
     progress: Arc<SendProgress>,
+    /// Set if the body yields to other traffic.
+    pub(crate) monitor: Option<Arc<TcpMonitor>>,
 }
 
 impl PacedBody {
@@ -148,6 +157,7 @@ impl PacedBody {
             is_urgent,
             limiter,
             progress: progress.clone(),
+            monitor: None,
         };
         (body, progress)
     }
@@ -174,6 +184,14 @@ impl Body for PacedBody {
 
         let data = this.remaining.split_to(allowed.clamp(1, wanted));
         this.limiter.record_transferred(data.len());
+        if let Some(monitor) = &this.monitor {
+            let stats = monitor.stats();
+            this.limiter.observe_line(LineSample {
+                round_trip: stats.round_trip,
+                min_round_trip: stats.min_round_trip,
+                acknowledged_bytes: stats.acknowledged_bytes,
+            });
+        }
         this.progress
             .sent_bytes
             .fetch_add(data.len() as u64, Ordering::Relaxed);

@@ -217,7 +217,8 @@ pub trait Origin: Send + Sync {
 
     /// Like [`Origin::chunks`], but fetches chunks of several files in a single request. The
     /// callback also receives `None` for any chunk that the server would have to fetch from a host
-    /// device, or that a peer may have. Use [`Origin::chunks`] for those.
+    /// device, or that a peer may have. Use [`Origin::chunks`] for those. A slice arrives with its
+    /// proof, for [`ChunkSlice::verify`](crate::ChunkSlice::verify).
     ///
     /// # Errors
     /// An error from the callback aborts the call and is returned.
@@ -240,6 +241,11 @@ pub trait Origin: Send + Sync {
 
     /// Warms up for the next call to [`Origin::chunks`], to reduce its latency.
     fn warm_up(&self) {}
+
+    /// Returns the round-trip time of the idle network, or zero if it is unknown. Never blocks.
+    fn min_round_trip(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Returns a counter that increases whenever data arrives from the server. Callers use it to
     /// check that the server is responsive.

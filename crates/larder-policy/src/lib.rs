@@ -28,6 +28,7 @@
 //! assert_eq!(read_ahead.read(&(50 * MIB..51 * MIB), file_size), None);
 //! ```
 
+pub mod auto_rate;
 pub mod bandwidth_delay;
 pub mod bucket;
 pub mod bursts;

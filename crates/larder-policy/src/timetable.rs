@@ -22,6 +22,8 @@ use std::fmt;
 const MAX_ENTRIES: usize = 500;
 /// The limit that users write to pause transfers.
 const PAUSE: &str = "0";
+/// The upload limit that only [yields to other traffic](crate::auto_rate).
+pub const AUTO: &str = "auto";
 
 /// A minute of the local week; 0 is Monday 00:00.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -132,6 +134,10 @@ impl Timetable {
                     "a limit of 0 needs a time window in which to pause, such as mon-fri \
                      08:00-18:00; `off` means no limit",
                 )),
+                None if text.trim() == AUTO && direction == Direction::Up => Ok(Self {
+                    text: AUTO.to_owned(),
+                    ..Self::always(None)
+                }),
                 None => Ok(Self {
                     text: words.join(" "),
                     ..Self::always(Rate::parse_limit(text)?)
@@ -253,6 +259,11 @@ impl Timetable {
         self.entries
             .iter()
             .all(|(_, limit)| *limit == Allowance::Unlimited)
+    }
+
+    /// Returns true if this is [`AUTO`].
+    pub fn is_auto(&self) -> bool {
+        self.text == AUTO
     }
 
     /// Returns true if the limit never changes.

@@ -25,7 +25,8 @@ pub struct LimitArgs {
     #[arg(long, value_name = "RATE", help_heading = "Limits")]
     down: Option<String>,
     /// Upload limit (devices to server), in the same format. With 0, a device uploads nothing
-    /// during --window
+    /// during --window. A device's default is auto: its uploads slow down when they delay other
+    /// traffic, as they do under any limit except off
     #[arg(long, value_name = "RATE", help_heading = "Limits")]
     up: Option<String>,
     /// Combined limit for both directions, in the same format
@@ -206,7 +207,7 @@ fn with_rate(limit: &str, current: &str) -> String {
 pub fn summary(limits: &LimitsResponse) -> Option<String> {
     let mut configured = Vec::new();
     for (label, limit, now) in directions(limits) {
-        if !matches!(limit, "" | "off") {
+        if !matches!(limit, "" | "off" | "auto") {
             configured.push(format!(
                 "{} {}",
                 label.to_lowercase(),

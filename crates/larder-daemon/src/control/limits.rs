@@ -6,7 +6,7 @@ use super::handlers::RequestHandler;
 use crate::actor;
 use crate::remote::device::Device;
 use larder_core::{Error, Result};
-use larder_policy::{NetworkMode, Timetable};
+use larder_policy::{NetworkMode, Timetable, timetable};
 use larder_server::bandwidth::accounts::LimitTarget;
 use larder_server::bandwidth::limit_table::{
     self, LimitTable, LimitTexts, LimitUpdate, ModeChoice, RateLimits,
@@ -129,11 +129,16 @@ impl RequestHandler {
         let link = device.map(Device::network_mode);
         let failure = device.and_then(Device::connection_failure);
         let server_error = failure.map(|failure| failure.message);
-        Ok(LimitsResponse {
+
+        let mut response = LimitsResponse {
             link,
             server_error,
             ..LimitsResponse::from_table(&table, account)
-        })
+        };
+        if device.is_some() && table.global.up.is_none() {
+            response.up = timetable::AUTO.to_owned();
+        }
+        Ok(response)
     }
 
     /// Updates limits, and returns the resulting limits for `account`, or all limits if `account`

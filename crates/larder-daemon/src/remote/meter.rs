@@ -6,11 +6,17 @@ use larder_client::{Flow, RateLimiter, StreamLimiter};
 use larder_core::ProjectNumber;
 use larder_device_proto::WireLimits;
 use larder_policy::StreamClass;
+use larder_policy::auto_rate::LineSample;
 use larder_server::bandwidth::accounts::{LimitPair, LimitTarget};
 use larder_server::bandwidth::limiter::Limiter;
 use larder_server::bandwidth::shaper::{LimitNode, StreamShare};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+
+/// A steered upload is sent in this many pieces per second, because each piece adds to the queue.
+const BURSTS_PER_S: u64 = 100;
+/// Two full packets, which the receiver acknowledges without delay. Source: RFC 5681 § 4.2.
+const MIN_BURST_BYTES: u64 = 3000;
 
 /// Assigns each call to the server to its node in the tree of rate limits.
 pub struct BandwidthMeter {
@@ -24,7 +30,9 @@ impl RateLimiter for BandwidthMeter {
     fn stream(&self, flow: Flow) -> Box<dyn StreamLimiter> {
         let Self { limiter, project } = self;
         let (file_limits, fetch_limits) = match flow {
-            Flow::Up | Flow::Down(None) => (limiter.root().clone(), limiter.root().clone()),
+            Flow::Up | Flow::BackgroundUp | Flow::Down(None) => {
+                (limiter.root().clone(), limiter.root().clone())
+            }
             // All calls for a file share its limit, so that files share bandwidth evenly.
             Flow::Down(Some(id)) => {
                 let file = (project.0, id.0);
@@ -35,11 +43,14 @@ impl RateLimiter for BandwidthMeter {
 
         let (read_limit, fetch_limit) = match flow {
             Flow::Up => (file_limits.up.clone(), fetch_limits.up.clone()),
+            Flow::BackgroundUp => (file_limits.up.clone(), limiter.background_up().clone()),
             Flow::Down(_) => (file_limits.down.clone(), fetch_limits.down.clone()),
         };
         let share = StreamShare::new(fetch_limit.clone());
         Box::new(Stream {
             share,
+            limiter: limiter.clone(),
+            max_burst_bytes: usize::MAX,
             read_limit,
             fetch_limit,
             _accounts: [file_limits, fetch_limits],
@@ -55,6 +66,8 @@ impl RateLimiter for BandwidthMeter {
 /// Rate-limits the bytes of one call.
 struct Stream {
     share: StreamShare,
+    limiter: Arc<Limiter>,
+    max_burst_bytes: usize,
     /// The limit for data that an application is waiting for, which is exempt from the fetch's own
     /// limit.
     read_limit: Arc<LimitNode>,
@@ -76,7 +89,15 @@ impl StreamLimiter for Stream {
             (&self.fetch_limit, StreamClass::Bulk)
         };
         self.share.switch_to(node);
-        self.share.poll_allowed(context, class, wanted)
+        self.share
+            .poll_allowed(context, class, wanted.min(self.max_burst_bytes))
+    }
+
+    fn observe_line(&mut self, sample: LineSample) {
+        self.max_burst_bytes = match self.limiter.steer_background_up(sample) {
+            Some(rate) => (rate.bytes_per_s() / BURSTS_PER_S).max(MIN_BURST_BYTES) as usize,
+            None => usize::MAX,
+        };
     }
 
     fn record_transferred(&mut self, bytes: usize) {

@@ -1,7 +1,7 @@
 //! Opens TCP and TLS connections.
 
 use super::confinement::{Confinement, bare_host};
-use super::socket::QuickAck;
+use super::socket::{Socket, TcpMonitor};
 use super::tls::{self, Verifier};
 use http::Uri;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
@@ -55,6 +55,7 @@ pub(super) struct Connector {
     pub(super) server_name: Option<String>,
     handshake_timeout: Duration,
     quick_ack: bool,
+    pub(super) monitor: Arc<TcpMonitor>,
     confinement: Option<Confinement>,
 }
 
@@ -77,6 +78,7 @@ impl Connector {
             server_name: None,
             handshake_timeout: HANDSHAKE_TIMEOUT,
             quick_ack,
+            monitor: Arc::default(),
             confinement,
         })
     }
@@ -90,7 +92,11 @@ impl Connector {
             }
             _ => return Err("the URL does not start with http:// or https://".into()),
         };
-        let socket = QuickAck::new(self.connect_tcp(server).await?, self.quick_ack);
+        let socket = Socket::new(
+            self.connect_tcp(server).await?,
+            self.quick_ack,
+            self.monitor.clone(),
+        );
         let Some(name) = tls_name else {
             return Ok(Box::new(socket));
         };

@@ -16,6 +16,7 @@ mod tls;
 
 pub use body::{BodyError, RequestBody, ResponseBody};
 pub use connector::{CONNECT_TIMEOUT, Pending, Stream, TransportError};
+pub use socket::{TcpMonitor, TcpStats};
 pub use tls::{
     TrustAnchor, TrustSource, UntrustedCertificate, Verifier, is_not_http, is_not_tls,
     system_certificates, tls_builder, tls_config,
@@ -156,6 +157,11 @@ impl HttpClient {
     /// Opens a connection outside the pool, for a caller that speaks HTTP itself.
     pub fn connect(&self, server: Uri) -> Pending<Box<dyn Stream>> {
         Box::pin(self.connector.clone().connect(server))
+    }
+
+    /// Returns the statistics of this client's connections.
+    pub fn monitor(&self) -> &Arc<TcpMonitor> {
+        &self.connector.monitor
     }
 
     /// Closes the idle connections. Requests in progress are not affected.

@@ -1,34 +1,106 @@
-//! A socket that acknowledges received data before it waits for more.
-//!
-//! Garage, an S3-compatible store, holds back the end of a response until its beginning is
-//! acknowledged (Nagle's algorithm), and Linux delays that acknowledgment by 40 ms. Without this
-//! socket, each read of a short range took that long.
+//! A TCP socket that reports what the kernel knows about its line. See tcp(7).
 
+use parking_lot::Mutex;
 use std::io::{self, IoSlice};
+use std::os::fd::AsRawFd;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-pub(super) struct QuickAck {
-    socket: TcpStream,
-    is_enabled: bool,
+/// How much unsent data the kernel accepts. By default it takes megabytes, which a rate limit could
+/// no longer hold back.
+const MAX_UNSENT_BYTES: libc::c_int = 128 << 10;
+
+/// The kernel's statistics for the connections of a client, as of its last write.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TcpStats {
+    /// The smoothed round-trip time of the connection that was written to.
+    pub round_trip: Duration,
+    /// The shortest recent round-trip time of that connection.
+    pub min_round_trip: Duration,
+    /// The bytes that have been acknowledged on all connections.
+    pub acknowledged_bytes: u64,
 }
 
-impl QuickAck {
-    pub(super) fn new(socket: TcpStream, is_enabled: bool) -> Self {
-        Self { socket, is_enabled }
+/// Collects the [`TcpStats`] of a client.
+#[derive(Default)]
+pub struct TcpMonitor(Mutex<TcpStats>);
+
+impl TcpMonitor {
+    /// Returns the latest statistics, which are zero before the first write.
+    pub fn stats(&self) -> TcpStats {
+        *self.0.lock()
     }
 }
 
-impl AsyncRead for QuickAck {
+pub(super) struct Socket {
+    socket: TcpStream,
+    /// Whether to acknowledge received data before waiting for more. Garage, an S3-compatible
+    /// store, holds back the end of a response until its beginning is acknowledged (Nagle's
+    /// algorithm), and Linux delays that acknowledgment by 40 ms.
+    quick_ack: bool,
+    monitor: Arc<TcpMonitor>,
+    /// The acknowledged bytes that `monitor` has counted.
+    counted_bytes: u64,
+}
+
+impl Socket {
+    pub(super) fn new(socket: TcpStream, quick_ack: bool, monitor: Arc<TcpMonitor>) -> Self {
+        // SAFETY: the value is an int, as the option requires. A failure only costs latency.
+        unsafe {
+            libc::setsockopt(
+                socket.as_raw_fd(),
+                libc::IPPROTO_TCP,
+                libc::TCP_NOTSENT_LOWAT,
+                std::ptr::from_ref(&MAX_UNSENT_BYTES).cast(),
+                size_of::<libc::c_int>() as libc::socklen_t,
+            );
+        }
+        Self {
+            socket,
+            quick_ack,
+            monitor,
+            counted_bytes: 0,
+        }
+    }
+
+    fn update_monitor(&mut self) {
+        // SAFETY: the struct has only integers, for which zero is valid.
+        let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+        let mut len = size_of_val(&info) as libc::socklen_t;
+        // SAFETY: the kernel writes at most `len` bytes.
+        let status = unsafe {
+            libc::getsockopt(
+                self.socket.as_raw_fd(),
+                libc::IPPROTO_TCP,
+                libc::TCP_INFO,
+                (&raw mut info).cast(),
+                &raw mut len,
+            )
+        };
+        if status != 0 || info.tcpi_rtt == 0 {
+            return;
+        }
+
+        let mut stats = self.monitor.0.lock();
+        stats.round_trip = Duration::from_micros(info.tcpi_rtt.into());
+        stats.min_round_trip = Duration::from_micros(info.tcpi_min_rtt.min(info.tcpi_rtt).into());
+        stats.acknowledged_bytes += info.tcpi_bytes_acked.saturating_sub(self.counted_bytes);
+        self.counted_bytes = info.tcpi_bytes_acked;
+    }
+}
+
+impl AsyncRead for Socket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.socket).poll_read(context, buffer);
-        if self.is_enabled && read.is_pending() {
+        if self.quick_ack && read.is_pending() {
             // The kernel resets this option on its own, so it is set before every wait. A failure
             // only costs latency.
             let _ = rustix::net::sockopt::set_tcp_quickack(&self.socket, true);
@@ -37,12 +109,13 @@ impl AsyncRead for QuickAck {
     }
 }
 
-impl AsyncWrite for QuickAck {
+impl AsyncWrite for Socket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.update_monitor();
         Pin::new(&mut self.socket).poll_write(context, bytes)
     }
 
@@ -51,6 +124,7 @@ impl AsyncWrite for QuickAck {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.update_monitor();
         Pin::new(&mut self.socket).poll_write_vectored(context, slices)
     }
 

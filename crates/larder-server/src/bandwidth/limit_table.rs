@@ -132,12 +132,16 @@ impl RateLimits {
     /// they can postpone their uploads, whereas a server's clients would get no responses.
     ///
     /// # Errors
-    /// `Invalid` for a limit of 0.
+    /// `Invalid` for a limit of 0 or `auto`.
     pub fn check_for_server(&self) -> Result<()> {
         if self.has_pauses() {
             let message = "a server cannot have a limit of 0; only mounts and published folders on a device can";
             return Err(Error::invalid(message)
                 .with_hint("specify a mount, or a data directory with --data"));
+        }
+        if self.up.as_ref().is_some_and(Timetable::is_auto) {
+            return Err(Error::invalid("only a device can have the limit `auto`")
+                .with_hint("specify a mount, or use `off`"));
         }
         Ok(())
     }

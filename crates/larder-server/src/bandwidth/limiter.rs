@@ -10,7 +10,8 @@ use larder_core::{Error, NodeId, ProjectNumber, Result, Timestamp};
 use larder_device_api::DeviceLimits;
 use larder_device_proto::WireLimits;
 use larder_drive::{Drive, Stoppable, Worker};
-use larder_policy::{NetworkMode, Rate};
+use larder_policy::auto_rate::{AutoRate, LineSample};
+use larder_policy::{NetworkMode, Rate, Timetable};
 use larder_services::Services;
 use larder_store::Op;
 use larder_store::workers;
@@ -30,6 +31,10 @@ pub struct Limiter {
     /// The limit for both directions together.
     total: Arc<LimitNode>,
     root: Arc<LimitPair>,
+    /// On a device, the limit for uploads that nobody is waiting for.
+    background_up: Arc<LimitNode>,
+    /// Steers `background_up`, unless the user has set the upload limit to `off`.
+    auto_rate: Mutex<Option<AutoRate>>,
     accounts: Arc<AccountTree>,
     table: Arc<Mutex<LimitTable>>,
     /// On a device, the limits that its server has set for it. They cap the device's own limits.
@@ -80,6 +85,8 @@ impl Limiter {
         let limiter = Self {
             shaper,
             total,
+            background_up: root.up.child(),
+            auto_rate: Mutex::default(),
             root,
             accounts,
             table,
@@ -97,6 +104,21 @@ impl Limiter {
     /// Returns the top-level limits for each direction.
     pub fn root(&self) -> &Arc<LimitPair> {
         &self.root
+    }
+
+    /// Returns the limit for a device's background uploads, which is below its upload limit.
+    pub fn background_up(&self) -> &Arc<LimitNode> {
+        &self.background_up
+    }
+
+    /// Adapts [`Limiter::background_up`] to a sample from such an upload, and returns its rate.
+    pub fn steer_background_up(&self, sample: LineSample) -> Option<Rate> {
+        let mut auto_rate = self.auto_rate.lock();
+        let rate = auto_rate.as_mut()?.update(clock::tick(), sample);
+        if rate != self.background_up.limit() {
+            self.background_up.set_limit(rate);
+        }
+        rate
     }
 
     /// Returns the limits of users, devices and files.
@@ -225,6 +247,16 @@ impl Limiter {
     fn apply(&self) {
         let _guard = self.apply_lock.lock();
         let global = self.table.lock().global.clone();
+
+        let mut auto_rate = self.auto_rate.lock();
+        if global.up == Some(Timetable::always(None)) {
+            *auto_rate = None;
+            self.background_up.set_limit(None);
+        } else {
+            auto_rate.get_or_insert_default();
+        }
+        drop(auto_rate);
+
         let now = clock::week_minute();
         let [up, down, total] = [global.up, global.down, global.total]
             .map(|limit| limit.and_then(|limit| limit.rate_at(now)));
