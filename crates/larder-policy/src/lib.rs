@@ -41,6 +41,7 @@ pub mod fuzzing;
 mod invalid_input;
 pub mod known_time;
 pub mod network_mode;
+pub mod overtaking;
 pub mod peers;
 pub mod plan;
 pub mod point_in_time;

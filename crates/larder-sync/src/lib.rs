@@ -59,6 +59,7 @@ mod publish;
 mod push;
 mod receiver;
 mod residency;
+mod self_contained;
 mod served_chunks;
 mod shared_ids;
 mod sync_deps;

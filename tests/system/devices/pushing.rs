@@ -440,3 +440,25 @@ fn writes_to_an_open_file_survive_changes_by_others() {
     );
     world.shut_down(vec![one, two]);
 }
+
+#[test]
+fn a_save_overtakes_a_large_upload() {
+    let Some(world) = World::new() else { return };
+    let device = world.device();
+    let mount = device.env.mount_point().display().to_string();
+    let limit = |rate| device.env.run(&["limit", &mount, "--up", rate], 60).ok();
+    limit("256KiB/s");
+
+    let video = world.random_bytes(32 * MIB);
+    device.write("video.mp4", &video);
+    assert!(eventually(|| world.proxy.bytes_to_server() > 200_000));
+    device.write("letter", b"new");
+    assert!(eventually(|| device.pending_changes() == 1));
+    assert_eq!(world.get("letter"), b"new");
+    assert!(world.proxy.bytes_to_server() < 8 * MIB as u64);
+
+    limit("auto");
+    device.push();
+    assert!(world.get("video.mp4") == video);
+    world.shut_down(vec![device]);
+}

@@ -292,7 +292,23 @@ fn save_artifacts(world: &World, seed: u64) {
     println!("  kept in {}", folder.display());
 }
 
-fn round(seed: u64, seconds: u64) -> Findings {
+/// Gives each device a video that takes longer to upload than a default round lasts.
+fn start_large_uploads(world: &mut World) {
+    world.set_upload_limit("1MiB/s");
+    for (number, device) in (1..).zip(&world.devices) {
+        let path = device.project_root().join(format!("video-{number}.mp4"));
+        let video = content(
+            Id {
+                author: 'V',
+                number,
+            },
+            16_000,
+        );
+        fs::write(path, video).expect("the video is written");
+    }
+}
+
+fn round(seed: u64, seconds: u64, has_large_uploads: bool) -> Findings {
     let is_single_writer = seed.is_multiple_of(SINGLE_WRITER_EVERY);
     println!(
         "round with seed {seed}, {seconds} s{}",
@@ -301,8 +317,12 @@ fn round(seed: u64, seconds: u64) -> Findings {
     let mut world = World::new(seed, seconds + CHECK_TIMEOUT_S);
     world.allow_restores = !is_single_writer;
     let mut repository = Repository::new(&world.devices[0].project_root());
+    if has_large_uploads {
+        start_large_uploads(&mut world);
+    }
     let authors =
         run_writers_under_faults(&mut world, &mut repository, seed, seconds, is_single_writer);
+    world.set_upload_limit("auto");
     let mut findings = Findings::new();
     let mut snapshot = converged(&world, &mut findings);
     if findings.is_empty() {
@@ -358,6 +378,17 @@ fn round(seed: u64, seconds: u64) -> Findings {
 
 #[test]
 fn no_acknowledged_write_is_lost_under_faults() {
+    let has_large_uploads = false;
+    run_rounds(has_large_uploads);
+}
+
+#[test]
+fn no_acknowledged_write_is_lost_while_changes_overtake_large_uploads() {
+    let has_large_uploads = true;
+    run_rounds(has_large_uploads);
+}
+
+fn run_rounds(has_large_uploads: bool) {
     if let Some(why) = missing_requirement(true, &["cc", "git"]) {
         return skip(&why);
     }
@@ -365,7 +396,7 @@ fn no_acknowledged_write_is_lost_under_faults() {
     let seconds = support::scaled(SECONDS).min(90);
     let seed = larder_testkit::seed();
     for seed in seed..seed + rounds {
-        let findings = round(seed, seconds);
+        let findings = round(seed, seconds, has_large_uploads);
         assert!(findings.is_empty(), "seed {seed}: {findings:#?}");
     }
 }

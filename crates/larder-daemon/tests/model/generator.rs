@@ -6,7 +6,7 @@
 use crate::operation::{
     Client, Command, DesktopAction, Edit, LaptopEvent, Operation, SaveStyle, Step, User,
 };
-use crate::tree::{Tree, is_within, parent, project};
+use crate::tree::{SLOW_NAMES, Tree, is_within, parent, project};
 use crate::world::{FIRST_FILES, World};
 use larder_testkit::Random;
 
@@ -69,6 +69,8 @@ pub struct Generator {
     features: Vec<(Feature, User)>,
     /// The client and the path of the last edit or link. People tend to keep working on one thing.
     focus: (Client, String),
+    /// The user whose laptop keeps starting large uploads.
+    uploading_user: Option<User>,
     number: u32,
     last_number: u32,
 }
@@ -98,6 +100,7 @@ impl Generator {
             focus: (devices[0], String::new()),
             devices,
             random,
+            uploading_user: None,
             number: FIRST_STEP - 1,
             last_number: FIRST_STEP + steps,
         }
@@ -120,11 +123,20 @@ impl Generator {
         generator
     }
 
+    /// Like [`Generator::new`], and has a laptop send its changes during large uploads.
+    pub fn with_large_uploads(seed: u64) -> Self {
+        let mut generator = Self::new(seed);
+        let user = generator.devices[0].user();
+        generator.devices.push(Client::Laptop(user));
+        generator.uploading_user = Some(user);
+        generator
+    }
+
     /// Returns a step that suits the current state, or `None` at the end of the history.
     pub fn next_step(&mut self, world: &World) -> Option<Step> {
         self.number += 1;
         while self.number <= self.last_number {
-            if let Some(operation) = self.operation(world) {
+            if let Some(operation) = self.large_upload(world).or_else(|| self.operation(world)) {
                 return Some(Step {
                     number: self.number,
                     operation,
@@ -132,6 +144,23 @@ impl Generator {
             }
         }
         None
+    }
+
+    /// Uses five steps out of twelve to leave an upload half done, with changes sent ahead of it.
+    fn large_upload(&mut self, world: &World) -> Option<Operation> {
+        let user = self.uploading_user?;
+        let laptop = Client::Laptop(user);
+        let view = world.view(laptop)?;
+        match self.number % 12 {
+            0 | 1 => {
+                let edit = Edit::Save(self.target(view, "home", &SLOW_NAMES)?, SaveStyle::InPlace);
+                edit.is_possible(view)
+                    .then_some(Operation::Edit(laptop, edit))
+            }
+            2 | 3 => self.edit(world, laptop),
+            4 => Some(Operation::Laptop(user, LaptopEvent::PushOnce)),
+            _ => None,
+        }
     }
 
     fn operation(&mut self, world: &World) -> Option<Operation> {
@@ -216,7 +245,7 @@ impl Generator {
                 Edit::Save(self.target(view, project(&folder), &FILE_NAMES)?, style)
             }
             // These reuse a name that may just have been moved away or deleted.
-            4 | 5 if focus.contains(".txt") => Edit::Save(focus, style),
+            4 | 5 if is_file_path(&focus) => Edit::Save(focus, style),
             4 | 5 => Edit::Save(
                 format!("{focus}/{}", self.random.choose(&FILE_NAMES)),
                 style,
@@ -386,4 +415,10 @@ fn names_like(view: &Tree, path: &str) -> &'static [&'static str] {
     } else {
         &FOLDER_NAMES
     }
+}
+
+fn is_file_path(path: &str) -> bool {
+    [".txt", ".mp4", ".pack"]
+        .iter()
+        .any(|extension| path.contains(extension))
 }

@@ -20,6 +20,7 @@ mod oracle;
 mod phone;
 mod replica;
 mod server;
+mod slow_line;
 mod stories;
 mod tree;
 mod world;
@@ -113,21 +114,30 @@ impl History {
 
 #[test]
 fn nothing_vanishes_and_nothing_leaks() {
-    run_histories(Generator::new, OPERATION_KINDS);
+    run_histories(Generator::new, Some(OPERATION_KINDS));
 }
 
 #[test]
 fn work_survives_the_trash_other_projects_and_new_addresses() {
-    run_histories(Generator::with_desktops, OPERATION_KINDS + DESKTOP_KINDS);
+    run_histories(
+        Generator::with_desktops,
+        Some(OPERATION_KINDS + DESKTOP_KINDS),
+    );
 }
 
-fn run_histories(generator: fn(u64) -> Generator, kinds: usize) {
+#[test]
+fn work_survives_being_sent_ahead_of_large_uploads() {
+    run_histories(Generator::with_large_uploads, None);
+}
+
+/// Runs histories, and goes on until this many `kinds` of operations have had an effect.
+fn run_histories(generator: fn(u64) -> Generator, kinds: Option<usize>) {
     let first = larder_testkit::seed();
     let mut effects: BTreeMap<String, u64> = BTreeMap::new();
     let mut failures: BTreeMap<Invariant, Vec<u64>> = BTreeMap::new();
     let end = first + larder_testkit::scaled(HISTORIES);
     for seed in first..end + MAX_EXTRA_HISTORIES {
-        if seed >= end && effects.len() >= kinds {
+        if seed >= end && kinds.is_none_or(|kinds| effects.len() >= kinds) {
             break;
         }
 
@@ -148,7 +158,9 @@ fn run_histories(generator: fn(u64) -> Generator, kinds: usize) {
 
     println!("steps that had an effect: {effects:?}");
     assert!(failures.is_empty(), "failing seeds: {failures:?}");
-    assert_eq!(effects.len(), kinds, "some operations never had an effect");
+    if let Some(kinds) = kinds {
+        assert_eq!(effects.len(), kinds, "some operations never had an effect");
+    }
 }
 
 #[test]

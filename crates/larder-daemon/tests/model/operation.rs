@@ -1,6 +1,6 @@
 //! The steps that a history is made of, and how they read in a story.
 
-use crate::tree::Content;
+use crate::tree::{Content, SLOW_NAMES, SLOW_OFFSET, file_name};
 use std::fmt;
 
 /// A user. Anna owns the projects, and Ben is an editor.
@@ -171,7 +171,12 @@ pub struct Step {
 impl Step {
     /// Returns the content that this step writes, if it writes a file.
     pub fn content(&self) -> Content {
-        Content::Written(self.number)
+        match &self.operation {
+            Operation::Edit(_, Edit::Save(path, _)) if SLOW_NAMES.contains(&file_name(path)) => {
+                Content::Written(SLOW_OFFSET + self.number)
+            }
+            _ => Content::Written(self.number),
+        }
     }
 }
 

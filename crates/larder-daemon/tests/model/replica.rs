@@ -6,6 +6,7 @@ use crate::device::Device;
 use crate::files::Files;
 use crate::operation::User;
 use crate::server::{Server, actor};
+use crate::slow_line::SlowLine;
 use crate::tree::{Content, LARGE, Tree, file_name, in_project, parent, project};
 use larder_client::{Credentials, HttpOrigin};
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, ProjectNumber, Result, existing};
@@ -97,11 +98,13 @@ impl Replica {
             label: Arc::new(move |_| format!("conflict from {user:?}")),
             policy: ConflictPolicy::KeepBoth,
         };
+        let mut upload_deps = deps.clone();
+        upload_deps.origin = Arc::new(SlowLine(origin.clone()));
         let started = Instant::now();
         Ok(Self {
             key: (number, id),
             mount: device.mounts.mount(number, &deps.drive),
-            uploader: Uploader::new(deps.clone(), conflicts, started),
+            uploader: Uploader::new(upload_deps, conflicts, started),
             deps,
             origin,
             started,

@@ -181,3 +181,17 @@ fn a_download_finds_the_new_address() {
         Operation::Edit(Client::Laptop(Ben), copy),
     ]);
 }
+
+#[test]
+fn videos_arrive_in_a_folder_that_was_moved_after_a_save_overtook_them() {
+    let push_once = Operation::Laptop(Anna, LaptopEvent::PushOnce);
+    check([
+        write(Anna, "home/a/u.mp4"),
+        write(Anna, "home/a/v.mp4"),
+        write(Anna, "home/a/x.txt"),
+        push_once.clone(),
+        rename(Ben, "home/a", "home/c"),
+        sync(Ben),
+        push_once,
+    ]);
+}

@@ -10,15 +10,22 @@ use std::fs;
 use std::path::Path;
 use std::sync::LazyLock;
 
-/// The size of every file that a user writes.
+/// The size of most files that a user writes.
 pub const FILE_BYTES: u64 = 8;
 
 /// One of the first files is so large that a laptop copies it without downloading it.
 pub const LARGE: Content = Content::Written(3);
 const LARGE_BYTES: usize = 256 << 10;
 
+/// Files that are saved under these names take long to upload. Only the videos are self-contained.
+pub const SLOW_NAMES: [&str; 3] = ["u.mp4", "v.mp4", "w.pack"];
+/// The content of such a file has the number of its step plus this offset.
+pub const SLOW_OFFSET: u32 = 1000;
+/// Each such file is one chunk, and needs a request of its own.
+const SLOW_BYTES: usize = 600 << 10;
+
 static CONTENTS: LazyLock<BTreeMap<ChunkId, Content>> = LazyLock::new(|| {
-    let contents = (0..1000).map(Content::Written);
+    let contents = (0..SLOW_OFFSET + 50).map(Content::Written);
     contents.map(|content| (content.chunk(), content)).collect()
 });
 
@@ -37,7 +44,11 @@ impl Content {
         if self == LARGE {
             return vec![b'x'; LARGE_BYTES];
         }
-        format!("{:7}\n", format!("{self:?}")).into_bytes()
+        let mut bytes = format!("{:7}\n", format!("{self:?}")).into_bytes();
+        if matches!(self, Self::Written(SLOW_OFFSET..)) {
+            bytes.extend(vec![b'x'; SLOW_BYTES]);
+        }
+        bytes
     }
 
     pub fn chunk(self) -> ChunkId {

@@ -215,6 +215,22 @@ impl Activity {
         self.is_cut_sent = false;
     }
 
+    /// Returns true if files in `folder` are being overwritten, and are not due yet.
+    pub(super) fn is_busy(&self, folder: NodeId, now: Tick) -> bool {
+        let key = Some(folder);
+        let due_at = self.bursts.get(&key).and_then(|burst| burst.due_at(key));
+        due_at.is_some_and(|at| at > now)
+    }
+
+    /// Restarts the deadlines of folders whose changes were sent outside a cut.
+    pub(super) fn record_sent(&mut self, folders: &[NodeId]) {
+        for folder in folders {
+            if let Some(burst) = self.bursts.get_mut(&Some(*folder)) {
+                burst.pending_since = None;
+            }
+        }
+    }
+
     /// Returns when the next folder is due, or `None` if no folder has unsent changes.
     pub(super) fn wake_at(&self) -> Option<Tick> {
         self.bursts

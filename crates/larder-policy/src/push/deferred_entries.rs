@@ -74,6 +74,12 @@ impl DeferredEntries {
     /// contents. Moves stay in order, because a folder may be moved into one of its former
     /// descendants. A recursive delete waits for all deferred entries.
     pub fn blocks(&self, entry: &QueuedEntry) -> bool {
+        (self.has_moves && entry.steps.iter().any(is_move))
+            || self.blocks_without_folder_moves(entry)
+    }
+
+    /// Like [`DeferredEntries::blocks`], for an entry that is known not to move a folder.
+    pub fn blocks_without_folder_moves(&self, entry: &QueuedEntry) -> bool {
         entry.steps.iter().any(|step| self.blocks_step(step))
     }
 
@@ -85,7 +91,7 @@ impl DeferredEntries {
                 ..
             }
         );
-        if (self.has_any && is_recursive_delete) || (self.has_moves && is_move(step)) {
+        if self.has_any && is_recursive_delete {
             return true;
         }
 

@@ -49,6 +49,8 @@ pub enum PushEvent<'a> {
     Claimed(u64),
     /// The cut's entries are no longer claimed, because their chunks could not be uploaded.
     Reopened,
+    /// The changes in these folders are being sent [ahead of the cut](crate::overtaking).
+    Overtaking(&'a [NodeId]),
     /// The server has applied these entries.
     Acknowledged(&'a [QueuedEntry]),
     /// An entry cannot be sent right now, for the given reason.
@@ -128,6 +130,7 @@ impl PushSchedule {
                 activity.cut.end = None;
             }
             PushEvent::Claimed(end) => activity.cut.end = Some(end),
+            PushEvent::Overtaking(folders) => activity.record_sent(folders),
             PushEvent::Reopened => activity.cut.end = None,
             PushEvent::Acknowledged(entries) => deferrals.record_acknowledged(now, entries),
             PushEvent::Deferred(entry, error) => deferrals.defer(now, entry, error),
@@ -167,6 +170,11 @@ impl PushSchedule {
         }
     }
 
+    /// Ends the deferrals that are due, during an upload that leaves no time to call `next`.
+    pub fn release_due_entries(&mut self, now: Tick) {
+        self.deferrals.release_due(now);
+    }
+
     /// Returns when to call `next` again, or `None` if nothing is waiting.
     pub fn wake_at(&self) -> Option<Tick> {
         if self.retry_at.is_some() {
@@ -179,6 +187,11 @@ impl PushSchedule {
     /// Returns the cut that is being sent.
     pub fn cut(&self) -> &Cut {
         &self.activity.cut
+    }
+
+    /// Returns true if an application keeps overwriting files in `folder`, so that they can wait.
+    pub fn is_busy(&self, folder: NodeId, now: Tick) -> bool {
+        self.activity.is_busy(folder, now)
     }
 
     /// Returns true if an entry is deferred.

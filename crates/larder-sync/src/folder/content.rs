@@ -9,7 +9,7 @@ use crate::chunks::fetch_manifest;
 use crate::parallel::MAX_THREADS;
 use crate::parallel_chunker::{KnownChunks, ZERO_CHUNK};
 use bytes::Bytes;
-use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, NodeId, Result, chunker};
+use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, NodeId, Result, chunker, stop};
 use larder_device_proto::{MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, Origin};
 use larder_policy::folder_sync::{ChangeToken, Item, ItemContent};
 use std::collections::{HashSet, VecDeque};
@@ -228,6 +228,7 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
         let server_has_known_chunks = is_large && self.server_has_all(known.ids())?;
 
         let manifest_root = file.read(&known, |id, body| {
+            stop::check()?;
             if server_has_known_chunks && known.contains(&id) {
                 (self.report)(body.len() as u64);
                 Ok(())

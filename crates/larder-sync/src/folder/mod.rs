@@ -7,7 +7,7 @@
 //!   patterns. `own_files` lists what never leaves the machine, and `displaced` finds reused paths.
 //!   `collisions` keeps different folders with the same path apart.
 //! - `round` holds the state of one comparison. `steps`, `send` and `receive` execute the plan, and
-//!   `summary` collects statistics.
+//!   `summary` collects statistics. `background` transfers large files between rounds.
 //! - `writer` modifies the server's folder, `root` and `entry` modify the local folder, and
 //!   `content` reads files. `times` syncs folder mtimes, and `trash` removes old trashed files.
 //! - `journal` stores the last common state, and `conflicts` records files changed on both sides.
@@ -18,6 +18,7 @@
 //!
 //! See `docs/design/folder-sync.md` and `docs/decisions/0290-folder-sync-runs-in-rounds.md`.
 
+mod background;
 mod collisions;
 mod conflicts;
 mod content;

@@ -8,7 +8,6 @@ use super::round::Round;
 use super::summary::is_server_failure;
 use crate::download::Download;
 use crate::parallel::{MAX_THREADS, group_by_size, parallel_map};
-use crate::part_file::PartFile;
 use crate::receiver::{ReceiveControl, Receiver};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
 use larder_device_proto::Cancel;
@@ -322,14 +321,8 @@ impl Round<'_> {
         match &remote.content {
             ItemContent::File(_) if is_linked => {}
             ItemContent::File(manifest_root) => {
-                // The name depends on the content, so that only the same version is resumed.
-                staged.name = format!("{path_hash:016x}-{}", &manifest_root.etag()[..16]).into();
-                // An interrupted run may have completed the file and made it read-only. Opening it
-                // then fails, so remove it and start over.
-                let open = || PartFile::open_in(&staged.folder, &staged.name);
-                let partial = open()
-                    .or_else(|_| staged.remove().and_then(|()| open()))
-                    .map_err(io_error)?;
+                let (entry, partial) = self.root.open_staging_file(path, manifest_root)?;
+                staged = entry;
 
                 let file = partial.file();
                 let download = Download::new(self.origin, node, manifest_root)?;

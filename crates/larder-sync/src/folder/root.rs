@@ -8,8 +8,9 @@
 
 use super::entry::{EntryStat, LocalEntry, is_known_id};
 use crate::chunks::disk_error;
+use crate::part_file::PartFile;
 use crate::part_file::{PART_SUFFIX, supports_syncfs};
-use larder_core::{Error, ErrorKind, Result, Timestamp};
+use larder_core::{ChunkId, Error, ErrorKind, ManifestRoot, Result, Timestamp};
 use larder_policy::folder_sync::path::{join, name, parent};
 use larder_policy::folder_sync::{ChangeToken, ItemId, LocalAliases, TreePath};
 use larder_store::log::Disk;
@@ -330,6 +331,27 @@ impl LocalRoot {
             folder: self.make_folders(INCOMING_DIR.as_bytes())?,
             name: name.to_vec(),
         })
+    }
+
+    /// Opens the file into which `content` is downloaded for `path`. Its name depends on both, so
+    /// that only the same version is resumed.
+    pub(super) fn open_staging_file(
+        &self,
+        path: &[u8],
+        content: &ManifestRoot,
+    ) -> Result<(LocalEntry, PartFile)> {
+        let io_error = |e| Self::io_error(path, e);
+        let path_hash = ChunkId::from_body(path).prefix();
+        let name = format!("{path_hash:016x}-{}", &content.etag()[..16]);
+        let staged = self.staging_entry(name.as_bytes()).map_err(io_error)?;
+
+        // An interrupted run may have completed the file and made it read-only. Opening it then
+        // fails, so remove it and start over.
+        let open = || PartFile::open_in(&staged.folder, &staged.name);
+        let partial = open()
+            .or_else(|_| staged.remove().and_then(|()| open()))
+            .map_err(io_error)?;
+        Ok((staged, partial))
     }
 
     /// Moves a local item into the trash.

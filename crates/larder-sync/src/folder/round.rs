@@ -1,6 +1,7 @@
 //! The context for one round of a run: the paths that differ, and everything needed to sync them.
 //! The work is done in `send`, `receive` and `steps`.
 
+use super::background::BackgroundTransfers;
 use super::journal::{Journal, JournalRecord};
 use super::root::LocalRoot;
 use super::summary::RunTracker;
@@ -13,15 +14,17 @@ use larder_policy::folder_sync::{Options, Row, Rows, SideState, TreePath};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::path::Path;
+use std::sync::Arc;
 
 /// The inputs and the state of a round.
 #[derive(Clone, Copy)]
 pub(super) struct Round<'a> {
-    pub(super) root: &'a LocalRoot,
+    pub(super) root: &'a Arc<LocalRoot>,
     pub(super) origin: &'a dyn Origin,
     pub(super) journal: &'a Mutex<Journal>,
     pub(super) writer: &'a ServerWriter<'a>,
     pub(super) tracker: &'a RunTracker<'a>,
+    pub(super) background: Option<&'a BackgroundTransfers>,
     /// The paths that differ.
     pub(super) rows: &'a Rows,
     pub(super) options: &'a Options,

@@ -1,6 +1,7 @@
 //! The main loop of folder sync, which repeats rounds of comparing and syncing until nothing
 //! differs.
 
+use super::background::BackgroundTransfers;
 use super::collisions::{check_separated, separate_folders};
 use super::conflicts::{CONFLICTS_DIR, relocate_git_copies};
 use super::content::ComparedFile;
@@ -49,6 +50,8 @@ pub struct FolderSync {
     ids: Mutex<Range<u64>>,
     /// Set once the local folder is watched.
     watcher: OnceLock<FolderWatcher>,
+    /// Set once runs leave large transfers running.
+    background: OnceLock<BackgroundTransfers>,
     /// The local folders to compare next. Without a watcher, this is always all of them.
     changed: Mutex<ChangedFolders>,
     trash: Mutex<Trash>,
@@ -100,6 +103,7 @@ impl FolderSync {
             start_over,
             ids,
             watcher,
+            background: OnceLock::new(),
             changed,
             trash: Mutex::default(),
             times_delay,
@@ -112,6 +116,18 @@ impl FolderSync {
     pub fn watcher(&self) -> &FolderWatcher {
         self.watcher
             .get_or_init(|| FolderWatcher::start(&Arc::default()))
+    }
+
+    /// Lets runs return while large files are still being transferred, except for the first sync of
+    /// a pair. The [watcher](FolderSync::watcher) reports a change when a transfer has finished.
+    ///
+    /// # Errors
+    /// Errors from starting a thread.
+    pub fn transfer_in_background(&self) -> Result<()> {
+        let changes = self.watcher().changes().clone();
+        let transfers = BackgroundTransfers::start(self.deps.origin.clone(), changes)?;
+        self.background.get_or_init(|| transfers);
+        Ok(())
     }
 
     /// Returns the position reached in the server's change feed, or `None` if no run has recorded
@@ -148,7 +164,7 @@ impl FolderSync {
     ) -> Result<SyncSummary> {
         self.changed.lock().extend(changed);
         let _span = tracing::debug_span!("sync", folder = %self.deps.local.display()).entered();
-        let root = self.open_root((self.deps.trash_folder_name)(self.now()))?;
+        let root = Arc::new(self.open_root((self.deps.trash_folder_name)(self.now()))?);
 
         let start_over = self.start_over.load(Ordering::Relaxed);
         let is_first = start_over || self.cursor().is_none();
@@ -198,6 +214,12 @@ impl FolderSync {
             journal: &self.journal,
             writer: &self.writer(&folder),
             tracker: &tracker,
+            // A first sync has its own rules, which later runs would not apply.
+            background: if options.is_first_sync {
+                None
+            } else {
+                self.background.get()
+            },
             rows: &Rows::new(),
             options: &options,
             conflicts_dir: &self.deps.data_dir.join(CONFLICTS_DIR),
@@ -296,6 +318,9 @@ impl FolderSync {
                 )?;
             }
             warnings.extend(filter.hold_back(round.root, &comparison.rows, &mut plan));
+            if let Some(background) = round.background {
+                background.postpone(&mut plan, &comparison.rows, round.root, round.tracker);
+            }
             let kept = plan.kept_files;
             round.with_rows(&comparison.rows).execute(plan)?;
 

@@ -182,7 +182,13 @@ impl Round<'_> {
                         path,
                         change_token,
                     };
-                    local.content = ItemContent::File(chunks.add_file(&file, remote)?);
+                    let uploaded = self
+                        .background
+                        .and_then(|transfers| transfers.take_uploaded(&file));
+                    local.content = ItemContent::File(match uploaded {
+                        Some(content) => content,
+                        None => chunks.add_file(&file, remote)?,
+                    });
                 }
             }
         }

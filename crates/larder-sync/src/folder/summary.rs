@@ -37,6 +37,9 @@ pub struct SyncSummary {
     /// Files left for a later run because they are being modified, are locked, or are hosted on an
     /// offline device. Keyed by path, with the reason.
     pub waiting: BTreeMap<String, String>,
+    /// Large files that are still being transferred in the background.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub transferring: BTreeSet<String>,
     /// Issues that need the user's attention: deletions and uploads that were held back.
     pub warnings: Vec<String>,
     /// Local items excluded by patterns. A folder counts as one item.

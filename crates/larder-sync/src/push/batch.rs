@@ -23,7 +23,7 @@ use std::collections::{BTreeSet, HashSet};
 /// Maximum total size of the new files sent ahead in one batch, unless a single file is larger.
 const MAX_BATCH_BYTES: u64 = 64 << 20;
 /// Maximum number of entries to search for the next batch.
-const MAX_LOOKAHEAD: usize = 64 * MAX_PUSH_ENTRIES;
+pub(super) const MAX_LOOKAHEAD: usize = 64 * MAX_PUSH_ENTRIES;
 /// Maximum number of pages of the outbox that are searched for new names.
 const MAX_PAGES: usize = 16;
 
@@ -135,12 +135,23 @@ impl Batch {
         !self.entries.iter().all(is_addition)
     }
 
-    fn apply_size_limits(&mut self, max_len: usize) {
-        let addition_count = self
-            .entries
+    /// If the batch starts with entries that only add files, leaves out all others.
+    pub(super) fn keep_leading_additions(&mut self) {
+        let count = self.count_leading_additions();
+        if count > 0 {
+            self.truncate(count);
+        }
+    }
+
+    fn count_leading_additions(&self) -> usize {
+        self.entries
             .iter()
             .take_while(|entry| is_addition(entry))
-            .count();
+            .count()
+    }
+
+    fn apply_size_limits(&mut self, max_len: usize) {
+        let addition_count = self.count_leading_additions();
 
         // Count the leading additions that fit in one batch. The first file with content is always
         // included, however large it is.

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use larder_core::{
     ChunkId, Error, ErrorKind, KeepHosted, LazyManifest, ManifestEntry, ManifestRoot, QueuedEntry,
-    Result, existing,
+    Result, chunker, existing,
 };
 use larder_device_proto::{
     HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, Origin, SendingPause,
@@ -14,6 +14,61 @@ use larder_store::catalog::HostedContent;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a request should take. Small changes wait for at most one request, and the line is idle
+/// for a round trip after each.
+const REQUEST_TIME: Duration = Duration::from_secs(1);
+/// A request should also take this many round trips, which keeps the line nine tenths busy.
+const MIN_ROUND_TRIPS_PER_REQUEST: u32 = 10;
+/// The size of an upload's first request, which measures the line.
+const FIRST_REQUEST_BYTES: usize = 1 << 20;
+
+/// Returns true if an upload should stop for now.
+type YieldCheck<'a> = &'a mut dyn FnMut() -> Result<bool>;
+
+/// The state of one upload, which may take many requests.
+struct Upload<'a> {
+    /// The error for the first unreadable chunk. It does not end the upload, because the server may
+    /// be able to do without that chunk but still needs the others.
+    read_error: Option<Error>,
+    request_bytes: usize,
+    round_trip: Duration,
+    should_yield: Option<YieldCheck<'a>>,
+    /// The time that requests have taken since `should_yield` was last called.
+    unchecked_time: Duration,
+    has_yielded: bool,
+}
+
+impl<'a> Upload<'a> {
+    fn new(origin: &dyn Origin, should_yield: Option<YieldCheck<'a>>) -> Self {
+        Self {
+            read_error: None,
+            request_bytes: FIRST_REQUEST_BYTES,
+            round_trip: origin.min_round_trip(),
+            should_yield,
+            unchecked_time: Duration::ZERO,
+            has_yielded: false,
+        }
+    }
+
+    /// Records a request that is not the last one, and decides whether to go on.
+    fn record_request(&mut self, bytes: usize, elapsed: Duration) -> Result<()> {
+        // On a distant server, short requests would mostly wait for their round trip.
+        let target_time = REQUEST_TIME.max(MIN_ROUND_TRIPS_PER_REQUEST * self.round_trip);
+        let fitting_bytes = bytes as f64 * target_time.div_duration_f64(elapsed);
+        self.request_bytes = (fitting_bytes as usize).clamp(chunker::AVG_BYTES, MAX_UPLOAD_BYTES);
+
+        self.unchecked_time += elapsed;
+        if self.unchecked_time >= REQUEST_TIME / 2
+            && let Some(should_yield) = &mut self.should_yield
+        {
+            self.unchecked_time = Duration::ZERO;
+            self.has_yielded = should_yield()?;
+        }
+        Ok(())
+    }
+}
 
 /// Sends chunks to the server, and counts them.
 pub(super) struct ChunkUploader {
@@ -57,8 +112,8 @@ impl ChunkUploader {
             None => return Ok(()),
             Some(SendingPause { until: None }) => "this device is paused: run `larder resume`",
             Some(_) => {
-                "uploads are paused at this time, as `larder limit` shows: `larder limit --up off` \
-                 removes the pause"
+                "uploads are paused at this time, as `larder limit` shows: `larder limit --up \
+                 auto` removes the pause"
             }
         };
         Err(Error::unavailable(reason))
@@ -89,6 +144,16 @@ impl ChunkUploader {
     /// have been sent. `Unavailable` if uploads are paused or stopped. `NoSpace` if one of the
     /// entries would exceed a quota. Any error from the server.
     pub(super) fn upload_missing(&self, entries: &[QueuedEntry]) -> Result<()> {
+        self.upload_until(entries, &mut || Ok(false)).map(drop)
+    }
+
+    /// Like [`ChunkUploader::upload_missing`], but calls `should_yield` about once a second.
+    /// Returns false if that has ended the upload early.
+    pub(super) fn upload_until(
+        &self,
+        entries: &[QueuedEntry],
+        should_yield: YieldCheck<'_>,
+    ) -> Result<bool> {
         // Each entry is committed separately, so only the largest matters for the quota check.
         let growth_bytes = entries
             .iter()
@@ -98,7 +163,7 @@ impl ChunkUploader {
 
         let mut candidates: Vec<ChunkId> = Vec::new();
         let mut hosted_files: BTreeMap<KeepHosted, Vec<HostedFile>> = BTreeMap::new();
-        let mut read_error = None;
+        let mut upload = Upload::new(&*self.origin, Some(should_yield));
         for manifest_root in entries.iter().flat_map(QueuedEntry::manifest_roots) {
             let content = self.hosted_content(manifest_root)?;
             let is_hosted = content.is_some();
@@ -115,19 +180,22 @@ impl ChunkUploader {
                 hosted_files.entry(keep).or_default().extend(files);
             }
             if candidates.len() >= MAX_MISSING_QUERY_IDS {
-                self.send_missing(&mut candidates, growth_bytes, &mut read_error)?;
+                self.send_missing(&mut candidates, growth_bytes, &mut upload)?;
             }
         }
-        self.send_missing(&mut candidates, growth_bytes, &mut read_error)?;
+        self.send_missing(&mut candidates, growth_bytes, &mut upload)?;
+        if upload.has_yielded {
+            return Ok(false);
+        }
 
         for (keep, files) in hosted_files {
             for batch in files.chunks(MAX_HOSTED_FILES) {
                 self.origin.register_hosted(batch, keep)?;
             }
         }
-        match read_error {
+        match upload.read_error {
             Some(error) => Err(error),
-            None => Ok(()),
+            None => Ok(true),
         }
     }
 
@@ -149,9 +217,9 @@ impl ChunkUploader {
             }
         }
 
-        let mut read_error = None;
-        self.send(ids, &mut read_error)?;
-        match read_error {
+        let mut upload = Upload::new(&*self.origin, None);
+        self.send(ids, &mut upload)?;
+        match upload.read_error {
             Some(error) => Err(error),
             None => Ok(()),
         }
@@ -190,26 +258,27 @@ impl ChunkUploader {
         &self,
         ids: &mut Vec<ChunkId>,
         growth_bytes: u64,
-        read_error: &mut Option<Error>,
+        upload: &mut Upload<'_>,
     ) -> Result<()> {
         ids.sort_unstable();
         ids.dedup();
         for ids in ids.chunks(MAX_MISSING_QUERY_IDS) {
+            if upload.has_yielded {
+                break;
+            }
             let missing = self.origin.missing(ids)?;
             // If the data fits in one request, a separate quota check is not worth the round trip.
             if !missing.is_empty() && growth_bytes > MAX_UPLOAD_BYTES as u64 {
                 self.origin.check_quota(growth_bytes)?;
             }
-            self.send(&missing, read_error)?;
+            self.send(&missing, upload)?;
         }
         ids.clear();
         Ok(())
     }
 
-    /// Uploads chunks in batches. The error for the first unreadable chunk is stored in
-    /// `read_error` rather than returned, because the server may be able to do without that chunk
-    /// but still needs the others.
-    fn send(&self, ids: &[ChunkId], read_error: &mut Option<Error>) -> Result<()> {
+    /// Uploads chunks in batches.
+    fn send(&self, ids: &[ChunkId], upload: &mut Upload<'_>) -> Result<()> {
         let mut bodies: Vec<Bytes> = Vec::new();
         let mut bytes = 0;
         for id in ids {
@@ -217,36 +286,43 @@ impl ChunkUploader {
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     let description =
                         format!("chunk {id} is neither on this device nor on the server");
-                    read_error.get_or_insert_with(|| Error::corrupt(description));
+                    upload
+                        .read_error
+                        .get_or_insert_with(|| Error::corrupt(description));
                     continue;
                 }
                 Err(error) if error.kind() == ErrorKind::Corrupt => {
-                    read_error.get_or_insert(error);
+                    upload.read_error.get_or_insert(error);
                     continue;
                 }
                 body => body?,
             };
 
-            if bytes + body.len() > MAX_UPLOAD_BYTES {
-                self.flush(&mut bodies, &mut bytes)?;
+            if bytes > 0 && bytes + body.len() > upload.request_bytes {
+                let started_at = self.drive.clock().monotonic();
+                self.send_request(&bodies, bytes)?;
+                upload.record_request(bytes, self.drive.clock().monotonic() - started_at)?;
+                if upload.has_yielded {
+                    return Ok(());
+                }
+                bodies.clear();
+                bytes = 0;
             }
             bytes += body.len();
             bodies.push(body);
         }
-        self.flush(&mut bodies, &mut bytes)
+        self.send_request(&bodies, bytes)
     }
 
-    fn flush(&self, bodies: &mut Vec<Bytes>, bytes: &mut usize) -> Result<()> {
+    fn send_request(&self, bodies: &[Bytes], bytes: usize) -> Result<()> {
         if bodies.is_empty() {
             return Ok(());
         }
         self.check_stopped()?;
         self.check_pause()?;
-        self.state.lock().attempted_bytes += *bytes as u64;
+        self.state.lock().attempted_bytes += bytes as u64;
         self.origin.upload(bodies)?;
-        self.state.lock().sent_bytes += *bytes as u64;
-        bodies.clear();
-        *bytes = 0;
+        self.state.lock().sent_bytes += bytes as u64;
         Ok(())
     }
 }

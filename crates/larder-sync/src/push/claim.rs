@@ -7,20 +7,24 @@ use larder_core::{QueuedEntry, Result};
 use larder_policy::push::PushEvent;
 
 impl Uploader {
-    /// Uploads the missing chunks for the entries in `batch`, and claims those entries.
+    /// Uploads the missing chunks for the entries in `batch`, and claims those entries. Returns
+    /// `None` if the upload was interrupted, so that other entries can overtake it.
     ///
     /// A batch of only new files is claimed after the upload, so that a deletion can still cancel
     /// them. This matters if the server has no space for them. If the batch contains anything else,
     /// or all of its files were rewritten in the meantime, the whole outbox is first claimed
     /// atomically and the batch is selected again. If the upload then fails, the entries are
     /// reopened.
-    pub(super) fn claim(&mut self, batch: &mut Batch) -> Result<Vec<QueuedEntry>> {
+    pub(super) fn claim(&mut self, batch: &mut Batch) -> Result<Option<Vec<QueuedEntry>>> {
         let open = self.mirror.open_entries()?;
         if !batch.has_replacements() {
-            self.chunk_upload.upload_missing(&batch.entries)?;
+            let is_complete = self.upload_unless_overtaken(&batch.entries)?;
+            if !is_complete {
+                return Ok(None);
+            }
             let claimed = self.mirror.claim(&batch.entries, &batch.skipped)?;
             if !claimed.is_empty() {
-                return Ok(claimed);
+                return Ok(Some(claimed));
             }
         }
 
@@ -34,7 +38,7 @@ impl Uploader {
         }
 
         let claimed = self.mirror.claim(&batch.entries, &batch.skipped)?;
-        let uploaded = self.chunk_upload.upload_missing(&claimed);
+        let uploaded = self.upload_unless_overtaken(&claimed);
         if uploaded.is_err() && batch.is_last {
             // The server has not received the entries that were open until now, so reopen them.
             // Later changes can then still be coalesced into them.
@@ -46,6 +50,6 @@ impl Uploader {
             self.mirror.reopen(&newly_claimed)?;
             self.report(PushEvent::Reopened);
         }
-        uploaded.map(|()| claimed)
+        uploaded.map(|is_complete| is_complete.then_some(claimed))
     }
 }

@@ -7,6 +7,7 @@
 //!
 //! - `uploader` sends one request per step and handles the response.
 //! - `batch` selects the entries for a request, and `claim` and `chunk_upload` upload their chunks.
+//! - `overtaking` sends small changes in the middle of a long upload.
 //! - `superseded` avoids uploading superseded content, and `salvage` uploads what remains of
 //!   damaged content.
 //! - `arrivals` and `unsent` describe the pending changes for users.
@@ -16,6 +17,7 @@
 mod batch;
 mod chunk_upload;
 mod claim;
+mod overtaking;
 mod salvage;
 mod superseded;
 mod unsent;

@@ -6,7 +6,7 @@
 use super::ConflictSettings;
 use super::batch::{Batch, changed_folders};
 use super::chunk_upload::ChunkUploader;
-use crate::{ConflictPolicy, LabelFn, Mirror, ResolveOptions, RetryStage, SyncDeps};
+use crate::{ConflictPolicy, LabelFn, Mirror, MirrorPush, ResolveOptions, RetryStage, SyncDeps};
 use larder_core::{ChunkId, Error, ErrorKind, QueuedEntry, Result};
 use larder_device_proto::{MAX_PUSH_ENTRIES, PushRejection, RemoteChange};
 use larder_drive::Drive;
@@ -81,8 +81,12 @@ pub struct Uploader {
     label: LabelFn,
     recovery_folder: LabelFn,
     started_at: Instant,
-    /// The start of the last step.
-    now: Tick,
+    /// The schedule's time. It advances at the start of each step, and during a long upload.
+    pub(super) now: Tick,
+    /// When `now` was last set.
+    now_set_at: Instant,
+    /// True if the last step has interrupted its batch for smaller entries.
+    was_overtaken: bool,
     /// The number of the first entry not yet reported to the schedule.
     first_unreported: u64,
     /// Rejection counts, keyed by entry number.
@@ -116,6 +120,8 @@ impl Uploader {
             recovery_folder,
             started_at,
             now: Tick(0),
+            now_set_at: started_at,
+            was_overtaken: false,
             first_unreported: 0,
             rejections: BTreeMap::new(),
             max_batch_len: MAX_PUSH_ENTRIES,
@@ -139,6 +145,7 @@ impl Uploader {
     /// Sends one request if the schedule allows it, then advances any pending reconciliation.
     pub fn step(&mut self, now: Instant) -> StepOutcome {
         self.now = Tick(0).after(now.saturating_duration_since(self.started_at));
+        self.now_set_at = Instant::now();
         let sent_bytes = self.sent_bytes();
         let outcome = self.try_step();
         // Uploaded chunks stay on the server, so a large upload makes progress even if it is
@@ -202,6 +209,14 @@ impl Uploader {
             .map_or(BASE_DELAY, |at| at.since(self.now))
     }
 
+    /// Tells the schedule what has happened since this step began.
+    pub(super) fn update_schedule(&mut self) -> Result<()> {
+        self.now = self.now.after(self.now_set_at.elapsed());
+        self.now_set_at = Instant::now();
+        self.schedule.release_due_entries(self.now);
+        self.report_new_entries()
+    }
+
     fn report_new_entries(&mut self) -> Result<()> {
         let end = self.mirror.store.queue_state()?.next_number;
         while self.first_unreported < end {
@@ -243,7 +258,15 @@ impl Uploader {
         if self.chunk_upload.check_pause().is_err() {
             return Ok(StepOutcome::Paused);
         }
-        let has_outbox_changed = self.probe_superseded(&batch)?;
+
+        // New files are not claimed along with later changes, so that deleting one still cancels it.
+        let is_resuming = std::mem::take(&mut self.was_overtaken);
+        if is_resuming && self.schedule.cut().end.is_none() {
+            batch.keep_leading_additions();
+        }
+
+        // A probe of a half-uploaded cut could apply one of its entries ahead of the others.
+        let has_outbox_changed = !is_resuming && self.probe_superseded(&batch)?;
         if has_outbox_changed {
             return Ok(StepOutcome::Skipped);
         }
@@ -252,7 +275,8 @@ impl Uploader {
         let _span = tracing::debug_span!("push", entry, entries = batch.entries.len()).entered();
         let attempted_bytes = self.chunk_upload.attempted_bytes();
         let entries = match self.claim(&mut batch) {
-            Ok(entries) => entries,
+            Ok(Some(entries)) => entries,
+            Ok(None) => return self.overtake(&batch.entries),
             Err(error) => return self.defer_unsent(&batch.entries, error, attempted_bytes),
         };
         let response = self.mirror.push(&entries)?;
@@ -267,6 +291,30 @@ impl Uploader {
             2 * self.max_batch_len
         };
         self.max_batch_len = next_batch_len.clamp(1, MAX_PUSH_ENTRIES);
+        self.handle_response(&entries, response)
+    }
+
+    /// Sends the small entries that need not wait for the `uploading` ones.
+    fn overtake(&mut self, uploading: &[QueuedEntry]) -> Result<StepOutcome> {
+        self.was_overtaken = true;
+        let entries = self.claim_overtaking(uploading)?;
+        if entries.is_empty() {
+            return Ok(StepOutcome::Skipped);
+        }
+
+        let attempted_bytes = self.chunk_upload.attempted_bytes();
+        if let Err(error) = self.chunk_upload.upload_missing(&entries) {
+            return self.defer_unsent(&entries, error, attempted_bytes);
+        }
+        let response = self.mirror.push(&entries)?;
+        self.handle_response(&entries, response)
+    }
+
+    fn handle_response(
+        &mut self,
+        entries: &[QueuedEntry],
+        response: MirrorPush,
+    ) -> Result<StepOutcome> {
         self.on_acknowledged(&entries[..response.applied]);
 
         let Some((rejection, changes)) = response.rejected else {

@@ -7,6 +7,7 @@ mod folder;
 mod full_server;
 mod mirror;
 mod order;
+mod overtaking;
 mod pinning;
 mod publishing;
 mod restored_server;

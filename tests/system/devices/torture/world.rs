@@ -52,6 +52,8 @@ pub struct World {
     pub allow_restores: bool,
     /// Offset of the server's clock from the clocks of the devices, in seconds.
     pub offset_s: i64,
+    /// The upload limit of the devices between faults.
+    upload_limit: &'static str,
 }
 
 fn pause(duration: Duration) {
@@ -93,6 +95,7 @@ impl World {
             faults,
             allow_restores: true,
             offset_s,
+            upload_limit: "auto",
         };
         world.devices.iter_mut().for_each(Device::mount);
         world
@@ -101,6 +104,14 @@ impl World {
     /// Returns a WebDAV client that keeps working after the server was killed and restarted.
     pub fn client(&self) -> Client {
         Client::new(self.dav.address(), "admin", PASSWORD)
+    }
+
+    /// Sets the upload limit of both devices.
+    pub fn set_upload_limit(&mut self, limit: &'static str) {
+        self.upload_limit = limit;
+        for device in &self.devices {
+            assert!(device.larder(&["limit", "--up", limit]));
+        }
     }
 
     fn server(&self) -> &Server {
@@ -176,7 +187,8 @@ impl World {
                 let was_limited =
                     device.larder(&["limit", "--down", "512KiB/s", "--up", "512KiB/s"]);
                 pause(duration * 2);
-                let was_unlimited = device.larder(&["limit", "--down", "off", "--up", "off"]);
+                let was_unlimited =
+                    device.larder(&["limit", "--down", "off", "--up", self.upload_limit]);
                 if was_limited && was_unlimited {
                     "link slow"
                 } else {

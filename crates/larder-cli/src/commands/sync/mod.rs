@@ -93,7 +93,7 @@ pub struct SyncArgs {
     /// Download rate limit, such as 2MiB/s
     #[arg(long, value_name = "RATE", help_heading = "Bandwidth")]
     limit_down: Option<String>,
-    /// Upload rate limit, such as 500KiB/s
+    /// Upload rate limit, such as 500KiB/s, auto or off [default with --watch: auto]
     #[arg(long, value_name = "RATE", help_heading = "Bandwidth")]
     limit_up: Option<String>,
 }
@@ -257,7 +257,7 @@ impl SyncArgs {
     /// # Errors
     /// `Invalid` for a malformed or zero limit; errors from starting a thread.
     fn rate_limiter(&self) -> Result<RateLimiting> {
-        if self.limit_down.is_none() && self.limit_up.is_none() {
+        if self.limit_down.is_none() && self.limit_up.is_none() && !self.watch {
             return Ok((Arc::new(Unlimited), None));
         }
         let texts = LimitTexts {
@@ -343,8 +343,17 @@ fn format_summary(summary: &SyncSummary) -> String {
         lines.push(format!(
             "Sent {sent} ({up}), received {received} ({down}), renamed {renamed}, deleted {deleted}"
         ));
-    } else if waiting.is_empty() && summary.warnings.is_empty() {
+    } else if waiting.is_empty() && summary.warnings.is_empty() && summary.transferring.is_empty() {
         lines.push("Nothing to do".to_owned());
+    }
+    if let Some(path) = summary.transferring.first() {
+        lines.push(match summary.transferring.len() as u64 - 1 {
+            0 => format!("Still transferring {path}"),
+            others => format!(
+                "Still transferring {path} and {}",
+                count(others, "other file")
+            ),
+        });
     }
 
     for path in &summary.conflicts {

@@ -45,6 +45,7 @@ pub fn run(
     origin: &Arc<HttpOrigin>,
     local: &Path,
 ) -> Result<()> {
+    sync.transfer_in_background()?;
     let watcher = sync.watcher();
     let (_watch_thread, server) =
         ServerWatch::start(origin, watcher.changes().clone(), local.to_owned())?;
@@ -56,6 +57,7 @@ pub fn run(
     let mut last_output = LastOutput {
         context,
         warnings: Vec::new(),
+        transferring: BTreeSet::new(),
         error_text: String::new(),
     };
     let mut reported_changes = Some(ChangedFolders::All);
@@ -140,15 +142,19 @@ pub fn run(
 struct LastOutput<'a> {
     context: &'a CliContext,
     warnings: Vec<String>,
+    transferring: BTreeSet<String>,
     error_text: String,
 }
 
 impl LastOutput<'_> {
     fn print_summary(&mut self, summary: &SyncSummary, is_first: bool) {
-        if is_first || !summary.is_empty() || summary.warnings != self.warnings {
+        let has_news = summary.warnings != self.warnings
+            || !summary.transferring.is_subset(&self.transferring);
+        if is_first || !summary.is_empty() || has_news {
             print_summary(self.context, summary);
         }
         self.warnings.clone_from(&summary.warnings);
+        self.transferring.clone_from(&summary.transferring);
         self.error_text.clear();
     }
 

@@ -2,12 +2,12 @@
 //! changed.
 
 use super::times::{mtime_ns, set_mtime};
-use super::{Device, devices};
+use super::{Device, devices, name, node};
 use larder_core::{Error, Timestamp};
 use larder_drive::Clock;
 use larder_sync::ChangedFolders;
 use larder_sync::folder::{FolderSync, SyncSummary, TIMES_DELAY};
-use larder_testkit::Request;
+use larder_testkit::{Random, Request};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -226,4 +226,93 @@ fn temporary_files_cause_at_most_one_commit_every_30_seconds() {
     one.sync();
     other.sync();
     assert_eq!(mtime_ns(&other, "in"), 300_000_000_000);
+}
+
+/// Runs until no transfer is left in the background.
+fn finish_transfers(sync: &FolderSync) {
+    while !run(sync, ChangedFolders::All).transferring.is_empty() {
+        let changed = sync.watcher().changes().wait(Duration::from_secs(60));
+        assert!(changed.is_some(), "a finished transfer starts a run");
+    }
+}
+
+#[test]
+fn a_large_download_holds_up_only_the_changes_that_may_depend_on_it() {
+    for (large, neighbor) in [("a/video.mp4", "theirs"), ("a/objects.pack", "a/refs/x")] {
+        let (server, [one, other]) = devices(["a/refs/x", "b/y", "b/z"]);
+        let sync = start_watching(&one);
+        sync.transfer_in_background().expect("the threads start");
+
+        let content = Random::new(1).bytes(5 << 20);
+        std::fs::write(other.path(large), &content).expect("the file is written");
+        other.write("a/refs/x", "theirs");
+        other.write("b/y", "theirs");
+        other.sync();
+        let file = server.lookup(node(&server, "a").id, &name(&large[2..]));
+        let file = file.expect("it is read").expect("it exists").node;
+        server
+            .chunks
+            .hold(&[file.manifest_root().expect("it is a file").extents[0].id]);
+
+        one.write("b/z", "ours");
+        let summary = run(&sync, ChangedFolders::All);
+        assert_eq!(
+            (summary.sent, summary.transferring),
+            (1, [large.to_owned()].into())
+        );
+        assert_eq!(
+            [one.read("a/refs/x"), one.read("b/y")],
+            [neighbor, "theirs"]
+        );
+        assert!(!one.path(large).exists());
+
+        server.chunks.release();
+        finish_transfers(&sync);
+        assert!(std::fs::read(one.path(large)).ok() == Some(content));
+        assert_eq!(one.read("a/refs/x"), "theirs");
+    }
+}
+
+#[test]
+fn a_file_that_changes_during_its_background_upload_arrives_in_its_last_version() {
+    let (_, [one, other]) = devices(["x"]);
+    let sync = start_watching(&one);
+    sync.transfer_in_background().expect("the threads start");
+
+    let versions = [1, 2].map(|seed| Random::new(seed).bytes(5 << 20));
+    for content in &versions {
+        std::fs::write(one.path("video.mp4"), content).expect("the file is written");
+        run(&sync, ChangedFolders::All);
+    }
+    finish_transfers(&sync);
+
+    other.sync();
+    assert!(std::fs::read(other.path("video.mp4")).expect("it has arrived") == versions[1]);
+}
+
+#[test]
+fn a_file_that_changes_before_its_download_is_in_place_is_not_downloaded_twice() {
+    let (server, [one, other]) = devices(["x"]);
+    let sync = start_watching(&one);
+    sync.transfer_in_background().expect("the threads start");
+    let mut content = Random::new(1).bytes(5 << 20);
+    std::fs::write(other.path("video.mp4"), &content).expect("the file is written");
+    other.sync();
+    run(&sync, ChangedFolders::All);
+    assert!(
+        sync.watcher()
+            .changes()
+            .wait(Duration::from_secs(60))
+            .is_some()
+    );
+
+    content.insert(0, 7);
+    std::fs::write(other.path("video.mp4"), &content).expect("the file is written");
+    other.sync();
+    finish_transfers(&sync);
+
+    assert!(std::fs::read(one.path("video.mp4")).ok() == Some(content));
+    let file = node(&server, "video.mp4");
+    let chunk_count = file.manifest_root().expect("it is a file").extents.len();
+    assert!(server.chunks.sent() <= chunk_count + 4);
 }

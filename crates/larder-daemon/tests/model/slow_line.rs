@@ -1,0 +1,51 @@
+//! A laptop's connection to the server, on which large uploads take time.
+
+use crate::clock;
+use bytes::Bytes;
+use larder_client::HttpOrigin;
+use larder_core::{ChunkId, Cursor, Name, NodeId, NodeWithXattrs, OutboxEntry, Result};
+use larder_device_proto::{
+    Cancel, ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, RemoteProject, RulesRecord,
+    TreePage, WaitOutcome,
+};
+use std::sync::Arc;
+use std::time::Duration;
+
+const BYTES_PER_S: usize = 512 << 10;
+
+/// The origin of an uploader.
+pub struct SlowLine(pub Arc<HttpOrigin>);
+
+macro_rules! forward {
+    ($($name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
+        $(fn $name(&self, $($argument: $type),*) $(-> $result)? {
+            self.0.$name($($argument),*)
+        })*
+    };
+}
+
+impl Origin for SlowLine {
+    fn upload(&self, bodies: &[Bytes]) -> Result<()> {
+        let bytes: usize = bodies.iter().map(Bytes::len).sum();
+        clock::advance(Duration::from_secs((bytes / BYTES_PER_S) as u64));
+        self.0.upload(bodies)
+    }
+
+    forward! {
+        project() -> Result<RemoteProject>;
+        entries(folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage>;
+        tree(folders: &[NodeId]) -> Result<TreePage>;
+        lookup(folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>>;
+        chunks(file: NodeId, ids: &[ChunkId], cancel: &Cancel, on: ChunkCallback<'_>) -> Result<()>;
+        received_counter() -> u64;
+        changes(after: &Cursor, limit: usize) -> Result<FeedPage>;
+        missing(ids: &[ChunkId]) -> Result<Vec<ChunkId>>;
+        check_quota(growth_bytes: u64) -> Result<()>;
+        push(entries: &[OutboxEntry]) -> Result<PushOutcome>;
+        reserve_id_range() -> Result<u32>;
+        shut_down();
+        wait(after: &Cursor, rules_version: u64, timeout: Duration) -> Result<WaitOutcome>;
+        rules(device: Option<&str>) -> Result<RulesRecord>;
+        set_rules(device: Option<&str>, version: u64, text: &str) -> Result<RulesRecord>;
+    }
+}
