@@ -10,9 +10,6 @@ use larder_testkit::Random;
 use crate::contender::output;
 use crate::options::Options;
 
-const TREE_FILES: usize = 2000;
-const TREE_FOLDERS: usize = 280;
-const TREE_BYTES: f64 = 14e6;
 const EXTENSIONS: [&str; 10] = [
     "c", "h", "py", "md", "txt", "json", "sh", "html", "css", "yml",
 ];
@@ -70,13 +67,23 @@ fn make_folders(root: &Path, count: usize, random: &mut Random) -> io::Result<Ve
     Ok(folders)
 }
 
+/// A source tree of 2,000 files and 14 MB.
+pub fn tree(_: &Options, root: &Path) -> io::Result<()> {
+    source_tree(root, 2000, 280, 14e6)
+}
+
+/// A source tree of 1,000 files and 5.35 MB.
+pub fn sources(_: &Options, root: &Path) -> io::Result<()> {
+    source_tree(root, 1000, 140, 5.35e6)
+}
+
 /// A source tree with log-normal file sizes, in which a few folders have many files and none is
 /// empty. The paths of 1 % of the files are written next to `root`, so that picking them lists
 /// nothing in a mount.
-pub fn tree(_: &Options, root: &Path) -> io::Result<()> {
+fn source_tree(root: &Path, file_count: usize, folder_count: usize, bytes: f64) -> io::Result<()> {
     let mut random = Random::new(2);
     let mut text = Text::new();
-    let folders = make_folders(root, TREE_FOLDERS, &mut random)?;
+    let folders = make_folders(root, folder_count, &mut random)?;
     // The sum of uniform numbers is close to a normal distribution, here with a deviation of 1.3.
     let mut weight = |_| {
         (0..20)
@@ -84,14 +91,14 @@ pub fn tree(_: &Options, root: &Path) -> io::Result<()> {
             .sum::<f64>()
             .exp()
     };
-    let weights: Vec<f64> = (0..TREE_FILES).map(&mut weight).collect();
-    let scale = TREE_BYTES / weights.iter().sum::<f64>();
+    let weights: Vec<f64> = (0..file_count).map(&mut weight).collect();
+    let scale = bytes / weights.iter().sum::<f64>();
     let mut sample = fs::File::create(root.with_extension("sample"))?;
     for (n, weight) in weights.iter().enumerate() {
-        let folder = if n < TREE_FOLDERS {
+        let folder = if n < folder_count {
             n
         } else {
-            TREE_FOLDERS - 1 - skewed(&mut random, TREE_FOLDERS)
+            folder_count - 1 - skewed(&mut random, folder_count)
         };
         let extension = EXTENSIONS[skewed(&mut random, EXTENSIONS.len())];
         let path = folders[folder].join(format!("{:02x}-{n}.{extension}", random.below(256)));
@@ -115,6 +122,10 @@ pub fn repository(options: &Options, root: &Path) -> io::Result<()> {
     tree(options, root)?;
     let script = "git init -q --template=; echo old > README; git add .
         git -c user.name=b -c user.email=b@localhost commit -qm all; git repack -adq; echo new > README";
+    run_script(script, root)
+}
+
+fn run_script(script: &str, root: &Path) -> io::Result<()> {
     output(
         Command::new("sh")
             .args(["-ec", script])
@@ -197,14 +208,14 @@ pub fn program(_: &Options, root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Five albums of 12 MP3 files of 4 MB. The title is in a tag at the start, and the artist in one
+/// Four albums of 10 MP3 files of 4 MB. The title is in a tag at the start, and the artist in one
 /// at the end.
 pub fn music(_: &Options, root: &Path) -> io::Result<()> {
     /// The length of a frame at 128 kbit/s and 44.1 kHz.
     const FRAME_BYTES: usize = 417;
     let mut random = Random::new(6);
-    for n in 0..60 {
-        let folder = root.join(format!("album-{}", n / 12));
+    for n in 0..40 {
+        let folder = root.join(format!("album-{}", n / 10));
         fs::create_dir_all(&folder)?;
         let mut audio = random.bytes(9600 * FRAME_BYTES);
         for frame in audio.chunks_mut(FRAME_BYTES) {
@@ -218,4 +229,44 @@ pub fn music(_: &Options, root: &Path) -> io::Result<()> {
         )?;
     }
     Ok(())
+}
+
+/// 40 JPEG files of 3 MB, each with Exif data and a thumbnail's worth of 12 KB at its start.
+pub fn camera_roll(_: &Options, root: &Path) -> io::Result<()> {
+    // Start of image, an APP1 segment of 12,288 bytes, and a TIFF directory with the model "Cam".
+    const EXIF: &[u8] = b"\xff\xd8\xff\xe1\x30\x00Exif\0\0MM\0*\0\0\0\x08\
+                          \0\x01\x01\x10\0\x02\0\0\0\x04Cam\0\0\0\0\0";
+    const START_OF_SCAN: &[u8] = b"\xff\xda";
+    let mut random = Random::new(7);
+    for n in 1..=40 {
+        let thumbnail = random.bytes(0x3004 - EXIF.len());
+        let photo = [
+            EXIF,
+            &thumbnail,
+            START_OF_SCAN,
+            &random.bytes(3_000_000),
+            b"\xff\xd9",
+        ];
+        fs::write(root.join(format!("IMG_{n:02}.jpg")), photo.concat())?;
+    }
+    Ok(())
+}
+
+/// A SQLite database with 200,000 rows of 1,000 random bytes.
+pub fn database(_: &Options, root: &Path) -> io::Result<()> {
+    let script = "sqlite3 db 'create table t(id integer primary key, data);
+        insert into t select value, randomblob(1000) from generate_series(0, 199999)'";
+    run_script(script, root)
+}
+
+/// A copy of the installed npm, and a script that loads its commands and prints their modules.
+pub fn npm(_: &Options, root: &Path) -> io::Result<()> {
+    run_script(
+        r#"cp -rL "$(dirname "$(realpath "$(command -v npm)")")/.." npm"#,
+        root,
+    )?;
+    let script = "for (const name of require('fs').readdirSync('npm/lib/commands'))
+            require('./npm/lib/commands/' + name);
+        for (const file in require.cache) console.log(require('path').relative('.', file));";
+    fs::write(root.join("load.js"), script)
 }

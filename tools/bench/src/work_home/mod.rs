@@ -1,7 +1,7 @@
 //! Benchmarks a cold device on an emulated home connection, beside `rclone mount` and sshfs.
 //!
 //! Every data set gets its own server, and every measurement gets a new client and its own link.
-//! The link determines the results, so there is only one round.
+//! A row shows the round with the median time.
 
 mod data;
 mod report;
@@ -13,6 +13,7 @@ use std::fs::{self, File};
 use std::io;
 use std::num::NonZeroU64;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -247,7 +248,7 @@ fn compare(data: &DataSet, work: &Workload, table: &mut Table) -> io::Result<()>
                 .copied()
                 .filter(|name| options.includes_contender(name));
             let threads: Vec<_> = names
-                .map(|name| (name, scope.spawn(move || trial.measure(name))))
+                .map(|name| (name, scope.spawn(move || trial.median(name))))
                 .collect();
             for (name, thread) in threads {
                 match thread
@@ -286,6 +287,21 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
+    /// Measures all rounds, and returns the median. A contender that is cut off gets no more rounds.
+    fn median(&self, contender: &str) -> io::Result<Outcome> {
+        let mut outcomes = Vec::new();
+        for _ in 0..self.data.options.rounds.max(1) {
+            let outcome = self.measure(contender)?;
+            if outcome.cut_off_at.is_some() {
+                return Ok(outcome);
+            }
+            outcomes.push(outcome);
+        }
+
+        outcomes.sort_by(|a, b| a.seconds.total_cmp(&b.seconds));
+        Ok(outcomes.swap_remove(outcomes.len() / 2))
+    }
+
     /// Runs the workload on a new client, and verifies the result.
     fn measure(&self, contender: &str) -> io::Result<Outcome> {
         let Trial { data, work, .. } = *self;
@@ -401,6 +417,14 @@ impl Trial<'_> {
         };
         let mounted = mounted.ok_or(io::Error::other("not installed"))?;
         mounted.arm_watchdog(self.cutoff + 2 * TIMEOUT);
+
+        // Only root can raise the kernel's read-ahead, and laptops mount as ordinary users.
+        let device = fs::metadata(&mounted.mount_point)?.dev();
+        let _ = fs::write(
+            format!("/sys/class/bdi/0:{}/read_ahead_kb", libc::minor(device)),
+            "128",
+        );
+
         if contender == "larder" && work.kind != Kind::FirstListing {
             let nodes = data.statistic(&data.dir, "nodes")?;
             let knows_all = || {

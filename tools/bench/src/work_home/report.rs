@@ -107,6 +107,19 @@ fn judge(
             format!("≥ {min} × as fast as rclone"),
             rclone.map(|rclone| rclone.seconds >= min * ours.seconds),
         ),
+        Target::Seconds(max) => (format!("≤ {max} s"), Some(ours.seconds <= max)),
+        Target::Megabytes(max) => (
+            format!("≤ {max} MB"),
+            Some((ours.traffic.down_bytes + ours.traffic.up_bytes) as f64 <= max * 1e6),
+        ),
+        Target::Both(first, second) => {
+            let (first, is_first_met) = judge(*first, bounds, ours, rclone);
+            let (second, is_second_met) = judge(*second, bounds, ours, rclone);
+            (
+                format!("{first}, {second}"),
+                is_first_met.min(is_second_met),
+            )
+        }
         Target::Requests(max) => (
             format!("≤ {max} requests"),
             Some(ours.traffic.requests <= max),

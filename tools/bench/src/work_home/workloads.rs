@@ -35,6 +35,12 @@ pub enum Target {
     Limit(f64),
     /// At least this many times as fast as rclone. No contender is cut off.
     Rclone(f64),
+    /// At most this many seconds.
+    Seconds(f64),
+    /// At most this many megabytes on the line.
+    Megabytes(f64),
+    /// Both targets.
+    Both(&'static Target, &'static Target),
     /// At most this many requests.
     Requests(u64),
     /// The device fetches at most this multiple of the needed bytes, before compression.
@@ -66,7 +72,7 @@ pub struct Workload {
 pub type Generator = fn(&Options, &Path) -> io::Result<()>;
 
 /// All data sets with their workloads, in the order of the report.
-pub const ALL: [(Generator, &[Workload]); 8] = [
+pub const ALL: [(Generator, &[Workload]); 12] = [
     (data::tree, TREE),
     (data::repository, &[GIT]),
     (data::packages, &[NUMPY]),
@@ -75,6 +81,10 @@ pub const ALL: [(Generator, &[Workload]); 8] = [
     (data::log, &[LOG]),
     (data::program, &[COMPILE]),
     (data::music, &[TAGS]),
+    (data::camera_roll, &[EXIF]),
+    (data::database, &[SQLITE]),
+    (data::sources, SOURCES),
+    (data::npm, &[NODE]),
 ];
 
 /// Shell functions for all scripts. `sample N` prints the paths of N random files of the tree.
@@ -197,7 +207,8 @@ const TREE: &[Workload] = &[
             "sample",
             "1 % of the files at random",
             "cksum $(sample 20)",
-            Target::Needed(3.0),
+            // Twice the 20 round trips that it takes without prefetching.
+            Target::Seconds(2.0),
         )
     },
 ];
@@ -259,15 +270,70 @@ const COMPILE: Workload = Workload {
     )
 };
 
+const HEADER_SCAN: Target = Target::Both(&Target::Seconds(1.5), &Target::Megabytes(3.0));
+
 const TAGS: Workload = Workload {
     // One page at each end of every song.
-    needs: "echo $((60 * 2 * 4096))",
+    needs: "echo $((40 * 2 * 4096))",
     ..read(
         "tags",
-        "read the tags of 60 songs",
+        "read the tags of 40 songs",
         r#"PYTHONPATH="$TOOLS/mutagen" python -c '
 import mutagen, sys
 for song in map(mutagen.File, sys.argv[1:]): print(song["TIT2"], song["TPE1"], song.info.length)' */*.mp3"#,
-        Target::None,
+        HEADER_SCAN,
+    )
+};
+
+const EXIF: Workload = Workload {
+    needs: "echo $((40 * 16384))",
+    ..read(
+        "exif",
+        "read the Exif data of 40 photos",
+        "exiftool -q -T -Model *.jpg",
+        HEADER_SCAN,
+    )
+};
+
+const SQLITE: Workload = Workload {
+    // A leaf page for each lookup, and most of the time its parent.
+    needs: "echo $((180 * 4096))",
+    ..read(
+        "sqlite",
+        "100 lookups in a 200 MB SQLite file",
+        r#"for n in {1..100}; do echo "select hex(data) from t where id = $((n ** 3 * 7919 % 200000));"; done |
+            sqlite3 -readonly db"#,
+        Target::Megabytes(6.0),
+    )
+};
+
+const SOURCES: &[Workload] = &[
+    read(
+        "reverse",
+        "1,000 files in reverse order",
+        r#"(cd "$SOURCE"; find . -type f) | sort -r | xargs cksum"#,
+        Target::Limit(3.0),
+    ),
+    read(
+        "shuffled",
+        "1,000 files in shuffled order",
+        r#"(cd "$SOURCE"; find . -type f) | sort -R --random-source="$SOURCE.sample" | xargs cksum"#,
+        Target::Limit(3.0),
+    ),
+    read(
+        "rg",
+        "`rg -j8` in 1,000 files",
+        "rg -j8 --line-buffered END .",
+        Target::Limit(2.0),
+    ),
+];
+
+const NODE: Workload = Workload {
+    needs: "node load.js | xargs cat | wc -c",
+    ..read(
+        "node",
+        "`node` loads the modules of npm",
+        "node load.js",
+        Target::Seconds(2.5),
     )
 };
