@@ -129,6 +129,13 @@ impl Unit<'_> {
     }
 }
 
+/// Returns true if this user has a service manager. Without one, units can still be found and
+/// enabled, but not started.
+pub fn has_user_manager() -> bool {
+    let output = Unit::User("default.target").systemctl(&["show"]).output();
+    output.is_ok_and(|output| output.status.success())
+}
+
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

@@ -53,6 +53,25 @@ fn the_first_mount_sets_up_the_desktop_until_the_user_opts_out() {
 }
 
 #[test]
+fn mounting_works_where_the_unit_is_installed_but_systemd_does_not_run() {
+    let Some(desktop) = Desktop::start(&["systemctl"]) else {
+        return;
+    };
+    let unit = include_str!("../../../systemd/larder@.service");
+    desktop.sh("larder umount Larder; mkdir -p .config/systemd/user");
+    std::fs::write(
+        desktop.home().join(".config/systemd/user/larder@.service"),
+        unit,
+    )
+    .expect("the unit is written");
+
+    desktop.sh(&format!(
+        "larder mount http://{}; test -d $D",
+        desktop.world.proxy.address()
+    ));
+}
+
+#[test]
 fn each_problem_has_one_notification_whose_button_solves_it() {
     let Some(desktop) = Desktop::start(&["tesseract"]) else {
         return;

@@ -13,7 +13,7 @@ const TIMEOUT_SECS: u64 = 120;
 /// A fake `systemctl` that starts the unit `larder@Larder` as systemd would.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 case "$*" in
-"--user cat larder@.service") ;;
+"--user cat larder@.service" | "--user show default.target") ;;
 "--user enable --now larder@Larder")
     . "$HOME/.config/larder/mounts/Larder.env"
     exec "$LARDER" mount --daemon "$LARDER_PROJECT" "$HOME/Larder" ;;

@@ -2,7 +2,7 @@
 //! unit `larder@`.
 
 use crate::context::CliContext;
-use crate::systemd::Unit;
+use crate::systemd::{Unit, has_user_manager};
 use larder_core::{Error, Result, hex};
 use larder_daemon::config::paths;
 use serde_json::json;
@@ -24,7 +24,7 @@ const SETTINGS_DIR: &str = ".config/larder/mounts";
 /// `Invalid` if `dir` is outside the home directory; `Exists` if another server is already set up
 /// to mount there; `Unavailable`, with the reason, if mounting fails.
 pub fn enable(context: &CliContext, url: &str, dir: &Path) -> Result<bool> {
-    if !Unit::User("larder@.service").exists() {
+    if !Unit::User("larder@.service").exists() || !has_user_manager() {
         eprintln!(
             "larder: cannot mount automatically at login without the systemd unit: run this \
              command again after a reboot"
