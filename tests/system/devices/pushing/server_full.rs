@@ -28,15 +28,17 @@ fn oversized_file_does_not_block_other_changes() {
     let too_big = world.random_bytes((DISK_MIB as usize + 40) * MIB);
     device.write("big.part", &too_big);
     fs::rename(device.path("big.part"), device.path("big")).expect("the file is renamed");
+    // Use `larder status`, because `larder push` would ask for another attempt each time.
+    let status = || device.env.json(&["status"], 30)["unsent"].clone();
     let status_mentions = |what: &str| {
-        device.push_status()["error"]
+        status()["error"]
             .as_str()
             .is_some_and(|reason| reason.contains(what))
     };
     assert!(
         within(PUSH_TIMEOUT, || status_mentions("has no space")),
         "{}",
-        device.push_status()
+        status()
     );
     device.write("small", b"passes");
     fs::create_dir(device.path("folder")).expect("folder was created");
@@ -56,7 +58,7 @@ fn oversized_file_does_not_block_other_changes() {
         within(PUSH_TIMEOUT, others_arrived),
         "{}\n{}\n{}",
         names(),
-        device.push_status(),
+        status(),
         device.env.log()
     );
     assert_eq!(world.get("small"), b"passes");
@@ -64,9 +66,9 @@ fn oversized_file_does_not_block_other_changes() {
     assert!(
         status_mentions("/big") && status_mentions("has no space"),
         "{}",
-        device.push_status()
+        status()
     );
-    let sent_bytes = device.push_status()["sent_bytes"]
+    let sent_bytes = status()["sent_bytes"]
         .as_u64()
         .expect("the value is a number");
     assert!(
