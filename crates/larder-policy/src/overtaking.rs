@@ -119,26 +119,36 @@ fn closed_areas<'a>(
     closed
 }
 
-/// Returns the numbers of the entries with large self-contained files in the `closed` areas.
+/// Returns the numbers of the entries with large self-contained files in the `closed` areas, and of
+/// the entries that only rename those files.
 fn files_to_leave_behind(outbox: &[Candidate], closed: &BTreeSet<NodeId>) -> BTreeSet<u64> {
     let mut numbers = BTreeSet::new();
+    let mut files = BTreeSet::new();
     // A file that takes the name of another one is part of a save, which must not be split.
     let mut vacated_names = BTreeSet::new();
     for candidate in outbox {
+        let steps = &candidate.entry.steps;
         let mut is_part_of_save = false;
-        for step in &candidate.entry.steps {
-            match step {
-                OutboxStep::Unlink { at, .. } | OutboxStep::Rename { from: at, .. } => {
-                    vacated_names.insert(at);
-                }
-                OutboxStep::Create { at, .. } => is_part_of_save |= vacated_names.contains(at),
-                _ => {}
+        for step in steps {
+            if let OutboxStep::Create { at, .. } | OutboxStep::Rename { to: at, .. } = step {
+                is_part_of_save |= vacated_names.contains(at);
             }
+            if let OutboxStep::Unlink { at, .. } | OutboxStep::Rename { from: at, .. } = step {
+                vacated_names.insert(at);
+            }
+        }
+        if is_part_of_save {
+            continue;
         }
 
         let is_closed = candidate.areas.iter().any(|area| closed.contains(area));
         let is_large = candidate.bytes() > SMALL_FILE_BYTES;
-        if candidate.is_self_contained && is_large && is_closed && !is_part_of_save {
+        if candidate.is_self_contained && is_large && is_closed {
+            numbers.insert(candidate.entry.number);
+            files.extend(steps.iter().filter_map(OutboxStep::subject));
+        } else if let [OutboxStep::Rename { node, .. }] = &steps[..]
+            && files.contains(node)
+        {
             numbers.insert(candidate.entry.number);
         }
     }

@@ -167,6 +167,28 @@ fn saves_moves_and_deletions_overtake_a_video_even_in_its_folder() {
 }
 
 #[test]
+fn renaming_a_video_during_its_upload_holds_up_nothing_else() {
+    let mut device = SlowDevice::new(&["a/letter", "b/letter"]);
+    device.save("a/video.mp4", LARGE_BYTES);
+    device.save("a/letter", 2);
+    device.step();
+
+    device.rename("a/video.mp4", "b/holiday.mp4");
+    device.save("a/letter", 3);
+    device.save("b/letter", 4);
+    device.step();
+    let videos = ["a/video.mp4", "b/holiday.mp4"];
+    assert_eq!(device.sizes_on_server(videos), [None, None]);
+    assert_eq!(
+        device.sizes_on_server(["a/letter", "b/letter"]),
+        [Some(3), Some(4)]
+    );
+
+    device.finish();
+    assert_eq!(device.sizes_on_server(videos), [None, Some(LARGE_BYTES)]);
+}
+
+#[test]
 fn a_repository_arrives_as_a_whole_while_other_folders_go_ahead() {
     let repository = [
         "code/.git/objects/ab/loose",
