@@ -401,20 +401,17 @@ fn add_chunk(chunks: &mut Chunks, fragment: &Fragment) {
 /// # Errors
 /// `Corrupt` if the chunk's length differs from the length in the manifest.
 fn slice_chunk(body: &Bytes, fragment: &Fragment) -> Result<Bytes> {
-    let BackingStore::Chunk {
-        id,
-        skip,
-        chunk_len,
-    } = fragment.backing
-    else {
+    let Some(part) = chunk_part(fragment) else {
         return Ok(Bytes::new());
     };
-    if body.len() != chunk_len as usize {
-        return Err(Error::corrupt(format!(
-            "the length of chunk {id} does not match its extent"
-        )));
+    if body.len() != part.chunk_bytes as usize {
+        let message = format!(
+            "the length of chunk {} does not match its extent",
+            part.chunk
+        );
+        return Err(Error::corrupt(message));
     }
-    Ok(body.slice(skip as usize..skip as usize + fragment.len as usize))
+    Ok(body.slice(part.range))
 }
 
 /// Returns `len` zeros, in parts.
