@@ -393,7 +393,9 @@ impl Origin for Server {
         // These chunks stand for device-hosted content, which needs a request for its own file.
         let chunk_files = self.chunk_files.lock().clone();
         self.chunks.send(&ids, cancel, &mut |index, body| {
-            let body = body.filter(|_| !chunk_files.contains_key(&ids[index]));
+            if chunk_files.contains_key(&ids[index]) {
+                return on_chunk(index, None);
+            }
             match (body, wanted[index].slice) {
                 (Some(body), Some(slice)) => on_chunk(index, SliceProver::new(body).prove(slice)),
                 (body, _) => on_chunk(index, body),
