@@ -116,7 +116,8 @@ pub use larder_policy::selective_sync::Placement;
 pub use locks::{Lock, LockRequest, Locks, MAX_LOCK_OWNER_BYTES};
 pub use mount::{
     Allocate, FileOffset, Handle, Inode, InodeTarget, Inodes, MakeKind, Mount, MountGroup, NewMode,
-    OpenFlags, PartialRead, RenameFlags, Seek, StartedRead, TOP_FOLDER, Xattr, has_autosaves,
+    OpenFlags, PartialRead, RenameFlags, Renamed, Seek, StartedRead, TOP_FOLDER, Xattr,
+    has_autosaves,
 };
 pub use names::{is_clutter, is_trash_name};
 pub use node_snapshot::NodeSnapshot;

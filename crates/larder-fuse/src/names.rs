@@ -9,7 +9,7 @@ use crate::view::View;
 use fuser::{FileAttr, Owner};
 use larder_core::{ErrorKind, Name, Node, NodeContent, NodeId};
 use larder_drive::desktop_trash::is_device_trash;
-use larder_drive::{Actor, MakeKind, NewMode, RenameFlags};
+use larder_drive::{Actor, MakeKind, NewMode, RenameFlags, Renamed};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
@@ -228,24 +228,15 @@ impl View {
 
         let from = (self.folder(args.ino), to_name(&args.name)?);
         let to = (self.folder(new_parent), to_name(new_name)?);
-        let (parent, name) = to.clone();
-        let replaced = if flags.replace() {
-            self.mount.lookup(parent, &name).ok()
-        } else {
-            None
-        };
-        self.mount.rename(&args.actor, from, to, flags)?;
-        if let Some(node) = replaced {
-            self.remember_unlinked(node);
+        let Renamed { node, target } = self.mount.rename(&args.actor, from, to, flags)?;
+        if flags.replace()
+            && let Some(replaced) = target
+        {
+            self.remember_unlinked(replaced);
         }
 
-        // Moving a folder invalidates cached listings. Assume a folder if the lookup fails, or for
-        // an exchange, which also moves a second node.
-        let is_file = self
-            .mount
-            .lookup(parent, &name)
-            .is_ok_and(|node| !node.is_folder());
-        let may_have_moved_folder = !is_file || flags == RenameFlags::Exchange;
+        // Moving a folder invalidates cached listings. An exchange also moves a second node.
+        let may_have_moved_folder = node.is_folder() || flags == RenameFlags::Exchange;
         if may_have_moved_folder {
             self.invalidator.on_folder_moved();
         }

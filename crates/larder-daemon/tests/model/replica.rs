@@ -313,7 +313,8 @@ impl Files for Replica {
             self.location(from)?,
             self.location(to)?,
             RenameFlags::Replace,
-        )
+        )?;
+        Ok(())
     }
 
     fn copy(&mut self, from: &str, to: &str) -> Result<()> {

@@ -61,6 +61,7 @@ use larder_core::{MemoryBudget, ProjectNumber, Result};
 use larder_store::CatalogChange;
 use larder_store::catalog::Attrs;
 pub use live_attrs::Xattr;
+pub use names::Renamed;
 use parking_lot::RwLock;
 pub use read::{PartialRead, StartedRead};
 use std::sync::Arc;

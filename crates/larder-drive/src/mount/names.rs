@@ -16,6 +16,15 @@ const SET_GID: u16 = 0o2000;
 /// The longest target of a symlink, in bytes. Source: PATH_MAX of limits.h, without its NUL.
 const MAX_SYMLINK_TARGET_BYTES: usize = 4095;
 
+/// The nodes of a [`Mount::rename`], as they were before it.
+#[derive(Debug)]
+pub struct Renamed {
+    /// The node that was renamed.
+    pub node: Node,
+    /// The other node that had the new name, if any. It was replaced or exchanged.
+    pub target: Option<Node>,
+}
+
 impl Mount {
     /// Returns the node that `name` in `parent` leads to, with the live size and times of an open
     /// file.
@@ -265,27 +274,27 @@ impl Mount {
         from: Location,
         to: Location,
         flags: RenameFlags,
-    ) -> Result<()> {
+    ) -> Result<Renamed> {
         desktop_trash::record_origin(&self.drive, actor, &from, to.0)?;
 
-        let (node, target) = retry_on_conflict(is_concurrent_change, || {
+        let renamed = retry_on_conflict(is_concurrent_change, || {
             self.try_rename(actor, from.clone(), to.clone(), flags)
         })?;
-        if let Some(target) = target.filter(|target| *target != node) {
-            self.after_unlink(target);
+        if let Some(target) = &renamed.target {
+            self.after_unlink(target.id);
         }
-        Ok(())
+        Ok(renamed)
     }
 
-    /// Attempts the rename once and returns the nodes that the two names referred to. Fails with
-    /// `Conflict` if one of the names changes before the commit.
+    /// Attempts the rename once. Fails with `Conflict` if one of the names changes before the
+    /// commit.
     fn try_rename(
         &self,
         actor: &Actor,
         from: Location,
         to: Location,
         flags: RenameFlags,
-    ) -> Result<(NodeId, Option<NodeId>)> {
+    ) -> Result<Renamed> {
         let node = self.lookup(from.0, &from.1)?;
         let target = existing(self.lookup(to.0, &to.1))?;
         let target_id = target.as_ref().map(|target| target.id);
@@ -314,12 +323,14 @@ impl Mount {
             }
         };
 
-        let replaced = match target {
-            Some(target) if flags.replace() && target.id != node.id => Some(target),
-            _ => None,
+        let target = target.filter(|target| target.id != node.id);
+        let replaced = if flags.replace() {
+            target.as_ref()
+        } else {
+            None
         };
-        self.commit_removal(actor, replaced.as_ref(), expect, ops)?;
-        Ok((node.id, target_id))
+        self.commit_removal(actor, replaced, expect, ops)?;
+        Ok(Renamed { node, target })
     }
 
     /// Returns the operation that creates a whiteout. Source: WHITEOUT_MODE and WHITEOUT_DEV of the

@@ -114,7 +114,7 @@ impl Frontend for DirectFrontend {
                 };
                 mount
                     .rename(actor, location(from), location(to), flags)
-                    .map(|()| None)
+                    .map(|_| None)
             }
             Op::Lookup((folder, name)) => mount
                 .lookup(NodeId(*folder), name)

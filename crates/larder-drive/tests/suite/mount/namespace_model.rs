@@ -275,7 +275,7 @@ impl Machine {
             to_drive_location(&to),
             flags,
         );
-        self.check_result(&Op::Rename(from, to, mode), renamed, |()| 0);
+        self.check_result(&Op::Rename(from, to, mode), renamed, |_| 0);
     }
 
     fn check(&self) {

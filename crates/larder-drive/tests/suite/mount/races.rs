@@ -222,6 +222,7 @@ fn folder_being_removed_rejects_new_entries() {
             world
                 .mount
                 .rename(&world.actor, from, to, RenameFlags::Replace)
+                .map(drop)
         }),
     ];
     for (operation, change) in changes {

@@ -336,7 +336,8 @@ impl User {
         }
         let from = names.swap_remove(rng.below(names.len() as u64) as usize);
         self.mount
-            .rename(&self.mount_actor(), from, to, RenameFlags::Replace)
+            .rename(&self.mount_actor(), from, to, RenameFlags::Replace)?;
+        Ok(())
     }
 
     /// Creates or removes an empty file, or does both, as if from another thread during a request.
