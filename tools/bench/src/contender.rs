@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::machine::{free_port, wait_until};
 
 /// Timeout for server startup.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+pub const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Grace period after SIGTERM before a process is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The password of Larder's `admin` user.
@@ -66,6 +66,48 @@ impl ServerKind {
         } else {
             self.name()
         }
+    }
+
+    /// Configures the server in the folder `dir`, and returns the command that starts it. With
+    /// `pem`, a file that holds a certificate and its key, the server uses TLS.
+    pub fn command(
+        self,
+        executable: &Path,
+        dir: &Path,
+        port: u16,
+        pem: Option<&Path>,
+    ) -> io::Result<Command> {
+        let files = dir.join("files");
+        fs::create_dir_all(&files)?;
+
+        let mut command = Command::new(executable);
+        let mut tls_flags: &[&str] = &[];
+        match self {
+            ServerKind::Larder => {
+                larder(&mut command, dir, port);
+                tls_flags = &["--tls-cert", "--tls-key"];
+            }
+            ServerKind::Dufs => {
+                command.arg(&files).args(["-A", "--log-format", ""]);
+                command.args(["-b", "127.0.0.1", "-p", &port.to_string()]);
+                tls_flags = &["--tls-cert", "--tls-key"];
+            }
+            ServerKind::Apache => apache(&mut command, dir, port, pem)?,
+            ServerKind::Nginx => nginx(&mut command, dir, port, pem)?,
+            ServerKind::Rclone => {
+                command.args(["serve", "webdav"]).arg(&files);
+                command.args(["--config", "/dev/null"]);
+                command.args(["--addr", &format!("127.0.0.1:{port}")]);
+                tls_flags = &["--cert", "--key"];
+            }
+        }
+
+        if let Some(pem) = pem {
+            for flag in tls_flags {
+                command.arg(flag).arg(pem);
+            }
+        }
+        Ok(command)
     }
 }
 
@@ -189,30 +231,8 @@ impl Server {
         dir: &Path,
         flags: &[String],
     ) -> io::Result<Server> {
-        let files = dir.join("files");
-        fs::create_dir_all(&files)?;
         let port = free_port()?;
-        let mut command = Command::new(executable);
-        match kind {
-            ServerKind::Larder => larder(&mut command, dir, port),
-            ServerKind::Dufs => {
-                command
-                    .arg(&files)
-                    .args(["-A", "-b", "127.0.0.1", "-p", &port.to_string()]);
-                command.args(["--log-format", ""]);
-            }
-            ServerKind::Apache => apache(&mut command, dir, port)?,
-            ServerKind::Nginx => nginx(&mut command, dir, port)?,
-            ServerKind::Rclone => {
-                command.args(["serve", "webdav"]).arg(&files);
-                command.args([
-                    "--config",
-                    "/dev/null",
-                    "--addr",
-                    &format!("127.0.0.1:{port}"),
-                ]);
-            }
-        }
+        let mut command = kind.command(executable, dir, port, None)?;
         command.args(flags);
         Server::launch(kind, command, dir, port)?.wait_until_ready(dir)
     }
@@ -291,7 +311,7 @@ fn larder(command: &mut Command, dir: &Path, port: u16) {
     command.env("LARDER_ADMIN_PASSWORD", PASSWORD);
 }
 
-fn apache(command: &mut Command, dir: &Path, port: u16) -> io::Result<()> {
+fn apache(command: &mut Command, dir: &Path, port: u16, pem: Option<&Path>) -> io::Result<()> {
     let modules = "/usr/lib/apache2/modules";
     let dir_text = dir.display();
     let mut text =
@@ -311,6 +331,11 @@ fn apache(command: &mut Command, dir: &Path, port: u16) -> io::Result<()> {
          KeepAlive On\nMaxKeepAliveRequests 0\nKeepAliveTimeout 600\nTimeout 600\nLimitRequestBody 0\n\
          LimitXMLRequestBody 0\n<Directory />\nDAV On\nRequire all granted\n</Directory>\n"
     );
+    if let Some(pem) = pem {
+        text += &format!("LoadModule ssl_module {modules}/mod_ssl.so\nSSLEngine on\n");
+        text += &format!("SSLCertificateFile {}\n", pem.display());
+    }
+
     let file = dir.join("apache.conf");
     File::create(&file)?.write_all(text.as_bytes())?;
     fs::create_dir_all(dir.join("locks"))?;
@@ -321,15 +346,21 @@ fn apache(command: &mut Command, dir: &Path, port: u16) -> io::Result<()> {
     Ok(())
 }
 
-fn nginx(command: &mut Command, dir: &Path, port: u16) -> io::Result<()> {
+fn nginx(command: &mut Command, dir: &Path, port: u16, pem: Option<&Path>) -> io::Result<()> {
     let dir_text = dir.display();
     let module = "/usr/lib/nginx/modules/ngx_http_dav_ext_module.so";
+    let tls = match pem.map(Path::display) {
+        Some(pem) => {
+            format!(" ssl; ssl_protocols TLSv1.3; ssl_certificate {pem}; ssl_certificate_key {pem}")
+        }
+        None => String::new(),
+    };
     let text = format!(
         "load_module {module};\ndaemon off;\nuser root;\nworker_processes 2;\npid {dir_text}/pid;\n\
          error_log {dir_text}/log crit;\nevents {{ worker_connections 512; }}\nhttp {{\n access_log off;\n\
          sendfile on;\n tcp_nopush on;\n keepalive_requests 1000000000;\n keepalive_timeout 600s;\n\
          client_max_body_size 0;\n client_body_temp_path {dir_text}/staging;\n server {{\n\
-         listen 127.0.0.1:{port};\n root {dir_text}/files;\n location / {{\n\
+         listen 127.0.0.1:{port}{tls};\n root {dir_text}/files;\n location / {{\n\
          dav_methods PUT DELETE MKCOL COPY MOVE;\n dav_ext_methods PROPFIND OPTIONS;\n }}\n }}\n}}\n"
     );
     let file = dir.join("nginx.conf");

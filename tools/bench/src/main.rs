@@ -11,6 +11,7 @@ mod http;
 mod machine;
 mod memory;
 mod mounting;
+mod no_op_fuse;
 mod options;
 mod slow_link;
 mod startup;
@@ -62,6 +63,7 @@ const CONTENDER_TERMS: &str = "\
 | without PostgreSQL | in the bucket | Basic | `--backup` alone; the time includes `larder backup run` |
 | one core | as larder's mount | – | the mount and its caller are pinned to the same core |
 | S3 client | – | signed | latency: Larder's client; throughput: `rclone cat` |
+| no-op FUSE | in its memory | – | one thread; no modes, times or history |
 | ext4 | durable at fsync | – | a plain folder |
 | rclone mount | in its cache; uploaded later | – | local folder; in rows of a remote mount, \
 larder's WebDAV; in backup rows, the bucket; `--vfs-cache-mode full` |
@@ -86,7 +88,13 @@ fn clean(scratch: &Path) {
 }
 
 fn main() -> ExitCode {
-    match Options::parse(std::env::args().skip(1)).and_then(|options| measure(&options)) {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let outcome = match &args[..] {
+        [first, dir] if first == no_op_fuse::SERVE_ARGUMENT => no_op_fuse::serve(dir.as_ref()),
+        _ => Options::parse(args.into_iter()).and_then(|options| measure(&options)),
+    };
+
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::contender::{Process, Server, ServerKind, find_executable};
 use crate::machine::{detach_mounts, fuse_control, mounts, wait_until};
+use crate::no_op_fuse;
 use crate::options::Options;
 
 /// Timeout for a mount to appear.
@@ -21,7 +22,7 @@ const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(120);
 const DAVFS_SETTINGS: &str = "buf_size 64\ndelay_upload 0\nask_auth 0\ncache_size 20000\n";
 
 /// All mounts, Larder first.
-pub const ALL: [&str; 4] = ["larder", "ext4", "rclone mount", "davfs2"];
+pub const ALL: [&str; 5] = ["larder", no_op_fuse::NAME, "ext4", "rclone mount", "davfs2"];
 
 /// A contender's mounted folder.
 pub struct Mounted {
@@ -63,6 +64,11 @@ impl Mounted {
                     .arg(dir.join("data/@projects"))
                     .arg(&mounted.folder);
                 command.env("LARDER_ADMIN_PASSWORD", "larder-bench");
+                mounted.process = Some(Process::start(command, &dir.join("log"))?);
+            }
+            no_op_fuse::NAME => {
+                let mut command = Command::new(std::env::current_exe()?);
+                command.arg(no_op_fuse::SERVE_ARGUMENT).arg(&mounted.folder);
                 mounted.process = Some(Process::start(command, &dir.join("log"))?);
             }
             "rclone mount" => {

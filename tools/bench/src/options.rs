@@ -38,12 +38,13 @@ larder-bench [all|webdav|upload|rest|mount|remote|home|tree|sync|send|memory|sta
   --rounds N      rounds of the interleaved parts (default 3)
   --size SIZE     size to use in place of 1 GiB, e.g. 64MiB; counts shrink with it (default 1GiB)
   --only NAME     only this contender, in webdav, mount, home, tree, sync and send; may be repeated
-  --work NAME     only this work: put, get, small, locks, propfind, copy, sequential, files, random,
+  --work NAME     only this work: put, get, tls, small, locks, propfind, copy, sequential, files, random,
                   crowd, read, held, line, git, push, fetch, publish, auth, watchers, schedules,
                   pages, changed, unchanged, watched, flushes, cores; in growth, where --only does the
                   same: writes, cold, mounted, restore, tail, bulk, takeover; in home: grep, cp, tar,
                   rsync, pin, fetch, sync-down, copy-down, sync-up, copy-up, one, sample, git, numpy,
-                  photos, listing, log, compile, tags; may be repeated or separated by commas
+                  photos, listing, log, compile, tags, exif, sqlite, reverse, shuffled, rg, node; may
+                  be repeated or separated by commas
   --cutoff N      seconds after which home stops a contender, at least 3 times the limit (default 20)
   --names N       files in the folders of pages and publish (default 1000000), and of restore (300000)
   --disk SIZE     the disk of large (default --size)

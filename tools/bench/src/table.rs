@@ -211,7 +211,6 @@ fn advantage(row: &Row, ours: f64, theirs: f64) -> f64 {
 fn format_goal(goal: &Goal, row: &Row) -> String {
     match goal {
         Goal::Fastest(factor) => format!("≥ {factor} × fastest"),
-        Goal::Median(factor) => format!("≥ {factor} × median"),
         Goal::Peer(name, factor) => format!("≥ {factor} × {name}"),
         Goal::Except(_, factor) => format!("≥ {factor} × every other"),
         Goal::Time(name, factor) => format!("≤ {factor} × {name}"),
@@ -223,7 +222,7 @@ fn format_goal(goal: &Goal, row: &Row) -> String {
 /// Returns false if `goal` compares Larder with peers that did not take part.
 fn can_check(goal: &Goal, peers: &[(&str, f64)]) -> bool {
     match goal {
-        Goal::Fastest(_) | Goal::Median(_) => !peers.is_empty(),
+        Goal::Fastest(_) => !peers.is_empty(),
         Goal::Peer(peer, _) | Goal::Time(peer, _) => peers.iter().any(|(name, _)| name == peer),
         Goal::Except(peer, _) => peers.iter().any(|(name, _)| name != peer),
         Goal::AtMost(_) | Goal::AtLeast(_) => true,
@@ -242,10 +241,6 @@ fn is_met(goal: &Goal, row: &Row, ours: f64, peers: &[(&str, f64)]) -> bool {
         Goal::Peer(peer, factor) => beats_all(*factor, &|name| name == *peer),
         Goal::Time(peer, factor) => beats_all(1.0 / factor, &|name| name == *peer),
         Goal::Except(peer, factor) => beats_all(*factor, &|name| name != *peer),
-        Goal::Median(factor) => {
-            let values: Vec<f64> = peers.iter().map(|(_, value)| *value).collect();
-            advantage(row, ours, median(&values)) >= *factor
-        }
         Goal::AtMost(max) => ours <= *max,
         Goal::AtLeast(min) => ours >= *min,
     }
@@ -296,8 +291,8 @@ mod tests {
 
     #[test]
     fn a_target_has_no_verdict_if_its_peer_did_not_run() {
-        let text = table(&[("tree_copy", "larder", 4.0)]).markdown();
-        assert!(text.contains("| ≤ 5 × ext4 |  |"), "{text}");
+        let text = table(&[("projects_mount", "larder", 1.4)]).markdown();
+        assert!(text.contains("| ≤ 1.5 × one project |  |"), "{text}");
     }
 
     #[test]
@@ -311,12 +306,20 @@ mod tests {
 
     #[test]
     fn time_goal_is_an_upper_bound() {
-        let text = table(&[("tree_copy", "larder", 4.0), ("tree_copy", "ext4", 1.0)]).markdown();
+        let text = table(&[
+            ("projects_mount", "larder", 1.4),
+            ("projects_mount", "one project", 1.0),
+        ])
+        .markdown();
         assert!(
-            text.contains("1.00 (larder takes 4.00 ×) | ≤ 5 × ext4 | yes |"),
+            text.contains("1.00 (larder takes 1.40 ×) | ≤ 1.5 × one project | yes |"),
             "{text}"
         );
-        let text = table(&[("tree_copy", "larder", 6.0), ("tree_copy", "ext4", 1.0)]).markdown();
+        let text = table(&[
+            ("projects_mount", "larder", 1.6),
+            ("projects_mount", "one project", 1.0),
+        ])
+        .markdown();
         assert!(text.contains("| **no** |"), "{text}");
     }
 }

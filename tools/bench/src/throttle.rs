@@ -18,12 +18,11 @@ use crate::work_webdav::{CLIENTS, start};
 
 /// Rates in bytes per second, their spelling on the command line, and the duration of one
 /// measurement in seconds.
-const RATES: [(u64, &str, u64); 5] = [
+const RATES: [(u64, &str, u64); 4] = [
     (64 << 10, "64KiB", 32),
     (MIB, "1MiB", 12),
     (10 * MIB, "10MiB", 10),
     (100 * MIB, "100MiB", 8),
-    (500 * MIB, "500MiB", 6),
 ];
 /// The delay before download rates are measured, which lets the initial burst pass.
 const WINDOW_START: Duration = Duration::from_secs(1);

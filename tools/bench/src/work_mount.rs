@@ -198,7 +198,7 @@ fn small_files(options: &Options, mounted: &Mounted, table: &mut Table) -> io::R
     let folder = mounted.folder.join("small");
     fs::create_dir(&folder)?;
     options.prepare_machine()?;
-    let paths: Vec<PathBuf> = (0..files)
+    let mut paths: Vec<PathBuf> = (0..files)
         .map(|n| folder.join(format!("file-{n:05}.txt")))
         .collect();
     let mut bytes = [0; SMALL_BYTES];
@@ -236,6 +236,16 @@ fn small_files(options: &Options, mounted: &Mounted, table: &mut Table) -> io::R
             )));
         }
     }
+
+    mounted.arm_watchdog(WORK_TIMEOUT);
+    let rate = measure_rate(created, |n| {
+        let renamed = paths[n].with_extension("old");
+        fs::rename(&paths[n], &renamed)?;
+        paths[n] = renamed;
+        Ok(())
+    })?;
+    table.record("rename", name, rate);
+
     mounted.arm_watchdog(WORK_TIMEOUT);
     let rate = measure_rate(created, |n| fs::remove_file(&paths[n]))?;
     table.record("delete", name, rate);

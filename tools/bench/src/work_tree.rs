@@ -10,6 +10,7 @@ use crate::contender::{Server, ServerKind};
 use crate::device::{Device, rclone};
 use crate::machine::{OffsetRng, fresh_bytes, fresh_seed};
 use crate::mounting::Mounted;
+use crate::no_op_fuse;
 use crate::options::Options;
 use crate::table::Table;
 use crate::work_webdav::start;
@@ -28,7 +29,7 @@ const LAST_LINE: &str = "END OF FILE";
 const WORK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// All contenders, Larder first.
-const CONTENDERS: [&str; 3] = ["larder", "ext4", "rclone mount"];
+const CONTENDERS: [&str; 4] = ["larder", no_op_fuse::NAME, "ext4", "rclone mount"];
 /// Row ids for copying, searching and removing the tree in local mounts.
 const LOCAL_ROWS: [&str; 3] = ["tree_copy", "tree_search", "tree_remove"];
 /// The corresponding row ids for remote mounts.

@@ -4,8 +4,10 @@
 //! contender pays for the previous one's dirty data.
 
 mod locks;
+mod tls;
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -54,7 +56,29 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
             }
         }
     }
+    drop(servers);
+
+    if options.includes_workload("tls") {
+        tls::run(options, table)?;
+    }
     Ok(())
+}
+
+/// Returns the program of `kind` if it is selected and installed. Adds a note if it is not
+/// installed.
+fn executable(options: &Options, kind: ServerKind, table: &mut Table) -> Option<PathBuf> {
+    if !options.includes_contender(kind.name()) {
+        return None;
+    }
+    if kind == ServerKind::Larder {
+        return Some(options.larder.clone());
+    }
+
+    let found = find_executable(kind.executable(), &options.tools);
+    if found.is_none() {
+        table.note(format!("{} skipped: not installed", kind.name()));
+    }
+    found
 }
 
 /// Starts `kind` if it is selected and installed. Adds a note if it is not installed.
@@ -64,18 +88,11 @@ pub fn start(
     flags: &[String],
     table: &mut Table,
 ) -> io::Result<Option<Server>> {
+    let Some(executable) = executable(options, kind, table) else {
+        return Ok(None);
+    };
+
     let name = kind.name();
-    if !options.includes_contender(name) {
-        return Ok(None);
-    }
-    let executable = match kind {
-        ServerKind::Larder => Some(options.larder.clone()),
-        _ => find_executable(kind.executable(), &options.tools),
-    };
-    let Some(executable) = executable else {
-        table.note(format!("{name} skipped: not installed"));
-        return Ok(None);
-    };
     let dir = options.scratch.join(format!("{name}-{}", fresh_seed()));
     std::fs::create_dir_all(&dir)?;
     match Server::start(kind, &executable, &dir, flags) {
@@ -190,21 +207,9 @@ fn bench_large_file(
     verify_download(server, &path, &bytes)?;
     drop(bytes);
     if options.includes_workload("get") {
-        for (warm, id, clients) in [
-            (true, "get_warm_1", 1),
-            (true, "get_warm_8", CLIENTS),
-            (false, "get_cold_1", 1),
-            (false, "get_cold_8", CLIENTS),
-        ] {
-            if !warm && let Err(error) = options.prepare_cold() {
-                table.note(format!("cold rows skipped: {error}"));
-                continue;
-            }
-            let seconds = run_concurrently(server, clients, |_, http| {
-                http.get(&path, &mut |_| Ok(())).map(drop)
-            })?;
-            table.record(id, name, mib * clients as f64 / seconds);
-        }
+        let start = Instant::now();
+        Connection::connect(server)?.get(&path, &mut |_| Ok(()))?;
+        table.record("get", name, mib / start.elapsed().as_secs_f64());
     }
     Connection::connect(server)?
         .request("DELETE", &path, "", Body::Empty)?

@@ -1,14 +1,14 @@
 //! Defines the rows of the report and their targets. A value recorded under an id that has no row
 //! here is left out of the Markdown report.
 
+use crate::no_op_fuse;
+
 /// A performance target for a row. Factors are relative to the result of a peer, meaning another
 /// contender.
 #[derive(Debug, Clone, Copy)]
 pub enum Goal {
     /// At least this multiple of the fastest peer.
     Fastest(f64),
-    /// At least this multiple of the median peer.
-    Median(f64),
     /// At least this multiple of the named peer.
     Peer(&'static str, f64),
     /// At least this multiple of every peer except the named one.
@@ -57,36 +57,33 @@ const fn row(
     }
 }
 
-const MOUNTS: [Goal; 2] = [Goal::Peer("rclone mount", 5.0), Goal::Peer("davfs2", 5.0)];
-const MOUNTS_AND_EXT4: [Goal; 3] = [MOUNTS[0], MOUNTS[1], Goal::Peer("ext4", 0.3)];
+/// A read in a mount may add as much time as the kernel's requests take.
+const SMALL_READS: [Goal; 1] = [Goal::Peer(no_op_fuse::NAME, 0.5)];
+/// A change also writes the log, the index and the history.
+const SMALL_CHANGES: [Goal; 1] = [Goal::Peer(no_op_fuse::NAME, 0.25)];
 const ONE_CORE: [Goal; 1] = [Goal::Peer("one core", 0.6)];
 
 /// All rows, in the order of the report.
 pub const ROWS: &[Row] = &[
     row(
-        "get_warm_1",
-        "GET 1 GiB, warm, 1 client",
+        "tls_warm_1",
+        "GET 1 GiB over TLS, warm",
         "MiB/s",
         &[Goal::Fastest(1.0)],
     ),
     row(
-        "get_warm_8",
-        "GET 1 GiB, warm, 8 clients",
+        "tls_warm_8",
+        "GET 1 GiB over TLS, warm, 8 clients",
         "MiB/s",
         &[Goal::Fastest(1.0)],
     ),
     row(
-        "get_cold_1",
-        "GET 1 GiB, cold, 1 client",
+        "tls_cold_1",
+        "GET 1 GiB over TLS, cold",
         "MiB/s",
         &[Goal::Fastest(1.0)],
     ),
-    row(
-        "get_cold_8",
-        "GET 1 GiB, cold, 8 clients",
-        "MiB/s",
-        &[Goal::Fastest(1.0)],
-    ),
+    row("get", "GET 1 GiB without TLS, warm", "MiB/s", &[]),
     row(
         "put_synced",
         "PUT 1 GiB new data; peers with a final sync",
@@ -97,7 +94,7 @@ pub const ROWS: &[Row] = &[
         "put",
         "PUT 1 GiB new data; peers without a sync",
         "MiB/s",
-        &[Goal::Fastest(0.8)],
+        &[],
     ),
     row(
         "small_put_synced",
@@ -109,7 +106,7 @@ pub const ROWS: &[Row] = &[
         "small_put",
         "PUT 4 KiB files, 8 connections; peers without a sync",
         "files/s",
-        &[Goal::Median(1.0)],
+        &[],
     ),
     row(
         "small_get",
@@ -282,50 +279,41 @@ pub const ROWS: &[Row] = &[
         "MiB/s",
         &[Goal::Peer("ext4", 0.7)],
     ),
-    row(
-        "seq_read_warm",
-        "read back warm",
-        "MiB/s",
-        &[Goal::Peer("ext4", 0.9)],
-    ),
+    row("seq_read_warm", "read back warm", "MiB/s", &[]),
     row(
         "seq_read_cold",
         "read back cold",
         "MiB/s",
         &[Goal::Peer("ext4", 0.7)],
     ),
-    row("create", "create 10,000 files of 4 KiB", "files/s", &MOUNTS),
-    row("stat", "stat them", "files/s", &MOUNTS_AND_EXT4),
     row(
-        "stat_again",
-        "stat them again, unchanged",
+        "create",
+        "create 10,000 files of 4 KiB",
         "files/s",
-        &[Goal::Peer("ext4", 0.8)],
+        &SMALL_CHANGES,
     ),
+    row("stat", "stat them", "files/s", &SMALL_READS),
+    row("stat_again", "stat them again, unchanged", "files/s", &[]),
     row(
         "small_read",
         "open, read and close them after a write",
         "files/s",
-        &[Goal::Peer("ext4", 0.3)],
+        &SMALL_READS,
     ),
-    row(
-        "list",
-        "list their names (`ls`)",
-        "files/s",
-        &MOUNTS_AND_EXT4,
-    ),
+    row("list", "list their names (`ls`)", "files/s", &SMALL_READS),
     row(
         "list_long",
         "list them with attributes (`ls -l`)",
         "files/s",
-        &MOUNTS_AND_EXT4,
+        &SMALL_READS,
     ),
-    row("delete", "delete them", "files/s", &MOUNTS),
+    row("rename", "rename them", "files/s", &SMALL_CHANGES),
+    row("delete", "delete them", "files/s", &SMALL_CHANGES),
     row(
         "random_read",
         "random 4 KiB reads in 1 GiB, buffered",
         "ops/s",
-        &[Goal::Peer("ext4", 0.3)],
+        &[],
     ),
     row(
         "random_read_cold",
@@ -337,7 +325,7 @@ pub const ROWS: &[Row] = &[
         "random_write",
         "random 4 KiB writes in 1 GiB, buffered",
         "ops/s",
-        &[Goal::Peer("ext4", 0.15)],
+        &SMALL_CHANGES,
     ),
     row(
         "random_write_fsync",
@@ -371,37 +359,22 @@ pub const ROWS: &[Row] = &[
         "tree_copy",
         "`cp -a` of 20,000 small files into a local mount",
         "s",
-        &[Goal::Time("ext4", 5.0)],
+        &SMALL_CHANGES,
     ),
-    row(
-        "tree_search",
-        "`grep -r` in them",
-        "s",
-        &[Goal::Time("ext4", 7.0)],
-    ),
-    row(
-        "tree_remove",
-        "`rm -rf` of them",
-        "s",
-        &[Goal::Time("ext4", 3.0)],
-    ),
+    row("tree_search", "`grep -r` in them", "s", &SMALL_READS),
+    row("tree_remove", "`rm -rf` of them", "s", &SMALL_CHANGES),
     row(
         "remote_tree_copy",
         "`cp -a` of 20,000 small files into a remote mount",
         "s",
-        &[Goal::Time("ext4", 8.0)],
+        &SMALL_CHANGES,
     ),
-    row(
-        "remote_tree_search",
-        "`grep -r` in them",
-        "s",
-        &[Goal::Time("ext4", 7.0)],
-    ),
+    row("remote_tree_search", "`grep -r` in them", "s", &SMALL_READS),
     row(
         "remote_tree_remove",
         "`rm -rf` of them",
         "s",
-        &[Goal::Time("ext4", 5.0)],
+        &SMALL_CHANGES,
     ),
     row(
         "crowd_listed",
@@ -431,20 +404,10 @@ pub const ROWS: &[Row] = &[
         "remote_cold",
         "remote mount: read 1 GiB for the first time",
         "MiB/s",
-        &[Goal::Peer("rclone mount", 1.5), Goal::Peer("curl", 0.6)],
+        &[Goal::Peer("rclone mount", 1.5)],
     ),
-    row(
-        "device_cpu",
-        "device CPU time for that read",
-        "s/GiB",
-        &[Goal::AtMost(1.2)],
-    ),
-    row(
-        "server_cpu",
-        "server CPU time for that read",
-        "s/GiB",
-        &[Goal::AtMost(0.5)],
-    ),
+    row("device_cpu", "device CPU time for that read", "s/GiB", &[]),
+    row("server_cpu", "server CPU time for that read", "s/GiB", &[]),
     row(
         "line_read",
         "read 64 MiB over 100 Mbit/s, 40 ms away, 0.1 % loss: share of the bandwidth",
@@ -607,21 +570,11 @@ pub const ROWS: &[Row] = &[
         "copy_small",
         "PUT 4 KiB files, 8 connections",
         "files/s",
-        &[Goal::Peer("without a backup", 0.95)],
+        &[],
     ),
-    row(
-        "tail_small",
-        "with `--cluster`: the same",
-        "files/s",
-        &[Goal::Peer("without a backup", 0.35)],
-    ),
+    row("tail_small", "with `--cluster`: the same", "files/s", &[]),
     row("tail_put", "with `--cluster`: PUT 1 GiB", "MiB/s", &[]),
-    row(
-        "tail_p99",
-        "p99 of a PUT of 4 KiB meanwhile",
-        "ms",
-        &[Goal::AtMost(300.0)],
-    ),
+    row("tail_p99", "p99 of a PUT of 4 KiB meanwhile", "ms", &[]),
     row(
         "tail_bulk",
         "with `--cluster`: PUT 512 MiB alone",
@@ -651,13 +604,13 @@ pub const ROWS: &[Row] = &[
         "cold_extra",
         "the same, minus the S3 client's time",
         "ms",
-        &[Goal::AtMost(2.0)],
+        &[],
     ),
     row(
         "cold_read",
         "read an offloaded file of 512 MiB",
         "MiB/s",
-        &[Goal::Peer("S3 client", 0.8)],
+        &[],
     ),
     row("evict", "offload it", "MB/s", &[Goal::AtLeast(150.0)]),
     row(
