@@ -7,12 +7,12 @@ from pathlib import Path
 
 # The title of each panel, and the start of its row in the table.
 PANELS = [
-    ("WebDAV download (MiB/s, more is better)", "GET 1 GiB, warm, 1 client"),
-    ("WebDAV upload, synced (MiB/s, more is better)", "PUT 1 GiB new data; peers with a final sync"),
+    ("Download over TLS (MiB/s, more is better)", "GET 256 MiB over TLS, warm ("),
+    ("WebDAV upload, synced (MiB/s, more is better)", "PUT 256 MiB new data; peers with a final sync"),
     ("Small uploads, synced (files/s, more is better)", "PUT 4 KiB files, 8 connections; peers with a"),
-    ("WebDAV listing (entries/s, more is better)", "PROPFIND of 10,000"),
+    ("WebDAV listing (entries/s, more is better)", "PROPFIND of 25,000"),
     ("Mount, large write (MiB/s, more is better)", "local mount: sequential write"),
-    ("Mount, small writes (files/s, more is better)", "create 10,000 files"),
+    ("Mount, small writes (files/s, more is better)", "create 2,500 files"),
     ("grep -r at 50 ms (seconds, less is better)", "home connection: `grep -r`"),
     ("30 photos at 50 ms (seconds, less is better)", "home connection: 30 photos"),
 ]
