@@ -6,6 +6,7 @@
 use crate::support;
 use crate::support::process::{ProcessOutput, run};
 use crate::support::remote::{MIB, RemoteWorld};
+use crate::support::server::TestEnv;
 use rustix::fs::getxattr;
 use serde_json::Value;
 use std::fs;
@@ -149,6 +150,19 @@ fn programs_are_blocked_and_unblocked_in_current_and_future_mounts() {
     world.device.run(&["unblock", "updatedb"], 30).ok();
     cat(&world, "updatedb", "far").ok();
     assert_eq!(causes(&world, "")[0]["process"], "updatedb");
+    world.shut_down(device);
+}
+
+#[test]
+fn blocking_does_not_affect_mounts_with_another_configuration() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    world.put("far", &world.random_bytes(MIB));
+    let device = world.mount();
+
+    TestEnv::new().run(&["block", "sweeper"], 30).ok();
+    cat(&world, "sweeper", "far").ok();
     world.shut_down(device);
 }
 

@@ -52,17 +52,13 @@ impl UnblockArgs {
     }
 }
 
-/// Sends the list to all running mounts, and prints `line` once they all have it.
+/// Makes all running mounts reread the list, and then prints `line`.
 fn apply_and_print(
     context: &CliContext,
     blocked: &BlockedPrograms,
     line: &str,
 ) -> Result<ExitCode> {
-    let names = blocked.names();
-    let request = ControlRequest::BlockPrograms {
-        names: names.clone(),
-    };
-
+    let request = ControlRequest::ReloadBlockedPrograms;
     let mounts = existing(target::devices())?.unwrap_or_default();
     target::for_each_drive(mounts, |(data, dir)| {
         // A dead mount reads the list when it is mounted again.
@@ -70,7 +66,7 @@ fn apply_and_print(
         sent.map(drop).map_err(|error| error.context(dir.display()))
     })?;
 
-    context.print(line, &json!({ "blocked": names }));
+    context.print(line, &json!({ "blocked": blocked.names() }));
     Ok(ExitCode::SUCCESS)
 }
 

@@ -1,6 +1,7 @@
 //! Implements `fetch`, `pause`, `resume` and `cancel`, and the fetch section of `status`. The work
 //! is done by `larder_drive::Fetcher`, which only exists for mirrored drives.
 
+use crate::remote::blocked_programs::BlockedPrograms;
 use crate::remote::device::Device;
 use crate::remote::session::RemoteSession;
 use larder_core::{DrivePath, Error, NodeId, Result, existing};
@@ -310,10 +311,11 @@ pub fn apply_to_device(device: &Device, command: FetchCommand) -> Result<Transfe
     Ok(TransferCommandResponse { files, data: None })
 }
 
-/// Replaces the list of programs that may not download.
-pub fn block_programs(sessions: &[Arc<RemoteSession>], names: &[String]) -> Result<()> {
+/// Rereads the list of programs that may not download.
+pub fn reload_blocked_programs(sessions: &[Arc<RemoteSession>]) -> Result<()> {
+    let names = BlockedPrograms::load()?.names();
     for session in sessions {
-        require_fetcher(&session.drive, "the drive")?.set_blocked_programs(names);
+        require_fetcher(&session.drive, "the drive")?.set_blocked_programs(&names);
     }
     Ok(())
 }

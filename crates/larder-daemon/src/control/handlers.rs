@@ -188,8 +188,8 @@ impl RequestHandler {
                 None => Err(fetches::not_remote_error("the drive")),
             },
             ControlRequest::Forget => encode(self.forget(selected)),
-            ControlRequest::BlockPrograms { names } => {
-                encode(fetches::block_programs(&self.sessions(None)?, &names))
+            ControlRequest::ReloadBlockedPrograms => {
+                encode(fetches::reload_blocked_programs(&self.sessions(None)?))
             }
             ControlRequest::Conflicts { path, keep: None } => {
                 encode(conflicts::list(&project()?, &DrivePath::parse(path)?))

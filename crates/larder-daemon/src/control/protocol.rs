@@ -89,11 +89,8 @@ pub enum ControlRequest {
     },
     /// Delete the selected project from a device, if it is gone or cannot be opened.
     Forget,
-    /// Replace the list of programs that may not download.
-    BlockPrograms {
-        /// The names of all blocked programs.
-        names: Vec<String>,
-    },
+    /// Reread the list of programs that may not download.
+    ReloadBlockedPrograms,
     /// List the conflicts at or under a path, or resolve one.
     Conflicts {
         /// The path to list conflicts for, or one side of the conflict to resolve.
