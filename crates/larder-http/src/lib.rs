@@ -16,6 +16,7 @@
 //! # Responses
 //!
 //! - [`Coding`] negotiates and applies compression.
+//! - [`media_type()`] derives the media type of a file from its name.
 //! - [`pages`] has the security headers, the content security policies and the layout of
 //!   server-rendered pages.
 //! - [`ranges`] parses the Range header.
@@ -52,6 +53,7 @@ mod detached;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod job;
+mod media_type;
 pub mod pages;
 mod queue;
 pub mod ranges;
@@ -61,6 +63,7 @@ pub use body_writer::{BODY_WRITER_BYTES, BodyWriter, ReceivedBody, Sink};
 pub use coding::{Coding, Encoder, MAX_UNCOMPRESSED_BYTES};
 pub use job::Job;
 pub use larder_core::{MemoryBudget, Reservation};
+pub use media_type::media_type;
 
 use detached::DetachedJobPermit;
 use job::Work;

@@ -21,6 +21,7 @@ use http::{Method, Response, StatusCode};
 use larder_core::{Error, ErrorKind, Name, Node, Result, hex};
 use larder_drive::FileReader;
 use larder_http::UserQueue;
+use larder_http::media_type;
 use larder_http::ranges::{self, RequestedRange};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -65,16 +66,6 @@ pub(crate) async fn get(call: &Arc<DavCall>) -> Result<Response<Body>, Failure> 
             Err(Error::not_found(call.head.uri.path()).into())
         }
     }
-}
-
-/// Returns the media type for the extension of `name`, which must be a bare file name.
-pub(crate) fn media_type(name: &str) -> &'static str {
-    // This is faster than `from_path`, which would first split the name into path components.
-    let parts = name.rsplit_once('.');
-    // Finder's `._photo.jpg` holds attributes, so clients must not treat it as an image.
-    let parts = parts.filter(|(stem, _)| !stem.is_empty() && !stem.starts_with("._"));
-    let guessed = parts.and_then(|(_, extension)| mime_guess::from_ext(extension).first_raw());
-    guessed.unwrap_or("application/octet-stream")
 }
 
 /// A file whose content is sent.

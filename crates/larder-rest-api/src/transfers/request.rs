@@ -7,9 +7,9 @@ use crate::call::ApiCall;
 use crate::create::{create_then, original_reply};
 use crate::files;
 use crate::reply::{HandlerResult, Reply};
-use crate::values::entry;
 use larder_api_common::Failure;
 use larder_core::{Error, NodeId, Timestamp, name_text, percent};
+use larder_http::media_type;
 use larder_policy::TransferSource;
 use larder_rest_proto::{
     NewDownload, RequestMode, RequestedDownload, RequestedFile, TransferInfo, TransferProtocol,
@@ -212,7 +212,7 @@ impl FileRequest<'_> {
             path: path.clone(),
             size: transfer.file.total_bytes(),
             hash: transfer.receiver_hash(),
-            mime_type: entry::media_type(path).to_owned(),
+            mime_type: media_type(path).to_owned(),
         };
         RequestedDownload {
             success: true,

@@ -7,6 +7,7 @@ use larder_core::{
     DrivePath, ManifestRoot, Name, Node, NodeId, NodeKind, ProjectNumber, Result, Role, Timestamp,
 };
 use larder_drive::{AvailabilityEstimator, Drive, LocalState, Lock, MediaInfo, is_clutter};
+use larder_http::media_type;
 use larder_rest_proto::{FileEntry, FileType, HoldingDevice, MediaDetails, PinningDevice, time};
 use larder_services::{Caller, HostInfo, ProjectHandle, Services};
 use std::cell::{Cell, OnceCell};
@@ -303,13 +304,6 @@ pub(crate) fn current_change_token(drive: &Drive, node: &Node) -> Option<u64> {
         folder_token = drive.change_tokens(&[node.id]).ok()?.pop();
     }
     change_token(node, folder_token)
-}
-
-/// Returns the media type for the extension of `name`, as WebDAV does.
-pub(crate) fn media_type(name: &str) -> &'static str {
-    mime_guess::from_path(name)
-        .first_raw()
-        .unwrap_or("application/octet-stream")
 }
 
 fn describe_media(info: MediaInfo) -> MediaDetails {

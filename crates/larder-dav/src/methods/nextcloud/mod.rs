@@ -10,13 +10,13 @@ pub(crate) mod user_lock;
 use crate::body::Body;
 use crate::call::DavCall;
 use crate::dialect::textual_file_id;
-use crate::methods::get::media_type;
 use crate::methods::props::{LiveProp, permissions};
 use crate::methods::put::{self, AssembleUpload};
 use crate::request_line::RequestLine;
 use crate::{DavService, Service, User};
 use http::{Response, request};
 use larder_core::{AccountCheck, Name, Node, Result, Timestamp};
+use larder_http::media_type;
 use std::pin::Pin;
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! The subset of SEARCH conditions that Nextcloud clients send. See RFC 5323 § 5.5 to 5.15.
 
 use crate::failure::Failure;
-use crate::methods::get::media_type;
 use crate::xml::Element;
 use larder_core::Node;
+use larder_http::media_type;
 use std::ops::RangeInclusive;
 
 /// The maximum number of conditions in a request. Clients send up to eight.

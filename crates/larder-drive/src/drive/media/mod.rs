@@ -35,9 +35,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The file name extensions of photos and videos.
-const EXTENSIONS: [&str; 20] = [
-    "jpg", "jpeg", "heic", "heif", "avif", "png", "gif", "webp", "tif", "tiff", "bmp", "mp4",
-    "m4v", "mov", "3gp", "mkv", "webm", "avi", "mts", "wmv",
+const EXTENSIONS: [&str; 21] = [
+    "jpg", "jpeg", "heic", "heif", "hif", "avif", "png", "gif", "webp", "tif", "tiff", "bmp",
+    "mp4", "m4v", "mov", "3gp", "mkv", "webm", "avi", "mts", "wmv",
 ];
 /// Maximum number of chunks and manifest pages to read per file. A photo usually needs one, and a
 /// video five.
