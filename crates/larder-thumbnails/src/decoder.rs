@@ -19,22 +19,23 @@ pub fn decoder() -> Option<ExitCode> {
     // server is larger. Source: proc_pid_oom_score_adj(5).
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let task = arguments.next()?;
+    let option = arguments.next().unwrap_or_default();
     if let Some(tool) = ExternalTool::for_task(&task) {
+        let size = parse_size(&option).unwrap_or(ThumbnailSize::Poster);
         // This returns only if the tool could not be executed.
-        drop(tool.exec());
+        drop(tool.exec(size));
         return Some(CANNOT_START.into());
     }
 
     // Any other task is the size of the thumbnail, in pixels.
-    let size = task
-        .to_str()
-        .and_then(|text| text.parse().ok())
-        .and_then(ThumbnailSize::from_pixels);
-    let Some(size) = size else {
+    let Some(size) = parse_size(&task) else {
         return Some(CANNOT_START.into());
     };
-    let option = arguments.next().unwrap_or_default();
     Some(thumbnail_from_stdin(size, &option).unwrap_or(CANNOT_START.into()))
+}
+
+fn parse_size(pixels: &OsStr) -> Option<ThumbnailSize> {
+    ThumbnailSize::from_pixels(pixels.to_str()?.parse().ok()?)
 }
 
 /// Returns `ExitCode::FAILURE` if the content cannot be decoded, and an error if the machine is at

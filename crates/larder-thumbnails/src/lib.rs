@@ -69,21 +69,27 @@ const MAX_UNDECODABLE: usize = 20_000;
 const REVISION: &str = "2";
 
 /// The size of a thumbnail, given as the length of its longer side.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ThumbnailSize {
     /// 64 pixels, for a row in a listing.
     Row = 64,
     /// 256 pixels, for a photo gallery.
     Gallery = 256,
-    /// 1024 pixels, for a full-page preview.
-    Preview = 1024,
+    /// 1024 pixels, for a details pane or the poster of a video.
+    Poster = 1024,
+    /// 1440 pixels, for a preview that fills a phone's screen.
+    Phone = 1440,
+    /// 2048 pixels, for a preview that fills a monitor.
+    Monitor = 2048,
 }
 
 impl ThumbnailSize {
-    const ALL: [ThumbnailSize; 3] = [
+    const ALL: [ThumbnailSize; 5] = [
         ThumbnailSize::Row,
         ThumbnailSize::Gallery,
-        ThumbnailSize::Preview,
+        ThumbnailSize::Poster,
+        ThumbnailSize::Phone,
+        ThumbnailSize::Monitor,
     ];
 
     /// Returns the size with exactly this many pixels, if there is one.
@@ -96,12 +102,17 @@ impl ThumbnailSize {
         Self::ALL
             .into_iter()
             .find(|size| size.pixels() >= pixels)
-            .unwrap_or(ThumbnailSize::Preview)
+            .unwrap_or(ThumbnailSize::Monitor)
     }
 
     /// Returns the number of pixels.
     pub fn pixels(self) -> u32 {
         self as u32
+    }
+
+    /// Returns true for the sizes that a viewer shows in place of the original.
+    fn is_preview(self) -> bool {
+        self >= ThumbnailSize::Phone
     }
 }
 
@@ -197,9 +208,10 @@ pub trait ThumbnailSource {
 pub struct Thumbnails {
     cache: ThumbnailCache,
     cipher: Box<dyn ThumbnailCipher>,
-    /// The contents that a decoder has rejected. They are forgotten on restart, because a tool also
-    /// rejects valid content if it lacks a codec or cannot start threads.
-    undecodable: Mutex<HashSet<ThumbnailKey>>,
+    /// The contents that a decoder has rejected, by size, because a smaller size needs less memory.
+    /// They are forgotten on restart, because a tool also rejects valid content if it lacks a codec
+    /// or cannot start threads.
+    undecodable: Mutex<HashSet<(ThumbnailKey, ThumbnailSize)>>,
     cpus: Cpus,
 }
 
@@ -244,7 +256,7 @@ impl Thumbnails {
         {
             return Ok(Some(cached));
         }
-        if self.undecodable.lock().contains(&key) {
+        if self.undecodable.lock().contains(&(key, size)) {
             return Ok(None);
         }
 
@@ -260,7 +272,7 @@ impl Thumbnails {
             let _permit = self.cpus.acquire(user)?;
             if is_image {
                 generate_from_image(content, &first_bytes, size)?
-            } else if let Some(image) = tool::extract_image(&tools, content)? {
+            } else if let Some(image) = tool::extract_image(&tools, content, size)? {
                 // The tool has already rotated the image. Ignore its Exif orientation, which
                 // heif-thumbnailer copies, or the image would be rotated twice.
                 process::generate(size, Some(process::UPRIGHT), |input| {
@@ -279,21 +291,21 @@ impl Thumbnails {
             if undecodable.len() >= MAX_UNDECODABLE {
                 undecodable.clear();
             }
-            undecodable.insert(key);
+            undecodable.insert((key, size));
         }
         Ok(thumbnail)
     }
 }
 
 /// Generates the thumbnail of an image. A JPEG that cannot be decoded falls back to the thumbnail
-/// that is embedded in it.
+/// that is embedded in it, which is too small for a preview.
 fn generate_from_image(
     content: &dyn ThumbnailSource,
     first_bytes: &[u8],
     size: ThumbnailSize,
 ) -> Result<Option<Vec<u8>>> {
     let thumbnail = process::generate(size, None, |input| process::send(content, input))?;
-    if thumbnail.is_some() || !render::is_jpeg(first_bytes) {
+    if thumbnail.is_some() || size.is_preview() || !render::is_jpeg(first_bytes) {
         return Ok(thumbnail);
     }
 

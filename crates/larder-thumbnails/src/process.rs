@@ -25,9 +25,9 @@ pub(crate) const CANNOT_START: u8 = 127;
 /// The wall clock limit of a child process. It is higher than the CPU limit because the process may
 /// have to wait for a CPU on a busy machine.
 const TIME_LIMIT: Duration = Duration::from_secs(60);
-/// The maximum output read from a child process, in bytes. A PNG of 1024 by 1024 pixels can be up
-/// to 8 MiB.
-const MAX_OUTPUT_BYTES: u64 = 16 << 20;
+/// The maximum output read from a child process, in bytes. A PNG of 2048 by 2048 pixels can be up
+/// to 32 MiB.
+const MAX_OUTPUT_BYTES: u64 = 33 << 20;
 /// The signals that content can cause, by crashing a decoder or by exceeding the limits of its
 /// sandbox.
 const CONTENT_SIGNALS: [i32; 8] = [

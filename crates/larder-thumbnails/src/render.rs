@@ -2,6 +2,7 @@
 
 use crate::ThumbnailSize;
 use image::codecs::jpeg::JpegEncoder;
+use image::imageops::FilterType;
 use image::metadata::Orientation;
 use image::{
     DynamicImage, GenericImageView, GrayAlphaImage, GrayImage, ImageDecoder, ImageEncoder,
@@ -11,9 +12,18 @@ use jpeg_decoder::PixelFormat;
 use std::error::Error;
 use std::io::{Cursor, Read};
 
-/// The JPEG quality, from 1 to 100. At 80, a face that is 20 pixels across is still recognizable as
-/// a face.
-const QUALITY: u8 = 80;
+/// The JPEG qualities to try, from 1 to 100. At 80, a face that is 20 pixels across is still
+/// recognizable as a face. The lower ones are for previews with so much detail that it hides the
+/// artifacts.
+const QUALITIES: [u8; 4] = [80, 65, 50, 35];
+/// A preview should take one byte for this many pixels of its bounding square: 346 KB on a phone,
+/// and 699 KB on a monitor.
+const PREVIEW_PIXELS_PER_BYTE: u32 = 6;
+/// The longer side at which a JPEG is large enough for any size. Half of a 12-megapixel photo
+/// qualifies, and needs no further scaling.
+const MAX_DECODED_SIDE: u32 = 2000;
+/// The largest image that is scaled with a filter, which needs up to 16 bytes per pixel.
+const MAX_FILTERED_PIXELS: u64 = 10_000_000;
 /// The maximum size of a color profile that is copied to the thumbnail, in bytes. Profiles from
 /// phones are about 600 bytes.
 const MAX_PROFILE_BYTES: usize = 4096;
@@ -95,12 +105,7 @@ fn scale_and_encode(image: DecodedImage, size: ThumbnailSize) -> Result<Vec<u8>,
         profile,
     } = image;
 
-    let max_pixels = size.pixels();
-    let mut thumbnail = if pixels.width().max(pixels.height()) > max_pixels {
-        pixels.thumbnail(max_pixels, max_pixels)
-    } else {
-        pixels
-    };
+    let mut thumbnail = scale(pixels, size);
     thumbnail.apply_orientation(orientation);
 
     let mut encoded = Vec::new();
@@ -115,15 +120,40 @@ fn scale_and_encode(image: DecodedImage, size: ThumbnailSize) -> Result<Vec<u8>,
         return Ok(encoded);
     }
 
-    let mut encoder = JpegEncoder::new_with_quality(&mut encoded, QUALITY);
-    if let Some(profile) = profile
-        && profile.len() <= MAX_PROFILE_BYTES
-    {
-        // Without the profile, the image merely looks paler.
-        let _ = encoder.set_icc_profile(profile);
+    let thumbnail = thumbnail.into_rgb8();
+    let max_preview_bytes = (size.pixels().pow(2) / PREVIEW_PIXELS_PER_BYTE) as usize;
+    for quality in QUALITIES {
+        encoded.clear();
+        let mut encoder = JpegEncoder::new_with_quality(&mut encoded, quality);
+        if let Some(profile) = &profile
+            && profile.len() <= MAX_PROFILE_BYTES
+        {
+            // Without the profile, the image merely looks paler.
+            let _ = encoder.set_icc_profile(profile.clone());
+        }
+        encoder.encode_image(&thumbnail)?;
+
+        if !size.is_preview() || encoded.len() <= max_preview_bytes {
+            break;
+        }
     }
-    encoder.encode_image(&thumbnail.into_rgb8())?;
     Ok(encoded)
+}
+
+/// Scales an image down until its longer side fits `size`.
+fn scale(image: DynamicImage, size: ThumbnailSize) -> DynamicImage {
+    let side = size.pixels();
+    let (width, height) = image.dimensions();
+    if width.max(height) <= side {
+        return image;
+    }
+
+    // Averaging whole pixels is faster, but leaves jagged edges unless the image shrinks a lot.
+    if size.is_preview() && u64::from(width) * u64::from(height) <= MAX_FILTERED_PIXELS {
+        image.resize(side, side, FilterType::Triangle)
+    } else {
+        image.thumbnail(side, side)
+    }
 }
 
 /// Decodes a JPEG at reduced resolution. The decoder offers four scales, and this uses the smallest
@@ -132,7 +162,7 @@ fn scale_and_encode(image: DecodedImage, size: ThumbnailSize) -> Result<Vec<u8>,
 fn decode_jpeg(content: &[u8], size: ThumbnailSize) -> Result<DecodedImage, Box<dyn Error>> {
     // Some cameras omit the marker for the end of the image.
     let mut decoder = jpeg_decoder::Decoder::new(content.chain(&b"\xff\xd9"[..]));
-    let side = size.pixels() as u16;
+    let side = size.pixels().min(MAX_DECODED_SIDE) as u16;
     let (width, height) = decoder.scale(side, side)?;
     let width = u32::from(width);
     let height = u32::from(height);

@@ -3,7 +3,7 @@
 //! installed, in a sandbox that can read only installed software and the content.
 
 use crate::process::{DecoderProcess, collect_output};
-use crate::{ThumbnailSource, process, sandbox};
+use crate::{ThumbnailSize, ThumbnailSource, process, sandbox};
 use larder_core::{Error, Result, stop};
 use rustix::fs::{MemfdFlags, ftruncate, memfd_create};
 use std::ffi::OsStr;
@@ -18,13 +18,13 @@ use std::process::Command;
 /// ends, and takes about 5 MB for a two-hour video.
 const END_BYTES: u64 = 16 << 20;
 
-/// An external tool that reads standard input and writes a PNG of at most 1024 pixels per side.
+/// An external tool that reads standard input and writes a PNG.
 pub(crate) struct ExternalTool {
     /// The task argument by which the child process recognizes the tool.
     task: &'static str,
     /// The path at which Debian and other distributions install the tool.
     path: &'static str,
-    /// Groups of arguments, each separated by spaces.
+    /// Groups of arguments, each separated by spaces. `SIZE` stands for the longer side in pixels.
     arguments: &'static [&'static str],
 }
 
@@ -34,7 +34,7 @@ const FFMPEG_PATH: &str = "/usr/bin/ffmpeg";
 const FFMPEG_INPUT: &str = "-v error -threads 1 \
     -format_whitelist mov,matroska,avi,asf,mpegts,mp3,aac,flac,ogg,tiff_pipe,bmp_pipe -i /proc/self/fd/0";
 const FFMPEG_SCALE: &str =
-    "-vf scale='min(1024,iw)':'min(1024,ih)':force_original_aspect_ratio=decrease";
+    "-vf scale='min(SIZE,iw)':'min(SIZE,ih)':force_original_aspect_ratio=decrease";
 const FFMPEG_OUTPUT: &str = "-frames:v 1 -threads 1 -c:v png -f image2pipe pipe:1";
 
 const FIRST_FRAME: ExternalTool = ExternalTool {
@@ -48,7 +48,7 @@ const FIRST_FRAME_UNLESS_BLACK: ExternalTool = ExternalTool {
     path: FFMPEG_PATH,
     arguments: &[
         FFMPEG_INPUT,
-        "-vf trim=end_frame=1,scale='min(1024,iw)':'min(1024,ih)':force_original_aspect_ratio=decrease,\
+        "-vf trim=end_frame=1,scale='min(SIZE,iw)':'min(SIZE,ih)':force_original_aspect_ratio=decrease,\
         blackframe=amount=0,metadata=select:key=lavfi.blackframe.pblack:value=98:function=less",
         FFMPEG_OUTPUT,
     ],
@@ -64,12 +64,18 @@ const LATER_FRAME: ExternalTool = ExternalTool {
 const HEIF: ExternalTool = ExternalTool {
     task: "heif",
     path: "/usr/bin/heif-thumbnailer",
-    arguments: &["-p -s 1024 /proc/self/fd/0 /proc/self/fd/1"],
+    arguments: &["-p -s SIZE /proc/self/fd/0 /proc/self/fd/1"],
+};
+/// Decodes the embedded thumbnail of an image that is too large for the sandbox.
+const HEIF_EMBEDDED: ExternalTool = ExternalTool {
+    task: "heif-embedded",
+    path: HEIF.path,
+    arguments: &["-s SIZE /proc/self/fd/0 /proc/self/fd/1"],
 };
 const POPPLER: ExternalTool = ExternalTool {
     task: "pdf",
     path: "/usr/bin/pdftoppm",
-    arguments: &["-png -singlefile -cropbox -scale-to 1024 /proc/self/fd/0"],
+    arguments: &["-png -singlefile -cropbox -scale-to SIZE /proc/self/fd/0"],
 };
 
 /// Returns what this machine lacks for thumbnails of videos, HEIC images and PDFs: the Debian
@@ -98,11 +104,20 @@ pub fn missing_decoders() -> Vec<&'static str> {
 pub(crate) fn extract_image(
     tools: &[&ExternalTool],
     content: &dyn ThumbnailSource,
+    size: ThumbnailSize,
 ) -> Result<Option<Vec<u8>>> {
+    // heif-thumbnailer scales by skipping pixels, so the last step is left to `render`.
+    let extracted = if size.is_preview() {
+        ThumbnailSize::Monitor
+    } else {
+        ThumbnailSize::Poster
+    };
+
     let input = copy_ends(content)?;
     first_image(tools.iter().map(|tool| {
         stop::check()?;
         let mut command = process::command(tool.task);
+        command.arg(extracted.pixels().to_string());
         command.stdin(input.try_clone().map_err(io_error)?);
         collect_output(DecoderProcess(command.spawn().map_err(io_error)?))
     }))
@@ -148,7 +163,7 @@ impl ExternalTool {
             starts_with(&[b"II*\0", b"MM\0*", b"BM"]) && size_bytes <= 2 * END_BYTES;
 
         let tools: &'static [Self] = if is_heif {
-            &[HEIF]
+            &[HEIF, HEIF_EMBEDDED]
         } else if is_iso && brand == b"avif" {
             &[HEIF, FIRST_FRAME]
         } else if is_tiff_or_bmp || is_audio {
@@ -174,6 +189,7 @@ impl ExternalTool {
             FIRST_FRAME_UNLESS_BLACK,
             LATER_FRAME,
             HEIF,
+            HEIF_EMBEDDED,
             POPPLER,
         ];
         all.into_iter().find(|tool| task == tool.task)
@@ -184,13 +200,16 @@ impl ExternalTool {
     }
 
     /// Enters the sandbox and replaces this process with the tool. Returns only on failure.
-    pub(crate) fn exec(&self) -> io::Error {
+    pub(crate) fn exec(&self, size: ThumbnailSize) -> io::Error {
         if let Err(error) = sandbox::enter_for_tool() {
             return error;
         }
-        Command::new(self.path)
-            .args(self.arguments.iter().flat_map(|group| group.split(' ')))
-            .exec()
+
+        let arguments = self
+            .arguments
+            .join(" ")
+            .replace("SIZE", &size.pixels().to_string());
+        Command::new(self.path).args(arguments.split(' ')).exec()
     }
 }
 

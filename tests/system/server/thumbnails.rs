@@ -187,15 +187,22 @@ fn thumbnails_belong_to_their_file_and_are_deleted_with_it() {
     };
     for project in ["home", "other"] {
         client.ok("PUT", &format!("/dav/{project}/a.gif"), &[], GIF);
-        client.ok("GET", &format!("/dav/{project}/a.gif?thumb=64"), &[], b"");
+        for size in [64, 2048] {
+            client.ok(
+                "GET",
+                &format!("/dav/{project}/a.gif?thumb={size}"),
+                &[],
+                b"",
+            );
+        }
     }
     env.run(&["admin", "gc"], TIMEOUT_S).ok();
-    assert_eq!(cached(), 2, "projects do not share thumbnails");
+    assert_eq!(cached(), 4, "projects do not share thumbnails");
     client.ok("DELETE", "/dav/other/a.gif", &[], b"");
     // A purge skips files that a finished request has not released yet.
     assert!(eventually(|| {
         env.run(&["deleted", "--purge"], TIMEOUT_S);
-        cached() == 1
+        cached() == 2
     }));
 }
 

@@ -34,7 +34,9 @@ pub(crate) fn requested_size(call: &DavCall) -> Result<Option<ThumbnailSize>, Fa
     };
     match text.parse().ok().and_then(ThumbnailSize::from_pixels) {
         Some(size) => Ok(Some(size)),
-        None => Err(Failure::bad_request("thumb: expected 64, 256 or 1024")),
+        None => Err(Failure::bad_request(
+            "thumb: expected 64, 256, 1024, 1440 or 2048",
+        )),
     }
 }
 
@@ -114,10 +116,10 @@ pub(crate) async fn response(
 
 /// Returns true if the file may be read to generate a thumbnail of this size. Listings request
 /// small thumbnails, and must not make host devices send every file in a folder, so the file must
-/// already be on the server. A `Preview` is always allowed, because someone is viewing that file.
+/// already be on the server. Large sizes are always allowed, because someone is viewing that file.
 fn may_generate(drive: &Arc<Drive>, file: &Node, size: ThumbnailSize) -> Result<bool> {
     let has_hosts = drive.hosted().is_enabled() && !drive.hosted().is_in_place();
-    if !has_hosts || size >= ThumbnailSize::Preview {
+    if !has_hosts || size >= ThumbnailSize::Poster {
         return Ok(true);
     }
 

@@ -61,7 +61,7 @@ pub(super) const PARAMETERS: [Parameter; 6] = [
     ),
     (
         "thumb",
-        OneOf(&["64", "256", "1024"]),
+        OneOf(&["64", "256", "1024", "1440", "2048"]),
         "Return a thumbnail whose sides are at most this many pixels.",
     ),
     (
