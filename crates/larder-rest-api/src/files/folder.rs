@@ -16,7 +16,7 @@ use larder_core::{
     DrivePath, Error, ErrorCode, ErrorKind, ErrorParams, Name, NodeId, Result, Timestamp,
     name_text, stop,
 };
-use larder_drive::{Drive, ListStart, SortBy, SortOrder};
+use larder_drive::{Drive, ListStart, MonthCounts, SortBy, SortOrder};
 use larder_rest_proto::FileEntry;
 use larder_services::ProjectAction;
 use larder_store::DirEntry;
@@ -27,6 +27,11 @@ use utoipa::ToSchema;
 /// Typical size of an entry in bytes, excluding the path of its folder.
 pub(super) const ENTRY_BYTES: usize = 512;
 
+pub(super) const OFFSET_PARAMETER: Parameter = (
+    "offset",
+    Index,
+    "Start at the entry with this zero-based index.",
+);
 pub(crate) const PARAMETERS: [Parameter; 9] = [
     ("path", Text, "The folder. Defaults to the project root."),
     (
@@ -35,11 +40,7 @@ pub(crate) const PARAMETERS: [Parameter; 9] = [
         "The sort key. Folders always come first.",
     ),
     ("order", OneOf(&["asc", "desc"]), "Ascending or descending."),
-    (
-        "offset",
-        Index,
-        "Start at the entry with this zero-based index.",
-    ),
+    OFFSET_PARAMETER,
     (
         "from",
         Text,
@@ -63,6 +64,31 @@ pub(crate) struct FolderPage {
     total: usize,
     /// The zero-based index of the page's first entry.
     offset: usize,
+    /// The number of files in the folder by month, newest first. Only when sorting by `taken_at`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    months: Option<Vec<MonthCount>>,
+}
+
+/// The number of files from one month.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct MonthCount {
+    /// The month in UTC, such as `2019-07`.
+    month: String,
+    /// The number of files, at least 1.
+    count: usize,
+}
+
+impl MonthCount {
+    pub(super) fn list(counts: &MonthCounts) -> Vec<Self> {
+        counts
+            .newest_first()
+            .map(|(month, count)| Self {
+                month: month.to_string(),
+                count,
+            })
+            .collect()
+    }
 }
 
 /// Maximum number of entries in a folder that has to be read in full for each page. That is the
@@ -261,6 +287,7 @@ pub(crate) fn list_below(
             next_cursor: page_request.encode_cursor(page.next.as_deref())?,
             total: page.total,
             offset: page.offset,
+            months: page.months.as_ref().map(MonthCount::list),
         },
     ))
 }

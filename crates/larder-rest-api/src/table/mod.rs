@@ -521,7 +521,9 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         .large_response(),
     Endpoint::new("GET", "/api/photos", User, files::photos::list)
         .summary("Lists the photos and videos in all projects by date taken, newest first.")
-        .lists::<cross_project::PlacedEntry>(),
+        .query(&files::photos::PARAMETERS)
+        .returns::<files::photos::PhotoPage>(200)
+        .large_response(),
     Endpoint::new("GET", "/api/stars", User, cross_project::starred)
         .summary("Lists the caller's starred files and folders across all projects.")
         .lists::<cross_project::PlacedEntry>(),

@@ -6,13 +6,14 @@
 //! missing.
 //!
 //! - `headers` parses the file formats, and `exif` the Exif data inside them.
-//! - `timeline` orders all photos and videos of a project by date.
+//! - `timeline` orders all photos and videos of a project by date, and `months` counts them.
 //!
 //! Headers are parsed outside the decoders' sandbox, which would take a process per file and cannot
 //! seek to the end of a video. The location is never read, because guests see this metadata too.
 
 mod exif;
 mod headers;
+pub(crate) mod months;
 pub(crate) mod timeline;
 
 #[cfg(fuzzing)]

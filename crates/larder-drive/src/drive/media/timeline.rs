@@ -1,10 +1,11 @@
 //! An in-memory index of a project's photos and videos by date. The first query scans all nodes,
 //! and later queries apply the change feed.
 
-use super::{Media, media_content, still_reading_error};
+use super::{Media, is_media_name, media_content, still_reading_error};
 use crate::events::changes_after;
 use crate::indexing::{EvictableIndex, INDEXING_TIMEOUT, IndexMemory, lock_index};
-use larder_core::{Cursor, Error, NodeId, Result, Timestamp, existing, stop};
+use larder_core::name::MAX_PATH_DEPTH;
+use larder_core::{Cursor, Error, Name, Node, NodeId, Result, Timestamp, existing, stop};
 use larder_store::catalog::PAGE_SIZE;
 use larder_store::{Catalog, CatalogChange};
 use parking_lot::Mutex;
@@ -13,8 +14,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-/// The approximate memory that one file takes in the index, in bytes.
+/// The approximate memory that one file or folder takes in the index, in bytes.
 const ENTRY_BYTES: usize = 64;
+
+/// The dates and ids of files, oldest first.
+pub type DatedFiles = Arc<[(Timestamp, NodeId)]>;
 
 /// The photos and videos of a project, ordered by [`Media::date`].
 pub struct Timeline {
@@ -32,8 +36,18 @@ struct IndexState {
     cursor: Option<Cursor>,
     /// The lowest node id still to be scanned. `None` unless the scan is in progress.
     next_node: Option<NodeId>,
-    by_date: BTreeSet<(Timestamp, NodeId)>,
-    dates: HashMap<NodeId, Timestamp>,
+    /// Includes the files in deleted and hidden folders, because a folder can return with a single
+    /// change.
+    files: HashMap<NodeId, IndexedFile>,
+    /// Whether the contents of a folder are listed, for the folders that lead to `files`.
+    folders: HashMap<NodeId, bool>,
+    /// The result of the last query, until a file or one of `folders` changes.
+    listed: Option<DatedFiles>,
+}
+
+struct IndexedFile {
+    date: Timestamp,
+    folder: NodeId,
 }
 
 impl Timeline {
@@ -51,34 +65,33 @@ impl Timeline {
         })
     }
 
-    /// Returns the dates and ids of up to `limit` files that sort before `end`, newest first. The
-    /// result includes files in deleted and hidden folders, so callers must check that each file
-    /// has a path.
+    /// Returns the photos and videos that are neither hidden nor in a hidden folder. This excludes
+    /// Finder's `._a.jpg`, applications' caches and the trash.
     ///
     /// # Errors
     /// `Unavailable` while the index is being built; `Unsupported` above about a million files;
     /// catalog errors.
-    pub fn before(
-        self: &Arc<Self>,
-        end: (Timestamp, NodeId),
-        limit: usize,
-    ) -> Result<Vec<(Timestamp, NodeId)>> {
+    pub fn files(self: &Arc<Self>) -> Result<DatedFiles> {
         let deadline = Instant::now() + INDEXING_TIMEOUT;
         let mut state = lock_index(&self.state, deadline).ok_or_else(still_reading_error)?;
 
         while Instant::now() < deadline {
             stop::check()?;
             let is_current = self.step(&mut state)?;
+            if is_current && state.listed.is_none() {
+                state.listed = Some(self.sort_listed(&mut state)?);
+            }
+
+            let entries = state.files.len() + state.folders.len();
             self.size_bytes
-                .store(state.dates.len() * ENTRY_BYTES, Ordering::Relaxed);
+                .store(entries * ENTRY_BYTES, Ordering::Relaxed);
             if let Err(error) = self.memory.make_room(self) {
                 self.clear(&mut state);
                 return Err(error);
             }
 
-            if is_current {
-                let newest_first = state.by_date.range(..end).rev();
-                return Ok(newest_first.take(limit).copied().collect());
+            if is_current && let Some(listed) = &state.listed {
+                return Ok(listed.clone());
             }
         }
         Err(still_reading_error())
@@ -114,12 +127,18 @@ impl Timeline {
             return Ok(false);
         };
         for change in &changes {
-            if let CatalogChange::Linked { node, .. }
-            | CatalogChange::Unlinked { node, .. }
-            | CatalogChange::Content(node)
-            | CatalogChange::Attrs(node) = change
-            {
-                ids.insert(*node);
+            match change {
+                CatalogChange::Linked { node, .. } | CatalogChange::Unlinked { node, .. } => {
+                    ids.insert(*node);
+                    if state.folders.contains_key(node) {
+                        state.folders.clear();
+                        state.listed = None;
+                    }
+                }
+                CatalogChange::Content(node) | CatalogChange::Attrs(node) => {
+                    ids.insert(*node);
+                }
+                CatalogChange::Record { .. } | CatalogChange::Lock(_) => {}
             }
         }
         self.track(state, &ids)?;
@@ -131,8 +150,8 @@ impl Timeline {
     fn track(&self, state: &mut IndexState, ids: &BTreeSet<NodeId>) -> Result<()> {
         let mut files = Vec::new();
         for id in ids {
-            if let Some(date) = state.dates.remove(id) {
-                state.by_date.remove(&(date, *id));
+            if state.files.remove(id).is_some() {
+                state.listed = None;
             }
             if let Some(node) = existing(self.catalog.node(*id))?
                 && node.nlink > 0
@@ -144,11 +163,66 @@ impl Timeline {
 
         self.media.read_missing(&files)?;
         for file in files {
-            let date = self.media.date(&file)?;
-            state.dates.insert(file.id, date);
-            state.by_date.insert((date, file.id));
+            if let Some(folder) = self.folder_of(&file)? {
+                let date = self.media.date(&file)?;
+                state.files.insert(file.id, IndexedFile { date, folder });
+                state.listed = None;
+            }
         }
         Ok(())
+    }
+
+    /// Returns the folder of a file, unless the file's name is hidden or not that of a photo.
+    fn folder_of(&self, file: &Node) -> Result<Option<NodeId>> {
+        let location = match &file.name {
+            Some(name) => Some((file.parent, name.clone())),
+            // The file's newest hard link was removed.
+            None => self.catalog.names(file.id)?.into_iter().next(),
+        };
+        Ok(match location {
+            Some((folder, name)) if is_media_name(&name) && !is_hidden(&name) => Some(folder),
+            _ => None,
+        })
+    }
+
+    /// Sorts the files whose folders are listed.
+    fn sort_listed(&self, state: &mut IndexState) -> Result<DatedFiles> {
+        let mut listed = Vec::new();
+        for (id, file) in &state.files {
+            if self.is_listed(file.folder, &mut state.folders)? {
+                listed.push((file.date, *id));
+            }
+        }
+        listed.sort_unstable();
+        Ok(listed.into())
+    }
+
+    /// Returns true if neither `folder` nor any folder above it is deleted or hidden. Adds the
+    /// folders on which the answer depends to `known`.
+    fn is_listed(&self, mut folder: NodeId, known: &mut HashMap<NodeId, bool>) -> Result<bool> {
+        let mut visited = Vec::new();
+        let is_listed = loop {
+            if folder == NodeId::ROOT {
+                break true;
+            }
+            if let Some(is_listed) = known.get(&folder) {
+                break *is_listed;
+            }
+
+            stop::check()?;
+            visited.push(folder);
+            let Some(node) = existing(self.catalog.node(folder))? else {
+                break false;
+            };
+            let is_shown = node.nlink > 0 && node.name.is_some_and(|name| !is_hidden(&name));
+            if !is_shown || visited.len() > MAX_PATH_DEPTH {
+                break false;
+            }
+            folder = node.parent;
+        };
+
+        known.extend(visited.into_iter().map(|folder| (folder, is_listed)));
+        Ok(is_listed)
     }
 
     /// Empties the index, and returns the number of bytes freed.
@@ -156,6 +230,10 @@ impl Timeline {
         *state = IndexState::default();
         self.size_bytes.swap(0, Ordering::Relaxed)
     }
+}
+
+fn is_hidden(name: &Name) -> bool {
+    name.as_bytes().starts_with(b".")
 }
 
 impl EvictableIndex for Timeline {

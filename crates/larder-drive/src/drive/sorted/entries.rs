@@ -3,8 +3,9 @@
 
 use super::SortBy;
 use super::natural::NaturalName;
+use crate::MonthCounts;
 use crate::names::{folded, is_clutter, is_trash_name};
-use larder_core::{Name, Node};
+use larder_core::{Name, Node, Timestamp};
 
 /// The sort orders, in the order in which [`SortBy`] declares them. Entries have only one time, so
 /// sorting by the date taken needs a separate set of entries.
@@ -14,6 +15,8 @@ const BY_NAME: usize = SortBy::Name as usize;
 /// Size of an entry's header, which holds its [`SortValues`] and the lengths of both forms of its
 /// name.
 const HEADER_BYTES: usize = 19;
+/// Times are stored with this bit flipped, so that times before 1970 sort first.
+const SIGN_BIT: u64 = 1 << 63;
 
 /// An entry's position in ascending order. The fields are declared in order of precedence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,8 +42,7 @@ pub(super) fn sort_values(name: &Name, node: &Node) -> Option<SortValues> {
     if node.draft || is_clutter(name.as_bytes()) || is_trash_name(name.as_bytes()) {
         return None;
     }
-    // With the sign bit flipped, times before 1970 sort first.
-    let numbers = [node.size_bytes(), node.mtime.0 as u64 ^ (1 << 63)];
+    let numbers = [node.size_bytes(), node.mtime.0 as u64 ^ SIGN_BIT];
     Some(SortValues {
         is_file: !node.is_folder(),
         numbers,
@@ -187,6 +189,17 @@ impl SortedEntries {
     /// Returns the number of folders, which are the first entries in every order.
     pub fn folder_count(&self) -> usize {
         self.sorted[BY_NAME].partition_point(|start| !self.entries.sort_values(*start).is_file)
+    }
+
+    /// Counts the files by the month of their time.
+    pub fn months(&self) -> MonthCounts {
+        let files = &self.sorted[SortBy::ModifiedAt as usize][self.folder_count()..];
+        let mut months = MonthCounts::default();
+        months.add_sorted(files, |start| {
+            let [_, time] = self.entries.sort_values(*start).numbers;
+            Timestamp((time ^ SIGN_BIT) as i64)
+        });
+        months
     }
 
     /// Returns the key of the entry at index `position`.

@@ -4,8 +4,8 @@
 use super::entries::{SortKey, SortedEntries, folded_name, sort_values};
 use super::natural::NaturalName;
 use super::{ListStart, SortBy, SortOrder};
-use crate::Media;
 use crate::events::changes_after;
+use crate::{Media, MonthCounts};
 use larder_core::{Cursor, Error, ErrorKind, Name, NodeId, Result, existing, stop};
 use larder_store::{Catalog, CatalogChange, DirEntry};
 use std::collections::HashSet;
@@ -124,6 +124,7 @@ impl IndexQuery<'_> {
             next,
             offset,
             total,
+            months: (order.by == SortBy::TakenAt).then(|| entries.months()),
         }
     }
 }
@@ -137,6 +138,8 @@ pub(super) struct IndexPage {
     pub offset: usize,
     /// The number of names in the folder.
     pub total: usize,
+    /// The number of files in the folder by month. Only set for [`SortBy::TakenAt`].
+    pub months: Option<MonthCounts>,
 }
 
 /// A sorted index of the entries of one folder.

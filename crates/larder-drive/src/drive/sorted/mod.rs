@@ -13,7 +13,7 @@ mod natural;
 
 use crate::indexing::{INDEXING_TIMEOUT, lock_index};
 use crate::names::is_clutter;
-use crate::{Media, Tree};
+use crate::{Media, MonthCounts, Tree};
 use entries::{SortedEntries, sort_values};
 use index::{FolderIndex, IndexPage, IndexQuery, IndexSize};
 use larder_core::{Error, Name, NodeId, Result, existing};
@@ -79,6 +79,8 @@ pub struct SortedPage {
     pub offset: usize,
     /// The number of entries in the folder, including entries that a device's rules hide.
     pub total: usize,
+    /// The number of files in the folder by month. Only set for [`SortBy::TakenAt`].
+    pub months: Option<MonthCounts>,
 }
 
 /// Lists the folders of a project in pages, in any order.
@@ -163,6 +165,7 @@ impl Listing {
             next: page.next,
             offset: page.offset,
             total: page.total,
+            months: page.months,
         })
     }
 
@@ -206,6 +209,7 @@ impl Listing {
             next: page.next,
             offset: page.offset,
             total: page.total,
+            months: page.months,
         })
     }
 

@@ -4,7 +4,7 @@ use super::{caller, ok};
 use crate::support::{World, name};
 use larder_core::{NodeId, Timestamp};
 use larder_store::Op;
-use larder_store::catalog::{Attrs, PAGE_SIZE, Unlink};
+use larder_store::catalog::{Attrs, PAGE_SIZE, Replace, Unlink};
 use larder_testkit::photos::jpeg;
 use serde_json::{Value, json};
 
@@ -131,6 +131,64 @@ fn the_timeline_has_each_visible_photo_of_all_projects_once() {
         mode: Unlink::Tree,
     }]);
     assert_eq!(timeline(&vic), ["b.jpg"]);
+}
+
+#[test]
+fn the_counts_by_month_lead_to_the_offset_of_each_month() {
+    let world = World::new();
+    let ed = caller(&world, "ed");
+    world.folder(ROOT, "Trip");
+    for (file, year) in [("a.jpg", 1963), ("b.HIF", 1961), ("c.jpg", 1963)] {
+        world.put(ROOT, file, &photo(year));
+    }
+
+    for request in [
+        "GET /api/photos?offset=2",
+        "GET /api/projects/home/entries?sort=taken_at&order=desc&offset=3",
+    ] {
+        let page = ok(&world, &ed, request, Value::Null);
+        assert_eq!(
+            page["months"],
+            json!([{ "month": "1963-07", "count": 2 }, { "month": "1961-07", "count": 1 }])
+        );
+        assert_eq!(paths(&page), ["b.HIF"]);
+        assert_eq!(page["items"][0]["mime_type"], "image/heif");
+    }
+}
+
+#[test]
+fn the_timeline_counts_no_photos_below_hidden_or_deleted_folders() {
+    let world = World::new();
+    let ed = caller(&world, "ed");
+    let trip = world.folder(ROOT, "Trip").id;
+    world.put(world.folder(trip, "Best").id, "a.jpg", &photo(1961));
+    let total = || ok(&world, &ed, "GET /api/photos", Value::Null)["total"].clone();
+    assert_eq!(total(), 1);
+
+    for (from, to, count) in [("Trip", ".Trip", 0), (".Trip", "Trip", 1)] {
+        world.commit(vec![Op::Rename {
+            from: (ROOT, name(from)),
+            to: (ROOT, name(to)),
+            replace: Replace::Tree,
+        }]);
+        assert_eq!(total(), count, "{to}");
+    }
+
+    world.commit(vec![Op::Unlink {
+        parent: ROOT,
+        name: name("Trip"),
+        mode: Unlink::Tree,
+    }]);
+    assert_eq!(total(), 0);
+
+    let trash = ok(&world, &ed, "GET /api/projects/home/trash", Value::Null);
+    ok(
+        &world,
+        &ed,
+        "POST /api/projects/home/trash/restore",
+        json!({ "ids": [trash["items"][0]["id"]] }),
+    );
+    assert_eq!(total(), 1);
 }
 
 #[test]
