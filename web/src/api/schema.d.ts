@@ -3568,6 +3568,8 @@ export interface components {
              *     last.
              */
             items: components["schemas"]["FileEntry"][];
+            /** @description The number of files in the folder by month, newest first. Only when sorting by `taken_at`. */
+            months?: components["schemas"]["MonthCount"][] | null;
             /** @description The cursor for the next page. Null on the last page. */
             next_cursor?: string | null;
             /** @description The zero-based index of the page's first entry. */
@@ -3820,6 +3822,8 @@ export interface components {
             csrf_token?: string | null;
             /** @description The name that other people see. It is the user name unless another one was chosen. */
             display_name: string;
+            /** @description True while the user still has the password that the server generated. */
+            has_initial_password: boolean;
             /** @description True if a password login also requires a passkey or, if `totp` is true, a code. */
             needs_passkey: boolean;
             /** @description The number of passkeys. */
@@ -3894,6 +3898,13 @@ export interface components {
             role: "owner" | "editor" | "viewer";
             /** @description The user name. */
             user: string;
+        };
+        /** @description The number of files from one month. */
+        MonthCount: {
+            /** @description The number of files, at least 1. */
+            count: number;
+            /** @description The month in UTC, such as `2019-07`. */
+            month: string;
         };
         /** @description The credentials for a new account. A user who is already logged in omits all fields. */
         NewAccount: {
@@ -4374,6 +4385,19 @@ export interface components {
             display_name: string;
             /** @description The user's name. */
             name: string;
+        };
+        /** @description One page of photos and videos. */
+        PhotoPage: {
+            /** @description The files. Any page may have fewer than requested. */
+            items: components["schemas"]["PlacedEntry"][];
+            /** @description The number of files on all pages by month, newest first. */
+            months: components["schemas"]["MonthCount"][];
+            /** @description The cursor for the next page. Null on the last page. */
+            next_cursor?: string | null;
+            /** @description The zero-based index of the page's first file. */
+            offset: number;
+            /** @description The number of files on all pages, including any that a device's rules hide. */
+            total: number;
         };
         /** @description A device whose sync rules pin a file, so that the device always keeps it. */
         PinningDevice: {
@@ -5287,8 +5311,6 @@ export interface components {
         };
         /** @description Public information about this server. */
         ServerDescription: {
-            /** @description True while the first admin still has the password that the server generated. */
-            first_run: boolean;
             /** @description The product name: `Larder`. */
             name: string;
             /**
@@ -7838,6 +7860,8 @@ export interface operations {
     get_api_photos: {
         parameters: {
             query?: {
+                /** @description Start at the entry with this zero-based index. */
+                offset?: number;
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
                 /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
@@ -7855,11 +7879,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": {
-                        items: components["schemas"]["PlacedEntry"][];
-                        /** @description The cursor of the next page; null at the end */
-                        next_cursor: string | null;
-                    };
+                    "application/json": components["schemas"]["PhotoPage"];
                 };
             };
             /** @description A problem. `kind` is for applications, and `detail` is for people */
@@ -8432,7 +8452,7 @@ export interface operations {
                 /** @description Return the version with this number from the version list. */
                 version?: number;
                 /** @description Return a thumbnail whose sides are at most this many pixels. */
-                thumb?: "64" | "256" | "1024";
+                thumb?: "64" | "256" | "1024" | "1440" | "2048";
                 /** @description Identifies the content, so that browsers can cache its thumbnail. */
                 v?: string;
             };

@@ -16,7 +16,7 @@ interface ThumbnailProps {
   folder: FolderParams;
   entry: Entry;
   /** The longest side in pixels. */
-  size: 64 | 256 | 1024;
+  size: 64 | 256 | 1024 | 1440 | 2048;
   /** Called with the loaded image, for example to read its dimensions. */
   onLoad?: (image: HTMLImageElement) => void;
 }
@@ -25,13 +25,14 @@ export function hasThumbnail(entry: Entry): boolean {
   return entry.type === "file" && THUMBNAIL_TYPES.test(entry.mime_type ?? "");
 }
 
+/** Identifies a file's content. The hash would not do, because the server may not have computed it yet. */
+export const contentTag = (entry: Entry) => `${localId(entry)}-${entry.version}`;
+
 /** Returns the URL of a thumbnail. The URL changes with the content, so browsers can cache it. */
 export function thumbnailUrl({ folder, entry, size }: ThumbnailProps): string {
-  // Use the version rather than the hash, because the server may not have computed the hash yet.
-  const content = `${localId(entry)}-${entry.version}`;
   return contentUrl(projectOf(entry, folder.project), entry.path, {
     thumb: `${size}`,
-    v: content,
+    v: contentTag(entry),
     at: folder.at,
   });
 }

@@ -1,18 +1,18 @@
 // Previews a file's content, if the browser can display it.
 
-import { Match, Show, Suspense, Switch, createSignal, lazy, onMount, untrack, type JSX } from "solid-js";
+import { Match, Show, Suspense, Switch, createSignal, lazy, onMount, type JSX } from "solid-js";
 import { checkContent, contentUrl } from "../api/client";
 import type { Entry } from "../api/types";
 import type { FolderParams } from "../files/folder";
 import { iconOf, kindOf } from "../files/kinds";
 import { displayName } from "../files/paths";
-import { hasThumbnail, thumbnailUrl } from "../files/thumbnail";
+import { thumbnailUrl } from "../files/thumbnail";
 import { formatSize } from "../format";
 import { Icon } from "../components/icon";
 import { Spinner } from "../documents/spinner";
 import { featureTexts } from "../i18n/features";
+import { ImageView } from "./image";
 import { VideoView } from "./video";
-import { createZoom } from "./zoom";
 
 const Text = lazy(() => import("../documents/text"));
 const Pdf = lazy(() => import("../documents/pdf"));
@@ -61,7 +61,7 @@ export function FileContent(props: ContentProps) {
         <Office url={url()} name={props.file.name} fallback={card()} />
       </Match>
       <Match when={kind() === "image"}>
-        <ImageView {...props} url={url()} />
+        <ImageView {...props} fallback={card()} />
       </Match>
       <Match when={kind() === "video"}>
         <VideoView
@@ -75,53 +75,6 @@ export function FileContent(props: ContentProps) {
         <AudioView file={props.file} url={url()} />
       </Match>
     </Switch>
-  );
-}
-
-/** Shows an image's thumbnail immediately, then the original on top of it. */
-function ImageView(props: ContentProps & { url: string }) {
-  const [isLoaded, setLoaded] = createSignal(false);
-  /** `undefined` until the thumbnail has loaded. */
-  const [isLarge, setLarge] = createSignal<boolean>();
-  const [isBroken, setBroken] = createSignal(false);
-  const [hasPreview, setHasPreview] = createSignal(untrack(() => hasThumbnail(props.file)));
-  const zoom = createZoom({ onSwipe: (step) => props.onStep(step), onClose: () => props.onClose() });
-  const transform = () => {
-    const { scale, x, y } = zoom.view();
-    return `translate(${x}px, ${y}px) scale(${scale})`;
-  };
-  const thumbnail = () => thumbnailUrl({ folder: props.folder, entry: props.file, size: 1024 });
-  return (
-    // Few browsers can display HEIC, in which case the thumbnail stays.
-    <Show when={!isBroken() || hasPreview()} fallback={<FailedPreview file={props.file} url={props.url} />}>
-      <div class="image-view" classList={{ large: isLarge() ?? true }} {...zoom.handlers}>
-        <Show when={!isLoaded() && isLarge() === undefined}>
-          <Spinner />
-        </Show>
-        <Show when={hasPreview() && !isLoaded()}>
-          <img
-            src={thumbnail()}
-            alt={isBroken() ? props.file.name : ""}
-            onError={() => setHasPreview(false)}
-            style={{ transform: transform() }}
-            // A thumbnail under 1,024 pixels is already the full-size image, and should not be scaled up.
-            onLoad={({ currentTarget: { naturalWidth, naturalHeight } }) =>
-              setLarge(Math.max(naturalWidth, naturalHeight) >= 1024)
-            }
-          />
-        </Show>
-        <Show when={!isBroken()}>
-          <img
-            src={props.url}
-            alt={props.file.name}
-            draggable={false}
-            style={{ transform: transform() }}
-            onLoad={() => setLoaded(true)}
-            onError={() => setBroken(true)}
-          />
-        </Show>
-      </div>
-    </Show>
   );
 }
 

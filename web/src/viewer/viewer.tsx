@@ -17,6 +17,7 @@ import { attempt } from "../components/toasts";
 import { isStarred } from "../starred/stars";
 import { featureTexts } from "../i18n/features";
 import { FileContent, isText } from "./content";
+import { PreloadedNeighbors } from "./image";
 import { createFileNavigation } from "./navigation";
 import { closeFile, openFile, viewerName } from "./open-file";
 import "./viewer.css";
@@ -168,6 +169,11 @@ export function Viewer(props: ViewerProps) {
         <Show when={isDetailsOpen() && navigation.file()}>
           {(file) => (
             <Details folder={folderOf(file())} entry={file()} canWrite={props.commands.canWrite()} />
+          )}
+        </Show>
+        <Show when={navigation.file()}>
+          {(file) => (
+            <PreloadedNeighbors folder={props.folder.params()} files={navigation.filmstrip()} open={file()} />
           )}
         </Show>
         <Filmstrip folder={props.folder} files={navigation.filmstrip()} name={props.name} />
