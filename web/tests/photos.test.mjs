@@ -39,7 +39,7 @@ test("a folder of photos opens as a gallery by date taken, until the user choose
   openAs,
 }) => {
   const page = await openAs(anna, "/p/home/Trip", { size: "phone" });
-  await expect(page.getByText("11 July 2020")).toBeVisible();
+  await expect(page.getByText("11 Jul 2020")).toBeVisible();
   await expect(page.getByRole("option")).toHaveText(["Best", "c.jpg", "a.jpg", "d.jpg", "b.jpg"]);
   await expect(tile(page, "Best").locator("img")).toBeVisible();
   await expectAccessible(page);

@@ -87,11 +87,16 @@ export async function startServerAt(host, ...options) {
       }
     },
     /** Adds a folder with `count` empty files, whose names `nameAt` returns. */
-    async fill(name, count) {
+    fill: (name, count) =>
+      server.addFolder(name, (local) => {
+        for (let at = 0; at < count; at++) writeFileSync(join(local, nameAt(at)), "");
+      }),
+    /** Adds a folder with the files that `write` puts into a local folder. */
+    async addFolder(name, write) {
       // `larder sync` sends many in one commit. The API would take minutes for 100,000.
       const local = join(folder, name);
       await mkdir(local);
-      for (let at = 0; at < count; at++) writeFileSync(join(local, nameAt(at)), "");
+      write(local);
       const logIn = run(binary, ["login", url, "--user", "admin", "--password-stdin"], { env });
       logIn.child.stdin.end(server.admin.password);
       await logIn;

@@ -35,6 +35,7 @@ export type PlacedEntry = Entry & { project: string };
 
 /** One page of a folder listing. */
 export type EntryPage = Schemas["FolderPage"];
+export type MonthCount = Schemas["MonthCount"];
 
 /** The times at which something in a folder changed. */
 export type FolderMoments = Schemas["FolderMoments"];

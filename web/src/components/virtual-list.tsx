@@ -7,7 +7,7 @@ import { For, createEffect, createMemo, createSignal, onCleanup, onMount, type J
  * Browsers cap a page's height at about 16 million pixels, and lower on high-DPI screens. Longer lists scroll
  * faster instead.
  */
-const MAX_HEIGHT = 8_000_000;
+export const MAX_HEIGHT = 8_000_000;
 /** Extra rows rendered outside the viewport, so that no gaps appear while scrolling. */
 const OVERSCAN_ROWS = 6;
 

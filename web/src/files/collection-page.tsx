@@ -11,9 +11,9 @@ import { Skeleton, EmptyState, ErrorState } from "../components/states";
 import { featureTexts } from "../i18n/features";
 import type { GalleryProps } from "../photos/gallery";
 import { rename } from "./changes";
-import type { Collection } from "./collection";
 import { createCommands, type Commands } from "./commands";
 import { createDrag } from "./drag";
+import type { Folder } from "./folder";
 import { createListKeyboard } from "./keyboard";
 import { FileList } from "./list";
 import { SelectionBar } from "./selection-bar";
@@ -23,7 +23,7 @@ import { createSelection } from "./selection";
 const texts = () => featureTexts().files.collectionPage;
 
 interface CollectionPageProps {
-  collection: Collection;
+  collection: Folder;
   title: string;
   /** Shown below the title. */
   subtitle?: JSX.Element;

@@ -18,8 +18,6 @@ export interface CollectionResult {
   total?: number | null;
 }
 
-export type Collection = ReturnType<typeof createCollection>;
-
 /** Holds the result of `load`, and reloads it when `query` or any file changes. */
 export function createCollection<Query>(
   query: Accessor<Query>,

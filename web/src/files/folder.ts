@@ -1,9 +1,18 @@
 // The state of a folder listing. It loads pages as they scroll into view, and applies live changes.
 
-import { batch, createComputed, createEffect, createSignal, on, onCleanup, type Accessor } from "solid-js";
+import {
+  batch,
+  createComputed,
+  createEffect,
+  createSignal,
+  on,
+  onCleanup,
+  untrack,
+  type Accessor,
+} from "solid-js";
 import { api, type Problem } from "../api/client";
 import { onEvents, type FileEvent } from "../api/events";
-import type { Entry, EntryPage } from "../api/types";
+import type { Entry, EntryPage, MonthCount } from "../api/types";
 import { isPointerBusy } from "../components/pointer";
 import { me } from "../session/session";
 import { parentOf } from "./paths";
@@ -26,7 +35,16 @@ export interface FolderParams {
 /** Entries that someone else has just changed, by ID. */
 export type RecentChanges = Map<string, { who: string | null; name: string }>;
 
-export type Folder = ReturnType<typeof createFolder>;
+export type Folder = Omit<ReturnType<typeof createFolder>, "months"> & {
+  /** The number of files by month, if the server sorts the list by the date taken. */
+  months?: Accessor<MonthCount[]>;
+};
+
+/** A list that the server pages like a folder. */
+export interface EntrySource {
+  request: (offset: number, limit: number) => Promise<EntryPage>;
+  isAffectedBy: (event: FileEvent) => boolean;
+}
 
 const PAGE_SIZE = 100;
 /** The page size for a range of entries, which is the most that the server allows. */
@@ -39,13 +57,15 @@ const LOCK_POLL_MS = 10_000;
 /** How long another user's change stays highlighted. */
 const HIGHLIGHT_MS = 8000;
 
-/** Loads the folder described by `params`, and reloads when they change. */
-export function createFolder(params: Accessor<FolderParams>) {
+/** Loads the folder described by `params`, or else `source`, and reloads when `params` change. */
+export function createFolder(params: Accessor<FolderParams>, source?: EntrySource) {
+  const [months, setMonths] = createSignal<MonthCount[]>([]);
   const [total, setTotal] = createSignal<number>();
   const [problem, setProblem] = createSignal<Problem>();
   const [pages, setPages] = createSignal(new Map<number, Entry[]>(), { equals: false });
   const [recentChanges, setRecentChanges] = createSignal<RecentChanges>(new Map());
-  const pending = new Set<number>();
+  /** The page numbers of each request in flight. */
+  const pending = new Set<number[]>();
   let visibleRange = { first: 0, last: PAGE_SIZE - 1 };
   // Used to ignore responses to outdated requests.
   let generation = 0;
@@ -73,7 +93,9 @@ export function createFolder(params: Accessor<FolderParams>) {
   onCleanup(onEvents(applyEvents));
   onCleanup(() => clearTimeout(reloadTimer));
 
-  function request(offset: number, length = PAGE_SIZE): Promise<EntryPage> {
+  function request(offset: number, length: number): Promise<EntryPage> {
+    if (source) return source.request(offset, length);
+
     const { project, path, sort, order } = params();
     const query = {
       path,
@@ -92,21 +114,9 @@ export function createFolder(params: Accessor<FolderParams>) {
 
   /** Reloads the visible pages. The current rows stay until the responses arrive. */
   async function reload() {
-    const current = ++generation;
+    generation += 1;
     pending.clear();
-    try {
-      const pageNumbers = visiblePages();
-      const responses = await Promise.all(pageNumbers.map((page) => request(page * PAGE_SIZE)));
-      if (current !== generation) return;
-      batch(() => {
-        setProblem(undefined);
-        setTotal(responses[0]!.total);
-        setPages(new Map(pageNumbers.map((page, index) => [page, reuseUnchanged(responses[index]!.items)])));
-      });
-      loadMissing();
-    } catch (error) {
-      if (current === generation) setProblem(error as Problem);
-    }
+    await load(visiblePages(), true);
   }
 
   /** Reuses the existing objects for unchanged entries, so that their thumbnails stay on screen. */
@@ -119,29 +129,58 @@ export function createFolder(params: Accessor<FolderParams>) {
   }
 
   function loadMissing() {
-    const missing = visiblePages().filter((page) => !pages().has(page) && !pending.has(page));
-    for (const page of missing.slice(0, MAX_PARALLEL_REQUESTS - pending.size)) void load(page);
+    const requested = [...pending].flat();
+    const missing = visiblePages().filter((page) => !pages().has(page) && !requested.includes(page));
+    if (missing.length > 0 && pending.size < MAX_PARALLEL_REQUESTS) void load(missing, false);
   }
 
-  async function load(page: number) {
+  /** Loads the pages from the first wanted one to the last, as far as they fit in one request. */
+  async function load(wanted: number[], isReload: boolean) {
     const current = generation;
-    pending.add(page);
+    const first = wanted[0]!;
+    const count = Math.min(wanted.at(-1)! + 1 - first, RANGE_PAGE_SIZE / PAGE_SIZE);
+    const numbers = Array.from({ length: count }, (_, index) => first + index);
+
+    pending.add(numbers);
     try {
-      const response = await request(page * PAGE_SIZE);
+      const response = await request(first * PAGE_SIZE, count * PAGE_SIZE);
       if (current !== generation) return;
-      pending.delete(page);
-      batch(() => {
-        setTotal(response.total);
-        setPages((loadedPages) => loadedPages.set(page, response.items));
-      });
+      pending.delete(numbers);
+      store(numbers, response, isReload);
       loadMissing();
     } catch (error) {
       if (current === generation) setProblem(error as Problem);
     }
   }
 
+  function store(numbers: number[], response: EntryPage, isReload: boolean) {
+    // The entries of the other pages have moved. A guest gets no event that says so.
+    if (!isReload && response.total !== total()) reloadSoon();
+
+    const items = reuseUnchanged(response.items);
+    const loaded = isReload ? new Map<number, Entry[]>() : pages();
+    for (const [index, page] of numbers.entries()) {
+      const entries = items.slice(index * PAGE_SIZE, (index + 1) * PAGE_SIZE);
+      // If the server has cut the response short, the remaining pages are requested again.
+      if (index > 0 && entries.length < PAGE_SIZE && response.next_cursor) break;
+      loaded.set(page, entries);
+    }
+
+    batch(() => {
+      if (isReload) setProblem(undefined);
+      setTotal(response.total);
+      setMonths(response.months ?? []);
+      setPages(loaded);
+    });
+  }
+
   /** Applies remote changes. `null` means that events may have been missed. */
   function applyEvents(events: FileEvent[] | null) {
+    if (source) {
+      if (!events || events.some(source.isAffectedBy)) reloadSoon();
+      return;
+    }
+
     const { project, path } = params();
     const isHere = (candidate: string | null) =>
       candidate !== null && candidate !== "" && parentOf(candidate) === path;
@@ -199,8 +238,10 @@ export function createFolder(params: Accessor<FolderParams>) {
   function reloadSoon() {
     reloadTimer ??= window.setTimeout(() => {
       reloadTimer = undefined;
-      // Wait, so that the rows do not move just before a click.
-      if (isPointerBusy()) reloadSoon();
+      // Let a slow load finish, or a steady stream of changes would discard every response. The rows must also
+      // not move just before a click.
+      const isLoading = pending.size > 0 && !untrack(problem);
+      if (isLoading || isPointerBusy()) reloadSoon();
       else void reload();
     }, RELOAD_THROTTLE_MS);
   }
@@ -240,6 +281,7 @@ export function createFolder(params: Accessor<FolderParams>) {
   return {
     params,
     total,
+    months,
     problem,
     recentChanges,
     reload,
@@ -250,8 +292,7 @@ export function createFolder(params: Accessor<FolderParams>) {
     row,
     /** Records which rows are visible, and loads any that are missing. */
     setVisibleRange(first: number, last: number) {
-      // A gallery needs all entries, even while the viewer on top of it shows only a few.
-      visibleRange = params().sort === "taken_at" ? { first: 0, last: (total() || 1) - 1 } : { first, last };
+      visibleRange = { first, last };
       loadMissing();
     },
   };

@@ -12,8 +12,6 @@ const MAX_REMEMBERED = 500;
 /** A folder opens as a gallery if at least this many of its first entries, and this share, are pictures. */
 const MIN_PICTURES = 4;
 const MIN_PICTURE_SHARE = 0.75;
-/** Larger folders open as a list, because a gallery loads all entries. */
-const MAX_AUTOMATIC_ENTRIES = 10_000;
 
 const readChoices = () => new Map<string, string>(JSON.parse(localStorage.getItem(STORAGE_KEY) ?? "[]"));
 
@@ -45,10 +43,7 @@ export function createFolderView(key: Accessor<string>) {
             pictures.length >= Math.max(MIN_PICTURES, entries.length * MIN_PICTURE_SHARE);
           // A folder with only videos is more likely a movie collection, where names matter.
           const hasPhoto = pictures.some((entry) => kindOf(entry) === "image");
-          setDetected({
-            key: key(),
-            isGallery: isMostlyPictures && hasPhoto && total <= MAX_AUTOMATIC_ENTRIES,
-          });
+          setDetected({ key: key(), isGallery: isMostlyPictures && hasPhoto });
         }),
       );
     },

@@ -181,6 +181,7 @@ export const core: CoreTexts = {
     gallery: {
       dateLocale: "de",
       files: "Dateien",
+      month: "Monat",
     },
   },
 

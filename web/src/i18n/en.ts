@@ -185,6 +185,7 @@ export const core = {
       /** The locale of the dates in the gallery. */
       dateLocale: "en-GB",
       files: "Files",
+      month: "Month",
     },
   },
 

@@ -9,7 +9,7 @@ const DEFAULT_RATIO = 3 / 2;
 /** The ratio of tiles that show an icon and a name. */
 const ICON_RATIO = 1;
 /** Extreme ratios are cropped, so that every row holds several images. */
-const RATIO_RANGE = { min: 0.6, max: 2.6 };
+export const RATIO_RANGE = { min: 0.6, max: 2.6 };
 /** Images that load within this window trigger a single layout update. */
 const RELAYOUT_THROTTLE_MS = 100;
 

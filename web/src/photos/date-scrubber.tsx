@@ -1,75 +1,155 @@
-// The months and years along the gallery's right edge, which act as a labeled scroll bar. It supports only
-// pointers, because the keyboard moves through the gallery itself.
+// The months and years of the whole library along the gallery's right edge, which act as its scroll bar. A phone
+// shows only the handle until the user drags it.
 
-import { For, createMemo } from "solid-js";
+import { For, Show, createMemo, createSignal } from "solid-js";
 import { coreTexts } from "../i18n";
-import type { Day } from "./layout";
+import { spanAt, type MonthSpan } from "./months";
 
-/** The minimum distance between two labels, in pixels. */
-const MIN_LABEL_GAP = 30;
+const texts = () => coreTexts().photos.gallery;
+
+/** The height of a label, in pixels. A shorter month is too small to aim at a day in it. */
+const LABEL_HEIGHT = 28;
+/** With more years than this, only the years have labels. */
+const MAX_YEARS_WITH_MONTHS = 3;
+/** How many months each key moves. */
+const KEY_STEPS: Record<string, number> = {
+  ArrowUp: -1,
+  ArrowDown: 1,
+  PageUp: -12,
+  PageDown: 12,
+  Home: -Infinity,
+  End: Infinity,
+};
 
 interface DateScrubberProps {
-  days: Day[];
-  /** The height of the whole gallery. */
+  /** Newest first, and not empty. */
+  months: MonthSpan[];
+  /** The entry at the top of the viewport. */
+  index: number;
   height: number;
+  onJump: (index: number) => void;
+}
+
+/** A month's part of the rail, in pixels. */
+interface Segment extends MonthSpan {
   top: number;
-  viewportHeight: number;
-  onScroll: (top: number) => void;
+  height: number;
 }
 
 export function DateScrubber(props: DateScrubberProps) {
-  let bar!: HTMLDivElement;
-  const toOffset = (top: number) => (top / props.height) * props.viewportHeight;
-  const current = createMemo(() => props.days.findLast((day) => day.top <= props.top + 1) ?? props.days[0]);
-  const ticks = createMemo(() => {
-    const found: { text: string; offset: number }[] = [];
-    const currentOffset = toOffset(props.top);
-    for (const day of props.days) {
-      const offset = toOffset(day.top);
-      const text = label(day.time);
-      const hasSpace =
-        offset - (found.at(-1)?.offset ?? -MIN_LABEL_GAP) >= MIN_LABEL_GAP &&
-        Math.abs(offset - currentOffset) >= MIN_LABEL_GAP;
-      if (hasSpace && found.at(-1)?.text !== text && offset < props.viewportHeight - 16)
-        found.push({ text, offset });
-    }
-    return found;
-  });
+  let rail!: HTMLDivElement;
+  const [hovered, setHovered] = createSignal<number>();
+  const [isDragging, setDragging] = createSignal(false);
+  const segments = createMemo(() => divideRail(props.months, props.height - LABEL_HEIGHT));
+  const segmentOf = (index: number) => spanAt(segments(), index)!;
+  const current = () => segments().indexOf(segmentOf(props.index));
 
-  function onPointer(event: PointerEvent) {
-    if (event.type === "pointerdown") bar.setPointerCapture(event.pointerId);
-    if (!bar.hasPointerCapture(event.pointerId)) return;
-    const fraction = (event.clientY - bar.getBoundingClientRect().top) / props.viewportHeight;
-    props.onScroll(fraction * (props.height - props.viewportHeight));
+  function topOf(index: number): number {
+    const { first, count, top, height } = segmentOf(index);
+    return top + (Math.max(0, index - first) / count) * height;
   }
 
+  function indexUnder(event: PointerEvent): number {
+    const y = event.clientY - rail.getBoundingClientRect().top - LABEL_HEIGHT / 2;
+    const segment = segments().findLast(({ top }) => top <= y);
+    if (!segment) return 0;
+
+    const { first, count, top, height } = segment;
+    if (y >= top + height) return first + count - 1;
+    return height < LABEL_HEIGHT ? first : first + Math.floor(((y - top) / height) * count);
+  }
+
+  function onPointerDown(event: PointerEvent) {
+    rail.setPointerCapture(event.pointerId);
+    setDragging(true);
+    setHovered(undefined);
+    // A finger has only grabbed the handle so far.
+    const isGrab = event.pointerType === "touch" && (event.target as Element).matches(".current");
+    if (!isGrab) props.onJump(indexUnder(event));
+  }
+
+  function onPointerMove(event: PointerEvent) {
+    if (isDragging()) props.onJump(indexUnder(event));
+    else setHovered(indexUnder(event));
+  }
+
+  function onKeyDown(event: KeyboardEvent) {
+    const step = KEY_STEPS[event.key];
+    if (!step) return;
+    event.preventDefault();
+    event.stopPropagation();
+
+    const next = Math.max(0, Math.min(current() + step, segments().length - 1));
+    props.onJump(segments()[next]!.first);
+  }
+
+  const placeAt = (top: number) => ({ transform: `translateY(${top}px)` });
   return (
     <div
-      ref={bar}
+      ref={rail}
       class="date-scrubber"
-      aria-hidden="true"
-      onPointerDown={onPointer}
-      onPointerMove={onPointer}
+      classList={{ dragging: isDragging() }}
+      role="slider"
+      tabindex="0"
+      aria-label={texts().month}
+      aria-orientation="vertical"
+      aria-valuemin="1"
+      aria-valuemax={segments().length}
+      aria-valuenow={segments().length - current()}
+      aria-valuetext={monthName(segmentOf(props.index))}
+      onPointerDown={onPointerDown}
+      onPointerMove={onPointerMove}
+      onPointerLeave={() => setHovered(undefined)}
+      onLostPointerCapture={(event) => event.target === rail && setDragging(false)}
+      onKeyDown={onKeyDown}
     >
-      <For each={ticks()}>
-        {(tick) => <span style={{ transform: `translateY(${tick.offset}px)` }}>{tick.text}</span>}
+      <For each={labelsFor(segments())}>
+        {({ text, top }) => (
+          <span hidden={Math.abs(top - topOf(props.index)) < LABEL_HEIGHT} style={placeAt(top)}>
+            {text}
+          </span>
+        )}
       </For>
-      <span class="current" style={{ transform: `translateY(${toOffset(props.top)}px)` }}>
-        {current() && dayLabel(current()!.time)}
+      <span class="current" style={placeAt(topOf(props.index))}>
+        {monthName(segmentOf(props.index))}
       </span>
+      <Show when={hovered() !== undefined}>
+        <span class="hovered" style={placeAt(topOf(hovered()!))}>
+          {monthName(segmentOf(hovered()!))}
+        </span>
+      </Show>
     </div>
   );
 }
 
-const locale = () => coreTexts().photos.gallery.dateLocale;
-
-/** Returns the month for dates in this year, and the year for other dates. */
-function label(time: string): string {
-  const at = new Date(time);
-  if (at.getFullYear() !== new Date().getFullYear()) return String(at.getFullYear());
-  return at.toLocaleDateString(locale(), { month: "short" });
+/** Shares half of the rail equally, so that a month with a single photo can be reached too. */
+function divideRail(months: MonthSpan[], railHeight: number): Segment[] {
+  const total = months.reduce((sum, { count }) => sum + count, 0);
+  const segments: Segment[] = [];
+  let top = 0;
+  for (const month of months) {
+    const height = (railHeight / 2) * (1 / months.length + month.count / total);
+    segments.push({ ...month, top, height });
+    top += height;
+  }
+  return segments;
 }
 
-function dayLabel(time: string): string {
-  return new Date(time).toLocaleDateString(locale(), { day: "numeric", month: "short" });
+function labelsFor(segments: Segment[]) {
+  const hasMonths = new Set(segments.map(yearOf)).size <= MAX_YEARS_WITH_MONTHS;
+  const labels: { text: string; top: number }[] = [];
+  for (const segment of segments) {
+    const text = hasMonths ? monthName(segment) : yearOf(segment);
+    const last = labels.at(-1);
+    if (!last || (last.text !== text && segment.top - last.top >= LABEL_HEIGHT))
+      labels.push({ text, top: segment.top });
+  }
+  return labels;
+}
+
+const yearOf = ({ month }: MonthSpan) => month.slice(0, 4);
+
+function monthName({ month }: MonthSpan): string {
+  const format = { month: "short", year: "numeric", timeZone: "UTC" } as const;
+  return new Date(month).toLocaleDateString(texts().dateLocale, format);
 }

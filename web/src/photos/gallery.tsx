@@ -14,8 +14,11 @@ import type { Selection } from "../files/selection";
 import { Icon } from "../components/icon";
 import type { ListHandle } from "../components/virtual-list";
 import { coreTexts } from "../i18n";
-import { computeLayout, type Box } from "./layout";
-import { recordRatio, aspectRatio } from "./aspect-ratios";
+import { openFileName } from "../viewer/open-file";
+import { computeLayout, verticalNeighbor, type Box, type Heading } from "./layout";
+import { locateMonths, spanAt, splitIntoSections } from "./months";
+import { createPosition } from "./position";
+import { RATIO_RANGE, recordRatio, aspectRatio } from "./aspect-ratios";
 import { Cover } from "./cover";
 import { DateScrubber } from "./date-scrubber";
 import "./gallery.css";
@@ -23,11 +26,15 @@ import "./gallery.css";
 const texts = () => coreTexts().photos.gallery;
 
 const DIMENSIONS = {
-  desktop: { rowHeight: 148, headingHeight: 40, gap: 4 },
-  phone: { rowHeight: 124, headingHeight: 36, gap: 2 },
+  desktop: { rowHeight: 148, headingHeight: 40, gap: 4, dayGap: 16 },
+  phone: { rowHeight: 124, headingHeight: 36, gap: 2, dayGap: 6 },
 };
 /** How far outside the viewport to load images. */
 const OVERSCAN_PX = 600;
+/** Browsers round the scroll position to the pixels of the screen. */
+const SCROLL_TOLERANCE_PX = 1;
+/** A narrower heading omits the weekday. */
+const MIN_WEEKDAY_WIDTH = 140;
 
 export interface GalleryProps {
   folder: Folder;
@@ -40,78 +47,89 @@ export interface GalleryProps {
   /** The ID of the entry whose name is being edited. */
   renaming?: string;
   onRename?: (entry: Entry, name: string | undefined) => void;
-  /** Called with the index of the last tile in or near the viewport. */
-  onReach?: (index: number) => void;
 }
 
 export function Gallery(props: GalleryProps) {
   let scroller!: HTMLDivElement;
   let tiles!: HTMLDivElement;
-  const [top, setTop] = createSignal(0);
+  const folder = untrack(() => props.folder);
   const [viewport, setViewport] = createSignal({ width: 0, height: 0 });
   const dimensions = () => (isPhone() ? DIMENSIONS.phone : DIMENSIONS.desktop);
 
-  // Grouping by day requires all entries.
-  createEffect(() => props.folder.setVisibleRange(0, props.total - 1));
-  const entries = createMemo(() => {
-    const loaded: Entry[] = [];
-    for (let entry = props.folder.row(0); entry; entry = props.folder.row(loaded.length)) loaded.push(entry);
-    return loaded;
-  });
+  const months = createMemo(() => locateMonths(folder.months?.() ?? [], props.total));
+  const sections = createMemo(() => splitIntoSections(months(), props.total));
   const layout = createMemo(() =>
-    computeLayout(entries(), aspectRatio, { ...dimensions(), width: viewport().width }),
+    computeLayout(
+      { sections: sections(), entryAt: folder.row, ratioOf: aspectRatio },
+      { ...dimensions(), width: viewport().width },
+    ),
   );
-  const isNear = ({ top: itemTop }: { top: number }) =>
-    itemTop > top() - OVERSCAN_PX && itemTop < top() + viewport().height + OVERSCAN_PX;
-  const visible = createMemo(() => layout().boxes.filter(isNear));
-  const visibleEntries = createMemo(() => visible().map(({ index }) => entries()[index]!));
-  const boxes = createMemo(() => new Map(visible().map((box) => [entries()[box.index]!, box])));
-  const days = createMemo(() => layout().days.filter(isNear));
-  const firstVisible = () => layout().boxes.find((box) => box.top + dimensions().rowHeight > top());
-  createEffect(() => props.onReach?.(visible().at(-1)?.index ?? 0));
+  const position = createPosition(
+    folder,
+    () => layout(),
+    () => viewport().height,
+  );
 
-  const measure = () => {
-    setTop(scroller.scrollTop);
-    setViewport({ width: tiles.clientWidth, height: scroller.clientHeight });
-  };
+  function rowsWithin(margin: number) {
+    const from = position.top() - margin;
+    const to = position.top() + viewport().height + margin;
+    return layout().rows.filter(({ top, height }) => top + height > from && top < to);
+  }
+
+  const rows = createMemo(() => rowsWithin(OVERSCAN_PX));
+  const boxes = createMemo(() => new Map(rows().flatMap((row) => row.boxes.map((box) => [box.entry, box]))));
+  const isInSync = () => Math.abs(scroller.scrollTop - position.top()) < SCROLL_TOLERANCE_PX;
+  createEffect(
+    on(position.top, (top) => {
+      if (!isInSync()) scroller.scrollTop = top;
+    }),
+  );
+
+  // The range does not depend on the layout, which changes as entries load, so a jump takes one request.
+  createEffect(() => {
+    // An open viewer decides what to load.
+    if (openFileName()) return;
+
+    const { width, height } = viewport();
+    const maxPerScreen = (width * height) / (RATIO_RANGE.min * dimensions().rowHeight ** 2);
+    const from = spanAt(sections(), position.index() - maxPerScreen);
+    const to = spanAt(sections(), position.index() + 2 * maxPerScreen);
+    if (from && to && width > 0) folder.setVisibleRange(from.first, to.first + to.count - 1);
+  });
+
   onMount(() => {
-    const observer = new ResizeObserver(measure);
+    const observer = new ResizeObserver(() =>
+      setViewport({ width: tiles.clientWidth, height: scroller.clientHeight }),
+    );
     observer.observe(scroller);
     onCleanup(() => observer.disconnect());
-    const pageSize = () => visible().filter((box) => box.top < top() + viewport().height).length;
     props.onHandle({
       scrollToIndex,
-      pageSize,
-      firstVisible: () => firstVisible()?.index ?? 0,
+      pageSize: () => Math.max(1, rowsWithin(0).flatMap((row) => row.boxes).length),
+      firstVisible: position.index,
       scrollByRows: () => {},
     });
   });
-  anchorScroll(
-    () => layout(),
-    () => firstVisible(),
-    (change) => scroller.scrollBy(0, change),
-  );
 
   function scrollToIndex(index: number) {
-    const box = layout().boxes[index];
-    if (!box) return;
-    const { rowHeight: row, headingHeight: heading } = dimensions();
-    if (box.top < top() + heading) scroller.scrollTop = box.top - heading;
-    else if (box.top + row > top() + viewport().height)
-      scroller.scrollTop = box.top + row - viewport().height;
-    measure();
+    const row = spanAt(layout().rows, index);
+    if (!row?.boxes.length || row.top < position.top()) {
+      position.jumpTo(index);
+    } else if (row.top + row.height > position.top() + viewport().height) {
+      position.jumpTo(index, row.height - viewport().height);
+    }
   }
 
   /**
    * Up and Down move to the nearest image in the adjacent row. Keys other than arrows work as in the list.
    */
   function onKeyDown(event: KeyboardEvent) {
-    const current = layout().boxes[props.selection.active()];
+    const active = props.selection.active();
     const steps: Record<string, () => number | undefined> = {
-      ArrowLeft: () => current && current.index - 1,
-      ArrowRight: () => current && current.index + 1,
-      ArrowUp: () => current && nearestInAdjacentRow(layout().boxes, current, -1),
-      ArrowDown: () => current && nearestInAdjacentRow(layout().boxes, current, 1),
+      ArrowLeft: () => active - 1,
+      ArrowRight: () => active + 1,
+      ArrowUp: () => verticalNeighbor(layout(), active, -1),
+      ArrowDown: () => verticalNeighbor(layout(), active, 1),
     };
     const next = steps[event.key]?.();
     if (next === undefined) return props.onKeyDown(event);
@@ -133,31 +151,47 @@ export function Gallery(props: GalleryProps) {
         aria-label={texts().files}
         aria-multiselectable="true"
         aria-activedescendant={`tile-${props.selection.active()}`}
-        onScroll={measure}
+        onScroll={() => isInSync() || position.scrollTo(scroller.scrollTop)}
         onKeyDown={onKeyDown}
       >
         <div ref={tiles} class="tiles" role="presentation" style={{ height: `${layout().height}px` }}>
-          <For each={days()}>
-            {(day) => (
-              <h3 role="presentation" style={{ transform: `translateY(${day.top}px)` }}>
-                {dayName(day.time)}
-              </h3>
+          <For each={rows()}>
+            {(row) => (
+              <div
+                class="tile-row"
+                classList={{ loading: row.boxes.length === 0 }}
+                role="presentation"
+                style={{ transform: `translateY(${row.top}px)`, height: `${row.height}px` }}
+              >
+                <For each={row.headings}>
+                  {(heading) => (
+                    <h3
+                      class="truncate"
+                      role="presentation"
+                      style={{ left: `${heading.left}px`, width: `${heading.width}px` }}
+                    >
+                      {dayName(heading)}
+                    </h3>
+                  )}
+                </For>
+              </div>
             )}
           </For>
-          <For each={visibleEntries()}>
+          <For each={[...boxes().keys()]}>
             {(entry) => (
               <Tile {...props} entry={entry} box={boxes().get(entry)} height={dimensions().rowHeight} />
             )}
           </For>
         </div>
       </div>
-      <DateScrubber
-        days={layout().days}
-        height={layout().height}
-        top={top()}
-        viewportHeight={viewport().height}
-        onScroll={(to) => (scroller.scrollTop = to)}
-      />
+      <Show when={months().length > 0 && layout().height > viewport().height}>
+        <DateScrubber
+          months={months()}
+          index={position.index()}
+          height={viewport().height}
+          onJump={position.jumpTo}
+        />
+      </Show>
     </div>
   );
 }
@@ -230,39 +264,9 @@ function Tile(props: GalleryProps & { entry: Entry; box: Box | undefined; height
   );
 }
 
-/** Returns the index of the image in the row above or below that is closest to the center of `from`. */
-function nearestInAdjacentRow(boxes: Box[], from: Box, direction: 1 | -1): number | undefined {
-  const middle = (box: Box) => box.left + box.width / 2;
-  let index = from.index;
-  while (boxes[index]?.top === from.top) index += direction;
-  const row = boxes[index]?.top;
-  let best = boxes[index];
-  for (; boxes[index] && boxes[index]!.top === row; index += direction) {
-    const isNearer = Math.abs(middle(boxes[index]!) - middle(from)) < Math.abs(middle(best!) - middle(from));
-    if (isNearer) best = boxes[index];
-  }
-  return best?.index;
-}
-
-/** Keeps the first visible image in place when the aspect ratios of others change. */
-function anchorScroll(
-  layout: () => { boxes: Box[] },
-  first: () => Box | undefined,
-  move: (change: number) => void,
-) {
-  let anchor: Box | undefined;
-  createEffect(
-    on(layout, ({ boxes }) => {
-      const moved = anchor && boxes[anchor.index];
-      if (moved && anchor!.index > 0 && moved.top !== anchor!.top) move(moved.top - anchor!.top);
-    }),
-  );
-  createEffect(() => (anchor = first()));
-}
-
-function dayName(time: string): string {
+function dayName({ time, width }: Heading): string {
   const at = new Date(time);
   const year = at.getFullYear() === new Date().getFullYear() ? undefined : "numeric";
-  const locale = texts().dateLocale;
-  return at.toLocaleDateString(locale, { weekday: "long", day: "numeric", month: "long", year });
+  const weekday = year && width < MIN_WEEKDAY_WIDTH ? undefined : "short";
+  return at.toLocaleDateString(texts().dateLocale, { weekday, day: "numeric", month: "short", year });
 }

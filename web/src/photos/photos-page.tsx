@@ -1,58 +1,41 @@
-// The photos and videos of all projects by date taken. Older ones load as the user scrolls.
+// The photos and videos of all projects by date taken.
 
-import { Show, createSignal } from "solid-js";
+import { Show } from "solid-js";
 import { api } from "../api/client";
-import type { PlacedEntry } from "../api/types";
-import { createCollection, type CollectionResult } from "../files/collection";
 import { CollectionPage } from "../files/collection-page";
+import { createFolder, type EntrySource, type FolderParams } from "../files/folder";
+import { isPicture } from "../files/kinds";
 import { coreTexts } from "../i18n";
 import { featureTexts } from "../i18n/features";
 import { openFile, openFileName, viewerName } from "../viewer/open-file";
 import { Viewer } from "../viewer/viewer";
 import { Gallery } from "./gallery";
 
-const PAGE_SIZE = 500;
-/** More photos are loaded when the user gets this close to the last one. */
-const LOOKAHEAD = 100;
+const PARAMS: FolderParams = { project: "", path: "", sort: "taken_at", order: "desc" };
 
-async function load(count: number): Promise<CollectionResult> {
-  const items: PlacedEntry[] = [];
-  let cursor: string | undefined;
-  do {
-    const page = await api.get("/api/photos", { query: { cursor, limit: PAGE_SIZE } });
-    items.push(...page.items);
-    cursor = page.next_cursor ?? undefined;
-  } while (cursor && items.length < count);
-  return { items, total: cursor ? null : items.length };
-}
+const allPhotos: EntrySource = {
+  async request(offset, limit) {
+    const page = await api.get("/api/photos", { query: { offset, limit } });
+    // IDs are unique only within a project.
+    return { ...page, items: page.items.map((item) => ({ ...item, id: `${item.project}:${item.id}` })) };
+  },
+  isAffectedBy: ({ entry, old_path }) => entry?.type !== "file" || old_path !== null || isPicture(entry),
+};
 
 export default function PhotosPage() {
-  const [count, setCount] = createSignal(PAGE_SIZE);
-  const collection = createCollection(count, load);
-
-  function loadBeyond(index: number) {
-    const { items, total } = collection.loaded()!;
-    // The whole list is loaded again, so doubling it keeps the total cost linear.
-    if (total === null && index + LOOKAHEAD >= items.length) setCount(2 * items.length);
-  }
-
+  const photos = createFolder(() => PARAMS, allPhotos);
   return (
     <CollectionPage
-      collection={collection}
+      collection={photos}
       title={coreTexts().photos.title}
       empty={featureTexts().photos.empty}
       onOpen={(entry) => openFile(viewerName(entry))}
       view={(props) => (
         <>
-          <Gallery {...props} onReach={loadBeyond} />
+          <Gallery {...props} />
           <Show when={openFileName()}>
             {(name) => (
-              <Viewer
-                folder={{ ...collection, setVisibleRange: (_, last) => loadBeyond(last) }}
-                commands={props.commands}
-                name={name()}
-                onSelect={props.onSelect}
-              />
+              <Viewer folder={photos} commands={props.commands} name={name()} onSelect={props.onSelect} />
             )}
           </Show>
         </>

@@ -4,8 +4,10 @@ import { createEffect, createMemo, createSignal, type Accessor } from "solid-js"
 import { Problem, api } from "../api/client";
 import type { Entry } from "../api/types";
 import type { Folder } from "../files/folder";
+import { dateOf } from "../files/kinds";
 import { joinPath, nameOf, parentOf } from "../files/paths";
 import { attempt } from "../components/toasts";
+import { locateMonths } from "../photos/months";
 import { viewerName } from "./open-file";
 
 /** The number of files that the filmstrip shows on each side. */
@@ -56,6 +58,11 @@ export function createFileNavigation(folder: Folder, name: Accessor<string>) {
     if (entry?.path !== fullPath) throw Problem.from(404, { code: "not-found" });
     setStandalone(project ? entry : { ...entry, project: ownProject });
     if (project && sort === "name") folder.setVisibleRange(offset, offset);
+
+    // In a gallery, load the file's month until the file turns up.
+    const months = locateMonths(folder.months?.() ?? [], last() + 1);
+    const span = months.find(({ month }) => dateOf(entry).startsWith(month));
+    if (span && index() === undefined) folder.setVisibleRange(span.first, span.first + span.count - 1);
   }
 
   /** The loaded files around the open one. */

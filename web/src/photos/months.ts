@@ -1,0 +1,62 @@
+// Divides a list by its counts per month, which are known before its entries have loaded.
+
+import type { MonthCount } from "../api/types";
+
+/** Consecutive entries of a list. */
+export interface Span {
+  first: number;
+  count: number;
+}
+
+export interface MonthSpan extends Span {
+  /** Such as `2019-07`. */
+  month: string;
+}
+
+/** Smaller months share a section, so that their days can share rows. */
+const MIN_SECTION_ENTRIES = 50;
+/** Larger months are split, so that the sections around the viewport fit in one request. */
+const MAX_SECTION_ENTRIES = 200;
+
+/** Returns where each month is in a list of `total` entries. Folders precede the first month. */
+export function locateMonths(months: MonthCount[], total: number): MonthSpan[] {
+  const spans: MonthSpan[] = [];
+  let first = total;
+  for (const { month, count } of months.toReversed()) {
+    first -= count;
+    spans.push({ month, first, count });
+  }
+  return spans.toReversed();
+}
+
+/** Splits a list into sections that are laid out separately, so that loading one never rearranges another. */
+export function splitIntoSections(months: Span[], total: number): Span[] {
+  const folders = { first: 0, count: months[0]?.first ?? total };
+
+  // Start with the oldest month, so that new photos do not move the boundaries between older ones.
+  const merged: Span[] = [];
+  for (const { first, count } of months.toReversed()) {
+    const older = merged.at(-1);
+    if (older && older.count < MIN_SECTION_ENTRIES) {
+      older.first = first;
+      older.count += count;
+    } else {
+      merged.push({ first, count });
+    }
+  }
+  return [folders, ...merged.toReversed()].flatMap(splitEvenly);
+}
+
+function splitEvenly({ first, count }: Span): Span[] {
+  const parts = Math.ceil(count / MAX_SECTION_ENTRIES);
+  const start = (part: number) => first + Math.round((count * part) / parts);
+  return Array.from({ length: parts }, (_, part) => ({
+    first: start(part),
+    count: start(part + 1) - start(part),
+  }));
+}
+
+/** Returns the span that contains an index, or else the nearest one. */
+export function spanAt<S extends Span>(spans: S[], index: number): S | undefined {
+  return spans.findLast((span) => span.first <= index) ?? spans[0];
+}
