@@ -24,15 +24,15 @@ import { DialogHost } from "./components/dialog";
 import { MenuHost } from "./components/menu";
 import { ToastHost, attempt } from "./components/toasts";
 import { ErrorState } from "./components/states";
-import { FirstPasswordPage } from "./session/first-password";
 import { LoginDialog, LoginPage } from "./session/login";
 import { showWelcome } from "./people/welcome";
-import { me, server } from "./session/session";
+import { firstPassword, me } from "./session/session";
 import { loadPreferences } from "./settings/preferences";
 import { watchLinks } from "./sharing/project-links";
 import { loadStars } from "./starred/stars";
 import { onEvents } from "./api/events";
 
+const FirstPasswordPage = lazy(() => import("./session/first-password"));
 const GuestPage = lazy(() => import("./guests/guest-page"));
 const LinkLogIn = lazy(() => import("./phone/link-login"));
 const RoomsPage = lazy(() => import("./rooms/rooms-page"));
@@ -72,7 +72,7 @@ export function App() {
         <Match when={me() === null}>
           <LoginPage />
         </Match>
-        <Match when={me()?.server_role === "admin" && server()?.first_run}>
+        <Match when={me() && firstPassword()}>
           <FirstPasswordPage />
         </Match>
         <Match when={me()}>

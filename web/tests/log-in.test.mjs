@@ -27,6 +27,27 @@ test("an admin chooses a name and a password at the first login @gate", async ({
   await expect(other.getByRole("heading", { name: "Nothing here yet" })).toBeVisible();
 });
 
+test("a new user replaces the generated password, but not one that was chosen", async ({
+  server,
+  openAs,
+}) => {
+  const add = async (body) => (await server.send("POST", "/api/users", { body })).json();
+  const { password } = await add({ name: "oma", role: "viewer" });
+  const page = await openAs({ user: "oma", password }, "/", { hasEvents: false });
+  await page.getByLabel("Your name").fill("Oma Lene");
+  await page.getByLabel("New password").fill("plum cake sunday");
+  await page.getByRole("button", { name: "Open my drive" }).click();
+  await expect(page.getByRole("button", { name: "Oma Lene" })).toBeVisible();
+  const me = await server.json("/api/me", { user: "oma", password: "plum cake sunday" });
+  expect(me.has_initial_password).toBe(false);
+  expectNoFaults(page);
+
+  // The first admin still has the generated password, which does not concern other admins.
+  await add({ name: "eva", password: "a chosen password", server_role: "admin" });
+  const other = await openAs({ user: "eva", password: "a chosen password" });
+  await expect(other.getByRole("heading", { name: "Nothing here yet" })).toBeVisible();
+});
+
 test("a wrong password shows an error on the page", async ({ open }) => {
   const page = await open("/");
   await page.getByLabel("Name").fill("admin");

@@ -22,8 +22,6 @@ pub(crate) struct ServerDescription {
     version: String,
     /// The OpenID provider that users can log in with. Null if none is configured.
     provider: Option<Provider>,
-    /// True while the first admin still has the password that the server generated.
-    first_run: bool,
     /// The server's public URL. Null if none is configured.
     public_url: Option<String>,
     /// The URL at which other machines on the server's network reach it. Null if they cannot
@@ -132,7 +130,6 @@ pub(crate) fn describe(call: &ApiCall) -> HandlerResult {
         provider,
         public_url,
         network_url,
-        first_run: services.accounts().has_initial_password()?,
         user: caller.map(|caller| caller.user.clone()),
     }))
 }

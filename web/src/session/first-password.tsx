@@ -1,4 +1,4 @@
-// Shown after the first start of the server, so that the admin chooses a name and replaces the generated password.
+// Shown after a login with a generated password, so that the user chooses a name and a password of their own.
 
 import { Show, createSignal } from "solid-js";
 import { api } from "../api/client";
@@ -12,7 +12,7 @@ const MIN_PASSWORD_BYTES = 8;
 
 const texts = () => coreTexts().session.firstPassword;
 
-export function FirstPasswordPage() {
+export default function FirstPasswordPage() {
   const [password, setPassword] = createSignal("");
   const [failure, setFailure] = createSignal<string>();
   const isLongEnough = () => new TextEncoder().encode(password()).length >= MIN_PASSWORD_BYTES;
@@ -23,7 +23,7 @@ export function FirstPasswordPage() {
     try {
       const name = form.get("display_name") as string;
       if (name) await api.patch("/api/me", { body: { display_name: name } });
-      const body = { password: password(), current_password: firstPassword() ?? (form.get("now") as string) };
+      const body = { password: password(), current_password: firstPassword() };
       await api.put("/api/me/password", { body, skipLoginPrompt: true });
       // Changing the password revokes all sessions, so log in again.
       await logIn(me()!.user, password());
@@ -41,13 +41,16 @@ export function FirstPasswordPage() {
           <h1>{texts().title}</h1>
           <p class="muted">{texts().why}</p>
         </div>
-        <Field label={texts().name} name="display_name" autocomplete="name" maxlength="64" autofocus />
+        <Field
+          label={texts().name}
+          name="display_name"
+          value={me()?.display_name === me()?.user ? "" : me()?.display_name}
+          autocomplete="name"
+          maxlength="64"
+          autofocus
+        />
         {/* Tells password managers which account the new password belongs to. */}
         <input hidden autocomplete="username" value={me()?.user} />
-        {/* The page forgets the password when it is reloaded. */}
-        <Show when={!firstPassword()}>
-          <PasswordField label={texts().now} name="now" autocomplete="current-password" />
-        </Show>
         <div class="stack">
           <PasswordField label={texts().next} name="next" autocomplete="new-password" onInput={setPassword} />
           <small class="row" classList={{ ok: isLongEnough(), muted: !isLongEnough() }}>

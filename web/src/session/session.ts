@@ -14,7 +14,7 @@ const [me, setMe] = createSignal<Me | null>();
 const [server, setServer] = createSignal<Server>();
 /** Why the login dialog is open: the session has expired, or is too old for a sensitive change. */
 const [loginReason, setLoginReason] = createSignal<"expired" | "stale">();
-/** The generated password that the admin has just typed. It is kept only until it has been replaced. */
+/** The generated password that the user has just typed. It is kept only until it has been replaced. */
 const [firstPassword, setFirstPassword] = createSignal<string>();
 export { firstPassword, loginReason, me, server };
 
@@ -76,8 +76,8 @@ async function loadInitialData(): Promise<Me> {
 export async function logIn(user: string, password: string, code?: string) {
   const body = { user, password, code: code || undefined };
   await api.post("/api/auth/login", { body, skipLoginPrompt: true });
-  await finishLogin();
-  setFirstPassword(me()?.server_role === "admin" && server()?.first_run ? password : undefined);
+  // Replacing the password would take another code.
+  await finishLogin(code ? undefined : password);
 }
 
 export async function logInWithPasskey(signature: string) {
@@ -85,9 +85,12 @@ export async function logInWithPasskey(signature: string) {
   await finishLogin();
 }
 
-async function finishLogin() {
+async function finishLogin(password?: string) {
   // The server tells its network URL only to clients that are logged in.
   const [user] = await Promise.all([loadInitialData(), api.get("/api/server").then(setServer)]);
+  // A login in the middle of other work does not lead to the account setup.
+  setFirstPassword(user.has_initial_password && !me() ? password : undefined);
+
   // If a different user has logged in, reload, because the page still shows the previous user's data.
   if (me() && me()?.user !== user.user) location.reload();
   else startSession(user);

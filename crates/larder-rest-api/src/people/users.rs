@@ -33,6 +33,8 @@ pub(crate) struct Me {
     storage: Option<UserStorage>,
     #[schema(schema_with = words::scopes)]
     scopes: Scopes,
+    /// True while the user still has the password that the server generated.
+    has_initial_password: bool,
     /// True if the user needs a code from an authenticator app to log in.
     totp: bool,
     /// The number of passkeys.
@@ -109,6 +111,7 @@ pub(crate) fn me(call: &ApiCall) -> HandlerResult {
         used: None,
         storage: None,
         scopes: caller.scopes,
+        has_initial_password: account.has_initial_password,
         totp: account.has_totp(),
         passkeys: account.passkeys.len(),
         needs_passkey: account.needs_passkey,
@@ -197,17 +200,22 @@ pub(crate) fn get(call: &ApiCall) -> HandlerResult {
 
 /// Adds a user.
 pub(crate) fn add(call: &ApiCall) -> HandlerResult {
-    let mut request: NewUser = call.json()?;
+    let request: NewUser = call.json()?;
     let mut generated = None;
     if request.password.is_none() {
         generated = Some(call.services.accounts().generate_password());
-        request.password.clone_from(&generated);
     }
 
     let caller = call.require_caller()?;
     create(
         call,
-        || call.services.accounts().add(caller, request.clone()),
+        || {
+            call.services.accounts().add_with_initial_password(
+                caller,
+                request.clone(),
+                generated.as_deref(),
+            )
+        },
         |account| {
             let user = base_user(account.clone(), request.role);
             Reply::json(

@@ -21,6 +21,11 @@ fn names(services: &Services) -> Vec<String> {
     page.items.into_iter().map(|account| account.name).collect()
 }
 
+fn has_initial_password(services: &Services) -> bool {
+    let admin = services.records().user(ADMIN).expect("the admin exists");
+    admin.record.has_initial_password
+}
+
 #[test]
 fn concurrent_first_starts_create_one_admin() {
     let (services, _) = services();
@@ -41,12 +46,7 @@ fn concurrent_first_starts_create_one_admin() {
         .expect("the index is readable")
         .expect("the password is right");
     assert_eq!(admin.server_role, ServerRole::Admin);
-    assert!(
-        services
-            .accounts()
-            .has_initial_password()
-            .expect("the record is readable")
-    );
+    assert!(has_initial_password(&services));
     assert_eq!(names(&services), [ADMIN]);
     let preset = services
         .accounts()
@@ -105,12 +105,7 @@ fn a_preset_password_is_not_returned() {
         None
     );
     assert!(log_in(&services, ADMIN).is_some());
-    assert!(
-        !services
-            .accounts()
-            .has_initial_password()
-            .expect("the record is readable")
-    );
+    assert!(!has_initial_password(&services));
 }
 
 #[test]
@@ -143,12 +138,7 @@ fn changing_the_password_clears_the_initial_password_flag() {
             };
             change(&services, ADMIN, new).expect("the password is changed");
         }
-        assert!(
-            !services
-                .accounts()
-                .has_initial_password()
-                .expect("the record is readable")
-        );
+        assert!(!has_initial_password(&services));
     }
 }
 
