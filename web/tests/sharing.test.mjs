@@ -269,3 +269,18 @@ test("the link to a deleted file can be revoked", async ({ server, openAs }) => 
   await expect.poll(async () => (await server.json("/api/shares", by)).items).toEqual([]);
   expectNoFaults(page);
 });
+
+test("a link to a whole project is created only after a question", async ({ server, anna, openAs }) => {
+  const page = await openAs(anna, "/p/home");
+  await page.getByRole("button", { name: "Share", exact: true }).click();
+  const dialog = page.getByRole("dialog", { name: "Share “home”" });
+  await dialog.getByRole("switch").click();
+  await expect(dialog.getByRole("alert")).toContainText("every file in this project");
+  await expectAccessible(page);
+  expect((await server.json("/api/projects/home/shares")).items).toEqual([]);
+
+  await dialog.getByRole("button", { name: "Share everything" }).click();
+  await expect(dialog.getByRole("switch", { checked: true })).toBeFocused();
+  expect((await server.json("/api/projects/home/shares")).items).toHaveLength(1);
+  expectNoFaults(page);
+});

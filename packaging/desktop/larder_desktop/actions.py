@@ -211,7 +211,7 @@ def _copy_links(paths, for_each):
         if len(missing) > 1:
             names = text("and-more", first=names, count=len(missing) - 1)
         dialogs.ask(text("link.create", names=names, days=LINK_DAYS), ["create"])
-        links |= for_each(lambda path: _share(path, "create", f"--expires={LINK_DAYS}d"), missing)
+        links |= for_each(lambda path: _share(path, "create", "--yes", f"--expires={LINK_DAYS}d"), missing)
 
     if found := [link for link in links.values() if link]:
         message = text("link.copied")

@@ -380,7 +380,12 @@ fn share_list_covers_all_projects_that_the_user_can_edit() {
     env.run(&["user", "add", "ann"], 60).ok();
     env.run(&["project", "add", "trip"], 60).ok();
     for project in ["home", "trip"] {
-        env.run(&["share", "create", project], 60).ok();
+        let unconfirmed = env.run(&["share", "create", &format!("{project}/")], 60);
+        assert!(
+            unconfirmed.code() != 0 && unconfirmed.stderr.contains("whole project"),
+            "{unconfirmed}"
+        );
+        env.run(&["share", "create", project, "--yes"], 60).ok();
     }
     let listed = env.run(&["share", "list"], 60).ok();
     assert!(

@@ -371,7 +371,7 @@ fn download_of_another_file_does_not_reset_a_partial_download() {
 fn guests_of_several_links_count_against_their_address() {
     let env = TestEnv::new();
     let server = env.start();
-    let links = [(); 4].map(|()| share(&env, &["home"]).1);
+    let links = [(); 4].map(|()| share(&env, &["home", "--yes"]).1);
 
     let mut guests = Vec::new();
     for link in links.iter().cycle().take(100) {

@@ -1482,6 +1482,9 @@ export const features: FeatureTexts = {
       title: (name) => `„${name}“ teilen`,
       anyone: "Alle mit dem Link",
       off: "Nur Mitglieder des Projekts können das öffnen.",
+      wholeProject: (name) =>
+        `Ganz „${name}“ teilen? Der Link öffnet jede Datei in diesem Projekt, auch solche, die Mitglieder später hinzufügen.`,
+      shareEverything: "Alles teilen",
       offButOthers: "Aus, aber andere Links gelten noch.",
       others: "Andere Links",
       othersNote: (n) =>

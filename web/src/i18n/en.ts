@@ -1472,6 +1472,9 @@ export const features = {
       title: (name: string) => `Share “${name}”`,
       anyone: "Anyone with the link",
       off: "Only members of the project can open this.",
+      wholeProject: (name: string) =>
+        `Share all of “${name}”? The link opens every file in this project, including files that members add later.`,
+      shareEverything: "Share everything",
       offButOthers: "Off, but other links still work.",
       others: "Other links",
       othersNote: (n: number) =>

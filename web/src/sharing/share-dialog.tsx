@@ -39,8 +39,10 @@ async function fetchExposingLinks({ project, path, isFolder }: ShareTarget): Pro
 }
 
 function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () => void }) {
+  let linkSwitch!: HTMLButtonElement;
   const [status, setStatus] = createSignal<string>();
   const [isBusy, setBusy] = createSignal(false);
+  const [isConfirming, setConfirming] = createSignal(false);
   const [linkId, setLinkId] = createSignal(untrack(() => props.linkId));
   const entryLinks = () => linksTo(props.projectInfo.id, props.path);
   const link = () => entryLinks().find((item) => (linkId() ? item.id === linkId() : item.downloads == null));
@@ -85,6 +87,18 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
     return texts().stopped;
   }
 
+  function onSwitch() {
+    const sharesWholeProject = props.path === "" && !link();
+    if (sharesWholeProject) setConfirming(!isConfirming());
+    else void runWithStatus(toggle);
+  }
+
+  async function confirm() {
+    setConfirming(false);
+    await runWithStatus(toggle);
+    linkSwitch.focus();
+  }
+
   function describeLink(shareLink: Link | undefined): string {
     if (shareLink) return shareLink.opened > 0 ? texts().opened(shareLink.opened) : texts().never;
     const others = otherLinks();
@@ -114,14 +128,27 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
             </small>
           </span>
           <button
+            ref={linkSwitch}
             class="switch"
             role="switch"
             aria-checked={link() !== undefined}
             aria-label={texts().anyone}
             disabled={isBusy()}
-            onClick={() => runWithStatus(toggle)}
+            onClick={onSwitch}
           />
         </header>
+        <Show when={isConfirming() && !link()}>
+          <ul>
+            <li>
+              <span class="grow small warn" role="alert">
+                {texts().wholeProject(props.name)}
+              </span>
+              <button class="btn danger" onClick={confirm}>
+                {texts().shareEverything}
+              </button>
+            </li>
+          </ul>
+        </Show>
         <Show when={link()}>
           {(shareLink) => (
             <ul>

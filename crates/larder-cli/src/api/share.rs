@@ -6,6 +6,7 @@ use super::{format_expiry, parse_expiry, parse_size};
 use crate::context::CliContext;
 use crate::output::{Fields, Table, count, size};
 use crate::project_path::ProjectPath;
+use crate::prompt;
 use clap::{Args, Subcommand};
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
@@ -64,6 +65,9 @@ struct CreateArgs {
     /// Let people both view the folder and upload files to it
     #[arg(long, conflicts_with = "upload")]
     both: bool,
+    /// Share a whole project without asking
+    #[arg(long)]
+    yes: bool,
     /// When the link expires, such as 7d, 2027-11-20 or never
     #[arg(long, value_name = "TIME", default_value = "30d")]
     #[arg(help_heading = "Restrictions")]
@@ -109,6 +113,10 @@ impl ShareArgs {
 
         match self.command {
             ShareCommand::Create(args) => {
+                if target.path.trim_matches('/').is_empty() && !args.upload && !args.yes {
+                    confirm_whole_project(&args.path)?;
+                }
+
                 let mut created = args.create(&server, &shares_path, &target.path)?;
                 let note = server.make_link_absolute(&mut created);
                 context.show(&created, |share: ApiObject<Share>| {
@@ -186,6 +194,16 @@ impl CreateArgs {
         }
         Ok(created)
     }
+}
+
+fn confirm_whole_project(project: &str) -> Result<()> {
+    let consequence = format!(
+        "{project} is a whole project, so the link opens all of its present and future files"
+    );
+    if prompt::confirm(&format!("{consequence}.\nCreate the link? [y/N] "))? {
+        return Ok(());
+    }
+    Err(Error::invalid(consequence).with_hint("name a file or folder in it, or pass `--yes`"))
 }
 
 /// Prints the user's newest link for viewing `path`. Asks for the password only if there is one.
