@@ -119,11 +119,21 @@ impl Addresses {
     }
 }
 
-/// Returns true if the host of `url` is this machine or on its network.
-fn is_on_local_network(url: &str) -> bool {
+/// Returns true if `url` only works inside a private network, which may be a VPN.
+pub fn is_private_url(url: &str) -> bool {
+    is_on_local_network(url) || host_of(url).parse().is_ok_and(is_local)
+}
+
+fn host_of(url: &str) -> String {
     let uri: Option<http::Uri> = url.parse().ok();
     let host = uri.as_ref().and_then(http::Uri::host).unwrap_or_default();
-    match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+    host.trim_matches(['[', ']']).to_owned()
+}
+
+/// Returns true if the host of `url` is this machine or on its network.
+fn is_on_local_network(url: &str) -> bool {
+    let host = host_of(url);
+    match host.parse::<IpAddr>() {
         // The shared address space of RFC 6598 belongs to a VPN such as Tailscale.
         Ok(IpAddr::V4(address)) => address.is_private() || address.is_loopback(),
         Ok(address) => is_local(address),

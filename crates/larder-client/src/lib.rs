@@ -62,6 +62,7 @@ pub mod transfer;
 mod upload_turns;
 
 pub use account::{NewCredentials, OwnProject, register_in_browser};
+pub use addresses::is_private_url;
 pub use call_metrics::{CallCounts, CallMetrics, CountedOrigin};
 pub use connection::ApiClient;
 pub use larder_http::client::{TrustAnchor, TrustSource, UntrustedCertificate};

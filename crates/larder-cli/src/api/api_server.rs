@@ -8,6 +8,7 @@ use crate::project_path::{ProjectPath, ProjectSource};
 use crate::{progress, prompt, target};
 use clap::Args;
 use larder_client::Session;
+use larder_client::is_private_url;
 use larder_core::percent::encoded;
 use larder_core::{Error, ErrorCode, ErrorKind, Result, Stop};
 use larder_daemon::config::StoreSettings;
@@ -121,10 +122,12 @@ pub(super) fn link_warning(link: &str) -> Option<&'static str> {
     let note =
         "this link only works on this machine; to share it, run `larder up --listen 0.0.0.0`";
     if is_loopback_url(link) {
-        Some(note)
-    } else {
-        unqualified_name_warning(link)
+        return Some(note);
     }
+    if let Some(note) = unqualified_name_warning(link) {
+        return Some(note);
+    }
+    is_private_url(link).then_some("this link only works on this network")
 }
 
 impl CliContext {
@@ -345,10 +348,11 @@ impl ApiServer {
     /// A server without a public URL returns relative links, because it does not know how others
     /// reach it. Returns a warning if people on other machines may be unable to open the link.
     pub fn make_link_absolute(&self, created: &mut Value) -> Option<&'static str> {
-        let link = created["link"]
-            .as_str()
-            .filter(|link| link.starts_with('/'))?;
-        let link = self.url_for_others()? + link;
+        let mut link = created["link"].as_str()?.to_owned();
+        if link.starts_with('/') {
+            link = self.url_for_others()? + &link;
+        }
+
         let note = link_warning(&link);
         created["link"] = Value::String(link);
         note
@@ -605,6 +609,18 @@ mod tests {
             (
                 "https://box:4918/s/SECRET",
                 Some("phones and other networks may not know"),
+            ),
+            (
+                "https://192.168.1.20:4918/s/SECRET",
+                Some("this link only works on this network"),
+            ),
+            (
+                "https://100.64.0.1/s/SECRET",
+                Some("this link only works on this network"),
+            ),
+            (
+                "https://nas.local/s/SECRET",
+                Some("this link only works on this network"),
             ),
             ("https://drive.example/s/SECRET", None),
         ] {

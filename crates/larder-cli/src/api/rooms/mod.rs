@@ -130,8 +130,13 @@ impl RoomSession<'_> {
         match *event {
             RoomEvent::Offered { code, offer } => {
                 let link = self.server.link(code);
-                let note = super::api_server::link_warning(&link)
-                    .or_else(|| link::certificate_warning(&link));
+                let warnings = [
+                    super::api_server::link_warning(&link),
+                    link::certificate_warning(&link),
+                ];
+                let warnings: Vec<_> = warnings.into_iter().flatten().collect();
+                let note = (!warnings.is_empty()).then(|| warnings.join("; "));
+
                 let mut text = format!(
                     "Offering {}\n\n  Code  {code}\n  Link  {link}\n\n",
                     describe_offer(offer)
@@ -141,7 +146,7 @@ impl RoomSession<'_> {
                 text += &format!(
                     "On a machine that is logged in to this server:\n  larder receive {code}"
                 );
-                if let Some(note) = note {
+                if let Some(note) = &note {
                     text += &format!("\nNote: {note}");
                 }
 
