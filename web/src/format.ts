@@ -78,11 +78,11 @@ export function formatRelativeTime(time: string): string {
 }
 
 /** Returns a date and time, such as `15 Dec, 09:12`. */
-export function formatDateTime(time: string): string {
+export function formatDateTime(time: string, second?: "2-digit"): string {
   const at = new Date(time);
   const days = daysAgo(at);
   const name = days === 0 ? texts().today : days === 1 ? texts().yesterday : day(at);
-  return `${name}, ${formatClock(at)}`;
+  return `${name}, ${formatClock(at, second)}`;
 }
 
 /** Returns a long date and time, such as `Tuesday 15 December, 14:02`. */
@@ -121,8 +121,8 @@ function daysAgo(at: Date): number {
   return Math.round((midnight(new Date()) - midnight(at)) / (24 * 60 * minute));
 }
 
-function formatClock(at: Date): string {
-  return cachedFormatter(Intl.DateTimeFormat, { hour: "2-digit", minute: "2-digit" }).format(at);
+function formatClock(at: Date, second?: "2-digit"): string {
+  return cachedFormatter(Intl.DateTimeFormat, { hour: "2-digit", minute: "2-digit", second }).format(at);
 }
 
 function day(at: Date): string {

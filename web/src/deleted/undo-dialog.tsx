@@ -15,7 +15,7 @@ import { Action, PathList, SkippedList, Summary, type Row } from "../history/res
 import { countChanges, openResult, revertLastUndo } from "../history/result";
 import { featureTexts } from "../i18n/features";
 import { distinct, startingPoints } from "./undo-choices";
-import { personName } from "../people/names";
+import { memberName } from "../people/names";
 
 const texts = () => featureTexts().deleted.undo;
 
@@ -87,12 +87,18 @@ async function undo({ project, filter }: Preview) {
   openResult(texts().title, report, canTakeBack ? takeBack : undefined);
 }
 
+/** The history also records changes by the server's commands, and by the guests of a link. */
+function authorName(user: string): string {
+  if (user.startsWith("link ")) return texts().guests(user.slice("link ".length));
+  return memberName(user) ?? (user === "larder" ? texts().server : user);
+}
+
 function FilterForm(props: { projects: Project[]; user: string; onPreview: (preview: Preview) => void }) {
   const project = createChoice(() => props.projects.map(({ id, name }) => [id, name]));
   const [history, { refetch }] = createResource(project.value, (id) => loadMoments(id, ""));
   const moments = () => latestValue(history)?.moments ?? [];
   const user = createChoice(
-    () => distinct(moments().map(({ by }) => by.user)).map((name) => [name, personName(name)]),
+    () => distinct(moments().map(({ by }) => by.user)).map((name) => [name, authorName(name)]),
     () => props.user,
   );
   const device = createChoice(() => {
@@ -105,7 +111,7 @@ function FilterForm(props: { projects: Project[]; user: string; onPreview: (prev
   const start = createChoice(() => [
     ...points().map(({ at, changes, by }): Option => [
       at,
-      texts().moment(formatDateTime(at), changes, by.device),
+      texts().moment(formatDateTime(at, "2-digit"), changes, by.device),
     ]),
     ...PERIODS_IN_HOURS.map((hours): Option => [hours, texts().hours(hours)]),
     [CUSTOM_TIME, texts().customTime],

@@ -593,6 +593,8 @@ export const features: FeatureTexts = {
       project: "Projekt",
       person: "Person",
       device: "Gerät",
+      guests: (link) => `Gäste eines Upload-Links (${link})`,
+      server: "Befehle auf dem Server",
       allDevices: "Alle Geräte",
       since: "Ab",
       moment: (at, n, device) => `${at} · ${changeCount(n)}${device ? ` auf ${device}` : ""}`,

@@ -596,6 +596,8 @@ export const features = {
       project: "Project",
       person: "Person",
       device: "Device",
+      guests: (link: string) => `Guests of an upload link (${link})`,
+      server: "Commands on the server",
       allDevices: "All devices",
       since: "Starting with",
       moment: (at: string, n: number, device?: string | null) =>
