@@ -5,7 +5,7 @@ import type { Target } from "../files/changes";
 export interface InterruptedBatch {
   id: string;
   target: Target;
-  /** The names of the top-level files and folders. */
+  /** The names of the top-level files and folders that are left. */
   names: string[];
   /** How many files are not uploaded yet. */
   count: number;

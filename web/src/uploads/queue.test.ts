@@ -388,12 +388,12 @@ describe("interruptions", () => {
     handles,
   });
 
-  test("a batch is saved with its number of remaining files until it is done", async () => {
+  test("a batch is saved with its remaining files until it is done", async () => {
     const { add, finish, saved } = setUp();
     await add(files("a b"));
     await finish("a");
     await advance(200);
-    expect([...saved.values()]).toMatchObject([{ names: ["a", "b"], count: 1, target: TARGET }]);
+    expect([...saved.values()]).toMatchObject([{ names: ["b"], count: 1, target: TARGET }]);
     await finish("b");
     await advance(200);
     expect(saved.size).toBe(0);

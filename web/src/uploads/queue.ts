@@ -5,7 +5,7 @@ import { createSignal } from "solid-js";
 import { Problem } from "../api/client";
 import type { Entry } from "../api/types";
 import type { Target } from "../files/changes";
-import { joinPath } from "../files/paths";
+import { joinPath, nameOf, parentOf } from "../files/paths";
 import type { Source } from "./add";
 import { MAX_BUNDLE_FILES, canBundle } from "./bundle";
 import { findFreePath, isIdentical, type Lookup } from "./compare";
@@ -42,8 +42,8 @@ export interface UploadQueueDeps {
 interface Batch {
   id: string;
   target: Target;
-  /** The names of the top-level files and folders. */
-  names: string[];
+  /** The names of the top-level folders, and of the top-level files that are not on the server yet. */
+  names: Set<string>;
   handles: FileSystemHandle[];
   /** How many files are not yet uploaded or skipped. */
   remaining: number;
@@ -126,7 +126,7 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     // Adding the same files again resumes an interrupted batch.
     interrupted()
       .filter((old) => old.target.project === target.project && old.target.path === target.path)
-      .filter((old) => old.names.every((name) => names.includes(name)))
+      .filter((old) => old.names.every((name) => names.has(name)))
       .forEach(dismissInterrupted);
     try {
       await scan(batch, source);
@@ -179,7 +179,7 @@ export function createUploadQueue(deps: UploadQueueDeps) {
     const emptyFolders: string[] = [];
     for (const [index, { path, file }] of files.entries()) {
       const entry = entries[index];
-      if (!file && entry) skipIdentical(batch);
+      if (!file && entry) skipIdentical(batch, path);
       else if (!file) emptyFolders.push(path);
       else if (entry) existing.push({ path, file, entry });
       else enqueue(batch, path, file, 0);
@@ -196,7 +196,8 @@ export function createUploadQueue(deps: UploadQueueDeps) {
   async function skipOrPrompt(batch: Batch, existing: Conflict[]) {
     const conflicts: Conflict[] = [];
     for (const conflict of existing) {
-      if (await isIdentical(conflict.file, conflict.entry).catch(() => false)) skipIdentical(batch);
+      if (await isIdentical(conflict.file, conflict.entry).catch(() => false))
+        skipIdentical(batch, conflict.path);
       else conflicts.push(conflict);
     }
     if (conflicts.length === 0) return;
@@ -360,11 +361,13 @@ export function createUploadQueue(deps: UploadQueueDeps) {
   function markUploaded(file: QueuedFile) {
     totals.doneBytes += file.file.size;
     totals.added += 1;
+    forgetName(file.batch, file.path);
     markDone(file.batch);
     deps.onUploaded();
   }
 
-  function skipIdentical(batch: Batch) {
+  function skipIdentical(batch: Batch, path: string) {
+    forgetName(batch, path);
     totals.identical += 1;
     batch.identical += 1;
     markDone(batch);
@@ -390,7 +393,13 @@ export function createUploadQueue(deps: UploadQueueDeps) {
       progressTimer = undefined;
       setProgress(summarize());
       for (const { id, target, names, handles, remaining } of batches) {
-        void store.save({ id, target, names, handles, count: remaining });
+        void store.save({
+          id,
+          target,
+          names: [...names].slice(0, MAX_SAVED_NAMES),
+          handles,
+          count: remaining,
+        });
       }
       clearTimeout(lingerTimer);
       if (batches.size === 0) lingerTimer = setTimeout(resetTotals, LINGER_MS);
@@ -441,10 +450,15 @@ export function createUploadQueue(deps: UploadQueueDeps) {
   };
 }
 
-function topLevelNames({ files, entries, handles }: Source): string[] {
+/** Records that a file is on the server, so that the user need not add it again after an interruption. */
+function forgetName({ names, target }: Batch, path: string) {
+  if (parentOf(path) === target.path) names.delete(nameOf(path));
+}
+
+function topLevelNames({ files, entries, handles }: Source): Set<string> {
   const names = [
     ...files.map((file) => file.webkitRelativePath.split("/")[0] || file.name),
     ...[...entries, ...handles].map((item) => item.name),
   ];
-  return [...new Set(names)].slice(0, MAX_SAVED_NAMES);
+  return new Set(names);
 }
