@@ -78,11 +78,11 @@ pub struct GlobalOptions {
 /// Options of a server.
 #[derive(Args, Debug, Clone, Default)]
 pub struct ServerOptions {
-    /// Address to listen on. Use 0.0.0.0 to accept connections from other machines. Remembered for
-    /// the next start [default: 127.0.0.1:4918]
+    /// Address or port to listen on. Use 0.0.0.0 to accept connections from other machines.
+    /// Remembered for the next start [default: 127.0.0.1:4918]
     #[arg(long, env = "LARDER_LISTEN", value_name = "ADDR", value_parser = parse_listen_address)]
     #[arg(help_heading = "Network")]
-    pub listen: Option<SocketAddr>,
+    pub listen: Option<ListenAddress>,
     /// Certificate chain (PEM), reloaded on SIGHUP
     #[arg(
         long,
@@ -440,23 +440,47 @@ pub enum ConflictMode {
     Server,
 }
 
-/// Parses a listen address, resolving a host name if necessary. The port is optional.
+/// Where a server should listen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListenAddress {
+    /// An IP address and a port.
+    Socket(SocketAddr),
+    /// Only a port, which neither lets other machines in nor locks them out.
+    Port(u16),
+}
+
+impl ListenAddress {
+    /// Returns the address of a server that would otherwise listen on `current`.
+    pub fn replacing(self, current: SocketAddr) -> SocketAddr {
+        match self {
+            Self::Socket(address) => address,
+            Self::Port(port) => SocketAddr::new(current.ip(), port),
+        }
+    }
+}
+
+/// Parses a port, or an IP address or host name with an optional port.
 ///
 /// # Errors
 /// A message that describes the expected format.
-pub fn parse_listen_address(text: &str) -> Result<SocketAddr, &'static str> {
-    if let Ok(address) = text.parse::<SocketAddr>() {
-        return Ok(address);
+pub fn parse_listen_address(text: &str) -> Result<ListenAddress, &'static str> {
+    // The resolver would read a number as an IPv4 address. See inet_aton(3).
+    let port = text.strip_prefix(':').unwrap_or(text);
+    if port.bytes().all(|byte| byte.is_ascii_digit()) {
+        let port = port.parse().map_err(|_| "expected a port up to 65535")?;
+        return Ok(ListenAddress::Port(port));
     }
     if let Ok(ip) = text.parse::<IpAddr>() {
-        return Ok((ip, DEFAULT_PORT).into());
+        return Ok(ListenAddress::Socket((ip, DEFAULT_PORT).into()));
     }
 
     let lookup = text
         .to_socket_addrs()
         .or_else(|_| (text, DEFAULT_PORT).to_socket_addrs());
     let resolved = lookup.ok().and_then(|mut addresses| addresses.next());
-    resolved.ok_or("expected a local address, such as 0.0.0.0 or 127.0.0.1:4918")
+    resolved
+        .map(ListenAddress::Socket)
+        .ok_or("expected a port or a local address, such as 8080, 0.0.0.0 or 127.0.0.1:4918")
 }
 
 impl From<ConflictMode> for ConflictPolicy {

@@ -1,6 +1,8 @@
 //! Server settings: listen address, certificate, proxies, limits, uploads and rooms.
 
-use super::options::{DEFAULT_PORT, GlobalOptions, ServerOptions, parse_listen_address};
+use super::options::{
+    DEFAULT_PORT, GlobalOptions, ListenAddress, ServerOptions, parse_listen_address,
+};
 use super::{Config, check_range, paths};
 use crate::notify::NotifyTarget;
 use larder_core::{Error, Result};
@@ -80,8 +82,14 @@ impl Config {
     /// is configured.
     pub fn server_for(&self, data: &Path, options: &ServerOptions) -> Result<ServerSettings> {
         let mut options = options.clone();
-        if options.listen.is_none() && self.file.listen.is_none() {
-            options.listen = super::listen_record::load(data);
+        if self.file.listen.is_none()
+            && let Some(remembered) = super::listen_record::load(data)
+        {
+            let address = match options.listen {
+                Some(given) => given.replacing(remembered),
+                None => remembered,
+            };
+            options.listen = Some(ListenAddress::Socket(address));
         }
         self.server(&options)
     }
@@ -91,14 +99,17 @@ impl Config {
     /// # Errors
     /// `Invalid`, naming the offending flag or configuration key.
     pub fn server(&self, options: &ServerOptions) -> Result<ServerSettings> {
-        let listen = match (&options.listen, &self.file.listen) {
-            (Some(address), _) => *address,
-            (None, None) => (Ipv4Addr::LOCALHOST, DEFAULT_PORT).into(),
-            (None, Some(text)) => parse_listen_address(text).map_err(|expected| {
+        let mut listen = SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT));
+        if let Some(text) = &self.file.listen {
+            let configured = parse_listen_address(text).map_err(|expected| {
                 let origin = self.file_origin("listen");
                 Error::invalid(format!("{origin}: invalid address {text:?}: {expected}"))
-            })?,
-        };
+            })?;
+            listen = configured.replacing(listen);
+        }
+        if let Some(given) = options.listen {
+            listen = given.replacing(listen);
+        }
 
         let insecure = options
             .insecure_http
@@ -433,12 +444,6 @@ mod tests {
             "loopback needs no TLS"
         );
         let listen = parse_listen_address("0.0.0.0").expect("the port is optional");
-        assert_eq!(listen.port(), DEFAULT_PORT);
-        let named = ["localhost", "localhost:80"]
-            .map(|name| parse_listen_address(name).expect("localhost resolves"));
-        assert!(named.iter().all(|address| address.ip().is_loopback()));
-        assert_eq!(named.map(|address| address.port()), [DEFAULT_PORT, 80]);
-        assert!(parse_listen_address("no host").is_err());
         let all_interfaces = ServerOptions {
             listen: Some(listen),
             ..ServerOptions::default()
@@ -454,5 +459,31 @@ mod tests {
             })
             .is_none()
         );
+    }
+
+    #[test]
+    fn a_port_alone_keeps_the_interfaces() {
+        let data = tempfile::tempdir().expect("the folder is created");
+        let listen = |text: &str| {
+            let options = ServerOptions {
+                listen: Some(parse_listen_address(text).expect(text)),
+                ..ServerOptions::default()
+            };
+            let settings = Config::default().server_for(data.path(), &options);
+            settings.expect("the settings are valid").listen
+        };
+        assert_eq!(listen("8080").to_string(), "127.0.0.1:8080");
+        assert_eq!(listen("::").to_string(), "[::]:4918");
+
+        crate::config::listen_record::save(data.path(), listen("0.0.0.0")).expect("it is saved");
+        assert_eq!(listen("8080").to_string(), "0.0.0.0:8080");
+        assert_eq!(listen(":8080"), listen("8080"));
+
+        let named = ["localhost", "localhost:80"].map(listen);
+        assert!(named.iter().all(|address| address.ip().is_loopback()));
+        assert_eq!(named.map(|address| address.port()), [DEFAULT_PORT, 80]);
+        for text in ["no host", "80800", ""] {
+            assert!(parse_listen_address(text).is_err(), "{text}");
+        }
     }
 }

@@ -9,7 +9,7 @@ use larder_core::{Error, Result};
 use larder_daemon::config::SYSTEM_CONFIG_FILE;
 use larder_daemon::config::backup_record::{BackupRecord, as_directory};
 use larder_daemon::config::listen_record;
-use larder_daemon::config::options::ServerOptions;
+use larder_daemon::config::options::{ListenAddress, ServerOptions};
 use larder_daemon::notify::{NotifyTarget, shell_quote};
 use larder_server::tls::self_signed;
 use serde_json::{Value, json};
@@ -33,8 +33,10 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
     let mut text = old_text.clone();
     let has_setting = text.lines().any(|line| sets(line, "listen"));
     let listen = match options.listen {
-        None if !has_setting => listen_record::load(data),
-        given => given,
+        Some(ListenAddress::Socket(address)) => Some(address),
+        Some(ListenAddress::Port(_)) => Some(context.config.server_for(data, options)?.listen),
+        None if has_setting => None,
+        None => listen_record::load(data),
     };
     if let Some(listen) = listen {
         text = with_setting(&text, "listen", &json!(listen.to_string()));
