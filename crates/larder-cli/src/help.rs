@@ -6,12 +6,14 @@ use clap::{Arg, Command};
 use std::fmt::Write;
 
 /// Top-level commands by topic. All other commands are under `admin`.
-pub const GROUPS: [(&str, &[&str]); 7] = [
+pub const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Get started",
-        &[
-            "up", "stop", "login", "logout", "mount", "umount", "status", "doctor",
-        ],
+        &["up", "mount", "status", "user", "share", "restore"],
+    ),
+    (
+        "Connect and disconnect",
+        &["login", "logout", "umount", "stop", "doctor"],
     ),
     (
         "Work with files",
@@ -19,7 +21,7 @@ pub const GROUPS: [(&str, &[&str]); 7] = [
     ),
     (
         "Recover files",
-        &["versions", "deleted", "restore", "undo", "conflicts"],
+        &["versions", "deleted", "undo", "conflicts"],
     ),
     (
         "Manage this device",
@@ -29,8 +31,8 @@ pub const GROUPS: [(&str, &[&str]); 7] = [
         ],
     ),
     (
-        "Manage users and sharing",
-        &["user", "password", "project", "share", "invite", "access"],
+        "Manage projects and access",
+        &["project", "password", "invite", "access"],
     ),
     ("Back up", &["backup", "export"]),
     ("Advanced", &["admin"]),

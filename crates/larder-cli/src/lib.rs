@@ -28,6 +28,7 @@ mod prompt;
 #[cfg(test)]
 mod reference;
 mod screen;
+mod suggestions;
 mod sync_state;
 mod systemd;
 mod target;
@@ -48,7 +49,7 @@ use api::undo::UndoArgs;
 use api::url::UrlArgs;
 use api::user::UserArgs;
 use backup::BackupCommand;
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use commands::block::{BlockArgs, UnblockArgs};
 use commands::completions::{CompletionsArgs, ManArgs};
@@ -209,7 +210,7 @@ fn run() -> ExitCode {
     let (Cli { common, command }, matches) =
         match matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))) {
             Ok(parsed) => parsed,
-            Err(error) => return report_parse_outcome(&with_share_tip(error)),
+            Err(error) => return report_parse_outcome(error),
         };
     let as_json = common.json;
     let context = match &command {
@@ -228,25 +229,16 @@ fn run() -> ExitCode {
     }
 }
 
-/// Suggests `larder share create PATH` when the user types `larder share PATH`.
-fn with_share_tip(mut error: clap::Error) -> clap::Error {
-    let is_share = error
-        .get(ContextKind::Usage)
-        .is_some_and(|usage| usage.to_string().contains(" share "));
-    if is_share && let Some(path) = error.get(ContextKind::InvalidSubcommand) {
-        let tip = format!("to create a share link, run `larder share create {path}`");
-        error.insert(
-            ContextKind::Suggested,
-            ContextValue::StyledStrs(vec![tip.into()]),
-        );
-    }
-    error
-}
-
 /// Prints the help, the version or a usage error, and returns the exit code.
-fn report_parse_outcome(outcome: &clap::Error) -> ExitCode {
+fn report_parse_outcome(outcome: clap::Error) -> ExitCode {
+    let arguments: Vec<String> = std::env::args_os()
+        .skip(1)
+        .map(|argument| argument.to_string_lossy().into_owned())
+        .collect();
+    let outcome = suggestions::with_tip(outcome, Cli::command(), &arguments);
+
     let is_usage_error = outcome.use_stderr();
-    let as_json = std::env::args_os().any(|argument| argument == "--json");
+    let as_json = arguments.iter().any(|argument| argument == "--json");
     if is_usage_error && as_json {
         let text = outcome.render().to_string();
         let message = match outcome.kind() {
@@ -362,7 +354,7 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Result<Cli, String> {
-        Cli::try_parse_from(line.split(' ')).map_err(|error| with_share_tip(error).to_string())
+        Cli::try_parse_from(line.split(' ')).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -374,17 +366,6 @@ mod tests {
                 "{command}"
             );
         }
-    }
-
-    #[test]
-    fn share_with_a_path_suggests_create() {
-        let error = parse("larder share photos/2026").expect_err("the subcommand is missing");
-        assert!(
-            error.contains("`larder share create photos/2026`"),
-            "{error}"
-        );
-        let other = parse("larder user anna").expect_err("the subcommand is missing");
-        assert!(!other.contains("share"), "{other}");
     }
 
     #[test]
