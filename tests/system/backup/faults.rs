@@ -27,6 +27,20 @@ fn start(env: &TestEnv, arguments: &[&str]) -> (LineProcess, Value) {
 }
 
 #[test]
+fn starting_afresh_does_not_show_the_old_key_again() {
+    let home = TestEnv::new();
+    let disk = home.path("usb").display().to_string();
+    let (server, ready) = start(&home, &["--backup", &disk]);
+    assert!(ready["backup_key"].is_string(), "{ready}");
+    backup(&home, "run");
+
+    home.run(&["backup", "restart", "--yes"], TIMEOUT_SECS).ok();
+    drop(server);
+    let (_server, ready) = start(&home, &[]);
+    assert!(ready["backup_key"].is_null(), "{ready}");
+}
+
+#[test]
 fn invalid_backup_settings_change_nothing() {
     let bucket = Bucket::start();
     let url = bucket.url("home");

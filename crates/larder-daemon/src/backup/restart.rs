@@ -84,9 +84,9 @@ fn next_backup(
     let mut record = record_for(destination, opened.data(), &current.record)?;
     record.former_urls.push(old_url.clone());
     record.former_urls.retain(|url| *url != record.url);
-    if !current.has_key {
+    record.has_new_key = !current.has_key;
+    if record.has_new_key {
         record.key = crate::random::array();
-        record.has_new_key = true;
     }
     record.connect()
 }
