@@ -353,6 +353,12 @@ fn work_in_a_project_that_is_gone_is_reported_and_can_be_exported() {
         assert!(!output.stdout.contains("All changes sent"), "{output}");
     }
 
+    // Otherwise mv(1) would delete a file from a project that the server still has.
+    assert!(eventually(|| {
+        let written = fs::write(team.file("photos/moved"), "");
+        written.is_err_and(|error| error.kind() == std::io::ErrorKind::ReadOnlyFilesystem)
+    }));
+
     let source = problem_source(&team, "project_gone");
     mounted.stop();
     let target = team.device.path("exported");

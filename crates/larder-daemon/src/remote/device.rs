@@ -706,9 +706,10 @@ impl DeviceProject {
         is_rejected || self.known.is_gone()
     }
 
-    /// Returns true if changes in the project's folder should fail.
+    /// Returns true if changes in the project's folder should fail, because the server would not
+    /// accept them.
     pub fn is_read_only(&self) -> bool {
-        self.known.state == ProjectState::ReadOnly
+        self.known.state != ProjectState::Writable
     }
 }
 
