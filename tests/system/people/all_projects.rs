@@ -748,6 +748,29 @@ fn the_rate_limit_is_shared_by_all_projects() {
 }
 
 #[test]
+fn a_resumed_upload_is_no_longer_reported_as_paused() {
+    let Some(team) = Team::start() else { return };
+    let mounted = team.mount();
+    let dir = team.dir();
+    team.run(&["limit", &dir, "--up", "4KiB/s"]).ok();
+    team.run(&["pause", &dir]).ok();
+    fs::write(team.file("home/film"), Random::seeded().bytes(4 << 20)).expect("it is written");
+    let is_paused = || {
+        team.run(&["status", &dir])
+            .stdout
+            .contains("this device is paused")
+    };
+    assert!(eventually(is_paused));
+
+    team.run(&["resume", &dir]).ok();
+    assert!(eventually(|| !is_paused()));
+
+    team.run(&["limit", &dir, "--up", "off"]).ok();
+    mounted.stop();
+    team.shut_down();
+}
+
+#[test]
 fn events_cover_all_projects_and_the_list_of_problems() {
     let Some(team) = Team::start() else { return };
     let mounted = team.mount();

@@ -304,6 +304,7 @@ impl Drop for Waiter<'_> {
 impl PushTask {
     fn run(&self, mut uploader: Uploader) {
         let mut saved_at = Instant::now();
+        let mut was_paused = false;
         while !self.state.lock().stopped {
             if saved_at.elapsed() >= UNSAVED_RETRY_INTERVAL {
                 // Retry files that did not fit on the disk when an application closed them.
@@ -313,7 +314,14 @@ impl PushTask {
 
             self.forward_requests(&mut uploader);
 
-            match uploader.step(Instant::now()) {
+            // The next step may upload for an hour, and must not report an old pause meanwhile.
+            if was_paused && self.chunk_upload.check_pause().is_ok() {
+                self.state.lock().stall = None;
+            }
+            let outcome = uploader.step(Instant::now());
+            was_paused = self.chunk_upload.check_pause().is_err();
+
+            match outcome {
                 StepOutcome::Sent => {
                     if uploader.schedule.deferral_reason().is_none() {
                         self.state.lock().stall = None;
