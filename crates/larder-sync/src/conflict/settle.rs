@@ -2,7 +2,7 @@
 //! ordinary local change, which the outbox sends to the server.
 
 use super::records::recorded_conflicts;
-use larder_core::{DrivePath, Error, ErrorKind, NodeContent, NodeId, Result};
+use larder_core::{DrivePath, Error, ErrorKind, Node, NodeContent, NodeId, Result, existing};
 use larder_drive::conflict::{Conflict, ConflictKind};
 use larder_drive::{Actor, Drive};
 use larder_store::catalog::{Expect, Unlink};
@@ -73,12 +73,15 @@ pub fn resolve_conflict(
     path: &DrivePath,
     keep: Keep,
 ) -> Result<ConflictPaths> {
-    let node = drive.resolve(path)?.id;
-    let is_recovered = |conflict: &Conflict| conflict.old_path().is_some();
-    let is_theirs = |conflict: &Conflict| !is_recovered(conflict) && conflict.theirs() == node;
+    // Nothing needs to exist at the old path of a recovered file.
+    let node = existing(drive.resolve(path))?.map(|node| node.id);
+    let is_theirs = |conflict: &Conflict| match conflict.old_path() {
+        Some(old_path) => old_path == path.to_string(),
+        None => Some(conflict.theirs()) == node,
+    };
     let mut matching = recorded_conflicts(drive.catalog())?
         .into_iter()
-        .filter(|conflict| conflict.ours == node || is_theirs(conflict));
+        .filter(|conflict| Some(conflict.ours) == node || is_theirs(conflict));
     let conflict = matching
         .next()
         .ok_or_else(|| Error::not_found(format!("no conflict is recorded for {path}")))?;
@@ -98,6 +101,19 @@ pub fn resolve_conflict(
     Ok(paths)
 }
 
+/// Returns the other file that is now where a recovered file used to be.
+fn file_at_old_path(drive: &Drive, old_path: &str, paths: &ConflictPaths) -> Result<Node> {
+    match existing(drive.resolve(&DrivePath::parse(old_path)?))? {
+        Some(node) if node.is_file() && node.id != paths.conflict.ours => Ok(node),
+        _ => Err(
+            Error::unsupported(format!("there is no other file at {old_path}")).with_hint(format!(
+                "move {} there or delete it, or pass `--keep both`",
+                paths.ours
+            )),
+        ),
+    }
+}
+
 /// Builds the commit that resolves a conflict. The discarded side remains in the history, as a
 /// version or a deleted file, so `larder restore` can recover it.
 fn resolution_commit(
@@ -114,7 +130,10 @@ fn resolution_commit(
 
     let catalog = drive.catalog();
     let ours = catalog.node(conflict.ours)?;
-    let theirs = catalog.node(conflict.theirs())?;
+    let theirs = match conflict.old_path() {
+        Some(old_path) => file_at_old_path(drive, old_path, paths)?,
+        None => catalog.node(conflict.theirs())?,
+    };
     let (NodeContent::File(root), Some(was)) = (&ours.content, theirs.manifest_root().cloned())
     else {
         let problem = format!("{} and {} are not both files", paths.theirs, paths.ours);

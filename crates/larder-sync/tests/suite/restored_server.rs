@@ -4,11 +4,11 @@ use crate::salvage::Device;
 use larder_core::{
     ChunkId, DrivePath, Error, Manifest, ManifestRoot, Name, NodeId, NodeKind, Timestamp,
 };
-use larder_drive::RestorePoint;
+use larder_drive::{Actor, Frontend, RestorePoint};
 use larder_store::catalog::{Attrs, CatalogFeed, PAGE_SIZE, Replace, entries};
 use larder_store::memory::MemoryChunks;
 use larder_store::{Catalog, ChunkStore, Durability, Op};
-use larder_sync::conflict::conflicts_below;
+use larder_sync::conflict::{Keep, conflicts_below, resolve_conflict};
 use larder_sync::{StepOutcome, SyncDeps, catch_up};
 use larder_testkit::{Request, Server};
 use std::collections::BTreeMap;
@@ -171,6 +171,30 @@ fn newer_files_are_recovered_if_all_of_their_content_survives() {
         ("/edited", "old"),
         ("/unchanged", "same"),
     ]);
+}
+
+#[test]
+fn the_user_can_keep_either_version_of_a_recovered_file() {
+    let world = World::new();
+    world.store("old", "new only");
+    let edited = ["a", "b"].map(|name| world.create(ROOT, name, "new"));
+    world.create(ROOT, "c", "only");
+    world.begin_restore();
+    for file in edited {
+        world.write(file, "old");
+    }
+    world.server.remove(ROOT, "c");
+    catch_up(&world.device.deps).expect("the device catches up");
+
+    let actor = Actor::new(Frontend::Api, 0, 0, "ann");
+    let resolve = |path: &str, keep| {
+        let path = DrivePath::parse(path).expect("the path is valid");
+        resolve_conflict(&world.device.deps.drive, &actor, &path, keep)
+    };
+    resolve("/a", Keep::Copy).expect("the old path names the conflict");
+    resolve("/Recovered/b", Keep::File).expect("the copy names the conflict");
+    resolve("/c", Keep::File).expect_err("the copy is the only version");
+    world.assert_syncs_to(&[("/Recovered/c", "only"), ("/a", "new"), ("/b", "old")]);
 }
 
 #[test]
