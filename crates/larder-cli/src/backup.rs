@@ -578,7 +578,7 @@ fn format_stopped(response: BackupChangeResponse) -> String {
     fields.add("Fetched", size(response.fetched_bytes));
     fields.add(
         "Next",
-        "remove `backup` and `restore-from` from the settings; the objects remain in the bucket",
+        "remove `backup` and `restore-from` from the settings; the backup itself is not deleted",
     );
     fields.to_string()
 }

@@ -157,13 +157,12 @@ fn description(argument: &Arg) -> String {
         .or(argument.get_help())
         .expect("each argument has help text");
     // Defaults that clap does not apply itself are part of the help text.
-    let help = help.to_string().replace(" [default: ", "\n\nDefault: ");
-    let help = if help.contains("\n\nDefault: ") {
-        help.trim_end_matches(']')
-    } else {
-        &help
-    };
-    let mut text = paragraphs(help).join(" ");
+    let mut help = help.to_string();
+    if let Some((before, default)) = help.split_once(" [default: ") {
+        help = format!("{before}\n\nDefault: {}", default.replacen(']', "", 1));
+    }
+
+    let mut text = paragraphs(&help).join(" ");
     if let [default] = argument.get_default_values()
         && argument.get_action().takes_values()
     {

@@ -76,6 +76,11 @@ pub fn with_tip(mut error: clap::Error, mut cli: Command, arguments: &[String]) 
 
 /// Returns advice for an unknown `word` that follows the command at `path`.
 fn tip(command: &Command, path: &str, word: &str) -> Option<String> {
+    // `backup restart` has the same name, but erases the backup.
+    if path == "larder" && word == "restart" {
+        return Some("run `larder stop`, and then `larder up`".to_owned());
+    }
+
     let names = candidates(command, &word.to_lowercase());
     if (1..=MAX_SUGGESTIONS).contains(&names.len()) {
         let lines: Vec<_> = names
@@ -85,12 +90,15 @@ fn tip(command: &Command, path: &str, word: &str) -> Option<String> {
         return Some(format!("did you mean {}?", lines.join(" or ")));
     }
 
-    if path == "larder share" && !word.starts_with('-') {
-        return Some(format!(
+    match path {
+        "larder share" if !word.starts_with('-') => Some(format!(
             "to create a share link, run `larder share create {word}`"
-        ));
+        )),
+        "larder backup" if word.contains('/') => Some(format!(
+            "to start a backup, run `larder up --backup {word}`"
+        )),
+        _ => None,
     }
-    None
 }
 
 /// Returns the subcommands and options of `command` that `word` most likely stands for.
@@ -200,11 +208,14 @@ mod tests {
     }
 
     #[test]
-    fn share_with_a_path_suggests_create() {
-        let error = error_for("share photos/2026");
-        assert!(
-            error.contains("`larder share create photos/2026`"),
-            "{error}"
-        );
+    fn guessed_ways_to_do_a_task_get_the_real_command() {
+        for (line, meant) in [
+            ("share photos/2026", "share create photos/2026"),
+            ("backup /mnt/usb", "up --backup /mnt/usb"),
+            ("restart", "stop"),
+        ] {
+            let error = error_for(line);
+            assert!(error.contains(&format!("run `larder {meant}`")), "{error}");
+        }
     }
 }

@@ -180,6 +180,7 @@ impl Members {
         let is_member = self.records.member(found.number, &user)?.is_some();
         if precondition == Precondition::Absent && is_member {
             return Err(Error::exists(format!("{user} is already a member"))
+                .with_hint("to give them another role, run `larder project member change`")
                 .with_code(ErrorCode::AlreadyMember));
         }
         if !is_member {

@@ -289,7 +289,7 @@ fn format_shares(shares: &[Share], projects: &[Project]) -> String {
             Some(project) if share.path.is_some() => {
                 format!("{}{}", project.name, format_path(share))
             }
-            Some(project) => format!("{} {}", project.name, format_path(share)),
+            Some(project) => format!("{} in {}", format_path(share), project.name),
             None => format_path(share),
         };
         let mut allows = format_permissions(share);

@@ -21,7 +21,7 @@ pub struct LimitArgs {
     /// or else every mounted server]
     mount: Option<PathBuf>,
     /// Download limit (server to devices), such as 2MiB/s or off. It can include a schedule:
-    /// "2MiB/s mon-fri 08:00-18:00" or "08:00,2M 18:00,off"
+    /// `2MiB/s mon-fri 08:00-18:00` or `08:00,2M 18:00,off`
     #[arg(long, value_name = "RATE", help_heading = "Limits")]
     down: Option<String>,
     /// Upload limit (devices to server), in the same format. With 0, a device uploads nothing
