@@ -5,10 +5,10 @@ import { readFileSync, utimesSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { expect } from "@playwright/test";
 import { expectAccessible, expectNoFaults } from "./assertions.mjs";
-import { holdRequests } from "./browser.mjs";
+import { holdRequests, routeFirst } from "./browser.mjs";
 import { test } from "./fixtures.mjs";
 import { requirePrograms } from "./prerequisites.mjs";
-import { isScaledUp } from "./server.mjs";
+import { binary, isScaledUp } from "./server.mjs";
 
 const LISTINGS = /\/(entries|api\/photos)\?/;
 const MONTHS = 100;
@@ -110,6 +110,7 @@ test("a finger can drag the date handle to the oldest photo", async ({ server, a
 });
 
 test("five 12-megapixel photos cost a guest's phone at most 3 MB", async ({ server, open }) => {
+  test.skip(binary.includes("/debug/"), "an unoptimized decoder exceeds the CPU limit of its sandbox");
   const photo = detailedPhoto(4000, 3000);
   await server.send("MKCOL", "/dav/home/Trip");
   for (let number = 8; number >= 0; number--) await server.put(`Trip/${number}.jpg`, photo);

@@ -263,7 +263,7 @@ impl Thumbnails {
         let first_bytes = content.read(0)?;
         let is_image =
             render::is_supported(&first_bytes) && content.size_bytes() <= MAX_IMAGE_BYTES;
-        let tools = ExternalTool::for_content(&first_bytes, content.size_bytes());
+        let tools = ExternalTool::for_content(&first_bytes, content.size_bytes(), size);
         if !is_image && tools.is_empty() {
             return Ok(None);
         }

@@ -66,7 +66,8 @@ const HEIF: ExternalTool = ExternalTool {
     path: "/usr/bin/heif-thumbnailer",
     arguments: &["-p -s SIZE /proc/self/fd/0 /proc/self/fd/1"],
 };
-/// Decodes the embedded thumbnail of an image that is too large for the sandbox.
+/// Decodes the embedded thumbnail of an image that is too large for the sandbox. The result is too
+/// small for a preview.
 const HEIF_EMBEDDED: ExternalTool = ExternalTool {
     task: "heif-embedded",
     path: HEIF.path,
@@ -142,7 +143,11 @@ fn first_image(
 impl ExternalTool {
     /// Returns the tools to try for content that starts with these bytes, if they are installed and
     /// can be sandboxed.
-    pub(crate) fn for_content(start: &[u8], size_bytes: u64) -> Vec<&'static Self> {
+    pub(crate) fn for_content(
+        start: &[u8],
+        size_bytes: u64,
+        size: ThumbnailSize,
+    ) -> Vec<&'static Self> {
         let starts_with =
             |signatures: &[&[u8]]| signatures.iter().any(|bytes| start.starts_with(bytes));
         let brand = start.get(8..12).unwrap_or_default();
@@ -162,7 +167,9 @@ impl ExternalTool {
         let is_tiff_or_bmp =
             starts_with(&[b"II*\0", b"MM\0*", b"BM"]) && size_bytes <= 2 * END_BYTES;
 
-        let tools: &'static [Self] = if is_heif {
+        let tools: &'static [Self] = if is_heif && size.is_preview() {
+            &[HEIF]
+        } else if is_heif {
             &[HEIF, HEIF_EMBEDDED]
         } else if is_iso && brand == b"avif" {
             &[HEIF, FIRST_FRAME]

@@ -1,6 +1,6 @@
 // Thumbnails, which the server generates.
 
-import { Show, createEffect, createMemo, createSignal, on } from "solid-js";
+import { Show, createEffect, createMemo, createSignal, on, onCleanup } from "solid-js";
 import { contentUrl } from "../api/client";
 import type { Entry } from "../api/types";
 import { Icon } from "../components/icon";
@@ -37,6 +37,15 @@ export function thumbnailUrl({ folder, entry, size }: ThumbnailProps): string {
   });
 }
 
+/** Stops an image's download when the image leaves the page, which browsers do not do by themselves. */
+export function cancelOnCleanup(image: HTMLImageElement) {
+  onCleanup(() => {
+    if (image.complete) return;
+    image.closest("picture")?.replaceChildren();
+    image.removeAttribute("src");
+  });
+}
+
 /** Shows a file's thumbnail, and its icon until the thumbnail arrives or if there is none. */
 export function Thumbnail(props: ThumbnailProps) {
   const [isMissing, setMissing] = createSignal(false);
@@ -52,6 +61,7 @@ export function Thumbnail(props: ThumbnailProps) {
         <Icon {...iconOf(props.entry)} />
       </Show>
       <img
+        ref={cancelOnCleanup}
         class="thumb"
         src={source()}
         alt=""

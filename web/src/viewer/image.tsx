@@ -8,13 +8,15 @@ import { Spinner } from "../documents/spinner";
 import type { FolderParams } from "../files/folder";
 import { kindOf } from "../files/kinds";
 import { projectOf } from "../files/paths";
-import { contentTag, hasThumbnail, thumbnailUrl } from "../files/thumbnail";
+import { cancelOnCleanup, contentTag, hasThumbnail, thumbnailUrl } from "../files/thumbnail";
 import { createZoom } from "./zoom";
 
 /** A file up to this size is no larger than its preview may be. */
 const MAX_SMALL_FILE_BYTES = 350_000;
 /** The formats that all browsers can display. */
 const BROWSER_TYPES = /^image\/(jpeg|png|webp|avif|gif|svg)/;
+/** These formats are often animated, which a preview is not. */
+const ANIMATED_TYPES = /^image\/(gif|webp)/;
 /** The shorter side of the largest phone, in CSS pixels. */
 const MAX_PHONE_SIDE = 500;
 /** An image whose longer side has fewer pixels is not enlarged to fill the viewer. */
@@ -32,12 +34,17 @@ interface ImageViewProps {
 export function ImageView(props: ImageViewProps) {
   const zoom = createZoom({ onSwipe: (step) => props.onStep(step), onClose: () => props.onClose() });
   const hasZoomed = createMemo((before) => before || zoom.view().scale > 1);
-  const [state, setState] = createSignal<"empty" | "thumbnail" | "loaded" | "zoomed" | "failed">("empty");
-  const [hasPreviewFailed, setPreviewFailed] = createSignal(false);
+  const [state, setState] = createSignal<"empty" | "thumbnail" | "loaded" | "zoomed">("empty");
+  const [failedUrls, setFailedUrls] = createSignal<string[]>([]);
   const [size, setSize] = createSignal(untrack(() => [props.file.media?.width, props.file.media?.height]));
 
   const original = () => originalUrl(props.folder, props.file);
-  const source = () => (hasPreviewFailed() ? undefined : previewUrl(props.folder, props.file)) ?? original();
+  const unlessFailed = (url: string | undefined) => (url && !failedUrls().includes(url) ? url : undefined);
+  const markFailed = (url: string) => setFailedUrls((urls) => [...urls, url]);
+  const source = () => unlessFailed(previewUrl(props.folder, props.file)) ?? unlessFailed(original());
+  const scaledUrl = (pixels: 256 | 2048) =>
+    thumbnailUrl({ folder: props.folder, entry: props.file, size: pixels });
+  const thumbnail = () => (hasThumbnail(props.file) ? unlessFailed(scaledUrl(256)) : undefined);
   const isLoading = () => state() === "empty" || state() === "thumbnail";
 
   function style(): JSX.CSSProperties {
@@ -55,36 +62,41 @@ export function ImageView(props: ImageViewProps) {
   }
 
   return (
-    <Show when={state() !== "failed"} fallback={props.fallback}>
+    <Show when={source() ?? thumbnail()} fallback={props.fallback}>
       <div class="image-view" data-state={state()} {...zoom.handlers}>
         <Show when={state() === "empty"}>
           <Spinner />
         </Show>
-        <Show when={isLoading() && hasThumbnail(props.file)}>
+        <Show when={isLoading() && thumbnail()}>
           <img
-            src={thumbnailUrl({ folder: props.folder, entry: props.file, size: 256 })}
-            alt=""
+            ref={cancelOnCleanup}
+            src={thumbnail()}
+            alt={source() ? "" : props.file.name}
             draggable={false}
             style={style()}
             onLoad={() => isLoading() && setState("thumbnail")}
-            onError={(event) => (event.currentTarget.hidden = true)}
+            onError={() => markFailed(scaledUrl(256))}
           />
         </Show>
-        <img
-          src={source()}
-          alt={props.file.name}
-          fetchpriority="high"
-          draggable={false}
-          style={style()}
-          onLoad={(event) => onLoad(event.currentTarget)}
-          onError={() => (source() === original() ? setState("failed") : setPreviewFailed(true))}
-        />
-        <Show when={hasZoomed() && source() !== original()}>
+        <Show when={source()}>
+          <img
+            ref={cancelOnCleanup}
+            src={source()}
+            alt={props.file.name}
+            fetchpriority="high"
+            draggable={false}
+            style={style()}
+            onLoad={(event) => onLoad(event.currentTarget)}
+            onError={() => markFailed(source()!)}
+          />
+        </Show>
+        <Show when={hasZoomed() && source() && source() !== original()}>
           {/* A browser that cannot decode the original, such as HEIC, takes the largest preview instead. */}
           <picture>
             <source type={props.file.mime_type!} srcset={original()} />
             <img
-              src={thumbnailUrl({ folder: props.folder, entry: props.file, size: 2048 })}
+              ref={cancelOnCleanup}
+              src={scaledUrl(2048)}
               alt=""
               draggable={false}
               style={style()}
@@ -107,16 +119,26 @@ export function PreloadedNeighbors(props: { folder: FolderParams; files: Entry[]
 
   function urls(): string[] {
     const own = previewUrl(props.folder, props.open);
-    if (own && !finished().has(own)) return [own];
-
     const at = props.files.findIndex(({ id }) => id === props.open.id);
     const nearby = props.files.slice(Math.max(0, at - 1), at + 2);
-    return nearby.toReversed().flatMap((file) => previewUrl(props.folder, file) ?? []);
+    const all = nearby.toReversed().flatMap((file) => previewUrl(props.folder, file) ?? []);
+
+    if (!own || finished().has(own)) return all;
+    return all.filter((url) => url === own || finished().has(url));
   }
 
   return (
     <For each={urls()}>
-      {(url) => <img hidden src={url} alt="" onLoad={() => finish(url)} onError={() => finish(url)} />}
+      {(url) => (
+        <img
+          ref={cancelOnCleanup}
+          hidden
+          src={url}
+          alt=""
+          onLoad={() => finish(url)}
+          onError={() => finish(url)}
+        />
+      )}
     </For>
   );
 }
@@ -126,8 +148,7 @@ function previewUrl(folder: FolderParams, entry: Entry): string | undefined {
   if (kindOf(entry) !== "image") return undefined;
   if (entry.size <= MAX_SMALL_FILE_BYTES && BROWSER_TYPES.test(entry.mime_type!))
     return originalUrl(folder, entry);
-  // The preview of a GIF would not be animated.
-  if (!hasThumbnail(entry) || entry.mime_type === "image/gif") return undefined;
+  if (!hasThumbnail(entry) || ANIMATED_TYPES.test(entry.mime_type!)) return undefined;
 
   const isPhone = Math.min(screen.width, screen.height) <= MAX_PHONE_SIDE;
   return thumbnailUrl({ folder, entry, size: isPhone ? 1440 : 2048 });
