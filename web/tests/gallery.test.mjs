@@ -83,10 +83,7 @@ for (const path of ["/photos", "/p/home/Library"]) {
     // A photo far down the list still has its neighbors after a reload.
     await first.click();
     await page.reload();
-    await page
-      .getByRole("dialog")
-      .getByRole("button", { name: "49-" + (PHOTOS_PER_MONTH - 1) })
-      .waitFor();
+    await page.getByRole("dialog").getByRole("button", { name: "50-1.jpg" }).waitFor();
     await page.keyboard.press("ArrowRight");
     await expect(page.getByRole("dialog", { name: "50-1.jpg" })).toBeVisible();
     await page.keyboard.press("Escape");
@@ -94,6 +91,64 @@ for (const path of ["/photos", "/p/home/Library"]) {
     expectNoFaults(page);
   });
 }
+
+test("the gallery keeps its place when many files arrive, and while it is offline", async ({
+  server,
+  anna,
+  openAs,
+}) => {
+  await addLibrary(server);
+  await server.send("MKCOL", "/dav/home/.import");
+  await server.change(
+    Array.from({ length: 600 }, (_, at) => ({ op: "add", path: `.import/${at}.jpg`, content: "AAAA" })),
+  );
+  const page = await openAs(anna, "/photos", { hasWorker: false });
+  const rail = page.getByRole("slider");
+  await rail.press("PageDown");
+  await expect(tile(page, "12-0.jpg")).toBeInViewport();
+
+  await server.send("MOVE", "/dav/home/.import", {
+    headers: { Destination: `${server.url}/dav/home/import` },
+  });
+  await expect(rail).toHaveAttribute("aria-valuemax", `${MONTHS + 1}`);
+  await expect(tile(page, "12-0.jpg")).toBeInViewport();
+
+  await routeFirst(page, LISTINGS, (route) => route.abort());
+  await rail.press("End");
+  await expect(tile(page, "99-0.jpg")).toBeInViewport();
+});
+
+test("a range starts at the chosen photo, even if files have arrived above it", async ({
+  server,
+  anna,
+  openAs,
+}) => {
+  await addLibrary(server);
+  const page = await openAs(anna, "/photos");
+  const rail = page.getByRole("slider");
+  await tile(page, "0-3.jpg").click({ modifiers: ["Control"] });
+  await rail.press("PageDown");
+  await server.put("new.jpg");
+  await expect(rail).toHaveAttribute("aria-valuemax", `${MONTHS + 1}`);
+
+  await tile(page, "12-0.jpg").click({ modifiers: ["Shift"] });
+  await rail.press("Home");
+  await expect(tile(page, "0-4.jpg")).toHaveAttribute("aria-selected", "true");
+  await expect(tile(page, "0-2.jpg")).toHaveAttribute("aria-selected", "false");
+});
+
+test("skipping a photo cancels its preview", async ({ server, anna, openAs }) => {
+  const photo = detailedPhoto(2400, 1600);
+  for (const name of ["b.jpg", "a.jpg"]) await server.put(name, photo);
+  const page = await openAs(anna, "/photos", { hasWorker: false });
+  const preview = /a\.jpg\?thumb=2048/;
+  await holdRequests(page, /thumb=2048/);
+  await Promise.all([page.waitForRequest(preview), tile(page, "a.jpg").click()]);
+
+  const canceled = page.waitForEvent("requestfailed", (request) => preview.test(request.url()));
+  await page.keyboard.press("ArrowRight");
+  await canceled;
+});
 
 test("a finger can drag the date handle to the oldest photo", async ({ server, anna, openAs }) => {
   await addLibrary(server);

@@ -24,6 +24,9 @@ const documents = [
   ["Offer Berg.docx", 160, 33],
 ];
 
+/** The ages of the site photos in days: one long day, and several short ones. */
+const photoAges = [9, 9, 9, 9, 9, 9, 9, 9, 9, 5, 5, 4, 2, 2];
+
 /** Colors for the sky, hills and ground. */
 const scenes = [
   ["#cfe6d3", "#86b894", "#1c4236"],
@@ -73,7 +76,7 @@ export async function seedDrive(server, open) {
   await put("Plans/Ground floor.pdf", pdf(["Kitchen and hall", "Living room"]), 22);
   const studio = await open("about:blank");
   for (let number = 1; number <= 14; number++) {
-    await put(`Site photos/IMG_${2040 + number}.jpg`, await photo(studio, number), number < 8 ? 9 : 2);
+    await put(`Site photos/IMG_${2040 + number}.jpg`, await photo(studio, number), photoAges[number - 1]);
   }
   await put("Front door.jpg", await photo(studio, 0), 8);
   await studio.close();

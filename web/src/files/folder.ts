@@ -52,6 +52,8 @@ const RANGE_PAGE_SIZE = 1000;
 const MAX_PARALLEL_REQUESTS = 3;
 /** Remote changes within this window trigger a single request. */
 const RELOAD_THROTTLE_MS = 250;
+/** How long to wait before a page is requested again from an unreachable server. */
+const RETRY_MS = 2000;
 /** How often to reload a folder that contains locked files. */
 const LOCK_POLL_MS = 10_000;
 /** How long another user's change stays highlighted. */
@@ -91,7 +93,10 @@ export function createFolder(params: Accessor<FolderParams>, source?: EntrySourc
     onCleanup(() => clearTimeout(timer));
   });
   onCleanup(onEvents(applyEvents));
-  onCleanup(() => clearTimeout(reloadTimer));
+  onCleanup(() => {
+    clearTimeout(reloadTimer);
+    generation += 1;
+  });
 
   function request(offset: number, length: number): Promise<EntryPage> {
     if (source) return source.request(offset, length);
@@ -145,12 +150,17 @@ export function createFolder(params: Accessor<FolderParams>, source?: EntrySourc
     try {
       const response = await request(first * PAGE_SIZE, count * PAGE_SIZE);
       if (current !== generation) return;
-      pending.delete(numbers);
       store(numbers, response, isReload);
-      loadMissing();
     } catch (error) {
-      if (current === generation) setProblem(error as Problem);
+      if (current !== generation) return;
+      // A lost connection must not cost the user their place in the list.
+      const isTransient = !isReload && (error as Problem).status === 0;
+      if (!isTransient) return void setProblem(error as Problem);
+      await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
     }
+
+    pending.delete(numbers);
+    if (current === generation) loadMissing();
   }
 
   function store(numbers: number[], response: EntryPage, isReload: boolean) {

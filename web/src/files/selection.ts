@@ -17,6 +17,7 @@ export function createSelection(folder: Folder) {
   let selectWhenLoaded = false;
   /** The start of a range selection. */
   let anchor = 0;
+  let anchorId: string | undefined;
   /** Stops the range selection that is still loading, so that it cannot replace a later selection. */
   let loading: AbortController | undefined;
   const stopLoading = () => loading?.abort();
@@ -26,7 +27,12 @@ export function createSelection(folder: Folder) {
     [folder.params().project, folder.params().path, folder.params().at].join("\n"),
   );
   createEffect(
-    on(folderKey, () => (setSelected(new Map()), setActive(0), (activeId = undefined), (anchor = 0))),
+    on(folderKey, () => {
+      setSelected(new Map());
+      setActive(0);
+      activeId = anchorId = undefined;
+      anchor = 0;
+    }),
   );
   // Others may have renamed or changed the selected entries.
   createEffect(() => {
@@ -57,7 +63,7 @@ export function createSelection(folder: Folder) {
   }
 
   /** Selects an inclusive index range, and shows the progress if entries have to be loaded. */
-  async function selectRange(first: number, last: number) {
+  async function selectRange(first: number, last: number, trim = (all: Entry[]) => all) {
     stopLoading();
     const controller = (loading = new AbortController());
     const { signal } = controller;
@@ -67,7 +73,7 @@ export function createSelection(folder: Folder) {
         signal.addEventListener("abort", hideProgress);
         showProgress(coreTexts().files.selectionBar.selecting(count, last + 1 - first), stopLoading);
       });
-      if (!signal.aborted) setSelected(new Map(all.map(byId)));
+      if (!signal.aborted) setSelected(new Map(trim(all).map(byId)));
     } catch (error) {
       if (!signal.aborted) showError(error);
     }
@@ -86,6 +92,7 @@ export function createSelection(folder: Folder) {
       stopLoading();
       const entry = folder.row(index);
       anchor = index;
+      anchorId = entry?.id;
       setActive(index);
       selectWhenLoaded = !entry && shouldSelect;
       setSelected(new Map(entry && shouldSelect ? [byId(entry)] : []));
@@ -94,6 +101,7 @@ export function createSelection(folder: Folder) {
       stopLoading();
       const entry = folder.row(index);
       anchor = index;
+      anchorId = entry?.id;
       setActive(index);
       if (!entry) return;
       const next = new Map(selected());
@@ -103,7 +111,14 @@ export function createSelection(folder: Folder) {
     /** Selects the range from the anchor to `index`. */
     extendTo(index: number) {
       setActive(index);
-      return selectRange(Math.min(anchor, index), Math.max(anchor, index));
+      return selectRange(Math.min(anchor, index), Math.max(anchor, index), (all) => {
+        // Other changes may have moved the anchor while its page was not loaded.
+        const isAnchor = (entry: Entry) => entry.id === anchorId;
+        if (!all.some(isAnchor)) return all;
+        return anchor <= index
+          ? all.slice(all.findIndex(isAnchor))
+          : all.slice(0, all.findLastIndex(isAnchor) + 1);
+      });
     },
     selectAll: () => selectRange(0, (folder.total() ?? 0) - 1),
     clear: () => (stopLoading(), setSelected(new Map())),

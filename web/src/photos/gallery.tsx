@@ -66,6 +66,7 @@ export function Gallery(props: GalleryProps) {
   );
   const position = createPosition(
     folder,
+    () => months(),
     () => layout(),
     () => viewport().height,
   );

@@ -45,8 +45,8 @@ test("small months share a section, large months are split, and folders come fir
   expect(sections.map(({ first, count }) => `${first}+${count}`)).toEqual([
     "0+2",
     "2+5",
-    "7+150",
-    "157+150",
+    "7+100",
+    "107+200",
     "307+60",
   ]);
 });

@@ -96,12 +96,11 @@ export function computeLayout(content: Content, dimensions: Dimensions): Layout 
 
 /** Splits a section into runs of entries that have either all loaded, or not at all. */
 function splitIntoRuns({ first, count }: Span, { entryAt }: Content): Span[] {
-  const end = first + count;
-  // Most of a large library never loads, and is not worth examining.
-  if (!entryAt(first) && !entryAt(end - 1)) return [{ first, count }];
+  // Without the start of the section, its rows would change once that loads.
+  if (!entryAt(first)) return [{ first, count }];
 
   const runs: Span[] = [];
-  for (let index = first; index < end; index++) {
+  for (let index = first; index < first + count; index++) {
     const continues = index > first && !entryAt(index) === !entryAt(index - 1);
     if (continues) runs.at(-1)!.count += 1;
     else runs.push({ first: index, count: 1 });

@@ -44,16 +44,17 @@ export function splitIntoSections(months: Span[], total: number): Span[] {
       merged.push({ first, count });
     }
   }
-  return [folders, ...merged.toReversed()].flatMap(splitEvenly);
+  return [folders, ...merged.toReversed()].flatMap(splitFromEnd);
 }
 
-function splitEvenly({ first, count }: Span): Span[] {
-  const parts = Math.ceil(count / MAX_SECTION_ENTRIES);
-  const start = (part: number) => first + Math.round((count * part) / parts);
-  return Array.from({ length: parts }, (_, part) => ({
-    first: start(part),
-    count: start(part + 1) - start(part),
-  }));
+function splitFromEnd({ first, count }: Span): Span[] {
+  const parts: Span[] = [];
+  while (count >= MAX_SECTION_ENTRIES + MIN_SECTION_ENTRIES) {
+    count -= MAX_SECTION_ENTRIES;
+    parts.push({ first: first + count, count: MAX_SECTION_ENTRIES });
+  }
+  if (count > 0) parts.push({ first, count });
+  return parts.toReversed();
 }
 
 /** Returns the span that contains an index, or else the nearest one. */
