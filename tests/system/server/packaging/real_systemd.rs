@@ -1,5 +1,5 @@
-//! Follows docs/guide/nas.md in a container that boots real systemd. `host.sh` provides the disks
-//! and boots the container several times, and `guest.sh` has the steps for each boot.
+//! Follows the README, the tutorial and docs/guide/nas.md in a container that boots real systemd.
+//! `host.sh` provides the disks and boots the container, and the other scripts run inside it.
 
 use super::clean_root::CleanRoot;
 use super::deb::package;
@@ -7,33 +7,99 @@ use crate::support::process::run;
 use crate::support::{missing_requirement, skip};
 use std::process::Command;
 
-const HOST_SCRIPT: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/tests/system/server/packaging/real_systemd/host.sh"
-);
+const REPOSITORY: &str = env!("CARGO_MANIFEST_DIR");
+const SCRIPTS: &str = "tests/system/server/packaging/real_systemd";
 /// Timeout in seconds for all boots together.
 const TIMEOUT_SECS: u64 = 1200;
 
-#[test]
-fn service_on_a_data_disk_survives_reboots_and_losses() {
-    if let Some(reason) = missing_requirement(
-        true,
-        &["systemd-nspawn", "mkfs.ext4", "setfacl", "pdftoppm"],
-    ) {
-        return skip(&reason);
+/// Creates a root file system with the Debian package at `/larder.deb`, or skips the test.
+fn container() -> Option<CleanRoot> {
+    let programs = ["systemd-nspawn", "mkfs.ext4", "setfacl", "pdftoppm", "ip"];
+    if let Some(reason) = missing_requirement(true, &programs) {
+        skip(&reason);
+        return None;
     }
+
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let Some(package) = package(folder.path()) else {
+    let package = package(folder.path())?;
+    let root = CleanRoot::with_packages(&[
+        "systemd",
+        "curl",
+        "fuse3",
+        "acl",
+        "poppler-utils",
+        "iproute2",
+    ]);
+    std::fs::copy(package, root.path("larder.deb")).expect("the file is copied");
+    Some(root)
+}
+
+/// Boots the container once for each of `boots`: a stage of `script`, and the connected disks.
+fn boot(root: &CleanRoot, script: &str, boots: &[&str]) {
+    let disks = tempfile::tempdir().expect("the temporary folder is created");
+    let mut command = Command::new("bash");
+    command
+        .arg(format!("{REPOSITORY}/{SCRIPTS}/host.sh"))
+        .arg(root.path(""))
+        .arg(disks.path())
+        .arg(script)
+        .args(boots);
+    run(&mut command, TIMEOUT_SECS).ok();
+}
+
+/// Returns the commands in the code blocks of a page, one per line and without comments.
+fn commands_in(page: &str) -> String {
+    let mut commands = String::new();
+    for block in page.split("```").skip(1).step_by(2) {
+        let (language, text) = block.split_once('\n').expect("the block has lines");
+        let prompt = if language == "console" { "$ " } else { "" };
+        for line in text.lines().filter_map(|line| line.strip_prefix(prompt)) {
+            commands += line.split(" # ").next().unwrap_or(line);
+            commands += "\n";
+        }
+    }
+    commands
+}
+
+fn follow(page: &str, stage: &str) {
+    let Some(root) = container() else {
         return;
     };
-    let root = CleanRoot::with_packages(&["systemd", "curl", "fuse3", "acl", "poppler-utils"]);
-    std::fs::copy(package, root.path("larder.deb")).expect("the file is copied");
-    run(
-        Command::new("bash")
-            .arg(HOST_SCRIPT)
-            .arg(root.path(""))
-            .arg(folder.path()),
-        TIMEOUT_SECS,
-    )
-    .ok();
+
+    let page = std::fs::read_to_string(format!("{REPOSITORY}/{page}")).expect("the page is read");
+    std::fs::write(root.path("commands"), commands_in(&page)).expect("the file is written");
+    std::fs::create_dir(root.path("src")).expect("the folder is created");
+    let mut copy = Command::new("cp");
+    copy.args(["-r", &format!("{REPOSITORY}/systemd")])
+        .arg(root.path("src"));
+    run(&mut copy, TIMEOUT_SECS).ok();
+
+    boot(&root, "newcomer.sh", &[stage]);
+}
+
+#[test]
+fn the_commands_of_the_readme_work_in_order() {
+    follow("README.md", "readme usb");
+}
+
+#[test]
+fn the_commands_of_the_tutorial_work_in_order() {
+    follow("docs/guide/getting-started.md", "tutorial");
+}
+
+#[test]
+fn service_on_a_data_disk_survives_reboots_and_losses() {
+    let Some(root) = container() else {
+        return;
+    };
+    let boots = [
+        "set_up data usb",
+        "reboot data usb",
+        "without_data_disk usb",
+        "without_backup_disk data",
+        "restore spare usb",
+        "other_layouts data",
+        "with_failing_service",
+    ];
+    boot(&root, "guest.sh", &boots);
 }

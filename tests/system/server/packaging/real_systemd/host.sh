@@ -1,7 +1,8 @@
 #!/bin/bash
-# Boots the root file system in $1 once for each stage of guest.sh. Disk images go into the folder $2.
+# Boots the root file system in $1, and runs the script $3 in it. Disk images go into the folder $2. Each further
+# argument is one boot: a stage of the script, followed by the connected disks.
 set -eu
-root=$1 scratch=$2
+root=$1 scratch=$2 script=$3
 
 declare -A devices
 for disk in data usb spare; do
@@ -18,7 +19,7 @@ chmod 755 "$root"
 systemd-id128 new >"$root/etc/machine-id"
 # This includes files that were never generated, which breaks runuser.
 rm -f "$root/etc/pam.d/other"
-cp "$(dirname "$0")/guest.sh" "$root/"
+cp "$(dirname "$0")/$script" "$root/guest.sh"
 cat >"$root/etc/systemd/system/stage@.service" <<'END'
 [Unit]
 Wants=multi-user.target
@@ -52,10 +53,7 @@ boot() {
     grep -qx "passed $stage" "$root/stage.log"
 }
 
-boot set_up data usb
-boot reboot data usb
-boot without_data_disk usb
-boot without_backup_disk data
-boot restore spare usb
-boot other_layouts data
-boot with_failing_service
+for line in "${@:4}"; do
+    read -ra words <<<"$line"
+    boot "${words[@]}"
+done
