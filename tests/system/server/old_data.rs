@@ -14,6 +14,8 @@ use std::path::Path;
 
 /// The folder that contains one archive of fixtures per release.
 const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/server/old_data");
+/// Written shortly before 0.1.0, when a device had one data directory for each project.
+const PRERELEASE: &str = "0.1.0-pre.tar.gz";
 /// Ten years in seconds.
 const TEN_YEARS_S: i64 = 3653 * 86_400;
 /// The server's address when the fixtures were created.
@@ -282,6 +284,10 @@ enum Layout {
 }
 
 fn check_device(release: &Release, layout: Layout) {
+    if layout != Layout::OneProject && !release.archive.ends_with(PRERELEASE) {
+        return;
+    }
+
     let address = SocketAddr::from(([127, 0, 0, 1], support::free_port()));
     let server_env = release.open("plain").on_port(address.port());
     let device = release.open("device");
