@@ -30,6 +30,7 @@ for (const [address, isLocal, outcome] of [
 
       await button(page, "Share").click();
       await page.getByRole("switch").click();
+      await button(page, "Share everything").click();
       await expectAddress("/s/");
       await page.goto(`${local}/phone`);
       await button(page, "Show a code").click();
@@ -55,6 +56,7 @@ for (const [url, isPrivate] of [
       const page = await openAs(server.admin);
       await button(page, "Share").click();
       await page.getByRole("switch").click();
+      await button(page, "Share everything").click();
       await expect(page.getByRole("switch").first()).toBeChecked();
       await expect(page.getByText("only works on this network")).toBeVisible({ visible: isPrivate });
     });

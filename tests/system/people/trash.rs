@@ -388,7 +388,8 @@ fn a_folder_that_comes_back_stays_out_of_links_made_since_its_deletion() {
     fs::write(doc(&laptop.env, "album/new.txt"), "new").expect("the file is written");
 
     trash(server, &doc(server, "album"));
-    let [folder_link, project_link] = ["home/docs", "home"].map(|path| share(server, &[path]).1);
+    let [folder_link, project_link] =
+        ["home/docs", "home"].map(|path| share(server, &[path, "--yes"]).1);
     world.reconnect();
     laptop.push();
 
