@@ -184,8 +184,11 @@ test("five 12-megapixel photos cost a guest's phone at most 3 MB", async ({ serv
 
   for (let number = 1; number <= 5; number++) {
     await expect(openImage(page, `${number}.jpg`)).toHaveJSProperty("naturalWidth", 1440);
-    const next = page.locator(`img[src*="/${number + 1}.jpg?thumb=1440"]`);
-    await expect(next).toHaveJSProperty("naturalWidth", 1440);
+    for (const neighbor of [number - 1, number + 1]) {
+      const preloaded = page.locator(`img[src*="/${neighbor}.jpg?thumb=1440"]`);
+      await expect(preloaded).toHaveJSProperty("naturalWidth", 1440);
+      await expect(preloaded).toHaveJSProperty("complete", true);
+    }
     if (number < 5) await page.keyboard.press("ArrowRight");
   }
   const bytes = responses.reduce((sum, response) => sum + Number(response.headers()["content-length"]), 0);

@@ -121,7 +121,11 @@ export function createFolder(params: Accessor<FolderParams>, source?: EntrySourc
   async function reload() {
     generation += 1;
     pending.clear();
-    await load(visiblePages(), true);
+
+    // New photos push the entries that a gallery needs onto the next page.
+    const wanted = visiblePages();
+    if (params().sort === "taken_at") wanted.push(wanted.at(-1)! + 1);
+    await load(wanted, true);
   }
 
   /** Reuses the existing objects for unchanged entries, so that their thumbnails stay on screen. */
