@@ -26,7 +26,7 @@ import { ToastHost, attempt } from "./components/toasts";
 import { ErrorState } from "./components/states";
 import { LoginDialog, LoginPage } from "./session/login";
 import { showWelcome } from "./people/welcome";
-import { firstPassword, me } from "./session/session";
+import { me, needsSetup } from "./session/session";
 import { loadPreferences } from "./settings/preferences";
 import { watchLinks } from "./sharing/project-links";
 import { loadStars } from "./starred/stars";
@@ -72,7 +72,7 @@ export function App() {
         <Match when={me() === null}>
           <LoginPage />
         </Match>
-        <Match when={me() && firstPassword()}>
+        <Match when={needsSetup()}>
           <FirstPasswordPage />
         </Match>
         <Match when={me()}>

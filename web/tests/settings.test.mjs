@@ -162,7 +162,12 @@ test("an admin adds a user, who can log in until the admin disables them", async
   const password = await page.getByRole("dialog").locator("code").innerText();
   await page.keyboard.press("Escape");
   await expect(page.getByText("0 B of 5 GB")).toBeVisible();
-  const carla = await openSettings({ user: "carla", password });
+  const first = await openAs({ user: "carla", password }, "/", { hasEvents: false });
+  await expect(first.getByLabel("Your name")).toHaveValue("Carla");
+  await first.getByLabel("New password").fill("carla's own password");
+  await first.getByRole("button", { name: "Open my drive" }).click();
+  await expect(first.getByRole("button", { name: "Carla" })).toBeVisible();
+  const carla = await openSettings({ user: "carla", password: "carla's own password" });
   await expect(carla.getByRole("link", { name: "Server" }), "only admins see it").toHaveCount(0);
 
   await page.getByRole("button", { name: "Actions for carla" }).click();

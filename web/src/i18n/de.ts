@@ -229,6 +229,7 @@ export const core: CoreTexts = {
       name: "Dein Name, wie andere ihn sehen",
       title: "Richte dein Konto ein",
       why: "Dein erstes Passwort hat der Server erzeugt. Wähle eines, das du dir merkst: Drei oder vier Wörter sind gut.",
+      now: "Das jetzige Passwort",
       next: "Neues Passwort",
       enough: "Stark genug",
       short: (min) => `Mindestens ${min} Zeichen`,

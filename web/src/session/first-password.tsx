@@ -23,7 +23,7 @@ export default function FirstPasswordPage() {
     try {
       const name = form.get("display_name") as string;
       if (name) await api.patch("/api/me", { body: { display_name: name } });
-      const body = { password: password(), current_password: firstPassword() };
+      const body = { password: password(), current_password: firstPassword() ?? (form.get("now") as string) };
       await api.put("/api/me/password", { body, skipLoginPrompt: true });
       // Changing the password revokes all sessions, so log in again.
       await logIn(me()!.user, password());
@@ -51,6 +51,10 @@ export default function FirstPasswordPage() {
         />
         {/* Tells password managers which account the new password belongs to. */}
         <input hidden autocomplete="username" value={me()?.user} />
+        {/* The page forgets the password when it is reloaded. */}
+        <Show when={!firstPassword()}>
+          <PasswordField label={texts().now} name="now" autocomplete="current-password" />
+        </Show>
         <div class="stack">
           <PasswordField label={texts().next} name="next" autocomplete="new-password" onInput={setPassword} />
           <small class="row" classList={{ ok: isLongEnough(), muted: !isLongEnough() }}>

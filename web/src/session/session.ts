@@ -20,6 +20,8 @@ export { firstPassword, loginReason, me, server };
 
 /** The offline cache stores the last user under this URL, so that the app can start without a connection. */
 const LAST_LOGIN_URL = `${basePath}/api/me`;
+/** Names the user who has logged in with a generated password in this tab. */
+const SETUP_KEY = "setup";
 
 let pendingLogin: Promise<void> | undefined;
 let resolveLogin = () => {};
@@ -27,6 +29,11 @@ let rejectLogin = () => {};
 
 export function hasSession(): boolean {
   return Boolean(me());
+}
+
+/** Returns true if the user has to replace a generated password. After other logins, they may not know it. */
+export function needsSetup(): boolean {
+  return Boolean(me()?.has_initial_password) && sessionStorage.getItem(SETUP_KEY) === me()?.user;
 }
 
 /** Opens the login dialog, and resolves after the login. Rejects with `error` if the user cancels. */
@@ -90,6 +97,7 @@ async function finishLogin(password?: string) {
   const [user] = await Promise.all([loadInitialData(), api.get("/api/server").then(setServer)]);
   // A login in the middle of other work does not lead to the account setup.
   setFirstPassword(user.has_initial_password && !me() ? password : undefined);
+  if (firstPassword()) sessionStorage.setItem(SETUP_KEY, user.user);
 
   // If a different user has logged in, reload, because the page still shows the previous user's data.
   if (me() && me()?.user !== user.user) location.reload();
