@@ -22,8 +22,13 @@ pub fn decoder() -> Option<ExitCode> {
     let option = arguments.next().unwrap_or_default();
     if let Some(tool) = ExternalTool::for_task(&task) {
         let size = parse_size(&option).unwrap_or(ThumbnailSize::Poster);
+        let memory_bytes = arguments
+            .next()
+            .and_then(|bytes| bytes.to_str()?.parse().ok())
+            .unwrap_or(sandbox::MAX_MEMORY_BYTES);
+
         // This returns only if the tool could not be executed.
-        drop(tool.exec(size));
+        drop(tool.exec(size, memory_bytes));
         return Some(CANNOT_START.into());
     }
 

@@ -213,6 +213,8 @@ pub struct Thumbnails {
     /// or cannot start threads.
     undecodable: Mutex<HashSet<(ThumbnailKey, ThumbnailSize)>>,
     cpus: Cpus,
+    /// The memory limit of each external tool.
+    tool_memory_bytes: u64,
 }
 
 impl fmt::Debug for Thumbnails {
@@ -227,12 +229,16 @@ impl Thumbnails {
     /// CPU.
     pub fn new(folder: PathBuf, cipher: Box<dyn ThumbnailCipher>, memory_bytes: u64) -> Self {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let decoders = (memory_bytes / sandbox::MAX_MEMORY_BYTES).clamp(1, cpus as u64);
+        let tool_memory_bytes =
+            memory_bytes.clamp(sandbox::MAX_MEMORY_BYTES, sandbox::MAX_TOOL_MEMORY_BYTES);
+        let decoders = (memory_bytes / tool_memory_bytes).clamp(1, cpus as u64);
+
         Self {
             cache: ThumbnailCache::new(folder),
             cipher,
             undecodable: Mutex::default(),
             cpus: Cpus::new(decoders as usize),
+            tool_memory_bytes,
         }
     }
 
@@ -272,7 +278,9 @@ impl Thumbnails {
             let _permit = self.cpus.acquire(user)?;
             if is_image {
                 generate_from_image(content, &first_bytes, size)?
-            } else if let Some(image) = tool::extract_image(&tools, content, size)? {
+            } else if let Some(image) =
+                tool::extract_image(&tools, content, size, self.tool_memory_bytes)?
+            {
                 // The tool has already rotated the image. Ignore its Exif orientation, which
                 // heif-thumbnailer copies, or the image would be rotated twice.
                 process::generate(size, Some(process::UPRIGHT), |input| {

@@ -25,6 +25,9 @@ use std::io;
 
 /// The limit on data memory, in bytes.
 pub(crate) const MAX_MEMORY_BYTES: u64 = 256 << 20;
+/// The limit for external tools on a machine that can afford it. A HEIC image takes 6 bytes per
+/// pixel, and phones have cameras of 50 megapixels.
+pub(crate) const MAX_TOOL_MEMORY_BYTES: u64 = 384 << 20;
 /// The CPU time limit, in seconds.
 const MAX_CPU_TIME_S: u64 = 10;
 /// The user and group ID of `nobody`.
@@ -185,16 +188,17 @@ const LANDLOCK_ABI: ABI = ABI::V1;
 /// # Errors
 /// Errors from the kernel. The process must not continue in that case.
 pub(crate) fn enter_for_decoder() -> io::Result<()> {
-    set_limits()?;
+    set_limits(MAX_MEMORY_BYTES)?;
     restrict_syscalls(DECODER_SYSCALLS, DECODER_RULES).map_err(io::Error::other)
 }
 
-/// Like [`enter_for_decoder`], but the process can still read and execute installed software.
+/// Like [`enter_for_decoder`], but the process can still read and execute installed software, and
+/// may use `memory_bytes`.
 ///
 /// # Errors
 /// Same as [`enter_for_decoder`].
-pub(crate) fn enter_for_tool() -> io::Result<()> {
-    set_limits()?;
+pub(crate) fn enter_for_tool(memory_bytes: u64) -> io::Result<()> {
+    set_limits(memory_bytes)?;
     restrict_files().map_err(io::Error::other)?;
 
     let calls = [DECODER_SYSCALLS, TOOL_SYSCALLS].concat();
@@ -208,7 +212,7 @@ pub(crate) fn supports_tools() -> bool {
 }
 
 /// Gives up root, and limits memory and CPU time.
-fn set_limits() -> io::Result<()> {
+fn set_limits(memory_bytes: u64) -> io::Result<()> {
     if geteuid().is_root() {
         // This is only a second line of defense. It fails in a container that has a single user.
         let _ = become_nobody();
@@ -218,7 +222,7 @@ fn set_limits() -> io::Result<()> {
     // after the change of user, which clears the death signal.
     set_parent_process_death_signal(Some(Signal::KILL))?;
 
-    limit(Resource::Data, MAX_MEMORY_BYTES, MAX_MEMORY_BYTES)?;
+    limit(Resource::Data, memory_bytes, memory_bytes)?;
     // Keep the soft limit below the hard one, so that the process dies of SIGXCPU. The hard limit
     // sends SIGKILL, which the parent could not tell from an out-of-memory kill.
     limit(Resource::Cpu, MAX_CPU_TIME_S, MAX_CPU_TIME_S + 1)?;
@@ -399,7 +403,7 @@ mod tests {
                 libc::SYS_prlimit64,
             ];
             let attempts = [
-                enter_for_tool().is_ok(),
+                enter_for_tool(MAX_MEMORY_BYTES).is_ok(),
                 File::open("/usr/bin/env").is_ok(),
                 File::open("/etc/passwd").is_err(),
                 File::create("/tmp/larder-confined").is_err(),
@@ -445,7 +449,7 @@ mod tests {
                 .expect("the kernel has seccomp");
 
             assert!(!supports_tools());
-            assert!(enter_for_tool().is_err());
+            assert!(enter_for_tool(MAX_MEMORY_BYTES).is_err());
             enter_for_decoder().expect("the built-in decoders need only seccomp");
             exit(first_failed_check());
         }

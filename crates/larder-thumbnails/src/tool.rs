@@ -98,7 +98,8 @@ pub fn missing_decoders() -> Vec<&'static str> {
         .collect()
 }
 
-/// Extracts a PNG image from `content` with the first of `tools` that finds one.
+/// Extracts a PNG image from `content` with the first of `tools` that finds one. Each tool may use
+/// `memory_bytes`.
 ///
 /// # Errors
 /// Errors from reading the content, from running the tools, and from [`larder_core::stop::check`].
@@ -106,6 +107,7 @@ pub(crate) fn extract_image(
     tools: &[&ExternalTool],
     content: &dyn ThumbnailSource,
     size: ThumbnailSize,
+    memory_bytes: u64,
 ) -> Result<Option<Vec<u8>>> {
     // heif-thumbnailer scales by skipping pixels, so the last step is left to `render`.
     let extracted = if size.is_preview() {
@@ -119,6 +121,7 @@ pub(crate) fn extract_image(
         stop::check()?;
         let mut command = process::command(tool.task);
         command.arg(extracted.pixels().to_string());
+        command.arg(memory_bytes.to_string());
         command.stdin(input.try_clone().map_err(io_error)?);
         collect_output(DecoderProcess(command.spawn().map_err(io_error)?))
     }))
@@ -207,8 +210,8 @@ impl ExternalTool {
     }
 
     /// Enters the sandbox and replaces this process with the tool. Returns only on failure.
-    pub(crate) fn exec(&self, size: ThumbnailSize) -> io::Error {
-        if let Err(error) = sandbox::enter_for_tool() {
+    pub(crate) fn exec(&self, size: ThumbnailSize, memory_bytes: u64) -> io::Error {
+        if let Err(error) = sandbox::enter_for_tool(memory_bytes) {
             return error;
         }
 

@@ -142,6 +142,25 @@ fn images_that_exceed_the_memory_limit_have_thumbnails() {
 }
 
 #[test]
+fn a_heic_photo_of_48_megapixels_has_a_preview() {
+    if let Some(reason) = missing_requirement(false, &["ffmpeg", "heif-enc", "heif-thumbnailer"]) {
+        return skip(&reason);
+    }
+    let env = TestEnv::new();
+    let script = "ffmpeg -v error -f lavfi -i color=teal:size=8064x6048 -frames:v 1 \"$0.jpg\" && \
+        heif-enc -p preset=ultrafast \"$0.jpg\" -o \"$0\"";
+    let path = env.path("a.heic").display().to_string();
+    process::ok("sh", &["-c", script, &path], 5 * TIMEOUT_S);
+    let photo = std::fs::read(path).expect("the file was written");
+
+    let server = env.start();
+    let mut client = server.client();
+    client.ok("PUT", "/dav/home/a.heic", &[], &photo);
+    let preview = client.ok("GET", "/dav/home/a.heic?thumb=2048", &[], b"");
+    assert!(preview.body.starts_with(JPEG_MAGIC), "{}", preview.status);
+}
+
+#[test]
 fn share_links_serve_thumbnails_unless_they_count_downloads() {
     let env = TestEnv::new();
     let server = env.start();
