@@ -13,7 +13,7 @@
 //! specification.
 
 use crate::errno::FuseResult;
-use crate::names::{NameArgs, to_name};
+use crate::names::{NameArgs, new_mode, to_name};
 use crate::trash_folders::{Joined, TrashFolder};
 use crate::view::{Access, View};
 use fuser::{Errno, FileAttr};
@@ -248,9 +248,11 @@ impl View {
             return Err(Errno::EXDEV.into());
         }
 
+        // These folders reach the server, where the caller's uid may belong to someone else.
+        let (creator, _) = self.creator_and_mode(args, new_mode(FOLDER_MODE.into(), 0));
         let [trash, folder] = &joined.path;
-        let trash = self.ensure_folder(&args.actor, NodeId::ROOT, trash)?;
-        let part = self.ensure_folder(&args.actor, trash, folder)?;
+        let trash = self.ensure_folder(&creator, NodeId::ROOT, trash)?;
+        let part = self.ensure_folder(&creator, trash, folder)?;
         self.trash_parts.lock().insert(part, joined.id);
         self.rename(args, self.mount.inodes().current(part).0, new_name, flags)
     }

@@ -5,9 +5,10 @@ use crate::support::process::run;
 use crate::support::remote::{errno, names};
 use crate::support::server::{Server, TestEnv};
 use crate::support::world::World;
-use crate::support::{eventually, missing_requirement, skip};
+use crate::support::{eventually, is_root, missing_requirement, skip};
 use serde_json::Value;
 use std::fs;
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -250,6 +251,37 @@ fn each_machine_has_its_own_trash_for_all_projects() {
         client.ok("GET", "/dav/music/a.txt", &[], b"").text(),
         "song"
     );
+    laptop.stop();
+    world.shut_down(Vec::new());
+}
+
+#[test]
+fn the_trash_of_a_device_belongs_to_the_owner_of_the_project_root() {
+    const OWNER: u32 = 4321;
+
+    if !is_root() {
+        return skip("only root can give a folder to another user");
+    }
+    let Some(world) = start_world() else { return };
+    let root = world.server_env.project_root();
+    chown(&root, Some(OWNER), Some(OWNER)).expect("the owner is changed");
+    let laptop = Laptop::start(&world);
+    trash(&laptop.env, &doc(&laptop.env, "a.txt"));
+    laptop.push();
+
+    // Mounts hide the trash, so give it another name.
+    let mut client = world.server().client();
+    let listing = client.ok("PROPFIND", "/dav/home/", &[("Depth", "1")], b"");
+    let listing = listing.text();
+    let mut parts = listing.split(['<', '>']);
+    let url = parts.find(|part| part.starts_with("/dav/home/.Trash-"));
+    let url = url.expect("the trash is listed");
+    client.ok("MOVE", url, &[("Destination", "/dav/home/shown/")], b"");
+
+    for path in ["shown", "shown/files"] {
+        let folder = fs::metadata(root.join(path)).expect("the folder exists");
+        assert_eq!([folder.uid(), folder.gid()], [OWNER; 2], "{path}");
+    }
     laptop.stop();
     world.shut_down(Vec::new());
 }
