@@ -129,7 +129,7 @@ impl SyncPair {
     ///
     /// # Errors
     /// `NotFound` if there is no such conflict; `Unsupported` if the requested content only exists
-    /// in the server's history; disk errors.
+    /// in the server's history, or for a choice between versions of a recovered file; disk errors.
     pub fn resolve_conflict(&self, path: &Path, keep: Keep) -> Result<ConflictResponse> {
         let mut conflicts = self.list().into_iter();
         // If the losing version only exists in the server's history, `conflict.copy` is empty, so
@@ -147,6 +147,15 @@ impl SyncPair {
         let is_only_in_history = conflict.copy.is_empty();
         let trash_folder = trash_folder_name(Clock::system().now());
         match keep {
+            // The record lacks the file's old path, which may be outside the synced folder.
+            Keep::File | Keep::Copy if conflict.kind == FolderConflictKind::Recovered => {
+                let message = format!(
+                    "{} is a recovered file, so only a mount can choose between its versions",
+                    path.display()
+                );
+                return Err(Error::unsupported(message)
+                    .with_hint("move the file back or delete it, or pass `--keep both`"));
+            }
             // There is only one file, which stays.
             _ if conflict.kind != FolderConflictKind::Content => {}
             Keep::Copy if is_only_in_history => {
@@ -207,6 +216,31 @@ pub fn trash_folder_name(at: Timestamp) -> String {
 mod tests {
     use super::*;
     use std::os::unix::fs::MetadataExt;
+
+    #[test]
+    fn choosing_a_version_of_a_recovered_file_is_rejected() {
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
+        let pair = SyncPair {
+            data: dir.path().to_owned(),
+            local: dir.path().to_owned(),
+            remote: String::new(),
+        };
+        let [file, records] = ["a", "conflicts"].map(|name| dir.path().join(name));
+        let record = serde_json::json!({
+            "path": "a",
+            "copy": "a",
+            "at": Timestamp(1),
+            "kind": FolderConflictKind::Recovered,
+        });
+        std::fs::write(&file, "").expect("the file is written");
+        std::fs::create_dir(&records).expect("the folder is created");
+        std::fs::write(records.join("0.json"), record.to_string()).expect("the record is written");
+
+        let is_resolved = |keep| pair.resolve_conflict(&file, keep).is_ok();
+        assert!(!is_resolved(Keep::Copy));
+        assert!(!is_resolved(Keep::File));
+        assert!(is_resolved(Keep::Both));
+    }
 
     #[test]
     fn unchanged_pair_is_not_rewritten() {
