@@ -235,6 +235,10 @@ fn copies_on_two_disks_and_in_a_bucket_can_each_be_restored() {
     assert_eq!(status.matches(" ago)").count(), 3, "{status}");
     let same = home.run(&["backup", "copy", text(&disk)], TIMEOUT_SECS);
     assert!(same.stderr.contains("the backup itself"), "{same}");
+
+    home.run(&["backup", "restart", "--yes"], TIMEOUT_SECS).ok();
+    let status = home.run(&["backup", "status"], TIMEOUT_SECS).ok().stdout;
+    assert!(!status.contains("offsite"), "{status}");
     server.kill();
     fs::remove_dir_all(&disk).expect("the backup is gone");
 

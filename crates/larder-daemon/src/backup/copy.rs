@@ -84,6 +84,14 @@ pub fn list(data: &Path) -> Vec<BackupCopy> {
     serde_json::from_slice(&bytes).unwrap_or_default()
 }
 
+/// Empties the list of copies. The copies themselves are left as they are.
+pub(super) fn forget_all(data: &Path) -> Result<()> {
+    if list(data).is_empty() {
+        return Ok(());
+    }
+    Disk::new(data.to_owned(), None).replace(COPIES_FILE, b"[]")
+}
+
 fn remember(data: &Path, copy: &BackupCopy) -> Result<()> {
     let mut copies = list(data);
     // A disk stays the same wherever it is mounted.

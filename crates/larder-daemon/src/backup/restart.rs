@@ -1,5 +1,6 @@
 //! `larder backup restart`: starts a drive's backup afresh, at the same place or at a new one.
 
+use super::copy;
 use super::start::{probe, record_for};
 use crate::config::backup::Destination;
 use crate::config::backup_record::{DriveBackup, as_directory};
@@ -37,6 +38,8 @@ pub(crate) fn restart(
     }
 
     let restart = backup.begin_restart(loss, on_fetched)?;
+    // Copies of the old backup cannot be updated from the new one, and may need a key that is lost.
+    copy::forget_all(opened.data())?;
     if is_same_place {
         erase(&restart, &next)?;
     }
