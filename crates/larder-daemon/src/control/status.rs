@@ -516,7 +516,7 @@ impl RequestHandler {
 
         let started = tick();
         let mut response = PushResponse::default();
-        let mut outcome = Ok(());
+        let mut failures = Vec::new();
         for covered in self.covered(selected)? {
             let Some(session) = covered.project.remote_session() else {
                 continue;
@@ -532,7 +532,7 @@ impl RequestHandler {
             } else {
                 covered.wait_until_sent(session, wait.saturating_sub(tick().since(started)))
             };
-            outcome = outcome.and(pushed);
+            failures.extend(pushed.err());
 
             if let Some(held) = &mut held {
                 let mount_point = self.mount_point(&covered.project);
@@ -552,7 +552,8 @@ impl RequestHandler {
         }
 
         response.device_problems = self.device_problems(selected);
-        outcome.map(|()| response)
+        combine_failures(failures, &response.unsent.being_written)?;
+        Ok(response)
     }
 
     /// Sends changes now, even changes that would normally be delayed. This is what distinguishes
@@ -654,27 +655,51 @@ impl<'a> CoveredProject<'a> {
             return Ok(());
         }
 
+        let mut failures = Vec::new();
         let not_stored = self.not_stored();
         if !not_stored.is_empty() {
             let message = format!(
                 "not stored on this device, and not sent: {}",
                 not_stored.join("; ")
             );
-            return Err(Error::new(ErrorKind::NoSpace, message));
+            failures.push(Error::new(ErrorKind::NoSpace, message));
         }
 
         let status = session.pusher.status()?;
-        let reason = status.stall_reason.unwrap_or_else(|| "timed out".into());
-        let error = Error::unavailable(format!(
-            "{} not sent: {reason}",
-            changes_are(status.entries)
-        ));
-        Err(if self.prefix.is_empty() {
-            error
-        } else {
-            error.context(&self.project.name)
-        })
+        if status.entries > 0 || failures.is_empty() {
+            let reason = status.stall_reason.unwrap_or_else(|| "timed out".into());
+            let error = Error::unavailable(format!(
+                "{} not sent: {reason}",
+                changes_are(status.entries)
+            ));
+            failures.push(if self.prefix.is_empty() {
+                error
+            } else {
+                error.context(&self.project.name)
+            });
+        }
+        combine_failures(failures, &[])
     }
+}
+
+/// Combines the failures of a push into one error, with the kind, code and hint of the first. The
+/// error also names `open_files`, because it replaces the response that would list them.
+fn combine_failures(failures: Vec<Error>, open_files: &[String]) -> Result<()> {
+    let mut reasons: Vec<String> = failures.iter().map(ToString::to_string).collect();
+    reasons.dedup();
+    reasons.extend(open_files.iter().map(|path| format!("still open: {path}")));
+
+    let Some(first) = failures.into_iter().next() else {
+        return Ok(());
+    };
+    if reasons.len() == 1 {
+        return Err(first);
+    }
+    let error = Error::new(first.kind(), reasons.join("; ")).with_code(first.code());
+    Err(match first.hint() {
+        Some(hint) => error.with_hint(hint.to_owned()),
+        None => error,
+    })
 }
 
 /// Adds the peer traffic of another project.
@@ -786,5 +811,27 @@ fn changes_are(count: u64) -> String {
         "1 change is".to_owned()
     } else {
         format!("{count} changes are")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_push_gives_every_reason() {
+        let open_files = ["/home/log".to_owned()];
+        combine_failures(Vec::new(), &open_files).expect("the response lists the open files");
+
+        let failures = vec![
+            Error::new(ErrorKind::NoSpace, "home: full"),
+            Error::unavailable("team: timed out"),
+        ];
+        let error = combine_failures(failures, &open_files).expect_err("the push has failed");
+        assert_eq!(error.kind(), ErrorKind::NoSpace);
+        assert_eq!(
+            error.message(),
+            "home: full; team: timed out; still open: /home/log"
+        );
     }
 }
