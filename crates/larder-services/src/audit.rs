@@ -58,10 +58,15 @@ impl AuditLog {
     /// logged, because the deletion is already committed, and may have been the way out of a full
     /// disk.
     pub fn record_purge(&self, caller: &Caller, project: &ProjectHandle) {
+        self.record_purge_in(caller, project.number, &project.id);
+    }
+
+    /// Like [`AuditLog::record_purge`], for a project that the caller has not opened.
+    pub fn record_purge_in(&self, caller: &Caller, number: ProjectNumber, id: &str) {
         let mut changes = RecordChanges::default();
-        let event = caller.audit_event("history-purged", &project.id);
+        let event = caller.audit_event("history-purged", id);
         changes.audit(AuditEvent {
-            project: Some(project.number),
+            project: Some(number),
             ..event
         });
         if let Err(error) = self.records.commit(changes) {

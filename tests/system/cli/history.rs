@@ -251,6 +251,9 @@ fn purge_frees_space_immediately() {
         ["letter.txt"]
     );
     assert_eq!(env.json(&["deleted", "--purge"], 60)["purged"], 1);
+    assert_eq!(env.json(&["deleted", "--purge"], 60)["purged"], 0);
+    let audit = env.run(&["admin", "audit"], 60).ok().stdout;
+    assert_eq!(audit.matches("history-purged").count(), 2, "{audit}");
     assert!(deleted_names(&env.json(&["deleted", "/"], 60)).is_empty());
     assert!(server.stop().success());
 }

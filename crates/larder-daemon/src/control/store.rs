@@ -293,15 +293,24 @@ pub fn purge(opened: &OpenDrive, project: Option<&str>, path: Option<&DrivePath>
         let message = "this is a mount of a server's project";
         return Err(Error::invalid(message).with_hint("run this on the server"));
     }
+
+    let services = opened.services()?;
+    let audit = services.audit();
+    let record = |number, id: &str| audit.record_purge_in(&actor::operator(), number, id);
     let Some(path) = path else {
-        return opened.services()?.drives().purge_deleted(&actor::server());
+        return services.drives().purge_deleted(&actor::server(), record);
     };
-    match opened
-        .project(project)?
-        .drive
-        .history()
-        .purge_deleted_in(&actor::server(), path)?
-    {
+
+    let project = opened.project(project)?;
+    let id = services.projects().project_id(project.number)?;
+    let history = project.drive.history();
+    let purged = history.purge_deleted_in(&actor::server(), path);
+    // A purge that was interrupted may have removed some files.
+    if !matches!(purged, Ok(0)) {
+        record(project.number, &id.unwrap_or_default());
+    }
+
+    match purged? {
         0 => Err(
             Error::not_found(format!("nothing was deleted at {path}")).with_hint(
                 "list deleted files with `larder deleted FOLDER`, or remove the earlier versions \

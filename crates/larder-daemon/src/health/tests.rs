@@ -165,9 +165,10 @@ fn damaged_files_are_a_problem_until_uploaded_again_or_purged() {
             Unlink::File,
         )
         .expect("the file is deleted");
-    opened
-        .services()
-        .and_then(|services| services.drives().purge_deleted(&actor::server()))
+    let services = opened.services().expect("the services open");
+    services
+        .drives()
+        .purge_deleted(&actor::server(), |_, _| {})
         .expect("the file is purged");
     opened
         .collect_garbage(false, &|_| {})

@@ -257,16 +257,30 @@ impl Drives {
 
     /// Permanently removes deleted files and folders in all projects, except items that an
     /// application may still be reading. Returns the number removed, not counting the contents of
-    /// deleted folders.
+    /// deleted folders. `on_purged` receives the number and ID of each affected project.
     ///
     /// # Errors
     /// `Corrupt` for damaged data; store errors.
-    pub fn purge_deleted(&self, actor: &Actor) -> Result<usize> {
+    pub fn purge_deleted(
+        &self,
+        actor: &Actor,
+        on_purged: impl Fn(ProjectNumber, &str),
+    ) -> Result<usize> {
+        let root = DrivePath::default();
         let mut count = 0;
-        self.for_each_drive(|drive| {
-            count += drive
-                .history()
-                .purge_deleted_in(actor, &DrivePath::default())?;
+        self.records.for_each(|stored: Versioned<ProjectRecord>| {
+            let project = stored.record;
+            if project.is_purged {
+                return Ok(());
+            }
+
+            let drive = self.open(project.number)?;
+            let purged = drive.history().purge_deleted_in(actor, &root);
+            // A purge that was interrupted may have removed some files.
+            if !matches!(purged, Ok(0)) {
+                on_purged(project.number, &project.id);
+            }
+            count += purged?;
             Ok(())
         })?;
         Ok(count)
