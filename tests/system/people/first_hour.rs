@@ -230,7 +230,12 @@ fn commands_print_the_numbers_users_expect() {
         )
         .ok();
     assert!(pinned.stdout.contains("MiB will be fetched"), "{pinned}");
-    // With only one mount and one project, these commands need no arguments.
+    // With only one mount and one shared project, these commands need no arguments. The new user's
+    // private project does not count.
+    world
+        .server_env
+        .run(&["user", "add", "ben"], TIMEOUT_SECS)
+        .ok();
     for command in ["pause", "resume"] {
         device.env.run(&[command], TIMEOUT_SECS).ok();
     }

@@ -520,22 +520,23 @@ impl ApiServer {
         }
     }
 
-    /// Returns the id of the only project.
+    /// Returns the id of the only project, not counting private ones.
     ///
     /// # Errors
-    /// `Invalid` if there are several; errors from [`ApiServer::list`].
+    /// `Invalid` if there are several or none; errors from [`ApiServer::list`].
     pub fn only_project(&self) -> Result<String> {
-        match &self.list::<Project>("/api/projects")?[..] {
-            [only] => Ok(only.id.clone()),
-            several => {
-                let names: Vec<&str> = several
-                    .iter()
-                    .map(|project| project.name.as_str())
-                    .collect();
-                Err(Error::invalid("no project given")
-                    .with_hint(format!("choose one of {}", names.join(", "))))
-            }
+        let projects = self.list::<Project>("/api/projects")?;
+        let shared: Vec<_> = projects.iter().filter(|project| !project.private).collect();
+        if let [only] = shared[..] {
+            return Ok(only.id.clone());
         }
+
+        let names: Vec<&str> = projects
+            .iter()
+            .map(|project| project.name.as_str())
+            .collect();
+        Err(Error::invalid("no project given")
+            .with_hint(format!("choose one of {}", names.join(", "))))
     }
 
     /// Returns the API path of a project.

@@ -26,7 +26,7 @@ pub struct InviteArgs {
 enum InviteCommand {
     /// Create an invitation link, which is shown only once
     Create {
-        /// Project name or ID [default: your only project]
+        /// Project name or ID [default: your only shared project]
         project: Option<String>,
         /// Role of the people who join: owners manage the project, editors read and write, and
         /// viewers only read
@@ -47,7 +47,7 @@ enum InviteCommand {
     },
     /// List open invitations
     List {
-        /// Project name or ID [default: your only project]
+        /// Project name or ID [default: your only shared project]
         project: Option<String>,
     },
     /// Revoke an invitation; people who already joined remain members
