@@ -147,14 +147,14 @@ impl CliContext {
         }
     }
 
-    /// Returns the settings of the drive whose projects are mounted at `path`, or else of the
+    /// Returns the settings of the drive that is mounted or published at `path`, or else of the
     /// project that contains `path`.
     ///
     /// # Errors
     /// Errors from [`CliContext::resolve`].
     pub fn store_at(&self, path: &Path) -> Result<StoreSettings> {
-        match target::all_projects_at(path)? {
-            Some(mount) => self.store_in(Some(mount.data())),
+        match target::drive_at(path)? {
+            Some(data) => self.store_in(Some(data)),
             None => Ok(self.resolve(path)?.0),
         }
     }

@@ -226,6 +226,26 @@ pub fn all_projects_at(folder: &Path) -> Result<Option<MountEntry>> {
     Ok(mount.filter(|mount| mount.is_trusted() && mount.shows_all_projects()))
 }
 
+/// Returns the data directory of the drive whose projects are mounted at `folder`, or of the
+/// running publication of `folder`.
+///
+/// # Errors
+/// `Invalid` if the folder is published several times; errors from [`all_projects_at`].
+pub fn drive_at(folder: &Path) -> Result<Option<PathBuf>> {
+    if let Some(mount) = all_projects_at(folder)? {
+        return Ok(Some(mount.data()));
+    }
+
+    let path = normalize(&absolute(folder)?);
+    let mut published = publication::running();
+    published.retain(|(_, dir)| *dir == path);
+    if published.len() > 1 {
+        let message = format!("{} is published in several places", path.display());
+        return Err(Error::invalid(message).with_hint("pass `--data DIR` instead of the path"));
+    }
+    Ok(published.pop().map(|(data, _)| data))
+}
+
 /// Returns the source and the local path of each project in the top folder of a mount of all
 /// projects. The list is empty for any other folder.
 ///
@@ -300,13 +320,14 @@ pub fn remote(path: &Path) -> Result<(PathBuf, DriveTarget)> {
     Ok((source, target))
 }
 
-/// Returns the data directory of the device whose mount contains `path`, or is at `path`.
+/// Returns the data directory of the device whose mount contains `path` or is at `path`, or that
+/// publishes `path`.
 ///
 /// # Errors
 /// Same as [`remote`].
 pub fn device_at(path: &Path) -> Result<PathBuf> {
-    match all_projects_at(path)? {
-        Some(mount) if is_device(&mount.data()) => Ok(mount.data()),
+    match drive_at(path)? {
+        Some(data) if is_device(&data) => Ok(data),
         Some(_) => Err(not_remote_error(&path.display().to_string())),
         None => Ok(MountSource::parse(&remote(path)?.0).data),
     }

@@ -2,7 +2,7 @@
 
 use crate::support::http::{Client, JSON};
 use crate::support::process;
-use crate::support::server::{LineProcess, PASSWORD, Server, TestEnv};
+use crate::support::server::{LineProcess, PASSWORD, Server, TestEnv, binary};
 use crate::support::websocket::WebSocket;
 use crate::support::world::publish;
 use larder_device_proto::{FrameHeader, MAX_CHUNK_BYTES};
@@ -10,6 +10,7 @@ use larder_store::compression::decompress;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::process::Command;
 
 const HOME: &str = "/api/v1/projects/home";
 /// First byte of a ping frame. The server pings when a WebSocket opens, and then every 15 s.
@@ -549,6 +550,32 @@ fn mirror_cannot_be_served() {
             "{command}: {rejected}"
         );
     }
+}
+
+#[test]
+fn commands_accept_the_path_of_a_published_folder() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let folder = env.path("films");
+    std::fs::create_dir(&folder).expect("the folder is created");
+    let host = TestEnv::new();
+    host.log_in(server.address());
+
+    // `TestEnv::command` would select the drive with `--data`.
+    let command = |name: &str| {
+        let mut command = Command::new(binary());
+        command.env_clear().env("HOME", host.path("home"));
+        command.arg(name).arg(&folder);
+        command
+    };
+    let published = LineProcess::start(command("publish").arg("home/shared"));
+    while !published.line(60).starts_with("Ready") {}
+
+    for name in ["status", "limit", "pause", "resume", "push"] {
+        process::run(&mut command(name), 60).ok();
+    }
+    drop(published);
+    assert!(server.stop().success());
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use super::fetch::send_to_mount;
 use crate::context::CliContext;
 use crate::output::count;
-use crate::target::{all_projects_at, device_at, for_each_drive, remote, remotes};
+use crate::target::{device_at, drive_at, for_each_drive, remote, remotes};
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::control::client::decode;
@@ -34,7 +34,7 @@ impl TransferSelection {
     /// `Invalid` if the path is not in a remote mount; errors from [`send_to_mount`].
     pub fn run(self, context: &CliContext, command: FetchCommand) -> Result<ExitCode> {
         if let Some(path) = &self.path
-            && all_projects_at(path)?.is_none()
+            && drive_at(path)?.is_none()
         {
             let (data, target) = remote(path)?;
             let request = ControlRequest::Transfer {

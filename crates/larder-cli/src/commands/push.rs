@@ -10,6 +10,7 @@ use larder_daemon::clock::tick;
 use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::control::publication::published_folder;
 use larder_daemon::control::status::{PushResponse, UnsentChanges};
 use larder_daemon::remote::problems::{DeviceProblem, DeviceProblemCode};
 use larder_sync::HeldChanges;
@@ -118,8 +119,8 @@ impl PushArgs {
             }
             // "All changes sent" must also be true of the other projects in the mount.
             None => match target::device_at(Path::new(".")) {
-                Ok(data) => vec![(data, PathBuf::new())],
-                Err(_) => target::devices()?,
+                Ok(data) if published_folder(&data).is_none() => vec![(data, PathBuf::new())],
+                _ => target::devices()?,
             },
         };
 

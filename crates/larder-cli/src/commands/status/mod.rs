@@ -117,8 +117,8 @@ impl StatusArgs {
         let Some(path) = &self.path else {
             return Ok((context.all_drives()?, drive_status));
         };
-        if let Some(mount) = target::all_projects_at(path)? {
-            return Ok((vec![context.store_in(Some(mount.data()))?], drive_status));
+        if let Some(data) = target::drive_at(path)? {
+            return Ok((vec![context.store_in(Some(data))?], drive_status));
         }
 
         let target = context.target(path)?;
