@@ -210,7 +210,10 @@ def _copy_links(paths, for_each):
         names = text("quoted", name=_name(missing[0]))
         if len(missing) > 1:
             names = text("and-more", first=names, count=len(missing) - 1)
-        dialogs.ask(text("link.create", names=names, days=LINK_DAYS), ["create"])
+        question = text("link.create", names=names, days=LINK_DAYS)
+        for path in filter(mounts.is_project_root, missing):
+            question += "\n" + text("link.whole-project", name=_name(path))
+        dialogs.ask(question, ["create"])
         links |= for_each(lambda path: _share(path, "create", "--yes", f"--expires={LINK_DAYS}d"), missing)
 
     if found := [link for link in links.values() if link]:

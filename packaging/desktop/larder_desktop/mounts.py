@@ -42,6 +42,13 @@ def containing(path):
     return max(above, key=lambda mount: len(mount.path), default=None)
 
 
+def is_project_root(path):
+    """Returns true if `path` is the top folder of a mounted project."""
+    path = os.path.abspath(path)
+    mount = containing(path)
+    return mount is not None and path == mount.project_folder(os.path.basename(path))
+
+
 def _unescape(field):
     """Decodes the octal escapes of getmntent(3)."""
     return os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), field))

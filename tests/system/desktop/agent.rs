@@ -126,6 +126,16 @@ fn a_failed_action_says_why_in_the_language_of_the_user() {
 }
 
 #[test]
+fn the_question_before_sharing_warns_about_a_whole_project() {
+    let Some(desktop) = Desktop::start(&["tesseract"]) else {
+        return;
+    };
+    desktop.spawn("larder admin desktop run link $D");
+    desktop.wait_for_text("whole project");
+    assert_eq!(desktop.sh("larder share list --json"), "[]");
+}
+
+#[test]
 fn unsent_changes_hold_up_a_logout_or_shutdown() {
     let Some(desktop) = Desktop::start(&[]) else {
         return;
