@@ -15,8 +15,8 @@ export interface MonthSpan extends Span {
 
 /** Smaller months share a section, so that their days can share rows. */
 const MIN_SECTION_ENTRIES = 50;
-/** Larger months are split, so that the sections around the viewport fit in one request. */
-const MAX_SECTION_ENTRIES = 200;
+/** Large months are split into sections of this size, so that those around the viewport fit in one request. */
+const SPLIT_SECTION_ENTRIES = 200;
 
 /** Returns where each month is in a list of `total` entries. Folders precede the first month. */
 export function locateMonths(months: MonthCount[], total: number): MonthSpan[] {
@@ -49,9 +49,9 @@ export function splitIntoSections(months: Span[], total: number): Span[] {
 
 function splitFromEnd({ first, count }: Span): Span[] {
   const parts: Span[] = [];
-  while (count >= MAX_SECTION_ENTRIES + MIN_SECTION_ENTRIES) {
-    count -= MAX_SECTION_ENTRIES;
-    parts.push({ first: first + count, count: MAX_SECTION_ENTRIES });
+  while (count >= SPLIT_SECTION_ENTRIES + MIN_SECTION_ENTRIES) {
+    count -= SPLIT_SECTION_ENTRIES;
+    parts.push({ first: first + count, count: SPLIT_SECTION_ENTRIES });
   }
   if (count > 0) parts.push({ first, count });
   return parts.toReversed();
