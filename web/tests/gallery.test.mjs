@@ -228,3 +228,21 @@ test("the viewer shows the original if the server has no preview", async ({ serv
   await tile(page, "a.jpg").click();
   await expect(openImage(page, "a.jpg")).toHaveJSProperty("naturalWidth", 2400);
 });
+
+for (const [key, neighbor] of [
+  ["ArrowLeft", "a.jpg"],
+  ["ArrowRight", "c.jpg"],
+]) {
+  test(`${key} leaves a photo that someone else has deleted`, async ({ server, anna, openAs }) => {
+    for (const name of ["d.jpg", "c.jpg", "b.jpg", "a.jpg"]) await server.put(name);
+    const page = await openAs(anna, "/photos");
+    await tile(page, "b.jpg").click();
+    const inFilmstrip = page.getByRole("dialog").getByRole("button", { name: "b.jpg" });
+    await inFilmstrip.waitFor();
+
+    await server.send("DELETE", "/dav/home/b.jpg");
+    await inFilmstrip.waitFor({ state: "detached" });
+    await page.keyboard.press(key);
+    await expect(page.getByRole("dialog", { name: neighbor })).toBeVisible();
+  });
+}

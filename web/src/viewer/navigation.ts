@@ -19,6 +19,11 @@ export function createFileNavigation(folder: Folder, name: Accessor<string>) {
     const found = [...folder.pages().values()].flat().find((item) => viewerName(item) === name());
     return found && folder.indexOf(found.id);
   });
+  /** Where the file was last seen, which leads to its neighbors if someone deletes the file. */
+  const lastSeen = createMemo<{ name: string; index: number } | undefined>((before) => {
+    if (index() !== undefined) return { name: name(), index: index()! };
+    return before?.name === name() ? before : undefined;
+  });
   const [standalone, setStandalone] = createSignal<Entry>();
   // A reload creates new objects for the same files, which must not interrupt a video.
   const identity = (entry?: Entry) => [entry?.id, entry?.path, entry?.version, entry?.locked_by].join();
@@ -81,8 +86,12 @@ export function createFileNavigation(folder: Folder, name: Accessor<string>) {
     file,
     /** Returns the next file in a direction, or `undefined` at the end. */
     async next(step: 1 | -1): Promise<Entry | undefined> {
-      if (index() === undefined) return undefined;
-      for (let at = index()! + step; at >= 0 && at <= last(); at += step) {
+      const seen = lastSeen();
+      if (!seen) return undefined;
+
+      // If the file is gone, the following file has taken its index.
+      const first = index() === undefined && step === 1 ? seen.index : seen.index + step;
+      for (let at = first; at >= 0 && at <= last(); at += step) {
         const entry = folder.row(at) ?? (await folder.getRange(at, at))[0];
         if (entry && entry.type !== "folder") return entry;
       }
