@@ -150,17 +150,22 @@ test("skipping a photo cancels its preview", async ({ server, anna, openAs }) =>
   await canceled;
 });
 
-test("a finger can drag the date handle to the oldest photo", async ({ server, anna, openAs }) => {
+test("dragging the date handle to the oldest photo takes one request", async ({ server, anna, openAs }) => {
   await addLibrary(server);
-  const page = await openAs(anna, "/photos", { size: "phone" });
+  const page = await openAs(anna, "/photos", { size: "phone", hasWorker: false });
   const { x, y } = await page.getByRole("slider").locator(".current").boundingBox();
+  await page.reload({ waitUntil: "networkidle" });
+  const requests = recordRequests(page, LISTINGS);
+  // On a busy machine, the finger would seem to rest between its moves.
+  await page.clock.pauseAt(Date.now() + 60_000);
 
   const cdp = await page.context().newCDPSession(page);
   const touch = (type, ...touchPoints) => cdp.send("Input.dispatchTouchEvent", { type, touchPoints });
   await touch("touchStart", { x: x + 20, y: y + 10 });
-  for (const to of [400, 840]) await touch("touchMove", { x: x + 20, y: to });
+  for (const to of [300, 400, 500, 600, 700, 840]) await touch("touchMove", { x: x + 20, y: to });
   await touch("touchEnd");
   await expect(tile(page, `99-${PHOTOS_PER_MONTH - 1}.jpg`)).toBeInViewport();
+  expect(requests).toHaveLength(1);
   expectNoFaults(page);
 });
 

@@ -1,7 +1,7 @@
 // The months and years of the whole library along the gallery's right edge, which act as its scroll bar. A phone
 // shows only the handle until the user drags it.
 
-import { For, Show, createMemo, createSignal } from "solid-js";
+import { For, Show, createMemo, createSignal, onCleanup } from "solid-js";
 import { coreTexts } from "../i18n";
 import { spanAt, type MonthSpan } from "./months";
 
@@ -11,6 +11,8 @@ const texts = () => coreTexts().photos.gallery;
 const LABEL_HEIGHT = 28;
 /** With more years than this, only the years have labels. */
 const MAX_YEARS_WITH_MONTHS = 3;
+/** How long a dragged handle must stay in place to be at rest. */
+const REST_MS = 200;
 /** How many months each key moves. */
 const KEY_STEPS: Record<string, number> = {
   ArrowUp: -1,
@@ -28,6 +30,8 @@ interface DateScrubberProps {
   index: number;
   height: number;
   onJump: (index: number) => void;
+  /** Reports whether the handle is being dragged and has not come to rest. */
+  onScrubbing: (isScrubbing: boolean) => void;
 }
 
 /** A month's part of the rail, in pixels. */
@@ -38,6 +42,7 @@ interface Segment extends MonthSpan {
 
 export function DateScrubber(props: DateScrubberProps) {
   let rail!: HTMLDivElement;
+  let restTimer: number | undefined;
   const [hovered, setHovered] = createSignal<number>();
   const [isDragging, setDragging] = createSignal(false);
   const segments = createMemo(() => divideRail(props.months, props.height - LABEL_HEIGHT));
@@ -69,9 +74,28 @@ export function DateScrubber(props: DateScrubberProps) {
   }
 
   function onPointerMove(event: PointerEvent) {
-    if (isDragging()) props.onJump(indexUnder(event));
-    else setHovered(indexUnder(event));
+    if (!isDragging()) {
+      setHovered(indexUnder(event));
+      return;
+    }
+
+    props.onScrubbing(true);
+    props.onJump(indexUnder(event));
+    clearTimeout(restTimer);
+    restTimer = window.setTimeout(comeToRest, REST_MS);
   }
+
+  function onRelease(event: PointerEvent) {
+    if (event.target !== rail) return;
+    setDragging(false);
+    comeToRest();
+  }
+
+  function comeToRest() {
+    clearTimeout(restTimer);
+    props.onScrubbing(false);
+  }
+  onCleanup(comeToRest);
 
   function onKeyDown(event: KeyboardEvent) {
     const step = KEY_STEPS[event.key];
@@ -100,7 +124,7 @@ export function DateScrubber(props: DateScrubberProps) {
       onPointerDown={onPointerDown}
       onPointerMove={onPointerMove}
       onPointerLeave={() => setHovered(undefined)}
-      onLostPointerCapture={(event) => event.target === rail && setDragging(false)}
+      onLostPointerCapture={onRelease}
       onKeyDown={onKeyDown}
     >
       <For each={labelsFor(segments())}>

@@ -54,6 +54,7 @@ export function Gallery(props: GalleryProps) {
   let tiles!: HTMLDivElement;
   const folder = untrack(() => props.folder);
   const [viewport, setViewport] = createSignal({ width: 0, height: 0 });
+  const [isScrubbing, setScrubbing] = createSignal(false);
   const dimensions = () => (isPhone() ? DIMENSIONS.phone : DIMENSIONS.desktop);
 
   const months = createMemo(() => locateMonths(folder.months?.() ?? [], props.total));
@@ -88,8 +89,8 @@ export function Gallery(props: GalleryProps) {
 
   // The range does not depend on the layout, which changes as entries load, so a jump takes one request.
   createEffect(() => {
-    // An open viewer decides what to load.
-    if (openFileName()) return;
+    // An open viewer decides what to load, and the months that a drag passes are not needed.
+    if (openFileName() || isScrubbing()) return;
 
     const { width, height } = viewport();
     const maxPerScreen = (width * height) / (RATIO_RANGE.min * dimensions().rowHeight ** 2);
@@ -191,6 +192,7 @@ export function Gallery(props: GalleryProps) {
           index={position.index()}
           height={viewport().height}
           onJump={position.jumpTo}
+          onScrubbing={setScrubbing}
         />
       </Show>
     </div>
