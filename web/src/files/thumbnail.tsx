@@ -25,8 +25,12 @@ export function hasThumbnail(entry: Entry): boolean {
   return entry.type === "file" && THUMBNAIL_TYPES.test(entry.mime_type ?? "");
 }
 
-/** Identifies a file's content. The hash would not do, because the server may not have computed it yet. */
-export const contentTag = (entry: Entry) => `${localId(entry)}-${entry.version}`;
+/**
+ * Identifies a file's content. The hash would not do, because the server may not have computed it yet. The version
+ * alone would not either, because a server that was restored from a backup assigns versions again.
+ */
+export const contentTag = (entry: Entry) =>
+  [localId(entry), entry.version, entry.size, Date.parse(entry.modified_at)].join("-");
 
 /** Returns the URL of a thumbnail. The URL changes with the content, so browsers can cache it. */
 export function thumbnailUrl({ folder, entry, size }: ThumbnailProps): string {
