@@ -221,6 +221,8 @@ def _copy_links(paths, for_each):
         if expiry := min((link["expires"] for link in found if link["expires"]), default=None):
             date = GLib.DateTime.new_from_iso8601(expiry).to_local().format("%x")
             message += "\n" + text("link.expires", date=date)
+        for reach in sorted({link["link_reach"] for link in found if "link_reach" in link}):
+            message += "\n" + text(f"link.reach.{reach}")
         dialogs.copy(message, "\n".join(link["link"] for link in found))
 
 

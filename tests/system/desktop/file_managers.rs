@@ -201,6 +201,7 @@ pub fn each_menu_item_has_its_effect(program: &str) {
     desktop.click("Create link");
     desktop.answer("stolen", PASSWORD);
     desktop.wait_for_text("Valid");
+    desktop.wait_for_text("only works");
     let links = desktop.sh("xclip -o -selection clipboard");
     let script = "for file in $D/docs/*; do larder share show $file | grep -o 'http.*'; done";
     assert_eq!(links, desktop.sh(script));

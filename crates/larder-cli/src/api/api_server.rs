@@ -346,11 +346,18 @@ impl ApiServer {
     /// Makes a relative `link` in `created` absolute by prepending the server's URL.
     ///
     /// A server without a public URL returns relative links, because it does not know how others
-    /// reach it. Returns a warning if people on other machines may be unable to open the link.
+    /// reach it. Returns a warning if people on other machines may be unable to open the link,
+    /// and then sets `link_reach` to `machine` or `network` for programs.
     pub fn make_link_absolute(&self, created: &mut Value) -> Option<&'static str> {
         let mut link = created["link"].as_str()?.to_owned();
         if link.starts_with('/') {
             link = self.url_for_others()? + &link;
+        }
+
+        if is_loopback_url(&link) {
+            created["link_reach"] = json!("machine");
+        } else if is_private_url(&link) {
+            created["link_reach"] = json!("network");
         }
 
         let note = link_warning(&link);
