@@ -26,8 +26,8 @@ const SETTINGS_DIR: &str = ".config/larder/mounts";
 pub fn enable(context: &CliContext, url: &str, dir: &Path) -> Result<bool> {
     if !Unit::User("larder@.service").exists() || !has_user_manager() {
         eprintln!(
-            "larder: cannot mount automatically at login without the systemd unit: run this \
-             command again after a reboot"
+            "larder: this mount will last until you reboot; to mount at every login, install the \
+             systemd units (see \"Getting started\" in the manual)"
         );
         return Ok(false);
     }
