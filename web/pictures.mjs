@@ -12,6 +12,7 @@ import {
   seedDrive,
   guestPages,
   pages,
+  photo,
 } from "./tests/household.mjs";
 import { startServer } from "./tests/server.mjs";
 
@@ -21,6 +22,11 @@ const guide = fileURLToPath(new URL("../docs/guide/pictures/", import.meta.url))
 const guidePages = {
   "desktop-light": ["files", "photos", "look-back", "share", "health", "room"],
   "phone-dark": ["photos"],
+};
+/** Photo libraries, which are added last so that they do not appear on the other pages. */
+const libraries = {
+  "sparse-library": { count: 40, perDay: 1, daysApart: 1 },
+  "dense-library": { count: 600, perDay: 25, daysApart: 70 },
 };
 const selected = process.argv.slice(2);
 const isSelected = (name) => selected.length === 0 || selected.includes(name);
@@ -38,6 +44,31 @@ async function screenshot(page, name, size) {
     await page.screenshot({ path });
     if (guidePages[`${size}-${colorScheme}`]?.includes(name))
       await copyFile(path, `${guide}${name}-${size}.png`);
+  }
+}
+
+/** Fills a folder with photos, and takes screenshots of its gallery and viewer. */
+async function showLibrary(user, name, { count, perDay, daysApart }) {
+  const studio = await browser.open("about:blank");
+  const photos = await Promise.all(Array.from({ length: 13 }, (_, number) => photo(studio, number)));
+  await server.send("MKCOL", `/dav/home/${name}`);
+  for (let number = 0; number < count; number++) {
+    const day = Date.UTC(2024, 7, 20 - Math.floor(number / perDay) * daysApart, 12);
+    const upload = {
+      body: photos[number % photos.length],
+      headers: { "X-OC-Mtime": `${day / 1000 - number}` },
+    };
+    await server.send("PUT", `/dav/home/${name}/IMG_${1000 + number}.jpg`, upload);
+  }
+
+  for (const size of ["desktop", "phone"]) {
+    const page = await browser.open(server.url, { size, hasWorker: false });
+    await logIn(page, user);
+    await page.goto(`${server.url}/p/home/${name}`, { waitUntil: "networkidle" });
+    await screenshot(page, name, size);
+
+    await page.getByRole("option", { name: "IMG_1003.jpg" }).click();
+    await screenshot(page, `${name}-viewer`, size);
   }
 }
 
@@ -63,6 +94,10 @@ try {
     for (const [name, one] of Object.entries(pages)) {
       if (isSelected(name)) await withPage(page, one, () => screenshot(page, name, size));
     }
+  }
+
+  for (const [name, library] of Object.entries(libraries)) {
+    if (isSelected(name) || isSelected(`${name}-viewer`)) await showLibrary(anna, name, library);
   }
 } finally {
   await browser.close();

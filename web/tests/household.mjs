@@ -38,7 +38,7 @@ const scenes = [
 ];
 
 /** Paints a landscape in a page, and returns it as a JPEG. */
-async function photo(page, number) {
+export async function photo(page, number) {
   const address = await page.evaluate(
     ([[sky, hill, ground], number]) => {
       const canvas = document.createElement("canvas");
