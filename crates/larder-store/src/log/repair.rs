@@ -7,7 +7,7 @@
 use super::backup_format::{Deltas, RemoteLog};
 use super::disk::BLOCK_BYTES;
 use super::format::position::LogPosition;
-use super::format::record::{HEADER_BYTES, Header, RecordKind};
+use super::format::record::{HEADER_BYTES, Header, RecordKind, UNKNOWN_PREDECESSOR};
 use super::record_reader::{CheckedRecord, RecordReader};
 use super::segments::Segments;
 use larder_core::{ErrorKind, Result, stop};
@@ -123,17 +123,34 @@ impl Repair<'_> {
             return Ok(None);
         };
 
-        let mut records = RecordReader::open(self.segments, deltas.start..deltas.end())?;
-        while !records.at_end() {
-            if let CheckedRecord::Intact(header) = records.check_next(|_| true) {
-                let own = self.segments.read_exact(header.position, HEADER_BYTES)?;
-                if deltas.get(header.position, HEADER_BYTES as u32) != Some(&own) {
-                    return Ok(None);
-                }
-            }
+        if self.has_diverged_from(&deltas)? {
+            return Ok(None);
         }
         self.backup.set_deltas(deltas.clone());
         Ok(Some(deltas))
+    }
+
+    /// Returns true if something other than `deltas` was written to their part of the local log.
+    fn has_diverged_from(&self, deltas: &Deltas) -> Result<bool> {
+        // A segment that was finished before the end of the deltas has not been cut off.
+        if let Ok(Some(len)) = self.segments.predecessor_bytes(deltas.start.segment() + 1)
+            && len != UNKNOWN_PREDECESSOR
+            && len < deltas.end().offset()
+        {
+            return Ok(true);
+        }
+
+        // Read beyond the deltas, or a local record that extends past their end would look damaged.
+        let mut records = RecordReader::open(self.segments, deltas.start..LogPosition::MAX)?;
+        while !records.at_end() && records.position() < deltas.end() {
+            if let CheckedRecord::Intact(header) = records.check_next(|_| true) {
+                let own = self.segments.read_exact(header.position, HEADER_BYTES)?;
+                if deltas.get(header.position, HEADER_BYTES as u32) != Some(&own) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the offsets of everything before `end` that is damaged or cut off.

@@ -9,6 +9,7 @@ use larder_store::log::backup::{BackupRole, RestoreMode, current_primary};
 use larder_testkit::Random;
 use larder_testkit::objects::{Faults, Method};
 use parking_lot::{Condvar, Mutex};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Lets a primary make a given number of requests, then pauses it.
@@ -399,6 +400,39 @@ fn a_snapshot_of_the_data_directory_does_not_harm_the_backup() {
         offload(&store);
         assert_intact(&store, &drive);
     }
+}
+
+/// The original drive backs up a small file after a snapshot was taken. In its place, the snapshot
+/// stores a large file.
+fn check_diverged_snapshot_is_not_repaired(common_seeds: Range<u64>) {
+    let machine = Machine::without_retention();
+    let store = machine.open();
+    let mut drive = fill(&store, common_seeds);
+    flush(&store);
+    let snapshot = machine.other_machine();
+    log::copy_dir(&machine.folder, &snapshot.folder);
+    let mut diverged = drive.clone();
+
+    drive.extend(fill(&store, 8..9));
+    flush(&store);
+    let old = snapshot.open();
+    diverged.extend(fill(&old, 11..12));
+
+    let error = backup(&old).flush().expect_err("the snapshot is stale");
+    assert!(error.message().contains("missing from this"), "{error}");
+    assert_intact(&old, &diverged);
+    assert_eq!(machine.backed_up_files(), drive);
+}
+
+#[test]
+fn a_record_that_extends_past_the_end_of_the_backup_is_not_damage() {
+    check_diverged_snapshot_is_not_repaired(3..4);
+}
+
+#[test]
+fn a_segment_that_was_finished_before_the_end_of_the_backup_is_not_damage() {
+    // Three large files leave room in the segment only for a small file.
+    check_diverged_snapshot_is_not_repaired(3..6);
 }
 
 #[test]
