@@ -213,7 +213,8 @@ fn power_cut_at_any_write_or_sync_loses_no_acknowledged_commit() {
     for seed in first + 1..first + scaled(1) {
         run(
             LogSettings {
-                segment_bytes: 20_000 + 7919 * (seed as u32 % 50),
+                // A segment must be finished before the workload collects garbage.
+                segment_bytes: 20_000 + 1583 * (seed as u32 % 50),
                 ..TINY
             },
             seed,
