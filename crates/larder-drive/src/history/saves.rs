@@ -17,6 +17,8 @@ use std::collections::{HashMap, HashSet};
 pub(super) const MAX_SAVES: usize = 100_000;
 /// Maximum number of former names to read per folder, which takes a few megabytes at most.
 const MAX_FORMER_NAMES: usize = 5000;
+/// The empty file with which Vim checks that a folder is writable. Source: Vim's `bufwrite.c`.
+const VIM_PROBE: &[u8] = b"4913";
 /// Maximum number of arrivals at a name to read at once.
 const MAX_ARRIVALS: usize = 16;
 
@@ -132,8 +134,10 @@ impl<'a> Saves<'a> {
             return Ok(Meaning::Deleted);
         }
 
+        let is_numbered_file = deletion.name.as_bytes() == VIM_PROBE && node.size_bytes() > 0;
+        let has_temporary_name = is_temporary_name(&deletion.name) && !is_numbered_file;
+
         // An editor may move the old file aside, write the new file, and then delete the old file.
-        let has_temporary_name = is_temporary_name(&deletion.name);
         let previous = self.previous_name(deletion)?;
         if let Some(previous) = &previous
             && (has_temporary_name || self.history.was_moved_aside(previous, deletion)?)
@@ -328,7 +332,7 @@ pub fn is_temporary_name(name: &Name) -> bool {
         // Vim's swap files, the file with which Vim probes a folder, and Emacs's autosave files.
         [b'.', .., b'.', b's', b'w', b'a'..=b'p' | b'x']
         | [b'.', .., b'.', b's', b'w', b'p', b'x']
-        | b"4913"
+        | VIM_PROBE
         | [b'#', _, .., b'#'] => true,
         name => {
             PREFIXES.iter().any(|prefix| name.starts_with(prefix))

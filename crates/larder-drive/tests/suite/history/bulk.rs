@@ -196,6 +196,16 @@ fn restores_thousands_of_deletions_in_one_commit() {
 }
 
 #[test]
+fn a_numbered_file_is_not_mistaken_for_the_probe_of_vim() {
+    for (content, restored) in [("a message", 1), ("", 0)] {
+        let f = Fixture::new();
+        f.put("/4913", content);
+        f.rm("/4913");
+        assert_eq!(f.restore_matching(&by_user("ann")).paths.len(), restored);
+    }
+}
+
+#[test]
 fn restores_removed_hard_links() {
     for removed in [&["/b"][..], &["/a", "/b"]] {
         let f = Fixture::new();

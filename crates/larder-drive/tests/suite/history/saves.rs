@@ -12,7 +12,7 @@ use larder_store::{Durability, Op};
 const SAVES: [&str; 7] = [
     "put /tmp TEXT; mv /tmp /a.txt",
     "rm /a.txt; put /a.txt TEXT",
-    "put /4913 x; rm /4913; mv /a.txt /a.txt~; put /a.txt TEXT; rm /a.txt~",
+    "touch /4913; rm /4913; mv /a.txt /a.txt~; put /a.txt TEXT; rm /a.txt~",
     "put /9F.tmp TEXT; mv /a.txt /~WRL1.tmp; mv /9F.tmp /a.txt; rm /~WRL1.tmp",
     "mv /a.txt /aside; put /a.txt TEXT; rm /aside",
     "put /tmp TEXT; ln /a.txt /a.bak; mv /tmp /a.txt; rm /a.bak",
@@ -24,6 +24,7 @@ impl Fixture {
         for step in script.split("; ") {
             self.advance_secs(1);
             match step.split(' ').collect::<Vec<_>>()[..] {
+                ["touch", file] => self.put(file, ""),
                 ["put", file, text] => self.put(file, text),
                 ["rm", file] => self.rm(file),
                 ["rmtree", folder] => self.unlink(folder, Unlink::Tree),
