@@ -19,6 +19,9 @@ use larder_policy::folder_sync::{
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::ErrorKind::NotFound;
 
+/// The maximum number of names that are tried for a parked folder.
+const MAX_PARKING_NAMES: usize = 8;
+
 /// Returns the actions that move local folders out of the way. `device` names conflict copies.
 ///
 /// # Errors
@@ -37,12 +40,11 @@ pub(super) fn separate_folders(
             && base.remote.content.is_folder()
             && base.local.id == local.id
         {
-            let parked = parked_name(&Name::new(name(path))?, NodeId(base.remote.id.number))?;
             plan.actions.push(SyncAction::Rename {
                 on: Side::Local,
                 base_path: path.clone(),
                 from: path.clone(),
-                to: join(parent(path), parked.as_bytes()),
+                to: parking_path(root, path, NodeId(base.remote.id.number))?,
             });
         } else if let Some(to) = conflict_copy_path(path, &ItemContent::Folder, device) {
             let path = path.clone();
@@ -70,6 +72,22 @@ pub(super) fn separate_folders(
         }
     }
     Ok(actions)
+}
+
+/// Returns the path at which the local folder of `node` is parked. If an earlier run has left files
+/// under the usual name, the label is repeated.
+fn parking_path(root: &LocalRoot, path: &[u8], node: NodeId) -> Result<TreePath> {
+    let mut parked = path.to_vec();
+    for _ in 0..MAX_PARKING_NAMES {
+        let labeled = parked_name(&Name::new(name(&parked))?, node)?;
+        parked = join(parent(path), labeled.as_bytes());
+
+        let is_taken = root.entry(&parked).and_then(|entry| entry.stat()).is_ok();
+        if !is_taken {
+            break;
+        }
+    }
+    Ok(parked)
 }
 
 /// Checks the outcome of the `actions` that [`separate_folders`] has returned.

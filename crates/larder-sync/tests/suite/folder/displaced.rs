@@ -351,6 +351,23 @@ fn unsent_changes_follow_folders_that_another_device_has_swapped_or_rotated() {
 }
 
 #[test]
+fn a_folder_left_under_the_parked_name_does_not_block_a_swap() {
+    let (server, [one, other]) = devices(["a/first", "b/second"]);
+    for (from, to) in [("a", "c"), ("b", "a"), ("c", "b")] {
+        one.rename(from, to);
+    }
+    one.sync();
+
+    let leftover = format!("a (replaced {:x})/old", node(&server, "b").id.0);
+    other.write(&leftover, "old");
+    other.write("a/late", "new");
+    other.sync();
+    one.sync();
+    assert_eq!([one.read("b/late"), one.read(&leftover)], ["new", "old"]);
+    assert_eq!(one.snapshot(), other.snapshot());
+}
+
+#[test]
 fn folders_with_the_same_name_are_merged_only_if_both_are_new() {
     for is_moved in [[false, false], [false, true], [true, false], [true, true]] {
         let (_, devices) = devices(["public/a", "private/b"]);
@@ -414,12 +431,15 @@ fn run_stops_if_a_replaced_folder_can_neither_move_nor_merge() {
 #[test]
 fn run_stops_if_a_replaced_folder_cannot_be_renamed() {
     let (server, [one, other]) = devices(["out/a"]);
-    let parked = format!("out (replaced {:x})", node(&server, "out").id.0);
+    let label = format!(" (replaced {:x})", node(&server, "out").id.0);
     one.rename("out", "sent");
     one.write("out/b", "for B");
     one.sync();
 
-    other.write(&parked, "in the way");
+    // Take every name that the folder could be parked under.
+    for count in 1..=8 {
+        other.write(&format!("out{}", label.repeat(count)), "in the way");
+    }
     other.write("out/late", "for A");
     for _ in 0..2 {
         let error = other.try_sync().expect_err("the folders would be merged");
