@@ -291,21 +291,25 @@ impl Device {
             .expect("the value is a number")
     }
 
-    /// Sends all changes.
+    /// Sends all changes. A long round leaves thousands, so this waits as long as their number
+    /// keeps falling.
     ///
     /// # Errors
     /// A description of what is not sent.
     pub fn push(&self) -> Result<(), String> {
         let mount = self.project_root().display().to_string();
         let limit = (COMMAND_TIMEOUT_S - 60).to_string();
-        let pushed = self.env.run(
-            &["push", &mount, "--wait", "--timeout", &limit],
-            COMMAND_TIMEOUT_S,
-        );
-        let status = self.env.json(&["push", &mount], 60);
-        match (pushed.code(), status["changes"].as_u64()) {
-            (0, Some(0)) => Ok(()),
-            _ => Err(format!("not sent: {status}")),
+        let wait = ["push", &mount, "--wait", "--timeout", &limit];
+
+        let mut unsent = self.unsent_changes();
+        loop {
+            let pushed = self.env.run(&wait, COMMAND_TIMEOUT_S);
+            let status = self.env.json(&["push", &mount], 60);
+            match (pushed.code(), status["changes"].as_u64()) {
+                (0, Some(0)) => return Ok(()),
+                (1.., Some(left)) if left < unsent && status["error"].is_null() => unsent = left,
+                _ => return Err(format!("not sent: {status}\n{pushed}")),
+            }
         }
     }
 }
