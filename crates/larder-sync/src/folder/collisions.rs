@@ -5,22 +5,19 @@
 //! folder to its node's new path, if there is one, so swaps and chains need no special handling.
 
 use super::conflicts::relocate_git_copies;
-use super::displaced::{original_path, parked_name};
+use super::displaced::{original_path, parking_path};
 use super::entry::is_known_id;
 use super::filter::Filter;
 use super::root::LocalRoot;
 use super::summary::display_path;
-use larder_core::{Error, Name, NodeId, Result};
+use larder_core::{Error, NodeId, Result};
 use larder_policy::conflict::Side;
-use larder_policy::folder_sync::path::{ancestors, below, join, name, parent};
+use larder_policy::folder_sync::path::{ancestors, below, parent};
 use larder_policy::folder_sync::{
     CommonState, ItemContent, Rows, SideState, SyncAction, SyncPlan, TreePath, conflict_copy_path,
 };
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::ErrorKind::NotFound;
-
-/// The maximum number of names that are tried for a parked folder.
-const MAX_PARKING_NAMES: usize = 8;
 
 /// Returns the actions that move local folders out of the way. `device` names conflict copies.
 ///
@@ -40,11 +37,12 @@ pub(super) fn separate_folders(
             && base.remote.content.is_folder()
             && base.local.id == local.id
         {
+            let is_taken = |path: &[u8]| root.entry(path).and_then(|entry| entry.stat()).is_ok();
             plan.actions.push(SyncAction::Rename {
                 on: Side::Local,
                 base_path: path.clone(),
                 from: path.clone(),
-                to: parking_path(root, path, NodeId(base.remote.id.number))?,
+                to: parking_path(path, NodeId(base.remote.id.number), is_taken)?,
             });
         } else if let Some(to) = conflict_copy_path(path, &ItemContent::Folder, device) {
             let path = path.clone();
@@ -72,22 +70,6 @@ pub(super) fn separate_folders(
         }
     }
     Ok(actions)
-}
-
-/// Returns the path at which the local folder of `node` is parked. If an earlier run has left files
-/// under the usual name, the label is repeated.
-fn parking_path(root: &LocalRoot, path: &[u8], node: NodeId) -> Result<TreePath> {
-    let mut parked = path.to_vec();
-    for _ in 0..MAX_PARKING_NAMES {
-        let labeled = parked_name(&Name::new(name(&parked))?, node)?;
-        parked = join(parent(path), labeled.as_bytes());
-
-        let is_taken = root.entry(&parked).and_then(|entry| entry.stat()).is_ok();
-        if !is_taken {
-            break;
-        }
-    }
-    Ok(parked)
 }
 
 /// Checks the outcome of the `actions` that [`separate_folders`] has returned.

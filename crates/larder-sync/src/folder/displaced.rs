@@ -17,12 +17,41 @@ use larder_policy::folder_sync::{
 use larder_store::catalog::is_backup_name;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+/// The maximum number of names that are tried for a parked item.
+const MAX_PARKING_NAMES: usize = 8;
+
 /// The displaced items by their path in the common state, each with its new local path, if any.
 pub(super) struct Displaced(BTreeMap<TreePath, Option<TreePath>>);
 
 /// Returns the name under which `node` is parked when it has to give up `name`.
 pub(crate) fn parked_name(name: &Name, node: NodeId) -> Result<Name> {
     name.with_label(&format!("replaced {:x}", node.0))
+}
+
+/// Returns the path at which the `node` at `path` is parked. If an earlier run has left files under
+/// the usual name, the label is repeated.
+pub(super) fn parking_path(
+    path: &[u8],
+    node: NodeId,
+    is_taken: impl Fn(&[u8]) -> bool,
+) -> Result<TreePath> {
+    let mut parked = path.to_vec();
+    for _ in 0..MAX_PARKING_NAMES {
+        let labeled = parked_name(&Name::new(name(&parked))?, node)?;
+        parked = join(parent(path), labeled.as_bytes());
+        if !is_taken(&parked) {
+            break;
+        }
+    }
+    Ok(parked)
+}
+
+/// Returns true if `to` is one of the names that [`parking_path`] tries for `from`.
+pub(super) fn is_parked_name(to: &Name, from: &Name, node: NodeId) -> bool {
+    let add_label = |name: &Name| parked_name(name, node).ok();
+    std::iter::successors(add_label(from), add_label)
+        .take(MAX_PARKING_NAMES)
+        .any(|name| name == *to)
 }
 
 impl Displaced {
@@ -73,18 +102,23 @@ impl Displaced {
     }
 
     /// Returns the renames that park the nodes.
-    pub(super) fn parking_actions(&self, rows: &Rows) -> Result<Vec<SyncAction>> {
+    pub(super) fn parking_actions(
+        &self,
+        rows: &Rows,
+        synced: &BTreeMap<TreePath, CommonState>,
+    ) -> Result<Vec<SyncAction>> {
+        let is_taken = |path: &[u8]| rows.contains_key(path) || synced.contains_key(path);
+
         let mut actions = Vec::new();
         for path in self.0.keys() {
             let Some(base) = &rows[path].base else {
                 continue;
             };
-            let parked = parked_name(&Name::new(name(path))?, NodeId(base.remote.id.number))?;
             actions.push(SyncAction::Rename {
                 on: Side::Remote,
                 base_path: path.clone(),
                 from: path.clone(),
-                to: join(parent(path), parked.as_bytes()),
+                to: parking_path(path, NodeId(base.remote.id.number), is_taken)?,
             });
         }
         Ok(actions)

@@ -88,8 +88,8 @@ impl FolderSync {
 
         for _ in 0..MAX_ROUNDS {
             let rows = simulation.rows();
-            let parking =
-                Displaced::find(&rows, simulation.common_states(), root).parking_actions(&rows)?;
+            let synced = simulation.common_states();
+            let parking = Displaced::find(&rows, synced, root).parking_actions(&rows, synced)?;
             for action in &parking {
                 simulation.apply(action);
                 if let SyncAction::Rename { from, to, .. } = action {

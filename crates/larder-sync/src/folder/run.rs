@@ -430,7 +430,7 @@ impl FolderSync {
     /// rejects the renames, the items are skipped.
     fn park_displaced(&self, round: &Round<'_>, rows: &mut Rows) -> Result<bool> {
         let displaced = Displaced::find(rows, self.journal.lock().common_states(), round.root);
-        let actions = displaced.parking_actions(rows)?;
+        let actions = displaced.parking_actions(rows, self.journal.lock().common_states())?;
         if actions.is_empty() {
             return Ok(false);
         }

@@ -1,7 +1,7 @@
 //! Modifies the server's folder. Every change has preconditions, so it only replaces the state that
 //! was compared.
 
-use super::displaced::parked_name;
+use super::displaced::is_parked_name;
 use super::journal::{FolderTimeRecord, Journal};
 use crate::shared_ids::SharedIds;
 use larder_core::{
@@ -398,7 +398,7 @@ pub(super) fn parked_node(step: &OutboxStep) -> Option<NodeId> {
     let OutboxStep::Rename { node, from, to, .. } = step else {
         return None;
     };
-    (parked_name(&from.1, *node).ok()? == to.1).then_some(*node)
+    is_parked_name(&to.1, &from.1, *node).then_some(*node)
 }
 
 /// Returns the nodes that a step changes, except for one that it removes.

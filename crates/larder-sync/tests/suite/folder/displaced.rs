@@ -368,6 +368,24 @@ fn a_folder_left_under_the_parked_name_does_not_block_a_swap() {
 }
 
 #[test]
+fn a_synced_folder_under_the_parked_name_does_not_block_a_replacement() {
+    let (server, [one, other]) = devices(["out/a"]);
+    let id = node(&server, "out").id;
+    let leftover = format!("out (replaced {:x})/old", id.0);
+    one.write(&leftover, "old");
+    one.sync();
+
+    one.rename("out", "sent");
+    one.write("out/b", "new");
+    assert!(!one.sync_as_previewed().needs_user());
+    assert_eq!(node(&server, "sent").id, id);
+
+    other.sync();
+    assert_eq!([other.read("out/b"), other.read(&leftover)], ["new", "old"]);
+    assert_eq!(one.snapshot(), other.snapshot());
+}
+
+#[test]
 fn folders_with_the_same_name_are_merged_only_if_both_are_new() {
     for is_moved in [[false, false], [false, true], [true, false], [true, true]] {
         let (_, devices) = devices(["public/a", "private/b"]);
