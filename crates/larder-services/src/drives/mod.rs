@@ -268,13 +268,7 @@ impl Drives {
     ) -> Result<usize> {
         let root = DrivePath::default();
         let mut count = 0;
-        self.records.for_each(|stored: Versioned<ProjectRecord>| {
-            let project = stored.record;
-            if project.is_purged {
-                return Ok(());
-            }
-
-            let drive = self.open(project.number)?;
+        self.for_each_project(|project, drive| {
             let purged = drive.history().purge_deleted_in(actor, &root);
             // A purge that was interrupted may have removed some files.
             if !matches!(purged, Ok(0)) {
@@ -289,12 +283,20 @@ impl Drives {
     /// Calls `visit` with the drive of each project, including deleted projects that can still be
     /// restored.
     pub fn for_each_drive(&self, mut visit: impl FnMut(&Arc<Drive>) -> Result<()>) -> Result<()> {
+        self.for_each_project(|_, drive| visit(&drive))
+    }
+
+    /// Calls `visit` with the record and the drive of each project that has not been purged.
+    fn for_each_project(
+        &self,
+        mut visit: impl FnMut(&ProjectRecord, Arc<Drive>) -> Result<()>,
+    ) -> Result<()> {
         self.records.for_each(|stored: Versioned<ProjectRecord>| {
             let project = stored.record;
             if project.is_purged {
                 Ok(())
             } else {
-                visit(&self.open(project.number)?)
+                visit(&project, self.open(project.number)?)
             }
         })
     }
@@ -303,14 +305,8 @@ impl Drives {
     /// project.
     pub fn by_id_offset(&self) -> Result<HashMap<u64, Arc<Drive>>> {
         let mut drives = HashMap::new();
-        self.records.for_each(|stored: Versioned<ProjectRecord>| {
-            let project = stored.record;
-            if !project.is_purged {
-                drives.insert(
-                    id_offset(project.number, &project.id),
-                    self.open(project.number)?,
-                );
-            }
+        self.for_each_project(|project, drive| {
+            drives.insert(id_offset(project.number, &project.id), drive);
             Ok(())
         })?;
         Ok(drives)
