@@ -20,7 +20,7 @@ export function startClock() {
 /**
  * Prefers the browser's regional variant of the language, which decides between 12:00 and 12 PM, for example.
  */
-function locale(): string {
+export function locale(): string {
   return navigator.languages.find((known) => known.startsWith(language())) ?? language();
 }
 

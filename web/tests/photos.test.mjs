@@ -33,6 +33,11 @@ test.beforeEach(async ({ server }) => {
 
 const tile = (page, name) => page.getByRole("option", { name, exact: true });
 
+test("the gallery writes dates as the browser's region does", async ({ anna, openAs }) => {
+  const page = await openAs(anna, "/p/home/Trip", { size: "phone", locale: "en-US" });
+  await expect(page.getByText("Jul 11, 2020")).toBeVisible();
+});
+
 test("a folder of photos opens as a gallery by date taken, until the user chooses the list @gate", async ({
   server,
   anna,

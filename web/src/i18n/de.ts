@@ -179,7 +179,6 @@ export const core: CoreTexts = {
   photos: {
     title: "Fotos",
     gallery: {
-      dateLocale: "de",
       files: "Dateien",
       month: "Monat",
     },

@@ -182,8 +182,6 @@ export const core = {
   photos: {
     title: "Photos",
     gallery: {
-      /** The locale of the dates in the gallery. */
-      dateLocale: "en-GB",
       files: "Files",
       month: "Month",
     },

@@ -2,6 +2,7 @@
 // shows only the handle until the user drags it.
 
 import { For, Show, createMemo, createSignal, onCleanup } from "solid-js";
+import { locale } from "../format";
 import { coreTexts } from "../i18n";
 import { spanAt, type MonthSpan } from "./months";
 
@@ -175,5 +176,5 @@ const yearOf = ({ month }: MonthSpan) => month.slice(0, 4);
 
 function monthName({ month }: MonthSpan): string {
   const format = { month: "short", year: "numeric", timeZone: "UTC" } as const;
-  return new Date(month).toLocaleDateString(texts().dateLocale, format);
+  return new Date(month).toLocaleDateString(locale(), format);
 }

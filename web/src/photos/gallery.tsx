@@ -13,6 +13,7 @@ import { Thumbnail } from "../files/thumbnail";
 import type { Selection } from "../files/selection";
 import { Icon } from "../components/icon";
 import type { ListHandle } from "../components/virtual-list";
+import { locale } from "../format";
 import { coreTexts } from "../i18n";
 import { openFileName } from "../viewer/open-file";
 import { computeLayout, verticalNeighbor, type Box, type Heading } from "./layout";
@@ -271,5 +272,5 @@ function dayName({ time, width }: Heading): string {
   const at = new Date(time);
   const year = at.getFullYear() === new Date().getFullYear() ? undefined : "numeric";
   const weekday = year && width < MIN_WEEKDAY_WIDTH ? undefined : "short";
-  return at.toLocaleDateString(texts().dateLocale, { weekday, day: "numeric", month: "short", year });
+  return at.toLocaleDateString(locale(), { weekday, day: "numeric", month: "short", year });
 }
