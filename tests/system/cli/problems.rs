@@ -173,7 +173,7 @@ fn hint_of_a_purge_works_on_a_disk_that_another_program_keeps_full() {
     while ballast.write(&[1; 4096]).is_ok_and(|written| written > 0) {}
 
     let stuck = env.run(&["deleted", "--purge"], TIMEOUT_SECS);
-    let (_, hint) = stuck.stderr.split_once("hint: ").expect("there is a hint");
+    let (_, hint) = stuck.stderr.split_once("hint: ").unwrap_or_default();
     assert!(
         stuck.code() == 1 && hint.contains("larder-small-disk") && !hint.contains("--purge"),
         "{stuck}"
@@ -184,10 +184,13 @@ fn hint_of_a_purge_works_on_a_disk_that_another_program_keeps_full() {
         .ok();
     assert!(in_status(&env, "low_space").is_some());
 
-    assert!(hint.contains("remove 100.0 MiB of other files"), "{hint}");
+    // The amount depends on how far the purge got with the rest of the log's last page.
+    let (_, amount) = hint.split_once("remove ").expect("there is an amount");
+    let (mib, _) = amount.split_once(" MiB").expect("the amount is in MiB");
+    let mib: f64 = mib.parse().expect("the amount is a number");
     let ballast_bytes = ballast.metadata().expect("the size is known").len();
     ballast
-        .set_len(ballast_bytes - (100 << 20))
+        .set_len(ballast_bytes - ((mib.ceil() as u64) << 20))
         .expect("the space is freed");
     let retry: &[&str] = if hint.contains("admin gc") {
         &["admin", "gc"]

@@ -12,7 +12,7 @@ use crate::log::format::record::{Header, RecordKind};
 use crate::log::record_reader::{CheckedRecord, RecordReader};
 use crate::log::slot::RecordLocation;
 use crate::log::stats::GcStats;
-use larder_core::{ErrorKind, Result, chunker};
+use larder_core::{Error, ErrorKind, Result, chunker};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -36,6 +36,8 @@ const EDIT_OVERHEAD_BYTES: usize = 6;
 /// segment to the size of its live chunks. On a full disk, continues with less sparse segments
 /// until a maximum-size chunk fits.
 ///
+/// Returns the sparse segments that remain for lack of space, the emptiest first.
+///
 /// # Errors
 /// Disk errors. The work done so far is kept.
 pub(crate) fn compact_sparse(
@@ -44,7 +46,7 @@ pub(crate) fn compact_sparse(
     stats: &mut GcStats,
     throttle: Throttle<'_>,
     should_continue: &dyn Fn() -> bool,
-) -> Result<()> {
+) -> Result<Vec<u32>> {
     // Determine the bounds once, up front, because the segments from `end` on will receive the
     // moved records.
     let (end, normal_percent) = compaction_bounds(log);
@@ -52,33 +54,37 @@ pub(crate) fn compact_sparse(
     // deleted file's space asynchronously.
     let target_bytes = stats.freed_bytes() + log.reserve.shortfall(chunker::MAX_BYTES as u64)?;
 
+    let mut blocked = Vec::new();
     for below_percent in [normal_percent, COMPACT_IF_FULL_PERCENT] {
         for number in sparse_segments(log, end, live_chunk_bytes, below_percent)? {
             let is_full_disk_pass = below_percent != normal_percent;
             let has_freed_enough = is_full_disk_pass && stats.freed_bytes() >= target_bytes;
             if !should_continue() || has_freed_enough {
-                return Ok(());
+                return Ok(blocked);
             }
 
-            let free_bytes = log.reserve.bytes_for_moves()?;
-            if let Some(live_bytes) = live_chunk_bytes.get(&number)
-                && *live_bytes > free_bytes
-            {
-                // The segment's live chunks alone do not fit on the disk, so reading the segment
-                // would be useless.
-                continue;
-            }
+            // Reading the segment would be useless if its live chunks alone do not fit on the disk.
+            let chunk_bytes = live_chunk_bytes.get(&number).copied().unwrap_or(0);
+            let compacted = if chunk_bytes > log.reserve.bytes_for_moves()? {
+                Err(no_space_for_move())
+            } else {
+                compact(log, number, below_percent, stats, throttle)
+            };
 
-            match compact(log, number, below_percent, stats, throttle) {
+            match compacted {
+                Ok(()) => blocked.retain(|other| *other != number),
                 // Skip this segment. Another one may need less space, or no checkpoint.
                 Err(error) if error.kind().is_full() => {
                     tracing::debug!(%error, segment = number, "segment not compacted");
+                    if !is_full_disk_pass {
+                        blocked.push(number);
+                    }
                 }
-                compacted => compacted?,
+                Err(error) => return Err(error),
             }
         }
     }
-    Ok(())
+    Ok(blocked)
 }
 
 /// Lets a backup that is out of room skip garbage: appends the live records of sparse, unsent
@@ -137,24 +143,15 @@ pub(crate) fn evacuate_unsent(
     Ok(())
 }
 
-/// Returns how much more free space is needed to compact the emptiest remaining segment, or 0 if
-/// none was skipped for lack of space. `live_chunk_bytes` is as for [`compact_sparse`].
-pub(crate) fn compaction_shortfall(
-    log: &Maintenance<'_>,
-    live_chunk_bytes: &BTreeMap<u32, u64>,
-) -> Result<u64> {
-    let free_bytes = log.reserve.bytes_for_moves()?;
-    let (end, normal_percent) = compaction_bounds(log);
-    for number in sparse_segments(log, end, live_chunk_bytes, normal_percent)? {
-        if live_chunk_bytes
-            .get(&number)
-            .is_some_and(|bytes| *bytes > free_bytes)
-        {
-            // Space for the whole segment is always enough, however much live metadata it contains.
-            return Ok(log.segments.file(number)?.len()?.saturating_sub(free_bytes));
-        }
-    }
-    Ok(0)
+/// Returns how many more bytes must be free to compact segment `number`.
+pub(crate) fn compaction_shortfall(log: &Maintenance<'_>, number: u32) -> Result<u64> {
+    // Space for the whole segment is always enough, however much live metadata it contains.
+    let size = log.segments.file(number)?.len()?;
+    let for_move = size.saturating_sub(log.reserve.bytes_for_moves()?);
+
+    // The move may have to wait for a checkpoint, which also refills the reserve.
+    let for_checkpoint = log.reserve.shortfall(0)?;
+    Ok(for_move.max(for_checkpoint))
 }
 
 /// Returns the first segment that must be kept, and the live percentage below which earlier
@@ -193,7 +190,10 @@ fn sparse_segments(
 }
 
 /// Moves the live records out of segment `number` and deletes it, if less than `below_percent` of
-/// it is live and the disk has space for the move.
+/// it is live.
+///
+/// # Errors
+/// `NoSpace` if the move or the checkpoint before it does not fit; other disk errors.
 fn compact(
     log: &Maintenance<'_>,
     number: u32,
@@ -222,7 +222,7 @@ fn compact(
     // Skip a move that does not fit, because it would use up the remaining disk space without
     // freeing any.
     if live_size > space_for_move(log, number, size)? {
-        return Ok(());
+        return Err(no_space_for_move());
     }
 
     let Some(moved) = move_live(log, number, is_oldest, throttle)? else {
@@ -238,6 +238,10 @@ fn compact(
     stats.segment_bytes += size;
     stats.moved_bytes += moved;
     Ok(())
+}
+
+fn no_space_for_move() -> Error {
+    Error::new(ErrorKind::NoSpace, "no space for the live records")
 }
 
 /// Returns the space available for moving records out of segment `number`. Deleting an offloaded

@@ -104,9 +104,11 @@ pub(crate) fn collect(
     drop(sweep);
 
     let never_stop = || true;
-    compact_sparse(log, &live_chunk_bytes, &mut stats, throttle, &never_stop)?;
+    let blocked = compact_sparse(log, &live_chunk_bytes, &mut stats, throttle, &never_stop)?;
     evacuate_unsent(log, &live_chunk_bytes, &mut stats, throttle)?;
-    stats.shortfall_bytes = compaction_shortfall(log, &live_chunk_bytes)?;
+    if let Some(number) = blocked.first() {
+        stats.shortfall_bytes = compaction_shortfall(log, *number)?;
+    }
     Ok(stats)
 }
 

@@ -174,6 +174,16 @@ fn open_with_large_segments(
     (store, ballast(disk.folder.path(), free_bytes))
 }
 
+/// Frees `bytes` of the space that a ballast file takes.
+fn shorten(ballast: &Path, bytes: u64) {
+    let file = std::fs::File::options()
+        .write(true)
+        .open(ballast)
+        .expect("the file is opened");
+    let len = file.metadata().expect("the length is known").len();
+    file.set_len(len - bytes).expect("the file is shortened");
+}
+
 /// Returns a store with 50 chunks and values on a completely full disk, the ballast file, and the
 /// number of additional changes that still fit.
 fn on_full_disk(disk: &SmallDisk) -> (Arc<LogStore>, PathBuf, u64) {
@@ -631,6 +641,34 @@ fn a_segment_stays_while_its_records_cannot_be_moved() {
 
 #[test]
 #[ignore = "needs root; tests/run runs it"]
+fn gc_reports_that_it_lacks_the_space_for_a_checkpoint() {
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
+    let store =
+        LogStore::open(&disk.store(), LARGE_SEGMENTS, &log_deps()).expect("the store opens");
+    for i in 0..30 {
+        put(&store, &body(i));
+    }
+
+    // Another program takes the reserve too, and leaves only enough space to delete the chunks.
+    std::fs::remove_file(disk.store().join("reserve")).expect("the reserve is released");
+    let ballast = ballast(disk.folder.path(), 100_000);
+
+    let stuck = collect_keeping(&store, 0..0);
+    assert_eq!((stuck.chunks, stuck.segments), (30, 0));
+    assert_ne!(stuck.shortfall_bytes, 0);
+
+    shorten(&ballast, stuck.shortfall_bytes);
+    let freed = collect_keeping(&store, 0..0);
+    assert!(
+        freed.segments > 0 && freed.shortfall_bytes == 0,
+        "{freed:?}"
+    );
+}
+
+#[test]
+#[ignore = "needs root; tests/run runs it"]
 fn gc_reports_how_much_more_space_it_needs() {
     let Some(disk) = SmallDisk::mount() else {
         return;
@@ -642,13 +680,7 @@ fn gc_reports_how_much_more_space_it_needs() {
         stuck.segments == 0 && stuck.shortfall_bytes > 0,
         "{stuck:?}"
     );
-    let file = std::fs::File::options()
-        .write(true)
-        .open(ballast)
-        .expect("the file is opened");
-    let len = file.metadata().expect("the length is known").len();
-    file.set_len(len - stuck.shortfall_bytes)
-        .expect("the file is shortened");
+    shorten(&ballast, stuck.shortfall_bytes);
     let freed = collect_keeping(&store, kept());
     assert!(
         freed.segments > 0 && freed.shortfall_bytes == 0,
