@@ -20,6 +20,8 @@ pub use crate::maintenance_lock::MaintenanceLock;
 
 /// Default read rate of a scrub, low enough that users do not notice it.
 pub const SCRUB_RATE: Rate = Rate::mib_per_s(256);
+/// Enough free space for a purge, a checkpoint and the drive's reserve.
+pub const PURGE_WORKING_BYTES: u64 = 100 << 20;
 /// Number of bytes between progress reports.
 const PROGRESS_STEP_BYTES: u64 = 16 << 20;
 
@@ -45,6 +47,14 @@ pub struct GcReport {
     pub garbage: log::GcStats,
     /// The number of bytes by which the log became smaller.
     pub freed_bytes: u64,
+}
+
+impl GcReport {
+    /// Records that the disk was too full to purge history. The store cannot report that, because
+    /// the chunks of that history are still live.
+    pub fn record_blocked_purge(&mut self) {
+        self.garbage.shortfall_bytes = self.garbage.shortfall_bytes.max(PURGE_WORKING_BYTES);
+    }
 }
 
 /// Usage counters before and after correction, summed over the affected projects. `None` if they
@@ -196,12 +206,12 @@ impl Maintenance {
         self.store.check_complete()?;
 
         let stats_before = self.store.stats()?;
-        let purged = match self.drive.retention().purge_history() {
+        let (purged, is_purge_blocked) = match self.drive.retention().purge_history() {
             Err(error) if error.kind().is_full() => {
                 tracing::warn!(%error, "failed to purge history");
-                Purged::default()
+                (Purged::default(), true)
             }
-            purged => purged?,
+            purged => (purged?, false),
         };
         self.projects.evict_hosted();
 
@@ -232,11 +242,15 @@ impl Maintenance {
         let freed_bytes = stats_before
             .log_bytes
             .saturating_sub(self.store.stats()?.log_bytes);
-        Ok(GcReport {
+        let mut report = GcReport {
             purged,
             garbage,
             freed_bytes,
-        })
+        };
+        if is_purge_blocked {
+            report.record_blocked_purge();
+        }
+        Ok(report)
     }
 
     /// Waits until a write that found the disk full requests a garbage collection. Returns `false`

@@ -24,6 +24,7 @@ use larder_daemon::drive::mount_table::describe_disk;
 use larder_daemon::remote::project_url::ProjectUrl;
 use larder_daemon::time::{self, to_local};
 use larder_drive::Clock;
+use larder_drive::maintenance::PURGE_WORKING_BYTES;
 use larder_rest_proto::{
     DeletedFile, FileType, FileVersion, PurgedVersions, RestoredFile, VersionToRestore,
 };
@@ -34,8 +35,6 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Enough free space for a purge, a checkpoint and the drive's reserve.
-const PURGE_WORKING_BYTES: u64 = 100 << 20;
 /// Maximum number of versions listed.
 const MAX_VERSIONS: usize = 2000;
 /// How long a device waits for its changes to be uploaded before it asks for the server's history.

@@ -399,13 +399,16 @@ impl OpenDrive {
             // each project's own retention period.
             None => self.services()?.drives().maintain_projects(),
         };
-        let purged = purged.unwrap_or_else(|error| {
+        if let Err(error) = &purged {
             tracing::warn!(%error, "failed to purge history");
-            0
-        });
+        }
 
         let mut collected = self.maintenance.collect_garbage(accept_clock, progress)?;
-        collected.purged.count += purged;
+        match purged {
+            Ok(count) => collected.purged.count += count,
+            Err(error) if error.kind().is_full() => collected.record_blocked_purge(),
+            Err(_) => {}
+        }
         Ok(collected)
     }
 
