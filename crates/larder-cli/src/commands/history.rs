@@ -6,7 +6,7 @@
 
 use crate::api::api_server::{ApiServer, ServerOption};
 use crate::api::undo::format_problems;
-use crate::commands::serve::command_prefix;
+use crate::commands::store::{collect_garbage, explain_full_disk};
 use crate::context::CliContext;
 use crate::output::{self, Table, count, size};
 use crate::project_path::{ProjectPath, is_local_path};
@@ -19,12 +19,9 @@ use larder_daemon::config::StoreSettings;
 use larder_daemon::config::data_directory::is_device;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::{ControlRequest, StoreRequest};
-use larder_daemon::control::store::GcResponse;
-use larder_daemon::drive::mount_table::describe_disk;
 use larder_daemon::remote::project_url::ProjectUrl;
 use larder_daemon::time::{self, to_local};
 use larder_drive::Clock;
-use larder_drive::maintenance::PURGE_WORKING_BYTES;
 use larder_rest_proto::{
     DeletedFile, FileType, FileVersion, PurgedVersions, RestoredFile, VersionToRestore,
 };
@@ -546,45 +543,6 @@ fn purge_versions(context: &CliContext, history: PathHistory) -> Result<ExitCode
     } else {
         ExitCode::FAILURE
     })
-}
-
-/// Runs a garbage collection after a purge, and returns how many bytes it freed.
-///
-/// # Errors
-/// `NoSpace` if the disk is too full for the collection to finish; errors from the request.
-fn collect_garbage(store: &StoreSettings) -> Result<u64> {
-    let retry = format!("run `{} admin gc`", command_prefix(store));
-    let request = StoreRequest::Gc {
-        accept_clock: false,
-    };
-    let response = progress::send_request(store, request.into())
-        .map_err(|error| explain_full_disk(error, store, &retry))?;
-
-    let collected: GcResponse = client::decode(&response)?;
-    if collected.shortfall_bytes > 0 {
-        let message = "the purge succeeded, but the disk is too full to reclaim all of the space";
-        let hint = working_space_hint(store, collected.shortfall_bytes, &retry);
-        return Err(Error::new(ErrorKind::NoSpace, message).with_hint(hint));
-    }
-    Ok(collected.freed_bytes)
-}
-
-/// Replaces the usual hint for a full disk, which is to purge, if the purge itself lacks space.
-/// That happens once another program has also used up the drive's reserve.
-fn explain_full_disk(error: Error, store: &StoreSettings, retry: &str) -> Error {
-    if error.kind() != ErrorKind::NoSpace {
-        return error;
-    }
-    error.with_hint(working_space_hint(store, PURGE_WORKING_BYTES, retry))
-}
-
-fn working_space_hint(store: &StoreSettings, needed_bytes: u64, retry: &str) -> String {
-    format!(
-        "Larder needs some room to free up space: stop any program that is filling {}, remove {} \
-         of other files from that disk, and {retry}",
-        describe_disk(&store.data),
-        size(needed_bytes)
-    )
 }
 
 fn format_purged(what: &str, freed_bytes: u64) -> String {
