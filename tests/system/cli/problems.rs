@@ -154,6 +154,57 @@ fn damage_that_nobody_reads_is_found_after_a_month() {
     server.stop();
 }
 
+/// Fills the drive's disk like another program, which also takes the space that the reserve
+/// releases. Returns that program's file.
+fn fill_disk(env: &TestEnv) -> fs::File {
+    fs::remove_file(env.data_dir().join("reserve")).expect("the reserve is released");
+    let mut ballast = fs::File::create(env.data_dir().join("ballast")).expect("it is created");
+    while ballast.write(&[1; 4096]).is_ok_and(|written| written > 0) {}
+    ballast
+}
+
+fn shorten(ballast: &fs::File, bytes: u64) {
+    let len = ballast.metadata().expect("the size is known").len();
+    ballast.set_len(len - bytes).expect("the space is freed");
+}
+
+#[test]
+fn gc_reports_that_it_lacks_the_space_to_purge_history() {
+    if !is_root() {
+        return skip("only root can mount a small disk");
+    }
+    for project in ["home", "photos"] {
+        let env = TestEnv::new().with_args(&["--history-days", "0"]);
+        let _disk = SmallDisk::mount(env.data_dir());
+        let server = env.start();
+        env.run(&["project", "add", "photos"], TIMEOUT_SECS).ok();
+
+        // The folders make the purge larger than a page. The film overwrites the log's padding,
+        // into which the purge would otherwise fit.
+        let mut client = server.client();
+        for number in 0..300 {
+            let folder = format!("/dav/{project}/{number}");
+            client.ok("MKCOL", &folder, &[], b"");
+            client.ok("DELETE", &folder, &[], b"");
+        }
+        let film = format!("/dav/{project}/film");
+        client.ok("PUT", &film, &[], &Random::seeded().bytes(30 << 20));
+        client.ok("DELETE", &film, &[], b"");
+
+        let ballast = fill_disk(&env);
+        let stuck = env.json(&["admin", "gc"], TIMEOUT_SECS);
+        let shortfall_bytes = stuck["shortfall_bytes"].as_u64().expect("it is a number");
+        assert_eq!(stuck["purged_versions"], 0, "{project}");
+        assert_ne!(shortfall_bytes, 0, "{project}");
+
+        shorten(&ballast, shortfall_bytes);
+        let freed = env.json(&["admin", "gc"], TIMEOUT_SECS);
+        assert_eq!(freed["shortfall_bytes"], 0, "{project}");
+        assert_eq!(env.json(&["admin", "stats"], TIMEOUT_SECS)["chunks"], 0);
+        server.stop();
+    }
+}
+
 #[test]
 fn hint_of_a_purge_works_on_a_disk_that_another_program_keeps_full() {
     if !is_root() {
@@ -167,11 +218,7 @@ fn hint_of_a_purge_works_on_a_disk_that_another_program_keeps_full() {
     client.ok("PUT", "/dav/home/film", &[], &content);
     client.ok("DELETE", "/dav/home/film", &[], b"");
 
-    // The other program also takes the space that the reserve releases.
-    fs::remove_file(env.data_dir().join("reserve")).expect("the reserve is released");
-    let mut ballast = fs::File::create(env.data_dir().join("ballast")).expect("it is created");
-    while ballast.write(&[1; 4096]).is_ok_and(|written| written > 0) {}
-
+    let ballast = fill_disk(&env);
     let stuck = env.run(&["deleted", "--purge"], TIMEOUT_SECS);
     let (_, hint) = stuck.stderr.split_once("hint: ").unwrap_or_default();
     assert!(
@@ -188,10 +235,7 @@ fn hint_of_a_purge_works_on_a_disk_that_another_program_keeps_full() {
     let (_, amount) = hint.split_once("remove ").expect("there is an amount");
     let (mib, _) = amount.split_once(" MiB").expect("the amount is in MiB");
     let mib: f64 = mib.parse().expect("the amount is a number");
-    let ballast_bytes = ballast.metadata().expect("the size is known").len();
-    ballast
-        .set_len(ballast_bytes - ((mib.ceil() as u64) << 20))
-        .expect("the space is freed");
+    shorten(&ballast, (mib.ceil() as u64) << 20);
     let retry: &[&str] = if hint.contains("admin gc") {
         &["admin", "gc"]
     } else {
