@@ -312,12 +312,35 @@ impl OpenDrive {
         accept_clock: bool,
         progress: &dyn Fn(TaskProgress),
     ) -> Result<GcReport> {
-        let collected = self.purge_and_collect(accept_clock, progress)?;
+        if accept_clock {
+            self.drive.retention().accept_clock()?;
+        }
+        // Do not purge if the log is incomplete: an unreadable record may have restored data that
+        // now looks deleted.
+        self.store.check_complete()?;
+        let purged = match &self.device {
+            Some(device) => device.purge_history(),
+            // Purge through the services even if `home` is the only project, because they apply
+            // each project's own retention period.
+            None => self.services()?.drives().maintain_projects(),
+        };
+
+        let mut collected = self.maintenance.collect_garbage(accept_clock, progress)?;
         self.forget_damaged_files();
         if let Err(error) = self.remove_stale_thumbnails() {
             tracing::warn!(%error, "failed to remove thumbnails");
         }
         self.space_meter.record_collection();
+
+        // Check the purge last, so that one project cannot keep the others from freeing space.
+        match purged {
+            Ok(count) => collected.purged.count += count,
+            Err(error) if error.kind().is_full() => {
+                tracing::warn!(%error, "failed to purge history");
+                collected.record_blocked_purge();
+            }
+            Err(error) => return Err(error.context("failed to purge history")),
+        }
         Ok(collected)
     }
 
@@ -380,36 +403,6 @@ impl OpenDrive {
                 .is_some_and(|root| root.digest() == key.digest)
                 && matches!(is_purged(drive.catalog(), &file), Ok(false))
         })
-    }
-
-    fn purge_and_collect(
-        &self,
-        accept_clock: bool,
-        progress: &dyn Fn(TaskProgress),
-    ) -> Result<GcReport> {
-        if accept_clock {
-            self.drive.retention().accept_clock()?;
-        }
-        // Do not purge if the log is incomplete: an unreadable record may have restored data that
-        // now looks deleted.
-        self.store.check_complete()?;
-        let purged = match &self.device {
-            Some(device) => device.purge_history(),
-            // Purge through the services even if `home` is the only project, because they apply
-            // each project's own retention period.
-            None => self.services()?.drives().maintain_projects(),
-        };
-        if let Err(error) = &purged {
-            tracing::warn!(%error, "failed to purge history");
-        }
-
-        let mut collected = self.maintenance.collect_garbage(accept_clock, progress)?;
-        match purged {
-            Ok(count) => collected.purged.count += count,
-            Err(error) if error.kind().is_full() => collected.record_blocked_purge(),
-            Err(_) => {}
-        }
-        Ok(collected)
     }
 
     /// Returns what the server remembers about its health.

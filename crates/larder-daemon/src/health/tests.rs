@@ -9,7 +9,8 @@ use larder_core::{DAY_NS, ErrorKind, Name, NodeId, Stop, Timestamp};
 use larder_drive::WriteTarget;
 use larder_drive::maintenance::TaskProgress;
 use larder_rest_api::{ActivitySample, ProblemCode, ServerProblem};
-use larder_store::catalog::Unlink;
+use larder_store::catalog::{NewRecord, RecordTable, Unlink};
+use larder_store::{Durability, Op};
 use larder_testkit::Random;
 use std::cell::Cell;
 use std::fs;
@@ -174,6 +175,36 @@ fn damaged_files_are_a_problem_until_uploaded_again_or_purged() {
         .collect_garbage(false, &|_| {})
         .expect("the garbage is collected");
     assert_eq!(find(&opened, ProblemCode::DamagedFiles), None);
+}
+
+#[test]
+fn gc_frees_space_but_fails_if_a_project_cannot_be_purged() -> larder_core::Result<()> {
+    let data = tempdir().expect("the folder is created");
+    let opened = open(data.path());
+    let actor = actor::server();
+    put(&opened, "film", &Random::new(1).bytes(50_000));
+    let drive = &opened.drive;
+    drive.remove(&actor, NodeId::ROOT, &name("film"), Unlink::File)?;
+    let services = opened.services()?;
+    services.drives().purge_deleted(&actor, |_, _| {})?;
+    assert_ne!(opened.store.stats()?.chunks, 0);
+
+    let damaged_project = Op::Put(Box::new(NewRecord {
+        table: RecordTable::Projects,
+        key: vec![0xff; 4],
+        value: vec![0xff],
+        indexes: Vec::new(),
+        expires: None,
+        manifest_root: None,
+        feed_project: None,
+    }));
+    let ops = vec![damaged_project];
+    drive.commit(&actor, Vec::new(), ops, Durability::Process)?;
+
+    let error = opened.collect_garbage(false, &|_| {}).err();
+    assert_eq!(error.map(|error| error.kind()), Some(ErrorKind::Corrupt));
+    assert_eq!(opened.store.stats()?.chunks, 0);
+    Ok(())
 }
 
 #[test]
