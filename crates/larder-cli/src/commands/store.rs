@@ -59,7 +59,10 @@ impl GcArgs {
         let request = StoreRequest::Gc {
             accept_clock: self.accept_clock,
         };
-        let response = progress::send_request(&context.store()?, request.into())?;
+        let store = context.store()?;
+        let response = progress::send_request(&store, request.into())
+            .map_err(|error| explain_full_disk(error, &store, "run this command again"))?;
+
         let verbose = context.options.verbose;
         context.show(&response, |response: GcResponse| {
             format_gc(&response, verbose)
@@ -150,8 +153,8 @@ pub(super) fn collect_garbage(store: &StoreSettings) -> Result<u64> {
     Ok(collected.freed_bytes)
 }
 
-/// Replaces the usual hint for a full disk, which is to purge, if the purge itself lacks space.
-/// That happens once another program has also used up the drive's reserve.
+/// Replaces the usual hint for a full disk, which is to purge, if a purge or a collection itself
+/// lacks space. That happens once another program has also used up the drive's reserve.
 pub(super) fn explain_full_disk(error: Error, store: &StoreSettings, retry: &str) -> Error {
     if error.kind() != ErrorKind::NoSpace {
         return error;
