@@ -3,8 +3,9 @@
 
 use super::batch::Batch;
 use super::uploader::Uploader;
-use larder_core::{QueuedEntry, Result};
+use larder_core::{OutboxStep, QueuedEntry, Result};
 use larder_policy::push::PushEvent;
+use std::collections::HashSet;
 
 impl Uploader {
     /// Uploads the missing chunks for the entries in `batch`, and claims those entries. Returns
@@ -12,7 +13,7 @@ impl Uploader {
     ///
     /// A batch of only new files is claimed after the upload, so that a deletion can still cancel
     /// them. This matters if the server has no space for them. If the batch contains anything else,
-    /// or all of its files were rewritten in the meantime, the whole outbox is first claimed
+    /// or one of its files was rewritten in the meantime, the whole outbox is first claimed
     /// atomically and the batch is selected again. If the upload then fails, the entries are
     /// reopened.
     pub(super) fn claim(&mut self, batch: &mut Batch) -> Result<Option<Vec<QueuedEntry>>> {
@@ -23,7 +24,7 @@ impl Uploader {
                 return Ok(None);
             }
             let claimed = self.mirror.claim(&batch.entries, &batch.skipped)?;
-            if !claimed.is_empty() {
+            if !claimed.is_empty() && !self.has_rewritten_file(&batch.entries, &claimed)? {
                 return Ok(Some(claimed));
             }
         }
@@ -51,5 +52,29 @@ impl Uploader {
             self.report(PushEvent::Reopened);
         }
         uploaded.map(|is_complete| is_complete.then_some(claimed))
+    }
+
+    /// Returns true if one of the `uploaded` entries was not `claimed` because a change to its file
+    /// moved it to the end of the outbox. A file that keeps changing would otherwise be uploaded
+    /// with every cut, and be part of none.
+    fn has_rewritten_file(
+        &self,
+        uploaded: &[QueuedEntry],
+        claimed: &[QueuedEntry],
+    ) -> Result<bool> {
+        let claimed: HashSet<u64> = claimed.iter().map(|entry| entry.number).collect();
+        for entry in uploaded {
+            if claimed.contains(&entry.number) {
+                continue;
+            }
+
+            // A file that was deleted has no pending steps.
+            for node in entry.steps.iter().filter_map(OutboxStep::subject) {
+                if self.mirror.store.pending_step_count(node)? > 0 {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 }

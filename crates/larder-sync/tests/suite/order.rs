@@ -1,13 +1,17 @@
 //! Tests that a device sends changes to the same name in order, even if some operations fail.
 
 use super::salvage::Device;
-use larder_core::{ChunkId, ErrorKind, Extent, MINUTE_NS, ManifestRoot, Name, NodeId, NodeKind};
+use larder_core::{
+    ChunkId, ErrorKind, Extent, MINUTE_NS, Manifest, ManifestRoot, Name, NodeId, NodeKind,
+};
 use larder_store::catalog::Replace;
-use larder_store::{Catalog, Op};
-use larder_testkit::Server;
+use larder_store::memory::MemoryChunks;
+use larder_store::{Catalog, ChunkStore, Op};
 use larder_testkit::faulty::StoreCall;
+use larder_testkit::{Request, Server};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 
 const ROOT: NodeId = NodeId::ROOT;
 
@@ -46,6 +50,41 @@ fn offline_versions_do_not_split_a_cut() {
         device.push();
         assert_eq!(commits.load(Ordering::Relaxed), 1);
     }
+}
+
+#[test]
+fn a_new_file_that_is_rewritten_during_its_upload_stays_in_the_cut() {
+    let server = Server::new();
+    server.stores_chunks.store(true, Ordering::Relaxed);
+    let chunks: Arc<MemoryChunks> = Arc::default();
+    let device = Arc::new(Device::new(&server, &chunks));
+    let [tables, log, longer_log] = [100_000, 100_001, 100_002].map(|len| {
+        let body = vec![1; len];
+        let id = ChunkId::from_body(&body);
+        chunks
+            .put(&chunks.lease(), &id, &body)
+            .expect("the chunk is stored");
+        let mut manifest = Manifest::default();
+        manifest.push(id, len as u64);
+        manifest
+            .to_root(|_, _| Ok(()))
+            .expect("the manifest is valid")
+    });
+    let database = device.create("db", tables);
+    let wal = device.create("db-wal", log);
+
+    let application = device.clone();
+    *server.fault.lock() = Some(Box::new(move |request| {
+        if let Request::Chunks = request {
+            application.write(wal, &longer_log);
+        }
+        Ok(())
+    }));
+    let now = Instant::now();
+    device.uploader(now).step(now);
+
+    let sizes = [database, wal].map(|id| Some(server.catalog.node(id).ok()?.size_bytes()));
+    assert_eq!(sizes, [Some(100_000), Some(100_002)]);
 }
 
 #[test]
