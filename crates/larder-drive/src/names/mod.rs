@@ -17,9 +17,10 @@ mod memory;
 mod sorted;
 pub(crate) mod trash_layout;
 
-pub(crate) use clutter::is_uid;
-pub use clutter::{is_clutter, is_trash_name};
+pub use clutter::is_clutter;
 pub(crate) use folding::folded;
+pub use larder_store::catalog::is_trash_name;
+pub(crate) use larder_store::catalog::is_uid;
 pub(crate) use memory::SearchMemory;
 
 use crate::events::changes_after;

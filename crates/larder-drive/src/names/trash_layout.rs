@@ -1,7 +1,7 @@
 //! Recognizes the folders in which desktops keep trashed files. Source: the FreeDesktop.org Trash
 //! specification.
 
-use super::clutter::is_uid;
+use super::is_uid;
 use larder_core::{Name, NodeId, Result, existing};
 use larder_store::Catalog;
 
