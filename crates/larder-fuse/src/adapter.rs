@@ -298,7 +298,9 @@ impl Filesystem for Adapter {
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: LockOwner, reply: ReplyEmpty) {
         let op = self.0.operation(Op::Flush, ino, req);
-        self.0.reply(op, reply, move |view| view.flush(fh.0));
+        let thread = req.pid();
+        self.0
+            .reply(op, reply, move |view| view.flush(thread, fh.0));
     }
 
     fn release(
@@ -490,8 +492,9 @@ impl Filesystem for Adapter {
         let op = self
             .0
             .operation_between(Op::CopyFileRange, ino, to_ino, req);
+        let thread = req.pid();
         self.0
-            .reply(op, reply, move |view| view.copy(from, to, len));
+            .reply(op, reply, move |view| view.copy(thread, from, to, len));
     }
 
     fn ioctl(

@@ -196,6 +196,8 @@ impl View {
         {
             self.clear_privileges(caller, request.ino)?;
         }
+
+        self.writers.on_write(handle, caller.thread);
         let written = if request.appends() {
             self.mount.append(handle, data)?
         } else {
@@ -207,7 +209,12 @@ impl View {
         Ok(u32::try_from(written).expect("a request holds less than 4 GiB"))
     }
 
-    pub(crate) fn flush(&self, handle: u64) -> FuseResult<()> {
+    pub(crate) fn flush(&self, thread: u32, handle: u64) -> FuseResult<()> {
+        if self.writers.is_written_by_others(handle, thread) {
+            return Ok(());
+        }
+
+        self.writers.forget(handle);
         Ok(self.mount.flush(Handle(handle))?)
     }
 
@@ -229,6 +236,7 @@ impl View {
     fn on_close(&self, ino: u64, handle: u64) {
         self.invalidator.on_close(Inode(ino));
         self.running_executables.on_close(handle);
+        self.writers.forget(handle);
     }
 
     pub(crate) fn fsync(&self, handle: u64) -> FuseResult<()> {
@@ -273,7 +281,14 @@ impl View {
         i64::try_from(found).map_err(|_| Errno::EOVERFLOW.into())
     }
 
-    pub(crate) fn copy(&self, from: FileOffset, to: FileOffset, len: u64) -> FuseResult<u32> {
+    pub(crate) fn copy(
+        &self,
+        thread: u32,
+        from: FileOffset,
+        to: FileOffset,
+        len: u64,
+    ) -> FuseResult<u32> {
+        self.writers.on_write(to.handle, thread);
         let copied = self.mount.copy_range(from, to, len.min(MAX_COPY_BYTES))?;
         Ok(u32::try_from(copied).expect("MAX_COPY_BYTES fits in a u32"))
     }

@@ -54,6 +54,7 @@ mod trash_folders;
 mod unlinked_inodes;
 mod view;
 mod views;
+mod writers;
 mod xattrs;
 
 pub use mount::attach::{is_available, may_mount};

@@ -81,6 +81,18 @@ impl ProcessLookup for Procfs {
     }
 }
 
+/// Returns true if `thread` is running, and is known not to be in the process of the thread
+/// `caller`. Source: proc_pid_task(5).
+pub(crate) fn is_in_other_process(thread: u32, caller: u32) -> bool {
+    if thread == caller {
+        return false;
+    }
+
+    // In this order, a thread of the same process that exits between the checks is not misjudged.
+    let is_sibling = proc_dir(caller).join(format!("task/{thread}")).exists();
+    !is_sibling && proc_dir(thread).exists()
+}
+
 fn proc_dir(id: u32) -> PathBuf {
     PathBuf::from(format!("/proc/{id}"))
 }

@@ -11,6 +11,7 @@ use crate::stat::to_file_attr;
 use crate::threads::blocking_pool::{self, BlockingPool};
 use crate::trash_folders::Trashes;
 use crate::unlinked_inodes::UnlinkedInodes;
+use crate::writers::Writers;
 use crate::{FolderCommand, FuseOptions, ThumbnailProvider};
 use fuser::{FileAttr, INodeNo};
 use larder_core::{Error, ErrorKind, Name, Node, NodeId};
@@ -96,6 +97,7 @@ pub(crate) struct View {
     pub(crate) unlinked_inodes: UnlinkedInodes,
     pub(crate) invalidator: Arc<Invalidator>,
     pub(crate) running_executables: RunningExecutables,
+    pub(crate) writers: Writers,
     /// Threads whose last open was rejected because the content had been replaced.
     pub(crate) rejected_threads: Mutex<HashSet<u32>>,
     pub(crate) thumbnails: Mutex<Option<Arc<dyn ThumbnailProvider>>>,
@@ -130,6 +132,7 @@ impl View {
             unlinked_inodes: UnlinkedInodes::default(),
             invalidator,
             running_executables: RunningExecutables::default(),
+            writers: Writers::default(),
             rejected_threads: Mutex::default(),
             thumbnails: Mutex::default(),
             thumbnail_fallbacks: Mutex::default(),

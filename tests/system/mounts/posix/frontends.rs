@@ -4,6 +4,7 @@ use super::{errno, raw};
 use crate::support::mount::{
     TIME_LIMIT_S, TestMount, can_mount, dav_actor, drive_in_memory, drive_path, silent_actor,
 };
+use crate::support::process;
 use crate::support::watchdog::Watchdog;
 use larder_core::{ErrorKind, Name, NodeId};
 use larder_drive::LockRequest;
@@ -14,12 +15,39 @@ use rustix::io::Errno;
 use std::fs::{self, File};
 use std::io::{Read, Seek, Write};
 use std::os::unix::fs::MetadataExt;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{TryRecvError, channel};
 use std::time::Duration;
 
 fn name(text: &str) -> Name {
     Name::new(text).expect("the name is valid")
+}
+
+#[test]
+fn a_child_process_does_not_publish_what_its_parent_is_writing() {
+    let Some(mount) = TestMount::new() else {
+        return;
+    };
+    mount.upload("f", b"old");
+    let published = || mount.download("f").expect("the file is downloaded");
+
+    let mut file = File::create(mount.path("f")).expect("the file opens");
+    file.write_all(b"half").expect("the data is written");
+    process::ok("true", &[], TIME_LIMIT_S);
+    assert_eq!(published(), b"old");
+
+    // Any thread of the writer publishes, even if another descriptor stays open.
+    let duplicate = file.try_clone().expect("the descriptor is duplicated");
+    let closer = std::thread::spawn(move || drop(duplicate));
+    closer.join().expect("the descriptor is closed");
+    assert_eq!(published(), b"half");
+
+    // So does a child that has written. `echo` keeps our descriptor open.
+    let mut echo = Command::new("echo");
+    let status = echo.arg(" and whole").stdout(file).status();
+    assert!(status.expect("echo runs").success());
+    assert_eq!(published(), b"half and whole\n");
 }
 
 #[test]
