@@ -163,6 +163,30 @@ fn trashing_a_file_that_is_already_deleted_does_not_revive_it() {
 }
 
 #[test]
+fn a_restore_to_a_time_brings_back_the_link_of_a_trashed_file() {
+    let file = "home/a/x.txt";
+    let save = Edit::Save(file.into(), SaveStyle::Replace);
+    let save = Operation::Edit(Client::Laptop(Anna), save);
+
+    for (change, trashed, restored) in [
+        (write(Anna, file), file, file),
+        (write(Anna, file), "home/a", "home"),
+        (save.clone(), file, file),
+        (save, "home/a", "home/a"),
+        (rename(Anna, file, "home/z.txt"), "home/z.txt", "home/a"),
+    ] {
+        check([
+            Operation::Server(Command::Share(file.into())),
+            change,
+            sync(Anna),
+            trash(Anna, trashed),
+            sync(Anna),
+            Operation::Server(Command::RestoreAt(restored.into(), FIRST_STEP)),
+        ]);
+    }
+}
+
+#[test]
 fn unsent_changes_reach_the_new_address_after_a_crash() {
     check([
         write(Ben, "home/x.txt"),

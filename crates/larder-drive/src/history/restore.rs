@@ -59,7 +59,7 @@ impl History<'_> {
     /// [`Restored::problems`]. Newer paths are kept, and a node that has moved elsewhere stays
     /// there and is copied. Rolling back more than 100,000 changes in an existing folder takes
     /// several commits. If `to` is given, the state at that time is copied there instead, without
-    /// duplicating any content.
+    /// duplicating any content. An entry of a desktop's trash counts as deleted, not as moved.
     ///
     /// A file's state is written into the file that currently has the path, unless that is a
     /// different file with other hard links. Set-id bits and capabilities are cleared (see
@@ -102,6 +102,7 @@ impl History<'_> {
             && path.is_root()
             && to.is_none()
         {
+            self.delete_returning_entries(actor, path, time)?;
             let root = FolderPair {
                 path: path.clone(),
                 past: NodeId::ROOT,
@@ -130,6 +131,16 @@ impl History<'_> {
             to,
         };
         let target = self.target(path, to)?;
+        if to.is_none() {
+            match point {
+                RestorePoint::At(time) => self.delete_returning_entries(actor, path, time)?,
+                RestorePoint::Version(_) if !state.node.is_folder() => {
+                    self.delete_returning_entries(actor, path, state.since)?;
+                }
+                _ => {}
+            }
+        }
+
         let id = match self.tree.lookup(target.0, &target.1) {
             Ok(occupant) => self.restore_to_occupied(&mut tree, &request, target, &occupant)?,
             Err(_) => self.restore_to_vacant(&mut tree, &request, target)?,

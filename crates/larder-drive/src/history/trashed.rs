@@ -288,12 +288,7 @@ impl History<'_> {
         actor: &Actor,
         trashed: &Deleted,
     ) -> Result<Option<Deleted>> {
-        let unlink = Op::Unlink {
-            parent: trashed.parent,
-            name: trashed.name.clone(),
-            mode: Unlink::Tree,
-        };
-        self.remove_from_trash(&restore_actor(actor), trashed, vec![unlink])?;
+        self.remove_from_trash(&restore_actor(actor), trashed, vec![unlink(trashed)])?;
         existing(self.find_deletion(trashed.node))
     }
 
@@ -304,6 +299,40 @@ impl History<'_> {
                 return Ok(());
             }
             match self.delete_trashed(actor, &deletion) {
+                Err(error) if !is_entry_busy(&error) => Err(error),
+                _ => Ok(()),
+            }
+        })
+    }
+
+    /// Deletes the entries that a restore of `path` to `time` is about to bring back. The restore
+    /// then undeletes these nodes, with their share links, instead of copying them. If the restore
+    /// fails, they are still listed as deleted files.
+    pub(super) fn delete_returning_entries(
+        &self,
+        actor: &Actor,
+        path: &DrivePath,
+        time: Timestamp,
+    ) -> Result<()> {
+        // Without a history, a failed restore would lose the entries. A device restores only while
+        // it is offline, when it may be unable to list the trashes.
+        if self.retention.history_ns() == 0 || self.commits.is_device() {
+            return Ok(());
+        }
+
+        self.for_each_trashed(|DeletedEntry { deletion, .. }| {
+            let origin = self.original_path(&deletion)?;
+            if !path.contains(&origin) || self.tree.resolve(&origin).is_ok() {
+                return Ok(());
+            }
+            let state = existing(self.resolve_at(&origin, time))?.flatten();
+            if state.is_none_or(|state| state.node.id != deletion.node) {
+                return Ok(());
+            }
+
+            // The restore's final commit waits for the disk.
+            let ops = vec![unlink(&deletion)];
+            match self.commit_removal(actor, &deletion, ops, Durability::Process) {
                 Err(error) if !is_entry_busy(&error) => Err(error),
                 _ => Ok(()),
             }
@@ -539,7 +568,17 @@ impl History<'_> {
     }
 
     /// Commits `ops`, which remove an entry, and deletes the desktop's record of the entry with it.
-    fn remove_from_trash(&self, actor: &Actor, trashed: &Deleted, mut ops: Vec<Op>) -> Result<()> {
+    fn remove_from_trash(&self, actor: &Actor, trashed: &Deleted, ops: Vec<Op>) -> Result<()> {
+        self.commit_removal(actor, trashed, ops, Durability::Power)
+    }
+
+    fn commit_removal(
+        &self,
+        actor: &Actor,
+        trashed: &Deleted,
+        mut ops: Vec<Op>,
+        durability: Durability,
+    ) -> Result<()> {
         let location = (trashed.parent, trashed.name.clone());
         if let Some((parent, name)) = info_location(self.catalog(), &location)?
             && existing(self.tree.lookup(parent, &name))?.is_some_and(|node| node.is_file())
@@ -553,7 +592,7 @@ impl History<'_> {
 
         let expect = vec![Expect::Name(location.0, location.1, Some(trashed.node))];
         self.commits
-            .commit(actor, expect, ops, Durability::Power)
+            .commit(actor, expect, ops, durability)
             .map(drop)
     }
 }
@@ -566,6 +605,14 @@ fn trashed_as(location: Location, node: &Node) -> Deleted {
         node: node.id,
         at: node.ctime,
         had_other_links: false,
+    }
+}
+
+fn unlink(trashed: &Deleted) -> Op {
+    Op::Unlink {
+        parent: trashed.parent,
+        name: trashed.name.clone(),
+        mode: Unlink::Tree,
     }
 }
 

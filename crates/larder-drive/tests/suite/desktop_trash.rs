@@ -1,12 +1,15 @@
 //! Tests that files in a desktop's trash count as deleted.
 
 use crate::selective_sync::{Fixture, assert_rejected, fixture, name};
-use larder_core::{DrivePath, ErrorKind, NodeId};
+use larder_core::{DrivePath, ErrorKind, NodeId, SECOND_NS, Timestamp};
 use larder_drive::{
     ChangeFilter, ListStart, RenameFlags, RestorePoint, SortBy, SortOrder, desktop_trash,
 };
 use larder_store::catalog::Deleted;
 use std::collections::BTreeMap;
+
+/// A time at which [`with_trashed_album`] had not trashed the album yet.
+const BEFORE_TRASHING: RestorePoint = RestorePoint::At(Timestamp(SECOND_NS));
 
 /// Returns a drive in which the folder `album` in `docs` was moved to the trash as `x`.
 fn with_trashed_album() -> Fixture {
@@ -23,6 +26,8 @@ fn with_trashed_album() -> Fixture {
             "other",
         ],
     );
+    f.unfiltered.clock().advance(2 * SECOND_NS);
+
     let from = (f.id("docs"), name("album"));
     let to = (f.id(".Trash-7/files"), name("x"));
     let mount = f.unfiltered.mount();
@@ -95,6 +100,37 @@ fn restoring_a_path_takes_its_entry_out_of_the_trash() {
     let restored = history.restore(&f.actor, &path, RestorePoint::Latest, None);
     assert_eq!(restored.expect("it is restored").node.id, entry.node);
     assert!(deleted(&f).is_empty());
+}
+
+#[test]
+fn restoring_to_a_time_takes_the_entry_out_of_the_trash() {
+    for path in ["/docs/album", "/docs", "/"] {
+        let f = with_trashed_album();
+        let trashed = [".Trash-7/files/x", ".Trash-7/files/x/a"].map(|path| f.id(path));
+        let path = DrivePath::parse(path).expect("the path is valid");
+
+        let history = f.unfiltered.history();
+        let restored = history.restore(&f.actor, &path, BEFORE_TRASHING, None);
+        restored.expect("it is restored");
+
+        assert_eq!([f.id("docs/album"), f.id("docs/album/a")], trashed);
+        assert!(deleted(&f).is_empty(), "{path}");
+    }
+}
+
+#[test]
+fn restoring_a_copy_or_another_path_leaves_the_trash_alone() {
+    let f = with_trashed_album();
+    let entries = deleted(&f);
+    let [docs, copy, other] =
+        ["/docs", "/copy", "/other"].map(|path| DrivePath::parse(path).expect("the path is valid"));
+
+    for (path, to) in [(&docs, Some(&copy)), (&other, None)] {
+        let history = f.unfiltered.history();
+        let restored = history.restore(&f.actor, path, BEFORE_TRASHING, to);
+        restored.expect("it is restored");
+        assert_eq!(deleted(&f), entries, "{path}");
+    }
 }
 
 #[test]

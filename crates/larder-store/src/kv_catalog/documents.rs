@@ -4,7 +4,7 @@
 //! renames. It passes to another file if the same author gives that file the document's name within
 //! a minute, and the old node is deleted or left with a backup name. Only files that were passed to
 //! [`track`] are followed. The old node gets the document back if a restore or an undo returns the
-//! node to its name, and the document would otherwise be deleted.
+//! node to its name, and the document would otherwise be deleted or in a desktop's trash.
 //!
 //! | key in [`RawTable::Documents`] | value |
 //! |---|---|
@@ -21,7 +21,9 @@ use super::keys;
 use super::txn::Txn;
 use crate::catalog::{
     Author, Catalog, CatalogChange, Expect, FormerName, Op, PAGE_SIZE, RawTable, is_backup_name,
+    is_trash_name,
 };
+use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{ErrorKind, Location, Node, NodeId, Result, SECOND_NS, Timestamp};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -443,7 +445,7 @@ fn has_had_name(txn: &Txn<'_>, file: &Node, (parent, name): &Location) -> Result
 }
 
 /// Gives node `id` its former document back if the node has returned to `location`, and the
-/// document's current node is no longer in the tree, or is left with a backup name.
+/// document's current node is no longer in the tree, is in a trash, or is left with a backup name.
 fn take_back(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
     let Some(bytes) = txn.record(TABLE, &former_key(id))? else {
         return Ok(());
@@ -468,14 +470,39 @@ fn take_back(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
         None => former.id,
     };
     let current_location = load(txn, current)?.and_then(|document| document.location);
-    let is_backup = current_location.is_some_and(|(_, name)| is_backup_name(&name, &location.1));
+    let is_set_aside = match current_location {
+        Some((folder, name)) => is_backup_name(&name, &location.1) || is_in_trash(txn, folder)?,
+        None => false,
+    };
     match txn.is_visible(current) {
-        Ok(true) if !is_backup => Ok(()),
+        Ok(true) if !is_set_aside => Ok(()),
         Ok(_) => hand_over(txn, former.id, current, id, location),
         // The current node is in a folder that is being restored.
         Err(error) if error.kind() == ErrorKind::Unavailable => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+/// Returns true if `folder` is at or below a desktop's trash.
+fn is_in_trash(txn: &Txn<'_>, folder: NodeId) -> Result<bool> {
+    let mut id = folder;
+    for _ in 0..MAX_PATH_DEPTH {
+        if id == NodeId::ROOT {
+            break;
+        }
+        let Some(folder) = txn.find_node(id)? else {
+            break;
+        };
+
+        if folder
+            .name
+            .is_some_and(|name| is_trash_name(name.as_bytes()))
+        {
+            return Ok(true);
+        }
+        id = folder.parent;
+    }
+    Ok(false)
 }
 
 /// Lets the file from which node `id` took its document take the document back, if this commit has
@@ -503,7 +530,7 @@ fn hand_over(
     if let Some(mut document) = load(txn, from)?
         && let Some(node) = txn.find_node(from)?
     {
-        // A node that still has a name is either a backup or in a deleted folder.
+        // A node that still has a name is a backup, or is in a deleted folder or a trash.
         match &document.location {
             Some((_, name)) if !is_backup_name(name, &location.1) => {
                 txn.set_record(
