@@ -192,7 +192,9 @@ fn gc_reports_that_it_lacks_the_space_to_purge_history() {
         client.ok("DELETE", &film, &[], b"");
 
         let ballast = fill_disk(&env);
-        let stuck = env.json(&["admin", "gc"], TIMEOUT_SECS);
+        let output = env.run(&["admin", "gc", "--json"], TIMEOUT_SECS);
+        assert_eq!(output.code(), 1, "{output}");
+        let stuck: Value = serde_json::from_str(&output.stdout).expect("the output is JSON");
         let shortfall_bytes = stuck["shortfall_bytes"].as_u64().expect("it is a number");
         assert_eq!(stuck["purged_versions"], 0, "{project}");
         assert_ne!(shortfall_bytes, 0, "{project}");

@@ -54,7 +54,8 @@ pub struct StatsArgs {
 }
 
 impl GcArgs {
-    /// Collects garbage, and explains any history that could not be expired.
+    /// Collects garbage, and explains any history that could not be expired. Exits with status 1 if
+    /// the collection could not finish.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let request = StoreRequest::Gc {
             accept_clock: self.accept_clock,
@@ -67,8 +68,13 @@ impl GcArgs {
         context.show(&response, |response: GcResponse| {
             format_gc(&response, verbose)
         })?;
+
+        let collected: GcResponse = decode(&response)?;
         if !context.options.json {
-            warn_about_clock(&decode(&response)?);
+            warn_about_clock(&collected);
+        }
+        if collected.unread_pages > 0 || collected.shortfall_bytes > 0 {
+            return Ok(ExitCode::FAILURE);
         }
         Ok(ExitCode::SUCCESS)
     }
