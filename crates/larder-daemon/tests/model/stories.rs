@@ -187,6 +187,20 @@ fn a_restore_to_a_time_brings_back_the_link_of_a_trashed_file() {
 }
 
 #[test]
+fn a_restored_server_does_not_apply_unsent_changes_to_unrelated_files() {
+    let phone = |edit| Operation::Edit(Client::Phone(Ben), edit);
+    check([
+        Operation::Server(Command::BackUp),
+        phone(Edit::Save("home/a/new.txt".into(), SaveStyle::InPlace)),
+        sync(Anna),
+        rename(Anna, "home/a/new.txt", "home/a/moved.txt"),
+        Operation::Server(Command::RestoreServer),
+        phone(Edit::Save("home/other.txt".into(), SaveStyle::InPlace)),
+        phone(Edit::Delete("home/other.txt".into())),
+    ]);
+}
+
+#[test]
 fn unsent_changes_reach_the_new_address_after_a_crash() {
     check([
         write(Ben, "home/x.txt"),

@@ -96,8 +96,8 @@ pub trait CatalogOverview {
     /// Reads every node.
     fn newest_ctime(&self) -> Result<Timestamp>;
 
-    /// Returns true if [`new_id`](super::Catalog::new_id) has handed out this id, as far as the
-    /// catalog remembers. Does not reserve an id.
+    /// Returns true if [`new_id`](super::Catalog::new_id) has handed out or skipped this id, as
+    /// far as the catalog remembers. Does not reserve an id.
     ///
     /// # Errors
     /// `Unsupported` on a device's mirror.

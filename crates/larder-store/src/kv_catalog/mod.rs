@@ -57,6 +57,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// commits keep changing them between the reads.
 const MAX_READ_ATTEMPTS: usize = 100;
 
+/// The maximum number of ids that a catalog skips, which lasts for 34 years. The limit keeps a
+/// wrong clock from using up the ids that fit in a 32-bit inode number.
+const MAX_SKIPPED_IDS: i64 = 1 << 30;
+
 /// The position of a commit that wrote nothing. See [`Committed::position`].
 const END_OF_LOG: u64 = 0;
 
@@ -102,8 +106,23 @@ impl KvCatalog {
         if is_new {
             catalog.create_root(at, owner)?;
         }
+        catalog.skip_forgotten_ids(at);
         drafts::drop_drafts(&catalog, at)?;
         Ok(catalog)
+    }
+
+    /// Raises the next id to the catalog's age in seconds.
+    ///
+    /// The catalog cannot tell whether it was restored from a backup. If it was, devices may have
+    /// unsent changes for ids that it has forgotten, which must not apply to unrelated new nodes.
+    /// Those ids are skipped unless nodes were created at more than one per second on average.
+    fn skip_forgotten_ids(&self, now: Timestamp) {
+        // A damaged root must not keep the catalog from being opened for a repair.
+        let Ok(root) = self.node(NodeId::ROOT) else {
+            return;
+        };
+        let age_s = (now.secs() - root.btime.secs()).clamp(0, MAX_SKIPPED_IDS);
+        self.next_id.fetch_max(age_s as u64, Ordering::Relaxed);
     }
 
     /// Opens the catalog in `kv` for reading only. Nothing is checked or cleaned up, so this works
