@@ -60,7 +60,7 @@ fn documents_saved_by_renaming_cause_no_conflict_copies() {
 fn logs_rotated_while_written_cause_no_conflict_copies() {
     let Some(world) = World::new() else { return };
     let device = world.device();
-    let mut writers = Vec::new();
+    let mut writers: Vec<File> = Vec::new();
     for round in 0..20 * rounds() {
         let mut log = OpenOptions::new()
             .append(true)
@@ -71,6 +71,10 @@ fn logs_rotated_while_written_cause_no_conflict_copies() {
             .expect("the data is written");
         log.sync_data().expect("the file is synced");
         if round % 3 == 0 {
+            // `larder push` fails while an open file has writes that it cannot send.
+            for older in &writers {
+                older.sync_data().expect("the file is synced");
+            }
             device.push();
         }
         match round % 4 {
