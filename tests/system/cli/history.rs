@@ -149,6 +149,24 @@ fn a_removed_folder_is_restored_with_its_content() {
 }
 
 #[test]
+fn a_restore_says_where_to_find_the_files_that_it_left_out() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut client = server.client();
+    client.ok("MKCOL", "/dav/home/album", &[], b"");
+    let time = jiff::Timestamp::now().to_string();
+    client.ok("PUT", "/dav/home/album/newer", &[], b"x");
+    client.ok("DELETE", "/dav/home/album", &[], b"");
+
+    let output = env.run(&["restore", "/", "--at", &time], 60).ok().stdout;
+
+    assert!(output.contains("Left out 1 item"), "{output}");
+    assert!(output.contains("on each restored folder"), "{output}");
+    let deleted = env.json(&["deleted", "/album"], 60);
+    assert_eq!(deleted_names(&deleted), ["newer"]);
+}
+
+#[test]
 fn versions_of_a_path_are_found_after_its_folder_was_replaced() {
     let env = TestEnv::new();
     let server = env.start();

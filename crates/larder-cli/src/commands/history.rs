@@ -641,7 +641,8 @@ fn format_restored(response: &RestoredFile) -> String {
     if skipped > 0 {
         let items = count(skipped, "item");
         text += &format!(
-            "Left out {items} deleted at other times: list them with `larder deleted {path}`\n"
+            "Left out {items} deleted at other times: see Deleted files in the web app, or run \
+             `larder deleted` on each restored folder\n"
         );
     }
     text + &format_problems("Could not restore", &response.problems, problem_count)
