@@ -1,7 +1,7 @@
 //! Tests that files in a desktop's trash count as deleted.
 
 use crate::selective_sync::{Fixture, assert_rejected, fixture, name};
-use larder_core::{DrivePath, ErrorKind, NodeId, SECOND_NS, Timestamp};
+use larder_core::{DrivePath, ErrorKind, Location, NodeId, SECOND_NS, Timestamp};
 use larder_drive::{
     ChangeFilter, ListStart, RenameFlags, RestorePoint, SortBy, SortOrder, desktop_trash,
 };
@@ -26,15 +26,19 @@ fn with_trashed_album() -> Fixture {
             "other",
         ],
     );
+    trash(&f, (f.id("docs"), name("album")), "x");
+    f
+}
+
+/// Lets two seconds pass, then moves a node to the trash under the name `entry`.
+fn trash(f: &Fixture, from: Location, entry: &str) {
     f.unfiltered.clock().advance(2 * SECOND_NS);
 
-    let from = (f.id("docs"), name("album"));
-    let to = (f.id(".Trash-7/files"), name("x"));
+    let to = (f.id(".Trash-7/files"), name(entry));
     let mount = f.unfiltered.mount();
     mount
         .rename(&f.actor, from, to, RenameFlags::NoReplace)
         .expect("it is trashed");
-    f
 }
 
 fn deleted(f: &Fixture) -> BTreeMap<String, Deleted> {
@@ -116,6 +120,67 @@ fn restoring_to_a_time_takes_the_entry_out_of_the_trash() {
         assert_eq!([f.id("docs/album"), f.id("docs/album/a")], trashed);
         assert!(deleted(&f).is_empty(), "{path}");
     }
+}
+
+#[test]
+fn restoring_a_version_takes_the_file_out_of_the_trash() {
+    let f = with_trashed_album();
+    let path = DrivePath::parse("/other").expect("the path is valid");
+    let first = f.unfiltered.resolve(&path).expect("the file exists");
+    f.put(
+        &f.unfiltered,
+        NodeId::ROOT,
+        name("other"),
+        b"second version",
+    )
+    .expect("it is stored");
+    trash(&f, (NodeId::ROOT, name("other")), "y");
+
+    let history = f.unfiltered.history();
+    let restored = history.restore(&f.actor, &path, RestorePoint::Version(1), None);
+    let restored = restored.expect("it is restored").node;
+
+    assert_eq!((restored.id, restored.content), (first.id, first.content));
+    assert!(!deleted(&f).contains_key("/other"));
+}
+
+#[test]
+fn restoring_to_a_time_lists_the_newer_files_of_an_entry_as_deleted() {
+    let f = with_trashed_album();
+    f.put(&f.unfiltered, f.id("docs"), name("newer"), b"x")
+        .expect("it is stored");
+    let newer = f.id("docs/newer");
+    trash(&f, (NodeId::ROOT, name("docs")), "y");
+    let path = DrivePath::parse("/docs").expect("the path is valid");
+
+    let history = f.unfiltered.history();
+    let restored = history.restore(&f.actor, &path, BEFORE_TRASHING, None);
+
+    assert_eq!(restored.expect("it is restored").skipped, 1);
+    assert_eq!(deleted(&f)["/docs/newer"].node, newer);
+}
+
+#[test]
+fn undoing_a_restore_to_a_time_lists_the_entry_as_deleted_again() {
+    let f = with_trashed_album();
+    let photo = f.id(".Trash-7/files/x/a");
+    let path = DrivePath::parse("/docs").expect("the path is valid");
+    let (clock, history) = (f.unfiltered.clock(), f.unfiltered.history());
+    clock.advance(SECOND_NS);
+    let restore = ChangeFilter {
+        since: Some(clock.now()),
+        ..ChangeFilter::default()
+    };
+    clock.advance(SECOND_NS);
+    let restored = history.restore(&f.actor, &path, BEFORE_TRASHING, None);
+    restored.expect("it is restored");
+
+    history.undo(&f.actor, &restore).expect("it is undone");
+
+    let entry = &deleted(&f)["/docs/album"];
+    let restored = history.undelete(&f.actor, entry, None);
+    restored.expect("it is restored again");
+    assert_eq!(f.id("docs/album/a"), photo);
 }
 
 #[test]
