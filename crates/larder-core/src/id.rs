@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The stable id of a node, which is also its inode number in a mount. Ids are never reused.
+/// The stable id of a node, from which a mount derives its inode number. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
@@ -44,6 +44,10 @@ impl fmt::Display for ProjectNumber {
 /// high bits are the range number. The server uses range 0, and each device is granted its own
 /// ranges.
 pub const RANGE_BITS: u32 = 40;
+
+/// The lowest id that a server assigns after a restart, when it derives its next id from the time.
+/// Until its first restart, a server counts up from [`NodeId::ROOT`].
+pub const FIRST_TIME_BASED_ID: u64 = 1 << 36;
 
 /// The id of a chunk: the BLAKE3-256 hash of its raw bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

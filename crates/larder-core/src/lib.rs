@@ -80,7 +80,7 @@ pub use entry::{MAX_CLOCK_SKEW_NS, MAX_STEPS, NodeTimes, OutboxEntry, QueuedEntr
 pub use error::{Error, ErrorKind, Result, existing};
 pub use error_code::{ErrorCode, ErrorParams};
 pub use histogram::{DurationCounts, DurationHistogram};
-pub use id::{ChunkId, Cursor, NodeId, OpId, ProjectNumber, RANGE_BITS};
+pub use id::{ChunkId, Cursor, FIRST_TIME_BASED_ID, NodeId, OpId, ProjectNumber, RANGE_BITS};
 pub use keep_hosted::KeepHosted;
 pub use lazy_manifest::{LazyManifest, ManifestEntry};
 pub use manifest::{Extent, LocatedExtent, Manifest, ManifestRoot};

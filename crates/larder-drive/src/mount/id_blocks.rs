@@ -1,5 +1,5 @@
 //! Maps large node ids to 32-bit inode numbers. 32-bit applications cannot open or list files with
-//! larger inode numbers, and nodes created on devices have larger ids.
+//! larger inode numbers, and nodes created on devices or on a restarted server have larger ids.
 //!
 //! Ids below 2^31 map to themselves. Each block of 65,536 higher ids is assigned the next free
 //! block of numbers on first use. The mapping is stored in the catalog, so inode numbers and NFS

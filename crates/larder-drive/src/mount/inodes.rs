@@ -11,17 +11,17 @@
 use super::group::GroupBlocks;
 use super::id_blocks::IdBlocks;
 use super::working_file::WorkingFile;
-use larder_core::{Node, NodeId, ProjectNumber, RANGE_BITS};
+use larder_core::{FIRST_TIME_BASED_ID, Node, NodeId, ProjectNumber};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-/// The inode numbers assigned to replacement content. The numbers from `id_blocks` do not reach
-/// this range until the server itself has created 4 billion nodes. The first 16 million numbers in
-/// the range fit in 32 bits.
-const REPLACEMENT_RANGE: Range<u64> = 0xFF00_0000..1 << RANGE_BITS;
+/// The inode numbers assigned to replacement content. No node has an id in this range, unless the
+/// server creates 4 billion nodes before its first restart. The first 16 million numbers in the
+/// range fit in 32 bits.
+const REPLACEMENT_RANGE: Range<u64> = 0xFF00_0000..FIRST_TIME_BASED_ID;
 /// Maximum number of renumbered nodes, at about 200 bytes each. Beyond this, the oldest revert to
 /// their original numbers, and the kernel has to look them up again.
 const MAX_RENUMBERED: usize = 65_536;

@@ -46,7 +46,10 @@ use crate::locks::LockTable;
 use change_tokens::ChangeTokens;
 use counts::Totals;
 use history::queries;
-use larder_core::{Error, ErrorKind, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp};
+use larder_core::{
+    Error, ErrorKind, FIRST_TIME_BASED_ID, Name, Node, NodeContent, NodeId, NodeKind, RANGE_BITS,
+    Result, Timestamp,
+};
 use parking_lot::Mutex;
 use purge_list::PurgeBacklog;
 use quota::{DeletedFiles, Quota};
@@ -57,9 +60,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// commits keep changing them between the reads.
 const MAX_READ_ATTEMPTS: usize = 100;
 
-/// The maximum number of ids that a catalog skips, which lasts for 34 years. The limit keeps a
-/// wrong clock from using up the ids that fit in a 32-bit inode number.
-const MAX_SKIPPED_IDS: i64 = 1 << 30;
+/// The time for which a catalog skips one id. At 500 ids per second, the ids last for 65 years.
+const ID_INTERVAL_NS: i64 = 2_000_000;
+
+/// The highest id to skip to, so that 4 billion ids remain even if the clock is wrong.
+const MAX_TIME_BASED_ID: u64 = (1 << RANGE_BITS) - (1 << 32);
 
 /// The position of a commit that wrote nothing. See [`Committed::position`].
 const END_OF_LOG: u64 = 0;
@@ -105,24 +110,29 @@ impl KvCatalog {
         let catalog = Self::with_totals(kv, totals);
         if is_new {
             catalog.create_root(at, owner)?;
+        } else {
+            catalog.skip_forgotten_ids(at);
         }
-        catalog.skip_forgotten_ids(at);
         drafts::drop_drafts(&catalog, at)?;
         Ok(catalog)
     }
 
-    /// Raises the next id to the catalog's age in seconds.
+    /// Raises the next id in proportion to the catalog's age.
     ///
     /// The catalog cannot tell whether it was restored from a backup. If it was, devices may have
     /// unsent changes for ids that it has forgotten, which must not apply to unrelated new nodes.
-    /// Those ids are skipped unless nodes were created at more than one per second on average.
+    /// Those ids are skipped unless the server has averaged more than 500 new nodes per second
+    /// between an earlier restart and this one.
     fn skip_forgotten_ids(&self, now: Timestamp) {
         // A damaged root must not keep the catalog from being opened for a repair.
         let Ok(root) = self.node(NodeId::ROOT) else {
             return;
         };
-        let age_s = (now.secs() - root.btime.secs()).clamp(0, MAX_SKIPPED_IDS);
-        self.next_id.fetch_max(age_s as u64, Ordering::Relaxed);
+
+        let age_ns = now.0.saturating_sub(root.btime.0).max(0);
+        let id = FIRST_TIME_BASED_ID + (age_ns / ID_INTERVAL_NS) as u64;
+        self.next_id
+            .fetch_max(id.min(MAX_TIME_BASED_ID), Ordering::Relaxed);
     }
 
     /// Opens the catalog in `kv` for reading only. Nothing is checked or cleaned up, so this works

@@ -10,7 +10,7 @@ mod shared_kv;
 
 use larder_core::{
     ChunkId, ErrorKind, Extent, MAX_FILE_BYTES, ManifestRoot, Name, NodeContent, NodeId, NodeKind,
-    ProjectNumber, Timestamp, manifest,
+    ProjectNumber, RANGE_BITS, SECOND_NS, Timestamp, manifest,
 };
 use larder_store::catalog::{CatalogHistory, CatalogOverview, Counts, NewNode, Replace, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
@@ -667,8 +667,9 @@ fn recount_corrects_wrong_counts() {
     }])
     .expect("the change is committed");
     let correct = f.counts();
-    // A record with wrong totals: a format byte, nodes, bytes and the next id.
-    let wrong = vec![1, 9, 3, 100];
+    // A record with wrong totals: a format byte, nodes, bytes and the next id, which is 2^39 as a
+    // varint so that a restart does not skip it.
+    let wrong = vec![1, 9, 3, 0x80, 0x80, 0x80, 0x80, 0x80, 0x10];
     let edits = vec![(b"m".to_vec(), Some(wrong))];
     let batch = larder_store::kv::WriteBatch {
         edits,
@@ -689,5 +690,36 @@ fn recount_corrects_wrong_counts() {
     let third = KvCatalog::open(SharedKv::new(f.0.kv()), Timestamp(99), (0, 0))
         .expect("the catalog is reopened");
     assert_eq!(third.counts().expect("the catalog is readable"), correct);
-    assert_eq!(third.new_id().expect("an id is reserved"), NodeId(100));
+    assert_eq!(third.new_id().expect("an id is reserved"), NodeId(1 << 39));
+}
+
+#[test]
+fn a_restored_catalog_skips_the_ids_of_a_recent_import() {
+    let open = |kv: &Arc<MemoryKv>, minutes: i64| {
+        let now = Timestamp(minutes * 60 * SECOND_NS);
+        KvCatalog::open(kv.clone(), now, (0, 0)).expect("the catalog opens")
+    };
+    let new_id = |catalog: &KvCatalog| catalog.new_id().expect("an id is reserved");
+
+    // Nothing is committed, so each start forgets the ids of the previous one, as a restore does.
+    let backup = Arc::default();
+    let mut forgotten = NodeId::ROOT;
+    for minutes in [0, 0, 5, 10] {
+        let catalog = open(&backup, minutes);
+        assert!(new_id(&catalog) > forgotten, "after {minutes} minutes");
+        for _ in 0..100_000 {
+            forgotten = new_id(&catalog);
+        }
+    }
+}
+
+#[test]
+fn a_wrong_clock_does_not_move_ids_into_the_range_of_a_device() {
+    let kv = Arc::new(MemoryKv::default());
+    for now in [1, i64::MAX, i64::MIN] {
+        let catalog =
+            KvCatalog::open(kv.clone(), Timestamp(now), (0, 0)).expect("the catalog opens");
+        let id = catalog.new_id().expect("an id is reserved");
+        assert_eq!((id.0 + 4_000_000_000) >> RANGE_BITS, 0, "at {now}");
+    }
 }

@@ -61,7 +61,7 @@ impl Mirror {
     ) -> Result<Option<Rewrite>> {
         // If the server uses a new node's id for a different node, the new node needs a fresh id
         // wherever it is located. So does a missing node whose id the server assigned, because a
-        // restored server rejects or reuses the ids that it assigned after its backup.
+        // restored server may reject or reuse the ids that it assigned after its backup.
         let may_be_forgotten = |id: NodeId| !remote.exists(id) && id.0 >> RANGE_BITS == 0;
         let needs_new_id = |node: &Node| {
             may_be_forgotten(node.id) || (remote.exists(node.id) && !remote.is_same_node(node))
