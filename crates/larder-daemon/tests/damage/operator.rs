@@ -55,6 +55,7 @@ impl Operator {
 
     /// Follows next steps until the list of problems is empty. Returns false if it was empty.
     pub fn solve_problems(&mut self, server: &mut Server) -> Result<bool> {
+        let mut tried = Vec::new();
         for step in 0..MAX_STEPS {
             if server.has_backup() {
                 server.run_next_check();
@@ -62,9 +63,10 @@ impl Operator {
             // The monthly scrub would find this damage too.
             let _ = server.scrub();
 
-            let Some(problem) = first_problem(server) else {
+            let Some(problem) = next_problem(server, &tried) else {
                 return Ok(step > 0);
             };
+            tried.push(problem.code);
             server.story.push(format!("PROBLEM {}", problem.sentence()));
 
             // The next step says to replace the disk if its errors return.
@@ -195,15 +197,19 @@ fn commands(message: &str) -> Vec<&str> {
         .collect()
 }
 
-/// Returns the most urgent problem, apart from those of the machine that runs the test.
-fn first_problem(server: &Server) -> Option<ServerProblem> {
+/// Returns the most urgent problem, apart from those of the machine that runs the test. Problems
+/// that were `tried` come last, because they may depend on others: a repair needs a working backup.
+fn next_problem(server: &Server, tried: &[ProblemCode]) -> Option<ServerProblem> {
     let is_relevant = |problem: &ServerProblem| {
         !matches!(
             problem.code,
             ProblemCode::LowOpenFileLimit | ProblemCode::LowSpace
         )
     };
-    problems(server.opened()).into_iter().find(is_relevant)
+    problems(server.opened())
+        .into_iter()
+        .filter(is_relevant)
+        .min_by_key(|problem| tried.contains(&problem.code))
 }
 
 fn has_problem(server: &Server, code: ProblemCode) -> bool {
