@@ -187,6 +187,28 @@ fn a_restore_to_a_time_brings_back_the_link_of_a_trashed_file() {
 }
 
 #[test]
+fn undoing_late_changes_to_a_split_folder_does_not_copy_the_project() {
+    let edit = |edit| Operation::Edit(Client::Laptop(Anna), edit);
+    let save = edit(Edit::Save("home/a/x.txt".into(), SaveStyle::Replace));
+
+    for (late_change, file) in [
+        (save.clone(), "home/a/x.txt"),
+        (write(Anna, "home/a/new.txt"), "home/a/new.txt"),
+    ] {
+        check([
+            save.clone(),
+            sync(Anna),
+            late_change,
+            trash(Anna, file),
+            Operation::Server(Command::Split("home/a".into())),
+            edit(Edit::Delete("home/a".into())),
+            sync(Anna),
+            Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP)),
+        ]);
+    }
+}
+
+#[test]
 fn a_restored_server_does_not_apply_unsent_changes_to_unrelated_files() {
     let phone = |edit| Operation::Edit(Client::Phone(Ben), edit);
     check([

@@ -117,7 +117,8 @@ impl<'a> Saves<'a> {
         Ok(newest)
     }
 
-    fn successor_of(&mut self, id: NodeId) -> Result<Option<NodeId>> {
+    /// Returns the file that replaced node `id` in a save.
+    pub(super) fn successor_of(&mut self, id: NodeId) -> Result<Option<NodeId>> {
         if let Some(node) = self.history.find_node(id)?
             && node.nlink == 0
             && let Some(deletion) = self.history.last_deletion(&node)?

@@ -1,10 +1,11 @@
 //! Keeps restores and undos from reaching behind a split, which turned a folder into a project.
 
-use super::saves::Saves;
+use super::saves::{MAX_SAVES, Saves};
 use crate::History;
 use larder_core::{Error, ErrorCode, NodeId, Result, Timestamp};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{RawTable, splits};
+use std::collections::HashSet;
 
 impl History<'_> {
     /// Checks that a node has not moved to another project. Back at its old path, the node would
@@ -20,24 +21,42 @@ impl History<'_> {
         )
     }
 
-    /// Returns true if a node, or the file that replaced it in a save, has moved to another project.
+    /// Returns true if a node, or a file that replaced it in a save, has moved to another project.
     fn has_moved_to_project(&self, id: NodeId) -> Result<bool> {
         let catalog = self.catalog();
         if splits::project_of(catalog, id)?.is_some() {
             return Ok(true);
         }
 
-        // Following saves is expensive, so first check that the folder has moved.
+        // Following saves is expensive, so first check that the folder may have moved. A folder
+        // that came back as the path to a late change has passed its split record to its entries.
         let Some(node) = self.find_node(id)? else {
             return Ok(false);
         };
-        if node.nlink > 0 || splits::project_of(catalog, node.parent)?.is_none() {
+        if node.nlink > 0 {
             return Ok(false);
         }
-        match Saves::new(*self).newest_version(id)? {
-            Some(newest) => Ok(splits::project_of(catalog, newest)?.is_some()),
-            None => Ok(true),
+        let has_folder_moved = splits::project_of(catalog, node.parent)?.is_some();
+        let revival = catalog.record(RawTable::Settings, &settings::revived_at(node.parent))?;
+        if !has_folder_moved && revival.is_none() {
+            return Ok(false);
         }
+
+        // Check every version, because a late save may have replaced the version that moved.
+        let mut saves = Saves::new(*self);
+        let mut seen = HashSet::new();
+        let mut current = id;
+        while let Some(successor) = saves.successor_of(current)? {
+            if splits::project_of(catalog, successor)?.is_some() {
+                return Ok(true);
+            }
+            let is_cycle = !seen.insert(successor);
+            if is_cycle || seen.len() == MAX_SAVES {
+                return Ok(has_folder_moved);
+            }
+            current = successor;
+        }
+        Ok(false)
     }
 
     /// Returns the time of the earliest change that an undo may take back.

@@ -173,7 +173,9 @@ impl World {
                 self.split_folders.remove(id);
             }
             if self.split_folders.contains(id) {
-                return Invariant::SplitsAreFinal.violated(format!("{path} is back"));
+                let files: Vec<_> = self.tree.files_in(path).collect();
+                return Invariant::SplitsAreFinal
+                    .violated(format!("{path} is back with {files:?}"));
             }
         }
 
