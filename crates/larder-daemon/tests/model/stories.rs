@@ -191,12 +191,17 @@ fn undoing_late_changes_to_a_split_folder_does_not_copy_the_project() {
     let edit = |edit| Operation::Edit(Client::Laptop(Anna), edit);
     let save = edit(Edit::Save("home/a/x.txt".into(), SaveStyle::Replace));
 
-    for (late_change, file) in [
-        (save.clone(), "home/a/x.txt"),
-        (write(Anna, "home/a/new.txt"), "home/a/new.txt"),
+    for (early_change, late_change, file) in [
+        (save.clone(), save.clone(), "home/a/x.txt"),
+        (
+            save.clone(),
+            write(Anna, "home/a/new.txt"),
+            "home/a/new.txt",
+        ),
+        (trash(Anna, "home/a/x.txt"), save, "home/a/x.txt"),
     ] {
         check([
-            save.clone(),
+            early_change,
             sync(Anna),
             late_change,
             trash(Anna, file),

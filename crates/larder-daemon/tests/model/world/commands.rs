@@ -4,9 +4,10 @@ use super::{ADMIN, Backup, World};
 use crate::operation::{Client, Command, User};
 use crate::oracle::{Checked, Invariant};
 use crate::server::{Server, actor, listen};
-use crate::tree::{FILE_BYTES, Tree, in_project, is_within, project};
+use crate::tree::{Content, FILE_BYTES, Tree, in_project, is_within, project};
 use larder_core::{ErrorCode, ErrorKind, Timestamp};
 use larder_drive::{ChangeFilter, RestorePoint};
+use std::collections::BTreeSet;
 
 impl World {
     pub(super) fn command(&mut self, command: &Command, number: u32) -> Checked<bool> {
@@ -26,7 +27,9 @@ impl World {
                 let name = format!("project{number}");
                 self.server.split(path, &name)?;
                 self.look_at(ADMIN)?;
-                self.split_folders.insert(before.folders[path].clone());
+                let moved = self.versions_in(&before, path);
+                self.split_folders
+                    .insert(before.folders[path].clone(), moved);
                 self.links.split(path, &name, &before, &self.tree);
                 true
             }
@@ -86,6 +89,24 @@ impl World {
         self.observe_shared_folders();
         self.check_leaks()?;
         Ok(had_effect)
+    }
+
+    /// Returns the contents that the files in `folder` have had since their paths were last vacant.
+    fn versions_in(&self, tree: &Tree, folder: &str) -> BTreeSet<Content> {
+        let mut versions = BTreeSet::new();
+        for (path, content) in tree.files_in(folder) {
+            versions.insert(content);
+
+            // A single sync may have trashed one file and given its path to another.
+            let earlier = self
+                .past
+                .values()
+                .rev()
+                .map_while(|(_, past)| past.files.get(path))
+                .take_while(|old| !tree.trash.values().any(|trashed| trashed == *old));
+            versions.extend(earlier);
+        }
+        versions
     }
 
     /// Returns the time and the server's files before `step`, or before the next step that exists.
@@ -168,15 +189,21 @@ impl World {
     /// Returns true if the server has changed.
     fn check_reverted(&mut self, before: &Tree) -> Checked<bool> {
         for (path, id) in &self.tree.folders {
+            let Some(moved) = self.split_folders.get(id) else {
+                continue;
+            };
+            let has_moved_file = self
+                .tree
+                .files_in(path)
+                .any(|(_, content)| moved.contains(&content));
+
             // The path to a late change is an ordinary folder, without the project's files.
-            if self.revived_folders.contains(id) && self.tree.files_in(path).next().is_none() {
-                self.split_folders.remove(id);
-            }
-            if self.split_folders.contains(id) {
+            if has_moved_file || !self.revived_folders.contains(id) {
                 let files: Vec<_> = self.tree.files_in(path).collect();
                 return Invariant::SplitsAreFinal
                     .violated(format!("{path} is back with {files:?}"));
             }
+            self.split_folders.remove(id);
         }
 
         self.inform_phones();

@@ -73,7 +73,8 @@ pub struct World {
     /// The laptops that had unsent changes when they were revoked.
     pub held: BTreeMap<User, Held>,
     /// The folders that have become projects, unless a late change has brought back their path.
-    split_folders: BTreeSet<Option<FolderId>>,
+    /// Each has the versions of the files that moved with it.
+    split_folders: BTreeMap<Option<FolderId>, BTreeSet<Content>>,
     /// The split folders that a single sync may have brought back and deleted again.
     revived_folders: BTreeSet<Option<FolderId>>,
     has_had_quota: bool,
@@ -117,7 +118,7 @@ impl World {
             links: Links::default(),
             secrets: BTreeMap::new(),
             held: BTreeMap::new(),
-            split_folders: BTreeSet::new(),
+            split_folders: BTreeMap::new(),
             revived_folders: BTreeSet::new(),
             has_had_quota: false,
             was_restored: false,
@@ -441,7 +442,7 @@ impl World {
         for id in self.tree.folders.values() {
             self.split_folders.remove(id);
         }
-        for id in self.split_folders.iter().flatten() {
+        for id in self.split_folders.keys().flatten() {
             if self.links.has_unsent_file(client, id) {
                 self.revived_folders.insert(Some(id.clone()));
             }
