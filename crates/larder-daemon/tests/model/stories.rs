@@ -187,6 +187,19 @@ fn a_restore_to_a_time_brings_back_the_link_of_a_trashed_file() {
 }
 
 #[test]
+fn a_folder_leaves_the_trash_with_all_its_files_after_an_unseen_restore() {
+    for restored in ["home/a", "home/a/b"] {
+        check([
+            write(Ben, "home/a/b/new.txt"),
+            trash(Ben, "home/a/b"),
+            sync(Ben),
+            Operation::Server(Command::RestoreAt(restored.into(), FIRST_STEP)),
+            Operation::Desktop(Ben, DesktopAction::PutBack("home/a/b".into())),
+        ]);
+    }
+}
+
+#[test]
 fn undoing_late_changes_to_a_split_folder_does_not_copy_the_project() {
     let edit = |edit| Operation::Edit(Client::Laptop(Anna), edit);
     let save = edit(Edit::Save("home/a/x.txt".into(), SaveStyle::Replace));

@@ -59,7 +59,7 @@ impl History<'_> {
     /// [`Restored::problems`]. Newer paths are kept, and a node that has moved elsewhere stays
     /// there and is copied. Rolling back more than 100,000 changes in an existing folder takes
     /// several commits. If `to` is given, the state at that time is copied there instead, without
-    /// duplicating any content. An entry of a desktop's trash counts as deleted, not as moved.
+    /// duplicating any content. An entry of a desktop's trash comes back with its newer paths.
     ///
     /// A file's state is written into the file that currently has the path, unless that is a
     /// different file with other hard links. Set-id bits and capabilities are cleared (see
@@ -102,7 +102,7 @@ impl History<'_> {
             && path.is_root()
             && to.is_none()
         {
-            self.delete_returning_entries(actor, path, time)?;
+            tree.from_trash = self.delete_returning_entries(actor, path, time)?;
             let root = FolderPair {
                 path: path.clone(),
                 past: NodeId::ROOT,
@@ -133,9 +133,11 @@ impl History<'_> {
         let target = self.target(path, to)?;
         if to.is_none() {
             match point {
-                RestorePoint::At(time) => self.delete_returning_entries(actor, path, time)?,
+                RestorePoint::At(time) => {
+                    tree.from_trash = self.delete_returning_entries(actor, path, time)?;
+                }
                 RestorePoint::Version(_) if !state.node.is_folder() => {
-                    self.delete_returning_entries(actor, path, state.since)?;
+                    tree.from_trash = self.delete_returning_entries(actor, path, state.since)?;
                 }
                 _ => {}
             }
@@ -494,7 +496,7 @@ impl History<'_> {
 
         let (time, origin) = match point {
             RestorePoint::At(time) if to.is_some() => (time, Origin::Copy),
-            RestorePoint::At(time) if is_deleted => (time, Origin::Undeleted),
+            RestorePoint::At(time) if is_deleted => (time, tree.undeleted_origin(folder.id)),
             RestorePoint::At(time) => (time, Origin::Recreated),
             _ => match self.moved_to(state, path) {
                 Some(new_path) => {
@@ -507,13 +509,14 @@ impl History<'_> {
             },
         };
 
-        let id = if origin == Origin::Undeleted {
+        let is_same_node = matches!(origin, Origin::Existing | Origin::Undeleted);
+        let id = if is_same_node {
             folder.id
         } else {
             self.catalog().new_id()?
         };
         tree.batches.hide_folder(id, target.clone(), time);
-        if origin == Origin::Undeleted {
+        if is_same_node {
             tree.undelete(folder, target)?;
         } else {
             tree.copy(folder, id, target)?;

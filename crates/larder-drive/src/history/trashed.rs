@@ -21,7 +21,7 @@ use larder_store::catalog::{
     paginate, versions,
 };
 use larder_store::{CatalogChange, DirEntry, Durability, Expect, Op};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// Maximum number of trashes in a project, and in each of `.Trash` and `.Trashes`.
 const MAX_TRASHES: usize = 1000;
@@ -305,21 +305,22 @@ impl History<'_> {
         })
     }
 
-    /// Deletes the entries that a restore of `path` to `time` is about to bring back. The restore
-    /// then undeletes these nodes, with their share links, instead of copying them. If the restore
-    /// fails, they are still listed as deleted files.
+    /// Deletes the entries that a restore of `path` to `time` is about to bring back, and returns
+    /// their ids. The restore then undeletes these nodes, with their share links, instead of
+    /// copying them. If the restore fails, they are still listed as deleted files.
     pub(super) fn delete_returning_entries(
         &self,
         actor: &Actor,
         path: &DrivePath,
         time: Timestamp,
-    ) -> Result<()> {
+    ) -> Result<HashSet<NodeId>> {
         // Without a history, a failed restore would lose the entries. A device restores only while
         // it is offline, when it may be unable to list the trashes.
         if self.retention.history_ns() == 0 || self.commits.is_device() {
-            return Ok(());
+            return Ok(HashSet::new());
         }
 
+        let mut deleted = HashSet::new();
         self.for_each_trashed(|DeletedEntry { deletion, .. }| {
             let origin = self.original_path(&deletion)?;
             if !path.contains(&origin) || self.tree.resolve(&origin).is_ok() {
@@ -333,10 +334,13 @@ impl History<'_> {
             // The restore's final commit waits for the disk.
             let ops = vec![unlink(&deletion)];
             match self.commit_removal(actor, &deletion, ops, Durability::Process) {
-                Err(error) if !is_entry_busy(&error) => Err(error),
-                _ => Ok(()),
+                Err(error) if is_entry_busy(&error) => return Ok(()),
+                result => result?,
             }
-        })
+            deleted.insert(deletion.node);
+            Ok(())
+        })?;
+        Ok(deleted)
     }
 
     /// Permanently deletes the trash entries that are older than the project's history, and returns

@@ -145,19 +145,23 @@ fn restoring_a_version_takes_the_file_out_of_the_trash() {
 }
 
 #[test]
-fn restoring_to_a_time_lists_the_newer_files_of_an_entry_as_deleted() {
-    let f = with_trashed_album();
-    f.put(&f.unfiltered, f.id("docs"), name("newer"), b"x")
-        .expect("it is stored");
-    let newer = f.id("docs/newer");
-    trash(&f, (NodeId::ROOT, name("docs")), "y");
-    let path = DrivePath::parse("/docs").expect("the path is valid");
+fn restoring_to_a_time_keeps_the_newer_files_of_an_entry() {
+    for path in ["/docs", "/"] {
+        let f = with_trashed_album();
+        let photo = f.id(".Trash-7/files/x/a");
+        f.put(&f.unfiltered, f.id("docs"), name("newer"), b"x")
+            .expect("it is stored");
+        let newer = f.id("docs/newer");
+        trash(&f, (NodeId::ROOT, name("docs")), "y");
+        let path = DrivePath::parse(path).expect("the path is valid");
 
-    let history = f.unfiltered.history();
-    let restored = history.restore(&f.actor, &path, BEFORE_TRASHING, None);
+        let history = f.unfiltered.history();
+        let restored = history.restore(&f.actor, &path, BEFORE_TRASHING, None);
 
-    assert_eq!(restored.expect("it is restored").skipped, 1);
-    assert_eq!(deleted(&f)["/docs/newer"].node, newer);
+        assert_eq!(restored.expect("it is restored").skipped, 0);
+        assert_eq!([f.id("docs/newer"), f.id("docs/album/a")], [newer, photo]);
+        assert!(deleted(&f).is_empty(), "{path}");
+    }
 }
 
 #[test]
