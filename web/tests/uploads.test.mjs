@@ -16,8 +16,8 @@ const largeBytes = 24 << 20;
 const test = base.extend({
   /** Opens a folder as Anna. The page records its upload requests in `page.sent`. */
   openFolder: ({ anna, open }, use) =>
-    use(async (address = "/") => {
-      const page = await open(address);
+    use(async (address = "/", options = {}) => {
+      const page = await open(address, options);
       page.on("dialog", (dialog) => dialog.accept());
       page.sent = [];
       page.on("request", (request) => /\/api\/tus|\/changes$/.test(request.url()) && page.sent.push(request));
@@ -139,7 +139,7 @@ test("a name that another client takes during the upload triggers a prompt", asy
 }) => {
   await server.put("race.txt", "theirs");
   await write(folder, "race.txt", "mine");
-  const page = await openFolder();
+  const page = await openFolder("/", { hasWorker: false });
   // The response from before the other file existed.
   await routeFirst(page, "**/entries/lookup", (route) => route.fulfill({ json: { items: [null] } }));
   await drop(folder, page, "race.txt");
@@ -159,7 +159,7 @@ test("tiny files share requests, and a rejected one does not block the others", 
   for (const path of paths) await write(folder, `Tiny/${path}`, randomBytes(500));
   await server.send("MKCOL", "/dav/home/Tiny");
   await server.put("Tiny/tiny 50.txt", "theirs");
-  const page = await openFolder("/p/home/Tiny");
+  const page = await openFolder("/p/home/Tiny", { hasWorker: false });
   // The first response about each file is from before the other file existed.
   const asked = new Set();
   await page.route("**/entries/lookup", (route) => {
@@ -189,7 +189,7 @@ test("uploads survive a reload, an expired session and a lost connection", async
   expectUploaded,
 }) => {
   await write(folder, "Film/film.mp4", randomBytes(largeBytes));
-  const page = await openFolder();
+  const page = await openFolder("/", { hasWorker: false });
   const unthrottle = await throttle(page, 1 << 20);
   await drop(folder, page, "Film");
   const bar = panel(page).getByRole("progressbar", { name: "film.mp4" });
@@ -268,7 +268,7 @@ test("dropping a folder again after a crash uploads only the rest", async ({
 }) => {
   const count = isScaledUp ? 2000 : 360;
   for (let at = 0; at < count; at++) await write(folder, `Archive/${at % 40}/${at}.bin`, randomBytes(4000));
-  const first = await openFolder();
+  const first = await openFolder("/", { hasWorker: false });
   await throttle(first, 200_000);
   // The last request is never answered, so the upload cannot finish before the crash.
   // `filesSent` cannot identify it, because it may already include the requests after this one.
