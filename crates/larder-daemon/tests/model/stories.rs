@@ -7,8 +7,8 @@ use crate::operation::{
     Client, Command, DesktopAction, Edit, LaptopEvent, Operation, SaveStyle, Step, User,
 };
 
-/// Runs `operations` after both laptops have synced. Returns true if each had an effect.
-fn run(operations: impl IntoIterator<Item = Operation>) -> bool {
+/// Runs `operations` after both laptops have synced, and checks the invariants.
+fn play(operations: impl IntoIterator<Item = Operation>) -> History {
     let operations = [sync(Anna), sync(Ben)].into_iter().chain(operations);
     let mut steps = (FIRST_STEP..)
         .zip(operations)
@@ -17,6 +17,12 @@ fn run(operations: impl IntoIterator<Item = Operation>) -> bool {
 
     history.print_story();
     assert_eq!(history.violated_invariant(), None);
+    history
+}
+
+/// Plays `operations`, and returns true if each had an effect.
+fn run(operations: impl IntoIterator<Item = Operation>) -> bool {
+    let history = play(operations);
     history.steps.iter().all(|(_, had_effect)| *had_effect)
 }
 
@@ -223,6 +229,23 @@ fn undoing_late_changes_to_a_split_folder_does_not_copy_the_project() {
             sync(Anna),
             Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP)),
         ]);
+    }
+}
+
+#[test]
+fn a_moved_and_deleted_folder_returns_without_its_split_subfolder() {
+    let delete = Edit::Delete("home/a".into());
+    let rename = Edit::Move("home/a".into(), "home/c".into());
+    for (late, early) in [(delete.clone(), rename.clone()), (rename, delete)] {
+        let history = play([
+            Operation::Server(Command::Split("home/a/b".into())),
+            Operation::Edit(Client::Laptop(Anna), late),
+            Operation::Edit(Client::Phone(Anna), early),
+        ]);
+
+        let tree = history.outcome.expect("the invariants hold");
+        assert!(tree.has_path("home/c/x.txt"), "{tree:?}");
+        assert!(!tree.has_path("home/c/b"), "{tree:?}");
     }
 }
 

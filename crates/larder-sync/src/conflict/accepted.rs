@@ -50,7 +50,8 @@ impl Mirror {
             }
 
             let kind = if self.came_back_empty(&seen, &remote)? {
-                let steps = moved_folder::restore_steps(&self.store, id, Side::Remote)?;
+                let steps =
+                    moved_folder::restore_steps(&self.store, &*self.origin, id, Side::Remote)?;
                 follow_up.steps.extend(steps);
                 Some(ConflictKind::Deleted { project: None })
             } else if let Some(original) =

@@ -7,6 +7,7 @@
 use super::local;
 use crate::outbox::MirrorStore;
 use larder_core::{MINUTE_NS, Node, NodeId, Result, Timestamp};
+use larder_device_proto::Origin;
 use larder_policy::conflict::Side;
 use larder_store::catalog::{Location, OutboxStep, PAGE_SIZE, entries, paginate};
 use std::collections::{BTreeMap, HashSet, VecDeque};
@@ -19,14 +20,18 @@ const SAME_DELETION_NS: i64 = MINUTE_NS;
 /// A present or former descendant of a folder.
 struct Descendant {
     node: NodeId,
+    is_folder: bool,
     at: Location,
     deleted_at: Option<Timestamp>,
 }
 
 /// Returns the steps that restore the descendants that `folder` had when this device moved or
 /// deleted it, parents first. A step has no effect if the server still has its node in the tree.
+///
+/// Subfolders that have become projects are left out. Finding them takes one request per subfolder.
 pub(super) fn restore_steps(
     store: &MirrorStore,
+    origin: &dyn Origin,
     folder: NodeId,
     deleter: Side,
 ) -> Result<Vec<OutboxStep>> {
@@ -44,14 +49,20 @@ pub(super) fn restore_steps(
     let mut steps = Vec::new();
     for Descendant {
         node,
+        is_folder,
         at,
         deleted_at,
     } in descendants
     {
-        if restored.contains(&at.0) && deleted_at.is_none_or(|time| time >= start) {
-            restored.insert(node);
-            steps.push(OutboxStep::Undelete { node, to: at });
+        if !restored.contains(&at.0) || deleted_at.is_some_and(|time| time < start) {
+            continue;
         }
+        if is_folder && origin.split_project(node)?.is_some() {
+            continue;
+        }
+
+        restored.insert(node);
+        steps.push(OutboxStep::Undelete { node, to: at });
     }
     Ok(steps)
 }
@@ -127,6 +138,7 @@ fn descendants(store: &MirrorStore, top: NodeId, deleter: Side) -> Result<Vec<De
             }
             found.push(Descendant {
                 node: id,
+                is_folder: node.is_folder(),
                 at: (folder, name),
                 deleted_at,
             });

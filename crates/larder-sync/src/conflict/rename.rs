@@ -26,8 +26,8 @@ impl Replacement<'_> {
             if self.origin.split_project(node)?.is_some() {
                 return Ok(OutboxStep::UndeleteEmpty { node, to });
             }
-            self.appended
-                .extend(moved_folder::restore_steps(self.store, node, Side::Remote)?);
+            let steps = moved_folder::restore_steps(self.store, self.origin, node, Side::Remote)?;
+            self.appended.extend(steps);
         }
         Ok(OutboxStep::Undelete { node, to })
     }

@@ -481,7 +481,8 @@ impl Mirror {
                 what: Removal::Folder,
                 ..
             } if remote.exists(node) && remote.lookup(&at) != Some(node) => {
-                let steps = moved_folder::restore_steps(&self.store, node, Side::Local)?;
+                let steps =
+                    moved_folder::restore_steps(&self.store, &*self.origin, node, Side::Local)?;
                 replacement.appended.extend(steps);
                 replacement.kept.push(node);
             }
