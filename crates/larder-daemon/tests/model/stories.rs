@@ -71,6 +71,19 @@ fn a_conflict_copy_of_a_trashed_file_stays_out_of_the_trash() {
 }
 
 #[test]
+fn late_work_leaves_the_trash_into_which_an_undo_moved_its_file() {
+    let put_back_step = FIRST_STEP + 4;
+    check([
+        trash(Ben, "home/x.txt"),
+        sync(Ben),
+        Operation::Desktop(Ben, DesktopAction::PutBack("home/x.txt".into())),
+        sync(Ben),
+        Operation::Server(Command::Undo("home".into(), Ben, put_back_step)),
+        write(Ben, "home/x.txt"),
+    ]);
+}
+
+#[test]
 fn late_work_does_not_return_to_an_emptied_or_purged_trash() {
     let empty = [
         Operation::Desktop(Anna, DesktopAction::EmptyTrash),

@@ -17,8 +17,8 @@ use larder_core::{
     stop,
 };
 use larder_store::catalog::{
-    Arrival, Cursor, Deleted, OutboxEntry, OutboxStep, PAGE_SIZE, Replace, Unlink, XattrMode,
-    paginate, versions,
+    Cursor, Deleted, OutboxEntry, OutboxStep, PAGE_SIZE, Replace, Unlink, XattrMode, paginate,
+    versions,
 };
 use larder_store::{CatalogChange, DirEntry, Durability, Expect, Op};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -90,8 +90,13 @@ impl EntryFinder<'_> {
             _ if id == entry.id => return Ok(None),
             _ => node.ctime,
         };
-        let deleter = history.author_at(history.trashed_at(&entry)?)?;
-        let is_by_others = history.author_at(changed_at)? != deleter;
+
+        // Either arrival can be the deletion. An undo can move an entry to the trash again, and a
+        // late change revives an entry in an emptied trash.
+        let (first, last) = history.trashed_at(&entry)?;
+        let author = history.author_at(changed_at)?;
+        let is_by_others =
+            author != history.author_at(first)? || author != history.author_at(last)?;
         Ok(is_by_others.then_some(entry))
     }
 }
@@ -512,7 +517,8 @@ impl History<'_> {
         }
         // A folder also brings back the files that nobody has changed.
         if entry.is_folder() {
-            folder = return_folder(folder, self.trashed_at(entry)?)?;
+            let (first_trashed_at, _) = self.trashed_at(entry)?;
+            folder = return_folder(folder, first_trashed_at)?;
         }
         let to = self.free_location(folder, &name)?;
 
@@ -546,20 +552,23 @@ impl History<'_> {
         Ok((folder, name))
     }
 
-    /// Returns when `entry` was moved to its place in the trash.
-    fn trashed_at(&self, entry: &Node) -> Result<Timestamp> {
+    /// Returns the first and the last time at which `entry` arrived at its place in the trash.
+    fn trashed_at(&self, entry: &Node) -> Result<(Timestamp, Timestamp)> {
+        let mut first = None;
+        // A device that trashes a new file before sending it creates the file in the trash.
+        let mut last = entry.btime;
+
         if let Some(name) = &entry.name {
             let location = (entry.parent, name.clone());
-            let page = |last: Option<&Arrival>| self.catalog().arrivals(&location, last, PAGE_SIZE);
-            for arrival in paginate(page) {
+            for arrival in paginate(|after| self.catalog().arrivals(&location, after, PAGE_SIZE)) {
                 let arrival = arrival?;
                 if arrival.node == entry.id {
-                    return Ok(arrival.at);
+                    first.get_or_insert(arrival.at);
+                    last = arrival.at;
                 }
             }
         }
-        // A device that trashes a new file before sending it creates the file in the trash.
-        Ok(entry.btime)
+        Ok((first.unwrap_or(last), last))
     }
 
     /// Returns when a file got its current content.
