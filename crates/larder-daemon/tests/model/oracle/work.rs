@@ -104,6 +104,15 @@ impl Work {
         });
     }
 
+    /// Records that an undo or a restore has brought back `path` with `content`. An unsent move of
+    /// that file now moves this content, instead of the version that its client saw.
+    pub fn returned(&mut self, path: &str, content: Content) {
+        self.claims.retain(|claim| {
+            let is_moved = matches!(&claim.reason, Reason::Moved { from, .. } if from == path);
+            !is_moved || !claim.known_to.is_empty() || claim.content == content
+        });
+    }
+
     fn moved(&mut self, client: Client, content: Content, reason: Reason) {
         // Only a file's last move counts. If two clients move a file, either move may win.
         self.claims.retain(|claim| {

@@ -215,6 +215,11 @@ impl World {
                 self.work.removed(ADMIN, *content, path);
             }
         }
+        for (path, content) in &self.tree.files {
+            if !before.has_path(path) {
+                self.work.returned(path, *content);
+            }
+        }
 
         for secret in self.links.secrets() {
             if self.server.visit(&secret)? == Tree::default() {
