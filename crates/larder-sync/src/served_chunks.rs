@@ -178,9 +178,10 @@ impl ServedChunks {
             return;
         };
         let start = Instant::now();
-        // This writes to the log, so it must come before the token is read.
-        self.project.received.flush();
+        // Read the token first, so that a chunk that is too late for the flush leaves the list
+        // stale. A flush that writes anything therefore costs one more rebuild.
         let change_token = self.change_token();
+        self.project.received.flush();
         match self.ids() {
             Ok(ids) => self.replace_list(&ids),
             Err(error) => tracing::debug!(%error, "failed to list chunks"),
