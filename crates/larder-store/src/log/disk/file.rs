@@ -11,6 +11,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// What an operator should do about a disk that returns I/O errors.
+pub(crate) const FAILING_DISK_HINT: &str =
+    "the data directory's disk may be failing: check `dmesg`, and clone the disk with `ddrescue`";
+
 /// The size of a file system block. Holes consist of whole blocks, and disks lose whole blocks.
 pub(crate) const BLOCK_BYTES: u32 = 4 << 10;
 
@@ -289,10 +293,7 @@ impl DiskFile {
         let error = Error::io(format!("{action} {}", self.name), e);
         if error.errno() == Some(libc::EIO) {
             self.errors.fetch_add(1, Ordering::Relaxed);
-            return error.with_hint(
-                "the data directory's disk may be failing: check `dmesg`, and clone the disk \
-                 with `ddrescue`",
-            );
+            return error.with_hint(FAILING_DISK_HINT);
         }
         error
     }

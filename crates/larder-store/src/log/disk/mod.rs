@@ -4,7 +4,7 @@
 
 mod file;
 
-pub(crate) use file::{BLOCK_BYTES, DiskFile};
+pub(crate) use file::{BLOCK_BYTES, DiskFile, FAILING_DISK_HINT};
 
 use super::format::superblock::{self, DecodedSuperblock, Superblock};
 use super::io_trace::{IoEvent, IoOperation, IoTrace};

@@ -13,7 +13,7 @@ use super::appender::Appender;
 use super::backup_format::RemoteLog;
 use super::backup_format::local::LocalState;
 use super::codec::{Codec, NO_KEY};
-use super::disk::Disk;
+use super::disk::{Disk, FAILING_DISK_HINT};
 use super::end_marks;
 use super::engine::{CheckpointerState, Engine};
 use super::feed_index::FeedIndex;
@@ -515,10 +515,8 @@ fn discard_torn_write(
     if let Some(torn) = torn
         && replayed.last_unreadable >= torn.start
     {
-        return Err(Error::unavailable(format!(
-            "cannot read the end of the log, starting at {}",
-            torn.start
-        )));
+        let message = format!("cannot read the end of the log, starting at {}", torn.start);
+        return Err(Error::unavailable(message).with_hint(FAILING_DISK_HINT));
     }
     Ok(())
 }

@@ -375,6 +375,8 @@ fn unreadable_end_of_the_log_is_not_truncated() {
                     ErrorKind::Unavailable,
                     "{successful_reads}: {error}"
                 );
+                let hint = error.hint().unwrap_or_default();
+                assert!(hint.contains("ddrescue"), "{successful_reads}: {error}");
                 rejected += 1;
             }
         }
