@@ -56,7 +56,7 @@ impl Origin {
     fn decode(value: &[u8]) -> Option<Self> {
         let record: OriginRecord = serde_json::from_slice(value).ok()?;
         let path = DrivePath::from_text(&record.path).ok()?;
-        if path.is_root() || is_in_trash(&path) {
+        if path.is_root() || is_in_root_trash(&path) {
             return None;
         }
 
@@ -134,7 +134,7 @@ pub fn record_origin(drive: &Drive, actor: &Actor, from: &Location, to: NodeId) 
         return Ok(());
     }
     let path = drive.path_of(*parent)?.join(name.clone());
-    if is_in_trash(&path) {
+    if is_in_root_trash(&path) {
         return Ok(());
     }
 
@@ -157,6 +157,13 @@ pub fn record_origin(drive: &Drive, actor: &Actor, from: &Location, to: NodeId) 
 pub(crate) fn is_in_trash(path: &DrivePath) -> bool {
     let mut names = path.names().iter();
     names.any(|name| is_trash_name(name.as_bytes()))
+}
+
+/// Like [`is_in_trash`], but only for a trash in the project's root. A trash that has been copied
+/// or recovered into another folder holds live files.
+fn is_in_root_trash(path: &DrivePath) -> bool {
+    let top = path.names().first();
+    top.is_some_and(|name| is_trash_name(name.as_bytes()))
 }
 
 /// Returns where a Linux desktop keeps its record of the file `trashed`, if the trash has such

@@ -128,6 +128,18 @@ fn an_edit_that_an_unsent_change_has_hidden_stays_out_of_the_trash() {
 }
 
 #[test]
+fn late_work_survives_when_a_folder_is_trashed_from_a_copy_of_a_trash() {
+    check([
+        write(Anna, "home/a/.Trash-1000/c/x.txt"),
+        sync(Anna),
+        sync(Ben),
+        write(Ben, "home/a/.Trash-1000/c/z.txt"),
+        sync(Ben),
+        trash(Anna, "home/a/.Trash-1000/c"),
+    ]);
+}
+
+#[test]
 fn a_folder_with_hidden_files_cannot_be_trashed() {
     let hide = Operation::Laptop(Anna, LaptopEvent::Hide("home/a/b".into()));
     check([hide.clone(), trash(Anna, "home/a/x.txt")]);
