@@ -10,6 +10,7 @@ use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome,
     RemoteProject, RulesRecord, SendingPause, SplitProject, TreePage, WaitOutcome, WantedSlices,
 };
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -112,8 +113,8 @@ impl Origin for CountedOrigin {
         self.count(Call::Entries, |origin| origin.tree(folders))
     }
 
-    fn split_project(&self, node: NodeId) -> Result<Option<SplitProject>> {
-        self.count(Call::Lookup, |origin| origin.split_project(node))
+    fn split_projects(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, SplitProject>> {
+        self.count(Call::Lookup, |origin| origin.split_projects(nodes))
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

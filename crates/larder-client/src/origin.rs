@@ -15,11 +15,12 @@ use larder_core::{
     OutboxEntry, Result, percent,
 };
 use larder_device_proto::{
-    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome,
-    RemoteChange, RemoteProject, RulesRecord, SendingPause, SplitProject, TreePage, WaitOutcome,
-    WantedSlices, WireChange, WireChanges, WireEntry, WireLocation, WireLock, WireLockedFiles,
-    WirePage, WireProject, WireResolvedPath, WireRulesUpdate, WireSpace, WireSplit, WireTreePage,
-    WireTreeRequest, encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number,
+    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, MAX_SPLIT_NODES, Origin,
+    PushOutcome, RemoteChange, RemoteProject, RulesRecord, SendingPause, SplitProject, TreePage,
+    WaitOutcome, WantedSlices, WireChange, WireChanges, WireEntry, WireLocation, WireLock,
+    WireLockedFiles, WirePage, WireProject, WireResolvedPath, WireRulesUpdate, WireSpace,
+    WireSplits, WireSplitsRequest, WireTreePage, WireTreeRequest, encode_cursor, escape_bytes,
+    parse_cursor, parse_name, parse_number,
 };
 use larder_drive::Clock;
 use larder_policy::NetworkMode;
@@ -27,6 +28,7 @@ use larder_rest_proto::{DeviceCommands, DeviceReport, TransferChange, TransferEn
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -384,9 +386,20 @@ impl Origin for HttpOrigin {
         Ok(tree)
     }
 
-    fn split_project(&self, node: NodeId) -> Result<Option<SplitProject>> {
-        let split: WireSplit = self.get_with_deadline(&format!("/nodes/{node}/split"))?;
-        Ok(split.project)
+    fn split_projects(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, SplitProject>> {
+        let mut projects = HashMap::new();
+        for batch in nodes.chunks(MAX_SPLIT_NODES) {
+            let request = WireSplitsRequest {
+                nodes: batch.iter().map(NodeId::to_string).collect(),
+            };
+            let body = serde_json::to_vec(&request).expect("plain values always serialize");
+            let response: WireSplits = self.json(Method::POST, "/splits", body)?;
+
+            for (id, project) in response.projects {
+                projects.insert(NodeId(parse_number(&id)?), project);
+            }
+        }
+        Ok(projects)
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

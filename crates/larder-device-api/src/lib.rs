@@ -201,7 +201,7 @@ impl DeviceApi {
             Route::Entries(id) => tree::entries(service, id, &query).await,
             Route::Tree => tree::subtrees(service, head, body, &query).await,
             Route::Lookup(id) => tree::lookup(service, id, &query).await,
-            Route::Split(id) => tree::split(service, caller, id).await,
+            Route::Splits => tree::split_projects(service, caller, head, body).await,
             Route::Chunks(id) => {
                 chunks::send_batch(service, chunks::read_wanted(id, head, body).await?).await
             }

@@ -36,7 +36,7 @@ pub(crate) enum Route {
     Entries(NodeId),
     Tree,
     Lookup(NodeId),
-    Split(NodeId),
+    Splits,
     Chunks(NodeId),
     Chunk(NodeId, ChunkId),
     FileChunks,
@@ -85,6 +85,7 @@ impl Route {
         Ok(Some(match rest {
             [] => Route::Project,
             ["tree"] => Route::Tree,
+            ["splits"] => Route::Splits,
             ["changes"] => Route::Changes,
             ["news"] => Route::Notifications,
             ["chunks", "read"] => Route::FileChunks,
@@ -100,7 +101,6 @@ impl Route {
             ["nodes", id] => Route::Node(parse_node_id(id)?),
             ["nodes", id, "entries"] => Route::Entries(parse_node_id(id)?),
             ["nodes", id, "lookup"] => Route::Lookup(parse_node_id(id)?),
-            ["nodes", id, "split"] => Route::Split(parse_node_id(id)?),
             ["nodes", id, "chunks"] => Route::Chunks(parse_node_id(id)?),
             ["nodes", id, "chunks", hash] => {
                 Route::Chunk(parse_node_id(id)?, parse_chunk_id(hash)?)
@@ -147,7 +147,7 @@ impl Route {
             Route::MissingChunks => 2 * length.min(MAX_MISSING_QUERY_IDS * CHUNK_ID_BYTES),
             // A single node can have 1 MiB of attributes.
             Route::Project | Route::Node(_) => RESPONSE_BUDGET_BYTES,
-            Route::Entries(_) | Route::Tree | Route::Lookup(_) | Route::Changes => {
+            Route::Entries(_) | Route::Tree | Route::Lookup(_) | Route::Splits | Route::Changes => {
                 RESPONSE_BUDGET_BYTES
             }
             Route::Chunks(_) | Route::Chunk(..) | Route::FileChunks => CHUNK_MAX_BYTES,
@@ -168,6 +168,7 @@ impl Route {
             | Route::Commits
             | Route::Ranges
             | Route::Tree
+            | Route::Splits
             | Route::FileChunks
             | Route::Locks
             | Route::RegisterHosted => "POST",
@@ -176,7 +177,6 @@ impl Route {
             | Route::Node(_)
             | Route::Entries(_)
             | Route::Lookup(_)
-            | Route::Split(_)
             | Route::Chunk(..)
             | Route::Changes => "GET, HEAD",
         };

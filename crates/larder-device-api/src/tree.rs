@@ -6,22 +6,23 @@ use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, Query, response};
 use larder_core::{Error, ErrorKind, Name, NodeId, Result, stop};
 use larder_device_proto::{
-    MAX_TREE_FOLDERS, SplitProject, WireEntry, WirePage, WireProject, WireResolvedPath, WireSplit,
-    WireTreeFolder, WireTreePage, WireTreeRequest, escape_bytes, parse_number,
+    MAX_SPLIT_NODES, MAX_TREE_FOLDERS, SplitProject, WireEntry, WirePage, WireProject,
+    WireResolvedPath, WireSplits, WireSplitsRequest, WireTreeFolder, WireTreePage, WireTreeRequest,
+    escape_bytes, parse_number,
 };
 use larder_drive::Drive;
 use larder_services::Caller;
 use larder_store::DirEntry;
 use larder_store::catalog::splits;
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 /// Default number of entries per page.
 const DEFAULT_PAGE_ENTRIES: usize = 1024;
 /// Maximum number of entries per page.
 const MAX_PAGE_ENTRIES: usize = 4096;
-/// Maximum size of a request for subtrees, in bytes. An ID has up to 20 digits.
-const MAX_TREE_REQUEST_BYTES: usize = 32 * MAX_TREE_FOLDERS;
+/// Maximum size of a request per node ID that it may hold, in bytes. An ID has up to 20 digits.
+const REQUEST_BYTES_PER_ID: usize = 32;
 
 /// What the pages of one response contain so far.
 #[derive(Default)]
@@ -62,29 +63,47 @@ pub(crate) async fn node(service: Arc<Service>, id: NodeId) -> Result<Response<B
     Ok(response::json(StatusCode::OK, &node))
 }
 
-/// Returns the project that a node has moved to.
-pub(crate) async fn split(
+/// Returns the projects that the requested nodes have moved to.
+pub(crate) async fn split_projects(
     service: Arc<Service>,
     caller: Caller,
-    id: NodeId,
+    head: &request::Parts,
+    body: Incoming,
 ) -> Result<Response<Body>, Failure> {
+    let request: WireSplitsRequest =
+        response::read_json(&head.headers, body, MAX_SPLIT_NODES * REQUEST_BYTES_PER_ID).await?;
+    let nodes = parse_ids("nodes", &request.nodes, MAX_SPLIT_NODES)?;
+
     let shared = service.clone();
-    let find = move || -> Result<Option<SplitProject>> {
-        let Some(number) = splits::project_of(shared.drive.catalog(), id)? else {
-            return Ok(None);
-        };
-        let name = shared
-            .api
-            .services()
-            .access()
-            .visible_name(&caller, number)?;
-        Ok(Some(match name {
-            Some(name) => SplitProject::Named(name.to_string()),
-            None => SplitProject::Hidden,
-        }))
+    let find = move || -> Result<WireSplits> {
+        let access = shared.api.services().access();
+        let mut projects = BTreeMap::new();
+        for id in nodes {
+            stop::check()?;
+            let Some(number) = splits::project_of(shared.drive.catalog(), id)? else {
+                continue;
+            };
+            let project = match access.visible_name(&caller, number)? {
+                Some(name) => SplitProject::Named(name.to_string()),
+                None => SplitProject::Hidden,
+            };
+            projects.insert(id.to_string(), project);
+        }
+        Ok(WireSplits { projects })
     };
-    let project = service.queue.call(find).await?;
-    Ok(response::json(StatusCode::OK, &WireSplit { project }))
+    let found = service.queue.call(find).await?;
+    Ok(response::json(StatusCode::OK, &found))
+}
+
+/// Parses the request field `field`, which must hold 1 to `max` node IDs.
+fn parse_ids(field: &'static str, ids: &[String], max: usize) -> Result<Vec<NodeId>, Failure> {
+    let invalid = || Failure::invalid(field, format_args!("expected 1 to {max} node IDs"));
+    if !(1..=max).contains(&ids.len()) {
+        return Err(invalid());
+    }
+    ids.iter()
+        .map(|id| parse_number(id).map(NodeId).map_err(|_| invalid()))
+        .collect()
 }
 
 /// Returns a page of a folder's entries.
@@ -116,22 +135,8 @@ pub(crate) async fn subtrees(
 ) -> Result<Response<Body>, Failure> {
     let limit = query.limit(MAX_PAGE_ENTRIES, MAX_PAGE_ENTRIES)?;
     let request: WireTreeRequest =
-        response::read_json(&head.headers, body, MAX_TREE_REQUEST_BYTES).await?;
-
-    let roots: Result<Vec<NodeId>> = request
-        .folders
-        .iter()
-        .map(|id| parse_number(id).map(NodeId))
-        .collect();
-    let Some(roots) = roots
-        .ok()
-        .filter(|roots| (1..=MAX_TREE_FOLDERS).contains(&roots.len()))
-    else {
-        return Err(Failure::invalid(
-            "folders",
-            format_args!("expected 1 to {MAX_TREE_FOLDERS} node IDs"),
-        ));
-    };
+        response::read_json(&head.headers, body, MAX_TREE_FOLDERS * REQUEST_BYTES_PER_ID).await?;
+    let roots = parse_ids("folders", &request.folders, MAX_TREE_FOLDERS)?;
 
     let drive = service.drive.clone();
     let accepts_zstd = service.accepts_zstd;

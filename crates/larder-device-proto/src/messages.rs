@@ -5,6 +5,7 @@ use crate::text::parse_number;
 use crate::{QuotaSpace, SplitProject, WireEntry, WireLock, WireNode, WireOutboxEntry};
 use larder_core::Result;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The response to `GET /projects/PROJECT`, from which a device starts syncing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -167,11 +168,18 @@ pub struct WirePushResponse {
     pub cursor: Option<String>,
 }
 
-/// The result of [`Origin::split_project`](crate::Origin::split_project).
+/// A request of [`Origin::split_projects`](crate::Origin::split_projects).
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WireSplit {
-    /// The project that the node has moved to.
-    pub project: Option<SplitProject>,
+pub struct WireSplitsRequest {
+    /// Between 1 and [`MAX_SPLIT_NODES`](crate::MAX_SPLIT_NODES) node ids, as decimal strings.
+    pub nodes: Vec<String>,
+}
+
+/// The response to a [`WireSplitsRequest`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WireSplits {
+    /// The project that each node has moved to, by node id. Other nodes are left out.
+    pub projects: BTreeMap<String, SplitProject>,
 }
 
 /// The reason an entry was rejected.

@@ -10,6 +10,7 @@ use larder_core::{
     OutboxEntry, Result,
 };
 use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
 use std::time::Duration;
 
 /// A callback that receives the index and data of each requested chunk. The data is `None` if the
@@ -176,10 +177,18 @@ pub trait Origin: Send + Sync {
     /// `NotFound` or `NotADirectory` if `folder` is missing or is not a folder.
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>>;
 
-    /// If `node` left the tree because it or a folder above it became a project, returns that
-    /// project.
-    fn split_project(&self, _node: NodeId) -> Result<Option<SplitProject>> {
-        Ok(None)
+    /// Returns the project of each of `nodes` that left the tree because it or a folder above it
+    /// became a project. Takes one request per [`MAX_SPLIT_NODES`](crate::MAX_SPLIT_NODES) nodes.
+    ///
+    /// # Errors
+    /// `NotFound` if the project does not exist.
+    fn split_projects(&self, _nodes: &[NodeId]) -> Result<HashMap<NodeId, SplitProject>> {
+        Ok(HashMap::new())
+    }
+
+    /// Like [`Origin::split_projects`], for a single node.
+    fn split_project(&self, node: NodeId) -> Result<Option<SplitProject>> {
+        Ok(self.split_projects(&[node])?.remove(&node))
     }
 
     /// Fetches chunks of the file `file` in a single request.

@@ -275,6 +275,27 @@ fn a_moved_and_deleted_folder_returns_without_its_split_subfolder() {
 }
 
 #[test]
+fn a_moved_and_deleted_folder_returns_without_the_files_that_a_split_took() {
+    let delete = Edit::Delete("home/a".into());
+    let rename = Edit::Move("home/a".into(), "home/c".into());
+    for (late, early) in [(delete.clone(), rename.clone()), (rename, delete)] {
+        let history = play([
+            write(Anna, "home/a/b/y.txt"),
+            sync(Anna),
+            Operation::Server(Command::Split("home/a/b".into())),
+            write(Ben, "home/a/b/z.txt"),
+            sync(Ben),
+            Operation::Edit(Client::Laptop(Anna), late),
+            Operation::Edit(Client::Phone(Anna), early),
+        ]);
+
+        let tree = history.outcome.expect("the invariants hold");
+        assert!(tree.has_path("home/c/x.txt"), "{tree:?}");
+        assert!(!tree.has_path("home/c/b/y.txt"), "{tree:?}");
+    }
+}
+
+#[test]
 fn a_restored_server_does_not_apply_unsent_changes_to_unrelated_files() {
     let phone = |edit| Operation::Edit(Client::Phone(Ben), edit);
     check([

@@ -57,8 +57,8 @@ const EXPECTED: [(&str, RequestBody, Row); 28] = [
         READ,
     ),
     (
-        "GET /projects/PROJECT/nodes/ID/split",
-        RequestBody::Nothing,
+        "POST /projects/PROJECT/splits",
+        RequestBody::Json(r#"{"nodes":["1"]}"#),
         READ,
     ),
     (

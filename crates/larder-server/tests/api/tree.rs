@@ -2,9 +2,9 @@
 
 use crate::support;
 use crate::support::{World, name};
-use larder_core::{ErrorKind, NodeId};
+use larder_core::{ErrorKind, NodeId, ProjectNumber};
 use larder_store::Op;
-use larder_store::catalog::{Unlink, XattrMode};
+use larder_store::catalog::{Unlink, XattrMode, splits};
 use larder_testkit::faulty::StoreCall;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -439,4 +439,36 @@ fn requests_and_responses_for_subtrees_are_bounded() {
         4,
         "the whole tree has 8 MB"
     );
+}
+
+#[test]
+fn one_request_finds_the_split_projects_of_many_nodes() {
+    let world = World::new();
+    let ann = world.device("ann");
+    let folder = world.folder(NodeId::ROOT, "trip").id;
+    let file = world.put(folder, "photo", b"x").id;
+
+    let mut ops = vec![Op::Unlink {
+        parent: NodeId::ROOT,
+        name: name("trip"),
+        mode: Unlink::Tree,
+    }];
+    let location = (NodeId::ROOT, name("trip"));
+    ops.extend(splits::record_ops(folder, &location, ProjectNumber(7)));
+    world.commit(ops);
+
+    let request = |nodes: &[&str]| {
+        let body = json!({ "nodes": nodes }).to_string();
+        world.post(&ann, "/splits", "application/json", body.as_bytes())
+    };
+    let [folder, file] = [folder, file].map(|id| id.to_string());
+    assert_eq!(
+        request(&["1", &folder, &file, "999"]).json(),
+        json!({ "projects": { folder: "hidden", file: "hidden" } })
+    );
+
+    assert_eq!(request(&["18446744073709551615"; 1024]).status, 200);
+    for nodes in [&[][..], &["x"], &["1"; 1025]] {
+        request(nodes).assert_problem(400, "invalid");
+    }
 }

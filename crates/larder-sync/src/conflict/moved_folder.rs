@@ -20,7 +20,6 @@ const SAME_DELETION_NS: i64 = MINUTE_NS;
 /// A present or former descendant of a folder.
 struct Descendant {
     node: NodeId,
-    is_folder: bool,
     at: Location,
     deleted_at: Option<Timestamp>,
 }
@@ -28,7 +27,7 @@ struct Descendant {
 /// Returns the steps that restore the descendants that `folder` had when this device moved or
 /// deleted it, parents first. A step has no effect if the server still has its node in the tree.
 ///
-/// Subfolders that have become projects are left out. Finding them takes one request per subfolder.
+/// Descendants that a split has moved to another project are left out.
 pub(super) fn restore_steps(
     store: &MirrorStore,
     origin: &dyn Origin,
@@ -45,19 +44,19 @@ pub(super) fn restore_steps(
         Side::Remote => move_time(store, &top)?,
     };
 
+    let ids: Vec<_> = descendants.iter().map(|found| found.node).collect();
+    let split = origin.split_projects(&ids)?;
+
     let mut restored = HashSet::from([folder]);
     let mut steps = Vec::new();
     for Descendant {
         node,
-        is_folder,
         at,
         deleted_at,
     } in descendants
     {
-        if !restored.contains(&at.0) || deleted_at.is_some_and(|time| time < start) {
-            continue;
-        }
-        if is_folder && origin.split_project(node)?.is_some() {
+        let was_deleted_earlier = deleted_at.is_some_and(|time| time < start);
+        if !restored.contains(&at.0) || was_deleted_earlier || split.contains_key(&node) {
             continue;
         }
 
@@ -138,7 +137,6 @@ fn descendants(store: &MirrorStore, top: NodeId, deleter: Side) -> Result<Vec<De
             }
             found.push(Descendant {
                 node: id,
-                is_folder: node.is_folder(),
                 at: (folder, name),
                 deleted_at,
             });

@@ -325,9 +325,14 @@ impl Origin for Server {
         Ok(page)
     }
 
-    fn split_project(&self, node: NodeId) -> Result<Option<SplitProject>> {
-        let project = splits::project_of(&self.catalog, node)?;
-        Ok(project.map(|number| SplitProject::Named(format!("project {}", number.0))))
+    fn split_projects(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, SplitProject>> {
+        let mut projects = HashMap::new();
+        for &node in nodes {
+            if let Some(number) = splits::project_of(&self.catalog, node)? {
+                projects.insert(node, SplitProject::Named(format!("project {}", number.0)));
+            }
+        }
+        Ok(projects)
     }
 
     fn tree(&self, folders: &[NodeId]) -> Result<TreePage> {
