@@ -20,14 +20,14 @@ fn play(operations: impl IntoIterator<Item = Operation>) -> History {
     history
 }
 
-/// Plays `operations`, and returns true if each had an effect.
-fn run(operations: impl IntoIterator<Item = Operation>) -> bool {
-    let history = play(operations);
+fn every_step_had_effect(history: &History) -> bool {
     history.steps.iter().all(|(_, had_effect)| *had_effect)
 }
 
+/// Plays `operations`, each of which must have an effect.
 fn check(operations: impl IntoIterator<Item = Operation>) {
-    assert!(run(operations), "a step had no effect");
+    let history = play(operations);
+    assert!(every_step_had_effect(&history), "a step had no effect");
 }
 
 fn sync(user: User) -> Operation {
@@ -143,7 +143,7 @@ fn late_work_survives_when_a_folder_is_trashed_from_a_copy_of_a_trash() {
 fn a_folder_with_hidden_files_cannot_be_trashed() {
     let hide = Operation::Laptop(Anna, LaptopEvent::Hide("home/a/b".into()));
     check([hide.clone(), trash(Anna, "home/a/x.txt")]);
-    assert!(!run([hide, trash(Anna, "home/a")]));
+    assert!(!every_step_had_effect(&play([hide, trash(Anna, "home/a")])));
 }
 
 #[test]
