@@ -161,7 +161,7 @@ pub(crate) fn is_in_trash(path: &DrivePath) -> bool {
 
 /// Like [`is_in_trash`], but only for a trash in the project's root. A trash that has been copied
 /// or recovered into another folder holds live files.
-fn is_in_root_trash(path: &DrivePath) -> bool {
+pub(crate) fn is_in_root_trash(path: &DrivePath) -> bool {
     let top = path.names().first();
     top.is_some_and(|name| is_trash_name(name.as_bytes()))
 }

@@ -140,6 +140,22 @@ fn late_work_survives_when_a_folder_is_trashed_from_a_copy_of_a_trash() {
 }
 
 #[test]
+fn late_work_survives_if_it_revives_what_another_laptop_is_trashing() {
+    for path in ["home/a/b/z.txt", "home/a/b"] {
+        let history = play([
+            trash(Ben, path),
+            Operation::Edit(Client::Phone(Ben), Edit::Delete(path.into())),
+            write(Anna, "home/a/b/z.txt"),
+            Operation::Laptop(Ben, LaptopEvent::PushOnce),
+            sync(Anna),
+        ]);
+
+        let tree = history.outcome.expect("the invariants hold");
+        assert!(tree.has_path("home/a/b/z.txt"), "{tree:?}");
+    }
+}
+
+#[test]
 fn a_folder_with_hidden_files_cannot_be_trashed() {
     let hide = Operation::Laptop(Anna, LaptopEvent::Hide("home/a/b".into()));
     check([hide.clone(), trash(Anna, "home/a/x.txt")]);

@@ -9,7 +9,9 @@ use super::deleted::DeletedEntry;
 use super::restore::restore_actor;
 use super::states::RestorePoint;
 use crate::conflict::{CONFLICT_XATTR, Conflict, ConflictKind, SharedConflict};
-use crate::desktop_trash::{ENTRY_FOLDERS, Origin, info_location, is_entry_folder};
+use crate::desktop_trash::{
+    ENTRY_FOLDERS, Origin, info_location, is_entry_folder, is_in_root_trash,
+};
 use crate::names::is_uid;
 use crate::{Actor, Frontend, History};
 use larder_core::{
@@ -411,6 +413,14 @@ impl History<'_> {
             {
                 self.keep_conflict(actor, &mut finder, &shared.conflict, return_folder)?;
             }
+            if let OutboxStep::Rename { node, from, to, .. } = step
+                && finder.folders.contains(&to.0)
+                && let Some(entry) = self.entry_without_origin(*node, from, to)?
+            {
+                let trashed = trashed_as(to.clone(), &entry);
+                self.bring_back_to(actor, &entry, &trashed, from.clone(), return_folder)?;
+                finder.known.clear();
+            }
         }
 
         // Either the work arrives after the deletion, or the deletion arrives after the work.
@@ -447,6 +457,29 @@ impl History<'_> {
             self.bring_back(actor, &entry, return_folder)?;
         }
         Ok(())
+    }
+
+    /// Returns `node` if a device has trashed it from `from` to `to` without an [`Origin`].
+    ///
+    /// A device sends the origin first, and drops it if the node is deleted. If the move then
+    /// succeeds, someone has restored the node in between, which the deleter cannot have seen.
+    fn entry_without_origin(
+        &self,
+        node: NodeId,
+        from: &Location,
+        to: &Location,
+    ) -> Result<Option<Node>> {
+        if Origin::read(self.catalog(), node)?.is_some() {
+            return Ok(None);
+        }
+
+        let folder = existing(self.tree.path_of(from.0))?;
+        if folder.is_none_or(|folder| is_in_root_trash(&folder.join(from.1.clone()))) {
+            return Ok(None);
+        }
+
+        let entry = existing(self.tree.lookup(to.0, &to.1))?;
+        Ok(entry.filter(|entry| entry.id == node))
     }
 
     /// Takes a new conflict over a trashed file out of the trash, because the deleter can have seen
@@ -515,6 +548,18 @@ impl History<'_> {
         if Origin::read(self.catalog(), entry.id)?.is_some_and(|origin| origin.folder != folder) {
             folder = NodeId::ROOT;
         }
+        self.bring_back_to(actor, entry, &trashed, (folder, name), return_folder)
+    }
+
+    /// Like [`History::bring_back`], for an entry that came from `name` in `folder`.
+    fn bring_back_to(
+        &self,
+        actor: &Actor,
+        entry: &Node,
+        trashed: &Deleted,
+        (mut folder, name): Location,
+        return_folder: ReturnFolderFn<'_>,
+    ) -> Result<()> {
         // A folder also brings back the files that nobody has changed.
         if entry.is_folder() {
             let (first_trashed_at, _) = self.trashed_at(entry)?;
@@ -536,8 +581,8 @@ impl History<'_> {
             value: Some(shared.encode()),
             mode: XattrMode::Any,
         };
-        let ops = vec![move_out(&trashed, to), mark];
-        self.remove_from_trash(&restore_actor(actor), &trashed, ops)
+        let ops = vec![move_out(trashed, to), mark];
+        self.remove_from_trash(&restore_actor(actor), trashed, ops)
     }
 
     /// Returns the name `wanted` in `folder`, with a number if that name is taken.
