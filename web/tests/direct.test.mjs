@@ -113,6 +113,25 @@ async function receivePartially(page, { size }, { pauses = false } = {}) {
   await reached;
 }
 
+/** Returns a list that grows by the start of each range that the page requests from a channel or the relay. */
+async function recordOffsets(page) {
+  const offsets = [];
+  page.on("request", (request) => {
+    if (request.url().includes("/content"))
+      offsets.push(Number(request.headers().range?.match(/\d+/)[0] ?? 0));
+  });
+
+  await page.exposeFunction("recordOffset", (offset) => offsets.push(offset));
+  await page.evaluate(() => {
+    const { send } = RTCDataChannel.prototype;
+    RTCDataChannel.prototype.send = function (range) {
+      window.recordOffset(JSON.parse(range)[0]);
+      send.call(this, range);
+    };
+  });
+  return offsets;
+}
+
 /** Returns the sizes of the partial files that a browser has stored. */
 function parts(page) {
   return page.evaluate(async () => {
@@ -198,17 +217,20 @@ test("a partial file survives a relay rejection and a lost receipt", async ({ cl
 
 test("a paused transfer survives a sender that is offline for minutes", async ({ clip, setUpOffer }) => {
   test.skip(!isScaledUp, "only the soak tier waits for the server's timeout");
-  const { anna, ben, moved } = await setUpOffer(clip);
+  const { anna, ben } = await setUpOffer(clip);
   await receivePartially(ben, clip, { pauses: true });
   await ben.evaluate("goOn()");
   await anna.route("**/join", (route) => route.abort());
   await anna.evaluate(() => dispatchEvent(new Event("offline")));
   await expectText(ben, "the sender has left");
   await expectText(ben, "Waiting for anna");
+
+  const offsets = await recordOffsets(ben);
   const [download] = await Promise.all([ben.waitForEvent("download"), anna.unroute("**/join")]);
   await expectSameFile(download, clip);
   await expectText(anna, "Delivered");
-  expect(moved("ben")).toBeLessThan(1.4);
+  expect(offsets).not.toHaveLength(0);
+  expect(Math.min(...offsets)).toBeGreaterThanOrEqual(0.4 * clip.size);
 });
 
 /**
