@@ -5,8 +5,10 @@ use larder_client::{
     ApiClient, Credentials, Flow, HttpOrigin, RateLimiter, StreamLimiter, Unlimited,
 };
 use larder_core::{ChunkId, Cursor, ErrorKind, Name, NodeId, Result};
-use larder_device_proto::{Cancel, Origin, WaitOutcome};
-use std::io::{Read, Write};
+use larder_device_proto::{Cancel, MAX_SPLIT_NODES, Origin, WaitOutcome};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -642,4 +644,44 @@ fn lookups_and_listings_wait_only_until_the_deadline() {
         started.elapsed() < Duration::from_secs(30),
         "a request waited for the default timeout"
     );
+}
+
+/// Responds that a split has moved the last of the requested nodes.
+fn report_last_node_as_split(mut peer: TcpStream) {
+    let mut reader = BufReader::new(&peer);
+    let mut head = reader.by_ref().lines().map_while(std::io::Result::ok);
+    head.find(String::is_empty).expect("the head ends");
+    let mut values = serde_json::Deserializer::from_reader(reader).into_iter::<Value>();
+    let body = values.next().expect("there is a body").expect("it is JSON");
+
+    let last = body["nodes"]
+        .as_array()
+        .and_then(|ids| ids.last()?.as_str());
+    let response = json!({ "projects": { last.expect("there is a node"): "hidden" } });
+    write!(
+        peer,
+        "HTTP/1.1 200 OK\r\nContent-Type: {JSON}\r\nConnection: close\r\n\r\n{response}"
+    )
+    .expect("response is sent");
+}
+
+#[test]
+fn splits_are_collected_from_every_batch() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let address = listener.local_addr().expect("the address is bound");
+    std::thread::spawn(move || {
+        for peer in listener.incoming().take(2) {
+            report_last_node_as_split(peer.expect("client connects"));
+        }
+    });
+
+    let server = format!("http://{address}");
+    let client = ApiClient::new(&server, &Credentials::Token("t"), Vec::new());
+    let origin = HttpOrigin::new(client.expect("a client starts"), "home");
+    let max = MAX_SPLIT_NODES as u64;
+    let nodes: Vec<_> = (1..=max + 1).map(NodeId).collect();
+
+    let projects = origin.split_projects(&nodes).expect("the server responds");
+    let split: BTreeSet<_> = projects.into_keys().collect();
+    assert_eq!(split, [NodeId(max), NodeId(max + 1)].into());
 }
