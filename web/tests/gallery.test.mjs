@@ -15,6 +15,7 @@ const MONTHS = 100;
 const PHOTOS_PER_MONTH = isScaledUp ? 1000 : 40;
 
 const tile = (page, name) => page.getByRole("option", { name, exact: true });
+const tileOrRow = (page, name) => tile(page, name).or(page.getByRole("row", { name }));
 const openImage = (page, name) => page.getByRole("dialog").getByRole("img", { name });
 
 /** Returns a list that grows by the URL of each request that matches `pattern`. */
@@ -116,6 +117,38 @@ test("the gallery keeps its place when many files arrive, and while it is offlin
   await routeFirst(page, LISTINGS, (route) => route.abort());
   await rail.press("End");
   await expect(tile(page, "99-0.jpg")).toBeInViewport();
+});
+
+/** Responds as the server does if a request runs out of time while it builds an index. */
+const stillIndexing = (route) =>
+  route.fulfill({ status: 503, headers: { "retry-after": "1" }, json: { code: "unavailable" } });
+
+for (const path of ["/photos", "/p/home", "/search?q=lake"]) {
+  test(`${path} loads by itself once the server has built its index`, async ({ server, anna, openAs }) => {
+    await server.put("lake.jpg");
+    const page = await openAs(anna, "/settings", { hasWorker: false });
+    // Any event would also load the list again.
+    await page.routeWebSocket(/./, () => {});
+    await routeFirst(page, /\/(entries|api\/photos|api\/search)\?/, stillIndexing, 2);
+
+    await page.goto(server.url + path);
+    await expect(page.getByRole("alert")).toContainText("as soon as the server is ready");
+    await expect(tileOrRow(page, "lake.jpg")).toBeVisible();
+  });
+}
+
+test("a guest's folder waits for the index without reloading the page", async ({ server, open }) => {
+  await server.send("MKCOL", "/dav/home/Trip");
+  await server.put("Trip/lake.jpg");
+  const share = await server.send("POST", "/api/projects/home/shares", { body: { path: "Trip" } });
+  const page = await open("/", { hasWorker: false });
+  await routeFirst(page, LISTINGS, stillIndexing, 2);
+
+  let loads = 0;
+  page.on("load", () => loads++);
+  await page.goto(new URL((await share.json()).link, server.url).href);
+  await expect(tileOrRow(page, "lake.jpg")).toBeVisible();
+  expect(loads).toBe(1);
 });
 
 test("a range starts at the chosen photo, even if files have arrived above it", async ({

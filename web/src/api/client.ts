@@ -191,5 +191,10 @@ export function encodeSegment(name: string): string {
 async function readProblem(response: Response): Promise<Problem> {
   const body = await response.json().catch(() => ({}));
   const requestId = response.headers.get("x-request-id") ?? undefined;
-  return Problem.from(response.status, body, requestId);
+  const problem = Problem.from(response.status, body, requestId);
+
+  // Source: RFC 9110 § 10.2.3. The server always sends seconds, never a date.
+  const seconds = Number(response.headers.get("retry-after"));
+  if (response.status === 503 && seconds > 0) problem.retryAfterMs = seconds * 1000;
+  return problem;
 }

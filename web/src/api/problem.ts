@@ -10,6 +10,9 @@ const VAGUE_CODES = ["invalid", "denied"];
 
 /** Why a request failed. Branch on `code`. `message` tells the user what happened and what to do next. */
 export class Problem extends Error {
+  /** Set if the server is busy, for example with indexing, and has said when to ask again. */
+  retryAfterMs?: number;
+
   constructor(
     /** The HTTP status, or 0 if the server is unreachable. */
     readonly status: number,

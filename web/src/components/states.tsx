@@ -1,6 +1,6 @@
 // Placeholders for content: empty, loading and error states.
 
-import { Show, createSignal, onCleanup, type JSX } from "solid-js";
+import { Show, createEffect, createSignal, onCleanup, type JSX } from "solid-js";
 import type { Problem } from "../api/client";
 import { coreTexts } from "../i18n";
 
@@ -21,13 +21,20 @@ export function EmptyState(props: { title: string; text?: string; children?: JSX
   );
 }
 
+/** Explains a failed load. Also calls `onRetry` by itself, if the server has said when to ask again. */
 export function ErrorState(props: { problem: Problem; onRetry: () => void }) {
+  createEffect(() => {
+    if (!props.problem.retryAfterMs) return;
+    const timer = setTimeout(() => props.onRetry(), props.problem.retryAfterMs);
+    onCleanup(() => clearTimeout(timer));
+  });
+
   // The first sentence says what happened, and the rest what to do.
   const sentences = () => props.problem.message.split(/\. (.*)/s);
   return (
     <div class="empty-state" role="alert">
       <h2>{sentences()[0]}</h2>
-      <p class="muted">{sentences()[1]}</p>
+      <p class="muted">{props.problem.retryAfterMs ? texts().retrying : sentences()[1]}</p>
       <button class="btn" onClick={() => props.onRetry()}>
         {texts().retry}
       </button>

@@ -1,15 +1,6 @@
 // The state of a folder listing. It loads pages as they scroll into view, and applies live changes.
 
-import {
-  batch,
-  createComputed,
-  createEffect,
-  createSignal,
-  on,
-  onCleanup,
-  untrack,
-  type Accessor,
-} from "solid-js";
+import { batch, createComputed, createEffect, createSignal, on, onCleanup, type Accessor } from "solid-js";
 import { api, type Problem } from "../api/client";
 import { onEvents, type FileEvent } from "../api/events";
 import type { Entry, EntryPage, MonthCount } from "../api/types";
@@ -159,7 +150,11 @@ export function createFolder(params: Accessor<FolderParams>, source?: EntrySourc
       if (current !== generation) return;
       // A lost connection must not cost the user their place in the list.
       const isTransient = !isReload && (error as Problem).status === 0;
-      if (!isTransient) return void setProblem(error as Problem);
+      if (!isTransient) {
+        setProblem(error as Problem);
+        pending.delete(numbers);
+        return;
+      }
       await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
     }
 
@@ -254,8 +249,7 @@ export function createFolder(params: Accessor<FolderParams>, source?: EntrySourc
       reloadTimer = undefined;
       // Let a slow load finish, or a steady stream of changes would discard every response. The rows must also
       // not move just before a click.
-      const isLoading = pending.size > 0 && !untrack(problem);
-      if (isLoading || isPointerBusy()) reloadSoon();
+      if (pending.size > 0 || isPointerBusy()) reloadSoon();
       else void reload();
     }, RELOAD_THROTTLE_MS);
   }

@@ -157,8 +157,13 @@ export function FolderPage(props: { link: GuestLink }) {
           <EmptyState title={texts().gone} text={texts().goneHint} />
         </Match>
         <Match when={folder.problem()}>
-          {/* Reloading also asks for the password again, if it has changed. */}
-          {(problem) => <ErrorState problem={problem()} onRetry={() => location.reload()} />}
+          {/* Reloading the whole page also asks for the password again, if it has changed. */}
+          {(problem) => (
+            <ErrorState
+              problem={problem()}
+              onRetry={() => (problem().retryAfterMs ? folder.reload() : location.reload())}
+            />
+          )}
         </Match>
         <Match when={folder.total() === undefined}>
           <Skeleton />

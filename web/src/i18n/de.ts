@@ -21,6 +21,7 @@ export const core: CoreTexts = {
     },
     states: {
       retry: "Noch einmal versuchen",
+      retrying: "Die Seite lädt, sobald der Server bereit ist.",
       details: "Einzelheiten",
       request: "Anfrage",
     },

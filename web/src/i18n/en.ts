@@ -23,6 +23,7 @@ export const core = {
     },
     states: {
       retry: "Try again",
+      retrying: "The page will load as soon as the server is ready.",
       details: "Details",
       request: "Request",
     },
