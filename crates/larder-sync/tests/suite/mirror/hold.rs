@@ -1,8 +1,9 @@
 //! Tests that the changes of a revoked device wait for the user after a new login.
 
 use super::convergence::{Step, apply_step, step};
-use super::{Device, ROOT, tree};
+use super::{Device, ROOT, name, tree};
 use larder_core::Result;
+use larder_store::Op;
 use larder_sync::HeldChanges;
 use larder_testkit::{Server, property_config};
 use proptest::prelude::*;
@@ -74,6 +75,45 @@ fn renaming_a_held_new_file_does_not_send_it() -> Result<()> {
     Ok(())
 }
 
+/// The folder reappears during reconciliation, which marks the file in it as stale (version 0). The
+/// mark outlasts the discarded link, and must not get in the way of later edits.
+#[test]
+fn a_file_syncs_both_ways_after_its_link_in_a_moved_folder_is_discarded() -> Result<()> {
+    for writer in 0..2 {
+        let server = Server::new();
+        let devices = [Device::new(&server), Device::new(&server)];
+        let device = &devices[0];
+        let photo = device.create_node(ROOT, "photo", Some(0))?;
+        let outer = device.create_node(ROOT, "outer", None)?;
+        let inner = device.create_node(outer, "inner", None)?;
+        devices.iter().for_each(Device::settle);
+        // Reconciliation compares only the folders that have been listed.
+        tree(&device.mirror);
+
+        device.run(Op::Link {
+            node: photo,
+            parent: inner,
+            name: name("link"),
+        })?;
+        device.run(Op::Exchange {
+            a: (outer, name("inner")),
+            b: (ROOT, name("photo")),
+        })?;
+        device.mirror.set_device("new")?;
+        device.mirror.discard_held()?;
+        device.settle();
+        assert_eq!(tree(&device.mirror)["/photo"].node.version, 0);
+
+        let writer = &devices[writer];
+        writer.write(writer.lookup(ROOT, "photo"), 4)?;
+        writer.settle();
+        device.settle();
+        assert_eq!(device.contents(), [5].into());
+        assert_eq!(tree(&device.mirror), tree(&server.catalog));
+    }
+    Ok(())
+}
+
 proptest! {
     #![proptest_config(property_config(256))]
     #[test]
@@ -92,11 +132,23 @@ proptest! {
             let _ = apply_step(&device, step, content as u8);
         }
 
+        let mut linked_files = tree(&device.mirror);
+        linked_files.retain(|_, file| file.node.is_file() && file.node.nlink > 1);
+
         let expected = tree(&server.catalog);
         device.mirror.set_device("new").expect("the outbox is held");
         device.mirror.discard_held().expect("the outbox is discarded");
         device.settle();
         prop_assert_eq!(&tree(&server.catalog), &expected);
-        prop_assert_eq!(tree(&device.mirror), expected);
+
+        // Only a file that had several names can stay marked as stale, as in the test above.
+        let mut actual = tree(&device.mirror);
+        for (path, local) in &mut actual {
+            let was_linked = linked_files.values().any(|file| file.node.id == local.node.id);
+            if was_linked && local.node.version == 0 && let Some(remote) = expected.get(path) {
+                local.node.version = remote.node.version;
+            }
+        }
+        prop_assert_eq!(actual, expected);
     }
 }
