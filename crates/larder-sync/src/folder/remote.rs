@@ -4,9 +4,11 @@
 use super::filter::Filter;
 use super::journal::{FeedPosition, Journal};
 use super::pair::START_OVER_HINT;
+use crate::mirror::is_same_session;
 use crate::parallel::{MAX_THREADS, walk_levels};
 use larder_core::{
-    Cursor, Error, ErrorKind, Name, NodeContent, NodeId, NodeWithXattrs, Result, Timestamp,
+    Cursor, Error, ErrorCode, ErrorKind, Name, NodeContent, NodeId, NodeWithXattrs, Result,
+    Timestamp,
 };
 use larder_device_proto::{FeedPage, FolderPage, MAX_TREE_FOLDERS, Origin, RemoteChange};
 use larder_drive::conflict::CONFLICT_XATTR;
@@ -151,28 +153,58 @@ impl RemoteTree<'_> {
         Ok(state)
     }
 
-    /// Like [`RemoteTree::compare`], but falls back to a full listing if the feed no longer reaches
-    /// back far enough. That listing must then match the common state. If `force_listing` is set, a
-    /// full listing is always made.
+    /// Like [`RemoteTree::compare`], but lists all folders if the cursor has expired or
+    /// `force_listing` is set.
     ///
     /// # Errors
-    /// `Conflict` if the fallback listing differs from the common state, because the server may
-    /// have been restored from a backup. Any error from the server.
+    /// `Conflict` if the server was restored from a backup, and a synced item differs from the
+    /// common state. Any error from the server.
     pub(super) fn compare_with_fallback(&self, force_listing: bool) -> Result<RemoteState> {
-        match self.compare() {
-            Err(error) if error.kind() == ErrorKind::Conflict => {
-                let state = self.list_all()?;
-                let mut changed_paths = state.changes.keys();
-                if changed_paths.any(|path| self.journal.synced(path).is_some()) {
-                    let description = "the server has lost changes since the last run: it may \
-                                       have been restored from an older backup";
-                    return Err(Error::conflict(description).with_hint(START_OVER_HINT));
-                }
-                Ok(state)
-            }
-            Ok(_) if force_listing => self.list_all(),
-            compared => compared,
+        let state = match self.compare() {
+            Err(error) if error.code() == ErrorCode::ServerRestored => return self.list_restored(),
+            Err(error) if error.kind() == ErrorKind::Conflict => self.list_all()?,
+            Ok(_) if force_listing => self.list_all()?,
+            compared => compared?,
+        };
+
+        if self.has_lost_acknowledged(&state.cursor)? {
+            return self.list_restored();
         }
+        Ok(state)
+    }
+
+    /// Returns true if the server has lost changes that this folder sent after it last read the
+    /// feed. For example, the server dies during a long upload, and its backup is a minute old.
+    fn has_lost_acknowledged(&self, current: &Cursor) -> Result<bool> {
+        for cursor in self.journal.acknowledged() {
+            // A server cannot lose changes without a restart.
+            if is_same_session(cursor, current) {
+                continue;
+            }
+            match self.origin.changes(cursor, 1) {
+                Err(error) if error.code() == ErrorCode::ServerRestored => return Ok(true),
+                // The cursor has only expired.
+                Err(error) if error.kind() == ErrorKind::Conflict => {}
+                Err(error) => return Err(error),
+                Ok(_) => {}
+            }
+        }
+        Ok(false)
+    }
+
+    /// Lists all folders of a restored server, which must still have every synced item.
+    fn list_restored(&self) -> Result<RemoteState> {
+        let state = self.list_all()?;
+
+        let mut changed_paths = state.changes.keys();
+        if changed_paths.any(|path| self.journal.synced(path).is_some()) {
+            let message = "the server has lost changes since the last run: it may have been \
+                           restored from an older backup";
+            return Err(Error::conflict(message)
+                .with_code(ErrorCode::ServerRestored)
+                .with_hint(START_OVER_HINT));
+        }
+        Ok(state)
     }
 
     /// Lists all folders.

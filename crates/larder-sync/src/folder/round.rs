@@ -96,7 +96,10 @@ impl Round<'_> {
     }
 
     /// Records the completed steps as the new common state.
-    pub(super) fn record(&self, records: Vec<JournalRecord>) -> Result<()> {
+    pub(super) fn record(&self, mut records: Vec<JournalRecord>) -> Result<()> {
+        if let Some(cursor) = self.writer.acknowledged.lock().take() {
+            records.push(JournalRecord::Acknowledged(cursor));
+        }
         self.journal.lock().commit(records)
     }
 }

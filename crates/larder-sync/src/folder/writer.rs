@@ -5,8 +5,8 @@ use super::displaced::is_parked_name;
 use super::journal::{FolderTimeRecord, Journal};
 use crate::shared_ids::SharedIds;
 use larder_core::{
-    Attrs, Error, ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind, NodeTimes,
-    NodeWithXattrs, OpId, OutboxEntry, OutboxStep, Removal, Result, Timestamp,
+    Attrs, Cursor, Error, ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind,
+    NodeTimes, NodeWithXattrs, OpId, OutboxEntry, OutboxStep, Removal, Result, Timestamp,
 };
 use larder_device_proto::{MAX_PUSH_ENTRIES, Origin, PushOutcome, PushRejection, RemoteChange};
 use larder_policy::folder_sync::{Attributes, Item, ItemContent, ItemId};
@@ -33,6 +33,8 @@ pub(super) struct ServerWriter<'a> {
     pub(super) entry_counter: AtomicU64,
     /// Set once the server has applied an entry.
     pub(super) has_sent: AtomicBool,
+    /// The feed position after the last applied entry, until the journal records that position.
+    pub(super) acknowledged: Mutex<Option<Cursor>>,
     /// The source of ids for new nodes.
     pub(super) shared_ids: &'a SharedIds,
     /// Unused ids that this process has reserved.
@@ -61,6 +63,7 @@ impl<'a> ServerWriter<'a> {
             run_id: u64::from_be_bytes(run_id_bytes),
             entry_counter: AtomicU64::new(0),
             has_sent: AtomicBool::new(false),
+            acknowledged: Mutex::default(),
             shared_ids,
             ids,
             id_denial: OnceLock::new(),
@@ -333,11 +336,12 @@ impl<'a> ServerWriter<'a> {
                 applied,
                 rejected,
                 changes,
-                ..
+                cursor,
             } = self.origin.push(batch)?;
             changes.into_iter().for_each(&mut observe);
             if applied > 0 {
                 self.has_sent.store(true, Ordering::Relaxed);
+                *self.acknowledged.lock() = cursor;
             }
             outcomes.extend((0..applied).map(|_| Ok(())));
 

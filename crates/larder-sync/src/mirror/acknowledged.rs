@@ -30,7 +30,7 @@ pub(super) fn acknowledged_record(cursor: Option<&Cursor>) -> Op {
 }
 
 /// Returns true if the server did not restart between issuing the two cursors.
-pub(super) fn is_same_session(a: &Cursor, b: &Cursor) -> bool {
+pub(crate) fn is_same_session(a: &Cursor, b: &Cursor) -> bool {
     a.0.get(..SESSION_PREFIX_BYTES) == b.0.get(..SESSION_PREFIX_BYTES)
 }
 

@@ -28,6 +28,7 @@ mod single_flight;
 mod subtrees;
 mod update;
 
+pub(crate) use acknowledged::is_same_session;
 pub use catalog::Mirror;
 pub(crate) use exchange::HELD_REASON;
 pub use exchange::MirrorPush;

@@ -11,6 +11,7 @@ mod interrupted;
 mod listing;
 mod merges;
 mod patterns;
+mod restores;
 mod safety;
 mod sparse;
 mod times;

@@ -16,7 +16,8 @@ pub(super) use record::{
 };
 pub(super) use times::PendingFolderTime;
 
-use larder_core::{Error, NodeId, Result};
+use crate::mirror::is_same_session;
+use larder_core::{Cursor, Error, NodeId, Result};
 use larder_policy::folder_sync::path::{below, rebase, remove_subtree, rename, subtree_end};
 use larder_policy::folder_sync::{
     CommonState, ItemCounts, ItemId, LocalAliases, SideState, TreePath,
@@ -59,6 +60,8 @@ pub(super) struct Journal {
     synced: BTreeMap<TreePath, CommonState>,
     pair: Pair,
     position: FeedPosition,
+    /// The feed positions of the changes sent since `position`: the last one per server start.
+    acknowledged: Vec<Cursor>,
     times: HashMap<NodeId, FolderTimeRecord>,
     /// Steps without a recorded outcome.
     pending_steps: BTreeMap<TreePath, PendingStep>,
@@ -114,6 +117,7 @@ impl Journal {
             synced: BTreeMap::new(),
             pair: Pair::default(),
             position: FeedPosition::default(),
+            acknowledged: Vec::new(),
             times: HashMap::new(),
             pending_steps: BTreeMap::new(),
             aliases: Arc::default(),
@@ -153,7 +157,10 @@ impl Journal {
         written.map_err(|e| Error::io("the folder sync journal", e))?;
 
         let is_change = |record: &JournalRecord| {
-            !matches!(record, JournalRecord::Begun(..) | JournalRecord::Ended(_))
+            !matches!(
+                record,
+                JournalRecord::Begun(..) | JournalRecord::Ended(_) | JournalRecord::Acknowledged(_)
+            )
         };
         if records.iter().any(is_change) {
             self.commit_count += 1;
@@ -219,7 +226,15 @@ impl Journal {
                 self.by_id = None;
             }
             JournalRecord::Pair(pair) => self.pair = pair,
-            JournalRecord::FeedPosition(position) => self.position = position,
+            JournalRecord::FeedPosition(position) => {
+                self.position = position;
+                self.acknowledged.clear();
+            }
+            JournalRecord::Acknowledged(cursor) => {
+                self.acknowledged
+                    .retain(|older| !is_same_session(older, &cursor));
+                self.acknowledged.push(cursor);
+            }
             JournalRecord::Reserved(_) => {}
             JournalRecord::Alias(path, name) => self.aliases.write().set(path, name),
             JournalRecord::Times(node, times) => self.set_times(node, times),
@@ -267,6 +282,7 @@ impl Journal {
         self.pending_steps.clear();
         self.by_id = None;
         self.position = FeedPosition::default();
+        self.acknowledged.clear();
         self.pair = pair;
         self.rewrite()
     }
@@ -277,6 +293,9 @@ impl Journal {
             JournalRecord::Pair(self.pair.clone()),
             JournalRecord::FeedPosition(self.position.clone()),
         ];
+        for cursor in &self.acknowledged {
+            records.push(JournalRecord::Acknowledged(cursor.clone()));
+        }
         for (path, synced) in &self.synced {
             records.push(JournalRecord::Synced(path.clone(), synced.clone()));
         }
@@ -322,6 +341,11 @@ impl Journal {
     /// Returns the position reached in the server's change feed.
     pub(super) fn position(&self) -> &FeedPosition {
         &self.position
+    }
+
+    /// Returns the feed positions of the changes that were sent since [`Journal::position`].
+    pub(super) fn acknowledged(&self) -> &[Cursor] {
+        &self.acknowledged
     }
 
     /// Returns the steps without a recorded outcome, by path.

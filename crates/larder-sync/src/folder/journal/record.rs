@@ -39,6 +39,8 @@ pub(crate) enum JournalRecord {
     Begun(TreePath, PendingStep),
     /// The step is done or has failed, and the journal has its outcome.
     Ended(TreePath),
+    /// A position in the server's change feed after changes that this folder has sent.
+    Acknowledged(Cursor),
 }
 
 /// A step that may have completed without being recorded if the run was interrupted.

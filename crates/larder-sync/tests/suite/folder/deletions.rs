@@ -123,13 +123,13 @@ fn rejected_run_creates_no_folder_on_the_server() {
 #[test]
 fn a_restored_server_deletes_nothing() {
     let (server, [mut one, other]) = devices(["a", "b"]);
-    *server.expired_cursor.lock() = one.open().cursor();
+    *server.lost_cursor.lock() = one.open().cursor();
     // Both sides are identical, so the device resumes the change feed from the current position.
     assert!(one.sync().is_empty());
 
     other.remove("a");
     other.sync();
-    *server.expired_cursor.lock() = one.open().cursor();
+    *server.lost_cursor.lock() = one.open().cursor();
     assert!(is_rejected(one.try_sync()));
     assert_eq!(one.snapshot().len(), 2);
     one.settings.start_over = true;

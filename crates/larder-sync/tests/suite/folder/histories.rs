@@ -263,6 +263,9 @@ fn nothing_is_lost_while_both_sides_fail() {
             {
                 swap_folders_on_server(&server, &mut locked_user.random);
             }
+            if locked_user.random.one_in(4) {
+                *server.expired_cursor.lock() = device.open().cursor();
+            }
             drop(locked_user);
             if has_faults {
                 sync_with_faults(&server, &user, device);
