@@ -459,3 +459,24 @@ fn a_long_run_shows_its_progress_on_a_terminal() {
     let output = process::run(&mut process::on_terminal(&slow), TIMEOUT_SECS).ok();
     assert!(output.stdout.contains("Syncing"), "{output}");
 }
+
+#[test]
+fn following_the_hint_discards_a_held_change() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    device.write("a", "intact");
+    device.sync(&[]);
+
+    let devices = env.json(&["access", "list"], TIMEOUT_SECS);
+    let id = devices[0]["id"].as_str().expect("there is an id");
+    env.run(&["access", "remove", id], TIMEOUT_SECS).ok();
+    device.write("a", "encrypted");
+    device.env.log_in(server.address());
+    let held = device.run(&[]);
+    assert!(held.stderr.contains("--start-over"), "{held}");
+
+    fs::remove_file(device.path("a")).expect("the file is removed");
+    assert_eq!(device.sync(&["--send-held", "--start-over"])["sent"], 0);
+    assert_eq!(device.read("a"), "intact");
+}

@@ -17,8 +17,8 @@ const DEFAULT_MAX_FILES: u64 = 1000;
 const ALWAYS_ALLOWED_FILES: u64 = 20;
 /// Tells the user how to confirm that the deletions are intended. `--watch` is excluded because a
 /// watching process would keep the override for all later runs.
-pub const CONFIRMATION_HINT: &str =
-    "if that is right, run the same sync once with --max-delete 100 and without --watch";
+pub const CONFIRMATION_HINT: &str = "if that is right, run the same sync once with --max-delete 100 and without --watch, which \
+     replaces or deletes these files on the other side";
 /// A run aborts if every file has changed since the last run and there are at least this many
 /// files.
 const ALL_CHANGED_THRESHOLD: u64 = 100;

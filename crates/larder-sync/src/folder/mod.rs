@@ -2,7 +2,7 @@
 //!
 //! - `run` compares both folders with the last common state, lets [`larder_policy::folder_sync`]
 //!   plan the actions, and repeats until none are left. `preview` is a dry run. `pair` verifies
-//!   that the two folders are the same ones as last time.
+//!   that the two folders are the same ones as last time, using the local folder's `marker`.
 //! - `scan` finds local changes, `remote` finds server changes, and `filter` applies exclude
 //!   patterns. `own_files` lists what never leaves the machine, and `displaced` finds reused paths.
 //!   `collisions` keeps different folders with the same path apart.
@@ -26,6 +26,7 @@ pub(crate) mod displaced;
 mod entry;
 mod filter;
 mod journal;
+mod marker;
 mod names;
 mod originals;
 mod own_files;

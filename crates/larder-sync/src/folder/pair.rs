@@ -1,7 +1,8 @@
 //! Verifies that a run compares the same two folders as the previous run. An unmounted disk, or a
-//! server that was replaced or restored, must not look like a mass deletion.
+//! folder or server that was replaced or restored, must not look like a mass deletion.
 
 use super::journal::{Journal, Pair};
+use super::marker::Marker;
 use super::own_files::OwnFiles;
 use super::root::{LocalRoot, MARKER_FILE};
 use crate::shared_ids::SharedIds;
@@ -57,9 +58,10 @@ pub struct FolderSettings {
     pub quiet_period: Duration,
 }
 
-/// The hint attached to this module's errors.
-pub(super) const START_OVER_HINT: &str =
-    "if that is right, add --start-over: it copies what either side lacks, and deletes nothing";
+/// Describes `--start-over`. With another conflict policy, outdated files could replace newer ones.
+pub(super) const START_OVER_HINT: &str = "to merge the two folders, sync once with --start-over \
+    and without --resolve: files that differ are kept in both versions, and files that were \
+    deleted on only one side come back";
 
 impl FolderDeps {
     /// Resolves the server's folder, calling `create_folder` with the parent and name of each
@@ -95,14 +97,17 @@ impl FolderDeps {
             let message = format!("{} has moved to the project {project}", self.remote);
             return Error::not_found(message)
                 .with_code(ErrorCode::MovedToProject)
-                .with_hint("sync with that project instead, and add --start-over the first time");
+                .with_hint(format!("sync with that project instead; {START_OVER_HINT}"));
         }
 
         Error::not_found(format!(
             "the server no longer has the folder {}",
             self.remote
         ))
-        .with_hint(START_OVER_HINT)
+        .with_hint(
+            "if the folder was moved, sync with its new path; to create it again from the local \
+             files, sync once with --start-over",
+        )
     }
 
     /// Builds the pair identity for the given server folder, leaving the marker empty.
@@ -126,9 +131,9 @@ impl FolderDeps {
     /// first run.
     ///
     /// # Errors
-    /// `Conflict` if it is a different folder, or any local I/O error.
+    /// `Conflict` if it is a different folder or an older copy, or any local I/O error.
     pub(super) fn check_local(&self, journal: &Journal, root: &LocalRoot) -> Result<bool> {
-        let marker = root.read_marker()?;
+        let marker = Marker::read(root)?;
         let recorded_pair = journal.pair();
         let local = self.local.display();
         // A missing marker file is harmless as long as nothing has been synced.
@@ -142,11 +147,8 @@ impl FolderDeps {
                 )),
             };
         }
-        if marker.as_ref() != Some(&recorded_pair.marker) {
-            return mismatch_error(format!(
-                "{local} has lost its marker file {MARKER_FILE}: is its disk mounted?"
-            ));
-        }
+
+        check_marker(journal, root)?;
         Ok(false)
     }
 
@@ -176,8 +178,14 @@ impl FolderDeps {
             ));
         }
         if recorded_pair.with_xattrs != current_pair.with_xattrs {
-            return mismatch_error(
-                "the last run treated extended attributes differently".to_owned(),
+            let verb = if recorded_pair.with_xattrs {
+                "add"
+            } else {
+                "remove"
+            };
+            return Err(
+                Error::conflict("the last run treated extended attributes differently")
+                    .with_hint(format!("{verb} --xattrs")),
             );
         }
         Ok(false)
@@ -192,17 +200,51 @@ impl FolderDeps {
     ) -> Result<()> {
         let mut random = [0; 16];
         (self.random)(&mut random);
-        let marker = format!("{:032x}\n", u128::from_be_bytes(random));
+        let id = format!("{:032x}\n", u128::from_be_bytes(random));
+
         // If writing the marker fails, the next run starts over.
         journal.reset(Pair {
-            marker: marker.clone(),
+            marker: id.clone(),
             ..current_pair
         })?;
-        root.write_marker(&marker)
+        Marker { id, generation: 0 }.create(root, &self.data_dir)
     }
 }
 
+/// Checks that the common state applies to the local folder, and returns the folder's marker.
+///
+/// # Errors
+/// `Conflict` if the marker is missing, has another id, or is older than the journal. Any local I/O
+/// error.
+pub(super) fn check_marker(journal: &Journal, root: &LocalRoot) -> Result<Marker> {
+    let path = root.absolute(b"");
+    let local = path.display();
+
+    let Some(marker) = Marker::read(root)? else {
+        // Starting over in a bare mount point would download everything onto the wrong disk.
+        let has_items = root.names(b"").is_ok_and(|(_, names)| !names.is_empty());
+        let hint = if has_items {
+            format!("if the disk is missing, mount it; otherwise, {START_OVER_HINT}")
+        } else {
+            "mount the disk; if the files are gone for good, sync into a new folder".to_owned()
+        };
+        let message =
+            format!("{local} has lost its marker file {MARKER_FILE}: is its disk mounted?");
+        return Err(Error::conflict(message).with_hint(hint));
+    };
+
+    if marker.id != journal.pair().marker {
+        return mismatch_error(format!("{local} is not the same folder as before"));
+    }
+    if marker.generation < journal.generation() {
+        return mismatch_error(format!(
+            "{local} is older than its last sync: it may have been restored from a backup"
+        ));
+    }
+    Ok(marker)
+}
+
 /// Returns the error for a folder that differs from the one in the last run.
-fn mismatch_error(message: String) -> Result<bool> {
+fn mismatch_error<T>(message: String) -> Result<T> {
     Err(Error::conflict(message).with_hint(START_OVER_HINT))
 }

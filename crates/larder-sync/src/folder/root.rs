@@ -13,7 +13,6 @@ use crate::part_file::{PART_SUFFIX, supports_syncfs};
 use larder_core::{ChunkId, Error, ErrorKind, ManifestRoot, Result, Timestamp};
 use larder_policy::folder_sync::path::{join, name, parent};
 use larder_policy::folder_sync::{ChangeToken, ItemId, LocalAliases, TreePath};
-use larder_store::log::Disk;
 use parking_lot::{Mutex, RwLock};
 use rustix::fd::OwnedFd;
 use rustix::fs::{self, FileType, Mode, OFlags, RawDir};
@@ -114,20 +113,6 @@ impl LocalRoot {
             file_system,
             aliases,
         })
-    }
-
-    /// Returns the content of the marker file, or `None` if it does not exist.
-    pub(super) fn read_marker(&self) -> Result<Option<String>> {
-        match std::fs::read_to_string(self.path.join(MARKER_FILE)) {
-            Ok(text) => Ok(Some(text)),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(Self::io_error(MARKER_FILE.as_bytes(), e)),
-        }
-    }
-
-    /// Writes the marker file.
-    pub(super) fn write_marker(&self, text: &str) -> Result<()> {
-        Disk::new(self.path.clone(), None).replace(MARKER_FILE, text.as_bytes())
     }
 
     /// Returns true if this name is reserved for Larder and is never synced.

@@ -3,6 +3,7 @@
 
 use super::background::BackgroundTransfers;
 use super::journal::{Journal, JournalRecord};
+use super::pair::check_marker;
 use super::root::LocalRoot;
 use super::summary::RunTracker;
 use super::writer::ServerWriter;
@@ -100,6 +101,15 @@ impl Round<'_> {
         if let Some(cursor) = self.writer.acknowledged.lock().take() {
             records.push(JournalRecord::Acknowledged(cursor));
         }
-        self.journal.lock().commit(records)
+
+        let mut journal = self.journal.lock();
+        if records.iter().any(JournalRecord::changes_items) {
+            // The marker advances first, so that a crash never makes the folder look restored.
+            let mut marker = check_marker(&journal, self.root)?;
+            marker.generation = marker.generation.saturating_add(1);
+            marker.update(self.root, journal.data_dir())?;
+            records.push(JournalRecord::Generation(marker.generation));
+        }
+        journal.commit(records)
     }
 }

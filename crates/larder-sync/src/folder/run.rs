@@ -8,7 +8,8 @@ use super::content::ComparedFile;
 use super::displaced::{Displaced, has_replacement, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
 use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
-use super::pair::{FolderDeps, FolderSettings};
+use super::marker;
+use super::pair::{FolderDeps, FolderSettings, check_marker};
 use super::remote::{RemoteState, RemoteTree};
 use super::root::{LocalRoot, MARKER_FILE};
 use super::round::Round;
@@ -28,7 +29,6 @@ use larder_policy::folder_sync::{
     CommonState, ItemContent, ItemId, Options, Row, Rows, SideState, SyncAction, SyncPlan,
     TreePath, files_to_read, plan,
 };
-use larder_store::log::Disk;
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,9 +36,6 @@ use std::sync::{Arc, OnceLock};
 
 /// Maximum number of rounds. Later changes are left to the next run.
 pub(super) const MAX_ROUNDS: u32 = 20;
-/// The file in the pair's data directory with the birth time of the marker file, which changes if
-/// the local folder is replaced by a copy.
-const MARKER_BIRTH_FILE: &str = "marker-birth";
 
 /// Syncs an ordinary local folder with a folder on a server.
 pub struct FolderSync {
@@ -114,8 +111,12 @@ impl FolderSync {
     /// Returns the watcher for the local folder, starting it if necessary. It reports changes in
     /// the folders that subsequent runs have scanned.
     pub fn watcher(&self) -> &FolderWatcher {
-        self.watcher
-            .get_or_init(|| FolderWatcher::start(&Arc::default()))
+        self.watcher.get_or_init(|| {
+            let watcher = FolderWatcher::start(&Arc::default());
+            // Otherwise, every run that attempts a change would trigger another run.
+            watcher.ignore_writes_to(self.deps.local.join(MARKER_FILE));
+            watcher
+        })
     }
 
     /// Lets runs return while large files are still being transferred, except for the first sync of
@@ -154,9 +155,9 @@ impl FolderSync {
     /// progress updates.
     ///
     /// # Errors
-    /// `Conflict` if either folder is not the same as in the last run, or if every file has
-    /// changed; nothing is synced in that case. `Unavailable` if the server is unreachable, in
-    /// which case the next run resumes. Any local I/O error.
+    /// `Conflict` if either folder is not the same as in the last run or was restored from a
+    /// backup, or if every file has changed; nothing is synced in that case. `Unavailable` if the
+    /// server is unreachable, in which case the next run resumes. Any local I/O error.
     pub fn run(
         &self,
         changed: ChangedFolders,
@@ -248,10 +249,7 @@ impl FolderSync {
     /// common state of its subfolders without their ids. They are then matched by path, once.
     pub(super) fn copied_folders(&self, root: &LocalRoot) -> Vec<(TreePath, CommonState)> {
         let mut folders = Vec::new();
-        if self
-            .recorded_marker_birth()
-            .is_none_or(|birth| birth == marker_birth(root))
-        {
+        if !marker::is_copy(root, &self.deps.data_dir) {
             return folders;
         }
 
@@ -267,19 +265,14 @@ impl FolderSync {
 
     /// Records the result of [`FolderSync::copied_folders`].
     fn adopt_copy(&self, root: &LocalRoot) -> Result<()> {
-        let birth = marker_birth(root);
-        if self.recorded_marker_birth().as_ref() == Some(&birth) {
+        if !marker::is_copy(root, &self.deps.data_dir) {
             return Ok(());
         }
 
         let folders = self.copied_folders(root).into_iter();
         let records = folders.map(|(path, base)| JournalRecord::Synced(path, base));
         self.journal.lock().commit(records.collect())?;
-        Disk::new(self.deps.data_dir.clone(), None).replace(MARKER_BIRTH_FILE, birth.as_bytes())
-    }
-
-    fn recorded_marker_birth(&self) -> Option<String> {
-        std::fs::read_to_string(self.deps.data_dir.join(MARKER_BIRTH_FILE)).ok()
+        marker::record_birth(root, &self.deps.data_dir)
     }
 
     /// Repeats rounds until one changes nothing.
@@ -297,6 +290,9 @@ impl FolderSync {
             filter.forget_excluded(&mut self.journal.lock())?;
 
             let mut comparison = self.compare(round.root, filter, folder, round.tracker)?;
+            // The folder may have been restored during the comparison.
+            check_marker(&self.journal.lock(), round.root)?;
+
             let has_renamed = self.follow_renames(&round, filter, &mut comparison)?;
             if has_renamed {
                 // The comparison is now out of date.
@@ -708,16 +704,5 @@ impl FolderSync {
 
     fn now(&self) -> Timestamp {
         self.deps.clock.now()
-    }
-}
-
-/// Returns the birth time of the marker file as text, which is empty if the file is missing.
-fn marker_birth(root: &LocalRoot) -> String {
-    match root
-        .entry(MARKER_FILE.as_bytes())
-        .and_then(|entry| entry.stat())
-    {
-        Ok(stat) => stat.change_token.id.generation.to_string(),
-        Err(_) => String::new(),
     }
 }

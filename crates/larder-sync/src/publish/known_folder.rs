@@ -88,7 +88,8 @@ impl PublishState {
         let dir = self.settings.dir.display();
         Err(Error::unavailable(format!(
             "{missing} of {files} published files are missing from {dir}: mount its disk, or, if \
-             they were deleted, run `larder publish` once with --max-delete 100"
+             they were deleted, run `larder publish` once with --max-delete 100 to remove them \
+             from the project"
         )))
     }
 }

@@ -314,8 +314,9 @@ fn check_nothing_to_send(plan: &SyncPlan) -> Result<()> {
 fn held_error(changes: &str) -> Error {
     let message = format!("{changes} held, because this machine has logged in as a new device");
     Error::conflict(message).with_hint(
-        "list the changes with --dry-run, and add --send-held to upload them; to discard a change, \
-         delete the local file and add --start-over as well",
+        "list the changes with --dry-run, and add --send-held to upload them; to discard a change \
+         for good, delete the local file and add --start-over as well, which brings back all files \
+         that were deleted on only one side",
     )
 }
 

@@ -59,6 +59,8 @@ pub(super) struct Journal {
     commit_count: u64,
     synced: BTreeMap<TreePath, CommonState>,
     pair: Pair,
+    /// The oldest generation of the local folder that the common state applies to.
+    generation: u64,
     position: FeedPosition,
     /// The feed positions of the changes sent since `position`: the last one per server start.
     acknowledged: Vec<Cursor>,
@@ -116,6 +118,7 @@ impl Journal {
             commit_count: 0,
             synced: BTreeMap::new(),
             pair: Pair::default(),
+            generation: 0,
             position: FeedPosition::default(),
             acknowledged: Vec::new(),
             times: HashMap::new(),
@@ -159,7 +162,10 @@ impl Journal {
         let is_change = |record: &JournalRecord| {
             !matches!(
                 record,
-                JournalRecord::Begun(..) | JournalRecord::Ended(_) | JournalRecord::Acknowledged(_)
+                JournalRecord::Begun(..)
+                    | JournalRecord::Ended(_)
+                    | JournalRecord::Acknowledged(_)
+                    | JournalRecord::Generation(_)
             )
         };
         if records.iter().any(is_change) {
@@ -235,6 +241,7 @@ impl Journal {
                     .retain(|older| !is_same_session(older, &cursor));
                 self.acknowledged.push(cursor);
             }
+            JournalRecord::Generation(generation) => self.generation = generation,
             JournalRecord::Reserved(_) => {}
             JournalRecord::Alias(path, name) => self.aliases.write().set(path, name),
             JournalRecord::Times(node, times) => self.set_times(node, times),
@@ -284,6 +291,7 @@ impl Journal {
         self.position = FeedPosition::default();
         self.acknowledged.clear();
         self.pair = pair;
+        self.generation = 0;
         self.rewrite()
     }
 
@@ -291,6 +299,7 @@ impl Journal {
     fn rewrite(&mut self) -> Result<()> {
         let mut records = vec![
             JournalRecord::Pair(self.pair.clone()),
+            JournalRecord::Generation(self.generation),
             JournalRecord::FeedPosition(self.position.clone()),
         ];
         for cursor in &self.acknowledged {
@@ -336,6 +345,16 @@ impl Journal {
     /// Returns the identity of the two synced folders.
     pub(super) fn pair(&self) -> &Pair {
         &self.pair
+    }
+
+    /// Returns the generation that the local folder's marker file must have reached.
+    pub(super) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Returns the pair's data directory.
+    pub(super) fn data_dir(&self) -> &Path {
+        &self.data_dir
     }
 
     /// Returns the position reached in the server's change feed.

@@ -41,6 +41,19 @@ pub(crate) enum JournalRecord {
     Ended(TreePath),
     /// A position in the server's change feed after changes that this folder has sent.
     Acknowledged(Cursor),
+    /// The generation that the local folder's marker file has reached.
+    Generation(u64),
+}
+
+impl JournalRecord {
+    /// Returns true if the record changes which items the local folder is known to have, or will do
+    /// so once its step completes.
+    pub(crate) fn changes_items(&self) -> bool {
+        matches!(
+            self,
+            Self::Synced(..) | Self::Forgotten(_) | Self::Moved { .. } | Self::Begun(..)
+        )
+    }
 }
 
 /// A step that may have completed without being recorded if the run was interrupted.
@@ -74,7 +87,7 @@ pub(crate) enum StepKind {
 /// Identifies the local folder and the server's folder that the common state belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pair {
-    /// The content of the marker file in the local folder.
+    /// The id in the marker file of the local folder.
     pub(crate) marker: String,
     /// The project's id.
     pub(crate) project: String,

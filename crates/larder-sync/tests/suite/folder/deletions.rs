@@ -64,6 +64,24 @@ fn held_back_deletions_do_not_block_other_changes() {
 }
 
 #[test]
+fn following_the_hint_sends_a_change_of_every_file() {
+    let mut device = Device::new(&server());
+    device.settings.max_delete.percent = None;
+    (0..100).for_each(|number| device.write(&number.to_string(), "old"));
+    device.sync();
+    (0..100).for_each(|number| device.write(&number.to_string(), "newer"));
+
+    let error = device.try_sync().expect_err("every file has changed");
+    assert!(
+        error
+            .hint()
+            .is_some_and(|hint| hint.contains("--max-delete 100"))
+    );
+    device.settings.max_delete.percent = Some(100);
+    assert_eq!(device.sync().sent, 100);
+}
+
+#[test]
 fn lost_sync_state_deletes_nothing() {
     let (_, [mut one, other]) = devices(["a", "b"]);
     one.remove("a");

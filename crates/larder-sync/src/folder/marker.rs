@@ -1,0 +1,110 @@
+//! The marker file, which says which synced folder this is, and how recent its contents are.
+//!
+//! The first line is a random id. The second line is the *generation*, which advances before the
+//! journal records anything about an item. A marker with an older generation than the journal's
+//! therefore comes from a backup, whose missing and outdated files are not the user's changes.
+
+use super::root::{LocalRoot, MARKER_FILE};
+use larder_core::Result;
+use larder_store::log::Disk;
+use rustix::fs::{Mode, OFlags, openat};
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
+
+/// The file in the pair's data directory with the birth time of the marker file, which changes if
+/// the local folder is replaced by a copy.
+const BIRTH_FILE: &str = "marker-birth";
+/// The number of bytes that are read from a marker file. A valid file has 54.
+const MAX_MARKER_BYTES: u64 = 128;
+
+/// The content of a marker file.
+pub(super) struct Marker {
+    /// The first line, including its newline.
+    pub(super) id: String,
+    pub(super) generation: u64,
+}
+
+impl Marker {
+    /// Reads the marker file, or returns `None` if there is none. A marker without a valid
+    /// generation counts as the oldest.
+    pub(super) fn read(root: &LocalRoot) -> Result<Option<Self>> {
+        let file = match open(root, OFlags::RDONLY) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened.map_err(io_error)?,
+        };
+        let mut bytes = Vec::new();
+        file.take(MAX_MARKER_BYTES)
+            .read_to_end(&mut bytes)
+            .map_err(io_error)?;
+
+        let text = String::from_utf8_lossy(&bytes);
+        let mut lines = text.split_inclusive('\n');
+        let id = lines.next().unwrap_or_default().to_owned();
+        let generation = lines.next().and_then(|line| line.trim().parse().ok());
+        Ok(Some(Self {
+            id,
+            generation: generation.unwrap_or_default(),
+        }))
+    }
+
+    /// Durably writes a new marker file. `data_dir` is the pair's data directory.
+    pub(super) fn create(&self, root: &LocalRoot, data_dir: &Path) -> Result<()> {
+        Disk::new(root.absolute(b""), None).replace(MARKER_FILE, self.text().as_bytes())?;
+        record_birth(root, data_dir)
+    }
+
+    /// Durably updates the marker file in place, which needs no free space and keeps its birth
+    /// time. A file that is not writable, or that a snapshot shares by a hard link, is replaced.
+    pub(super) fn update(&self, root: &LocalRoot, data_dir: &Path) -> Result<()> {
+        let file = match open(root, OFlags::WRONLY) {
+            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
+                return self.create(root, data_dir);
+            }
+            opened => opened.map_err(io_error)?,
+        };
+        if file.metadata().map_err(io_error)?.nlink() > 1 {
+            return self.create(root, data_dir);
+        }
+
+        file.write_all_at(self.text().as_bytes(), 0)
+            .map_err(io_error)?;
+        file.sync_data().map_err(io_error)
+    }
+
+    /// The text has a fixed length, so that an update changes a single sector.
+    fn text(&self) -> String {
+        format!("{}{:020}\n", self.id, self.generation)
+    }
+}
+
+/// Returns true if the marker file is not the file that [`record_birth`] last saw.
+pub(super) fn is_copy(root: &LocalRoot, data_dir: &Path) -> bool {
+    std::fs::read_to_string(data_dir.join(BIRTH_FILE)).ok() != Some(birth(root))
+}
+
+/// Records the birth time of the marker file in the pair's data directory.
+pub(super) fn record_birth(root: &LocalRoot, data_dir: &Path) -> Result<()> {
+    Disk::new(data_dir.to_owned(), None).replace(BIRTH_FILE, birth(root).as_bytes())
+}
+
+/// Returns the birth time of the marker file as text, which is empty if the file is missing.
+fn birth(root: &LocalRoot) -> String {
+    match root
+        .entry(MARKER_FILE.as_bytes())
+        .and_then(|entry| entry.stat())
+    {
+        Ok(stat) => stat.change_token.id.generation.to_string(),
+        Err(_) => String::new(),
+    }
+}
+
+fn open(root: &LocalRoot, access: OFlags) -> io::Result<File> {
+    let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(openat(root.top_folder()?, MARKER_FILE, flags, Mode::empty())?.into())
+}
+
+fn io_error(e: io::Error) -> larder_core::Error {
+    LocalRoot::io_error(MARKER_FILE.as_bytes(), e)
+}
