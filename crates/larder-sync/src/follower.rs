@@ -226,7 +226,7 @@ impl FollowTask {
         let timeout = self.apply_locks();
         *self.synced_at.lock() = Some(self.deps.drive.now());
         if !has_rules {
-            self.refresh_rules()?;
+            self.deps.refresh_rules()?;
         }
         *self.failure.lock() = None;
 
@@ -239,7 +239,7 @@ impl FollowTask {
         let origin = &self.deps.origin;
         let outcome = workers::idle(|| origin.wait(&cursor, rules_version, timeout))?;
         if outcome.rules_changed {
-            self.refresh_rules()?;
+            self.deps.refresh_rules()?;
         }
         Ok(())
     }
@@ -290,13 +290,6 @@ impl FollowTask {
                 self.deps.drive.jitter(),
             )
             .since(now)
-    }
-
-    /// Fetches and applies this device's rules.
-    fn refresh_rules(&self) -> Result<()> {
-        let update = self.deps.drive.begin_rules_update();
-        let record = self.deps.origin.rules(None)?;
-        update.apply(&record, self.deps.mirror.local())
     }
 }
 

@@ -1,7 +1,7 @@
 //! The drive, mirror and server that sync tasks share.
 
 use crate::Mirror;
-use larder_core::Timestamp;
+use larder_core::{Result, Timestamp};
 use larder_device_proto::Origin;
 use larder_drive::{Actor, Drive};
 use std::sync::Arc;
@@ -44,5 +44,12 @@ impl SyncDeps {
             actor,
             recovery_folder,
         }
+    }
+
+    /// Fetches and applies this device's rules.
+    pub(crate) fn refresh_rules(&self) -> Result<()> {
+        let update = self.drive.begin_rules_update();
+        let record = self.origin.rules(None)?;
+        update.apply(&record, self.mirror.local())
     }
 }

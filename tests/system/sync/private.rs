@@ -104,6 +104,41 @@ fn removing_a_device_rule_uploads_nothing() {
 }
 
 #[test]
+fn publishing_obeys_rules_and_patterns_from_its_first_scan() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let has = |path| exists(&server, &format!("/dav/home/shared/{path}"));
+    // Rules are set through a running process, whose store the second publication does not share.
+    let empty = device.env.path("empty");
+    fs::create_dir(&empty).expect("the folder is created");
+    let first = publish(&device.env, &empty);
+    device
+        .env
+        .run(&["rules", "add", "exclude", "*.key"], TIMEOUT_SECS)
+        .ok();
+    drop(first);
+
+    fs::create_dir(device.path("in")).expect("the folder is created");
+    for path in ["a.key", "a.env", "in/b.env", "in/film"] {
+        device.write(path, path);
+    }
+    device.write(".larderignore", "*.env");
+    let _publisher = publish(&device.env, &device.path(""));
+    // A scan publishes the files of a subfolder last.
+    assert!(eventually(|| has("in/film")));
+    for path in ["a.key", "a.env", ".larderignore"] {
+        assert!(!has(path), "{path}");
+    }
+
+    // New patterns also apply to folders that have not changed.
+    device.write(".larderignore", "film");
+    assert!(eventually(|| has("in/b.env") && !has("in/film")));
+    assert!(!has("a.key"));
+    assert_eq!(device.read("in/film"), "in/film");
+}
+
+#[test]
 fn unsent_file_stays_in_its_folder_when_the_server_swaps_two_folders() {
     let env = TestEnv::new();
     let server = env.start();

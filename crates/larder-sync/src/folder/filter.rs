@@ -42,20 +42,20 @@ const RULES_FILE: &str = "rules";
 const KEPT_COMMENT: &str =
     "# This device's rules used to exclude these items. Remove a line to sync its item.";
 
-/// Decides which paths are synced.
-pub(super) struct Filter {
+/// Decides which paths are synced or published.
+pub(crate) struct Filter {
     /// The patterns of the ignore file, in gitignore(5) syntax.
     ignore_file: Gitignore,
     /// The patterns of the user's exclude list.
     exclude_list: Gitignore,
     /// The device's rules, if they apply.
     selection: Option<Selection>,
-    own_files: OwnFiles,
+    pub(super) own_files: OwnFiles,
     /// The paths of Larder's own files, which the server must not create either.
     own_paths: Vec<TreePath>,
     rules_change: Option<RulesChange>,
     /// A hash of the patterns and rules, used to detect changes.
-    pub(super) hash: u64,
+    pub(crate) hash: u64,
 }
 
 /// A device's rules, and the path of the synced folder in its project.
@@ -151,7 +151,7 @@ impl Filter {
     /// # Errors
     /// `Invalid` for a bad pattern, invalid UTF-8 or a symlink. `TooLarge` for more than 1 MiB. Any
     /// local I/O error.
-    pub(super) fn read(folder: &Path, excluded: &str, own_files: &OwnFiles) -> Result<Self> {
+    pub(crate) fn read(folder: &Path, excluded: &str, own_files: &OwnFiles) -> Result<Self> {
         let ignored = read_ignore_file(&folder.join(IGNORE_FILE))?;
         let own_paths = own_files.locate_in(folder);
         let hashed = [ignored.as_bytes(), excluded.as_bytes(), &own_paths.join(&0)].join(&0);

@@ -24,7 +24,7 @@ mod conflicts;
 mod content;
 pub(crate) mod displaced;
 mod entry;
-mod filter;
+pub(crate) mod filter;
 mod journal;
 mod marker;
 mod names;

@@ -2,12 +2,12 @@
 //! skipped because they may be Larder's own mounts.
 
 use super::entry::{self, EntryStat, is_known_id};
-use super::own_files::OwnFiles;
+use super::filter::Filter;
 use super::root::LocalRoot;
 use crate::parallel_chunker::KnownChunks;
 use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, Name, Result};
 use larder_policy::folder_sync::path::join;
-use larder_policy::folder_sync::{ChangeToken, ItemContent, ItemId, TreePath};
+use larder_policy::folder_sync::{ChangeToken, ItemContent, ItemId};
 use rustix::fs::{Access, AtFlags};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -117,12 +117,6 @@ pub(crate) struct LocalTree {
     is_shown: bool,
 }
 
-/// Larder's own files, located for one scan of a [`LocalTree`].
-pub(crate) struct Exclusions<'a> {
-    own_files: &'a OwnFiles,
-    paths: Vec<TreePath>,
-}
-
 impl LocalTree {
     /// Opens the folder at `path`.
     ///
@@ -176,12 +170,6 @@ impl LocalTree {
         })
     }
 
-    /// Locates `own_files` for [`LocalTree::entries`].
-    pub(crate) fn exclusions<'a>(&self, own_files: &'a OwnFiles) -> Exclusions<'a> {
-        let paths = own_files.locate_in(&self.root.absolute(b""));
-        Exclusions { own_files, paths }
-    }
-
     /// Returns true if two ids are known to belong to different items.
     pub(crate) fn is_other_item(&self, one: ItemId, other: ItemId) -> bool {
         self.root.is_other_item(one, other)
@@ -195,16 +183,12 @@ impl LocalTree {
         ))
     }
 
-    /// Lists a folder. Skips devices, FIFOs, sockets, names that are invalid in a drive, the
-    /// internal files of `larder sync`, and entries that disappear during the listing.
+    /// Lists a folder. Skips devices, FIFOs, sockets, names that are invalid in a drive, whatever
+    /// `filter` excludes, and entries that disappear during the listing.
     ///
     /// # Errors
     /// `Unsupported` if something is mounted over the folder, or any error from reading it.
-    pub(crate) fn entries(
-        &self,
-        folder: &[u8],
-        excluded: &Exclusions<'_>,
-    ) -> Result<FolderListing> {
+    pub(crate) fn entries(&self, folder: &[u8], filter: &Filter) -> Result<FolderListing> {
         let (dir, names) = self
             .root
             .names(folder)
@@ -219,7 +203,7 @@ impl LocalTree {
             )));
         };
         // An excluded folder may have been moved here since the parent was listed.
-        if excluded.own_files.contains_inode(&dir_stat) {
+        if filter.own_files.contains_inode(&dir_stat) {
             return Ok(FolderListing::default());
         }
 
@@ -233,7 +217,8 @@ impl LocalTree {
         };
         for raw_name in names {
             let path = join(folder, &raw_name);
-            if LocalRoot::is_reserved(&raw_name) || excluded.paths.contains(&path) {
+            // Most exclusions do not depend on the type, so they also cover unreadable entries.
+            if filter.excludes(&path, false) && filter.excludes(&path, true) {
                 continue;
             }
             let Ok(name) = Name::new(&raw_name) else {
@@ -248,7 +233,7 @@ impl LocalTree {
                 .stat()
                 .and_then(|stat| Ok((stat, entry.item(&stat, with_xattrs)?)));
             let (stat, item) = match inspected {
-                Ok((stat, _)) if excluded.own_files.contains_inode(&stat) => continue,
+                Ok((stat, _)) if filter.excludes_local(&path, &stat) => continue,
                 Ok((stat, item)) if self.root.is_same_file_system(&stat) => (stat, item),
                 Err(e) if e.kind() == ErrorKind::NotFound => continue,
                 // Another file system is mounted here.
@@ -336,6 +321,7 @@ impl LocalTree {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::folder::own_files::OwnFiles;
     use larder_testkit::Random;
 
     /// Large enough that the manifest needs a page, which is passed to the `keep` callback after
@@ -343,7 +329,8 @@ mod tests {
     const VIDEO_BYTES: usize = 32 << 20;
 
     fn list(tree: &LocalTree, folder: &[u8]) -> Result<FolderListing> {
-        tree.entries(folder, &tree.exclusions(&OwnFiles::new([])))
+        let filter = Filter::read(&tree.root.absolute(b""), "", &OwnFiles::new([]))?;
+        tree.entries(folder, &filter)
     }
 
     #[test]
@@ -390,10 +377,9 @@ mod tests {
         }
         let tree = LocalTree::open(dir.path()).expect("the folder opens");
         let own_files = OwnFiles::new([dir.path().join("in/private")]);
+        let filter = Filter::read(dir.path(), "", &own_files).expect("there are no patterns");
         let names = |folder: &[u8]| {
-            let listing = tree
-                .entries(folder, &tree.exclusions(&own_files))
-                .expect("the folder is listed");
+            let listing = tree.entries(folder, &filter).expect("the folder is listed");
             let mut names: Vec<String> = listing.names().map(ToString::to_string).collect();
             names.sort();
             names

@@ -63,7 +63,6 @@ impl Publication {
             drive,
             actor,
             origin: None,
-            mirror: None,
         };
         let shared = PublishState::new(deps, settings);
 

@@ -17,10 +17,10 @@ mod records;
 mod scan;
 mod wanted_item;
 
+use crate::SyncDeps;
 use crate::folder::OwnFiles;
 use crate::folder::tree::LocalTree;
 use crate::watcher::{ChangedFolders, FolderChanges, FolderWatcher};
-use crate::{Mirror, SyncDeps};
 use content::ChunkFinder;
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
@@ -107,8 +107,6 @@ struct PublishDeps {
     /// The server that `drive` mirrors, or `None` if this is the server, which shows the folder in
     /// place.
     origin: Option<Arc<dyn Origin>>,
-    /// The catalog of `drive`, unless this is the server.
-    mirror: Option<Arc<Mirror>>,
 }
 
 #[derive(Clone, Default)]
@@ -125,6 +123,8 @@ struct PublishState {
     /// The node of the published folder, once it is known.
     root_node: OnceLock<NodeId>,
     changes: Arc<FolderChanges>,
+    /// A hash of the exclude patterns that the last scan applied.
+    patterns_hash: Mutex<Option<u64>>,
     /// The files that turned out to have changed when others requested them.
     stale_files: Mutex<HashSet<NodeId>>,
     /// Finds the chunks that peers request directly, or that the server reads in place.
@@ -151,23 +151,17 @@ struct FileDifference {
 impl Publication {
     /// Starts publishing a folder in the project that `deps` mirrors.
     pub fn start(deps: SyncDeps, settings: PublishSettings) -> Result<Self> {
-        let SyncDeps {
-            drive,
-            actor,
-            origin,
-            mirror,
-            ..
-        } = deps;
+        let origin = deps.origin.clone();
         let shared = PublishState::new(
             PublishDeps {
-                drive,
-                actor,
+                drive: deps.drive.clone(),
+                actor: deps.actor.clone(),
                 origin: Some(origin.clone()),
-                mirror: Some(mirror),
             },
             settings,
         );
-        let scanning = Worker::spawn("larder-publish", &shared, PublishState::scan)?;
+
+        let scanning = Worker::spawn("larder-publish", &shared, move |shared| shared.scan(&deps))?;
         let serving = Worker::spawn("larder-hold", &shared, move |shared| shared.serve(&*origin))?;
         Ok(Self {
             shared,
@@ -228,6 +222,7 @@ impl PublishState {
             settings,
             root_node: OnceLock::new(),
             changes: Arc::default(),
+            patterns_hash: Mutex::default(),
             stale_files: Mutex::default(),
             peer_finder: ChunkFinder::default(),
             read_bytes: AtomicU64::new(0),
@@ -252,18 +247,18 @@ impl PublishState {
     }
 
     /// Publishes the folder and then its changes, until stopped.
-    fn scan(&self) {
+    fn scan(&self, deps: &SyncDeps) {
         let watcher = FolderWatcher::start(&self.changes);
         let mut changed_folders = ChangedFolders::All;
         let mut retry = Retry::new(MAX_SYNC_DELAY);
 
         while !self.changes.is_stopped() {
             let outcome = tracing::debug_span!("publish").in_scope(|| {
-                let scan = || self.scan_once(&watcher, &changed_folders);
-                let outcome = match &self.deps.mirror {
-                    Some(mirror) => mirror.run_scan(scan),
-                    None => scan(),
-                };
+                let outcome = deps.mirror.run_scan(|| {
+                    // A new store has no rules yet, and those of an offline device may be outdated.
+                    deps.refresh_rules()?;
+                    self.scan_once(&watcher, &changed_folders)
+                });
                 self.record_outcome(&outcome, changed_folders == ChangedFolders::All);
                 outcome
             });

@@ -13,7 +13,8 @@ use super::records::{
 };
 use super::wanted_item::WantedItem;
 use crate::folder::displaced::parked_name;
-use crate::folder::tree::{ChunkedFile, Exclusions, LocalKind, LocalTree, PublishedEntry};
+use crate::folder::filter::Filter;
+use crate::folder::tree::{ChunkedFile, LocalKind, LocalTree, PublishedEntry};
 use crate::parallel_chunker::KnownChunks;
 use crate::watcher::{ChangedFolders, FolderWatcher};
 use larder_core::{
@@ -47,7 +48,7 @@ pub(super) struct PublishScan<'a> {
     shared: &'a PublishState,
     watcher: &'a FolderWatcher,
     tree: LocalTree,
-    exclusions: Exclusions<'a>,
+    filter: Filter,
     /// The folders to compare, each with its local path, its node, and how far to descend.
     folders: Vec<(TreePath, NodeId, Descend)>,
     /// New folders that are held back.
@@ -77,11 +78,12 @@ struct FoundItem {
 }
 
 impl<'a> PublishScan<'a> {
-    /// Prepares to scan the changed folders, or all folders if the local folder has been replaced.
+    /// Prepares to scan the changed folders, or all folders if the local folder has been replaced
+    /// or its exclude patterns have changed.
     ///
     /// # Errors
     /// `Unavailable` if a replacement folder is missing too many published files. Any error from
-    /// reading the folder, or from creating its counterpart in the project.
+    /// reading the folder or its ignore file, or from creating its counterpart in the project.
     pub(super) fn new(
         shared: &'a PublishState,
         watcher: &'a FolderWatcher,
@@ -89,12 +91,13 @@ impl<'a> PublishScan<'a> {
     ) -> Result<Self> {
         let dir = &shared.settings.dir;
         let tree = shared.open_tree()?;
-        let exclusions = tree.exclusions(&shared.settings.own_files);
+        let filter = Filter::read(dir, "", &shared.settings.own_files)?;
         let root_node = shared.root_node()?;
 
         let is_same_folder = shared.is_same_folder(&tree, root_node)?;
+        let last_hash = shared.patterns_hash.lock().replace(filter.hash);
         let folders = match changed {
-            ChangedFolders::Some(changed) if is_same_folder => {
+            ChangedFolders::Some(changed) if is_same_folder && last_hash == Some(filter.hash) => {
                 let resolve = |path: &PathBuf| {
                     let path = path.strip_prefix(dir).ok()?.as_os_str().as_bytes().to_vec();
                     let folder = shared.node_at(&path)?;
@@ -115,7 +118,7 @@ impl<'a> PublishScan<'a> {
             new_folders: Vec::new(),
             new_files: Vec::new(),
             replaced_files: Vec::new(),
-            exclusions,
+            filter,
             missing: HashMap::new(),
         })
     }
@@ -256,7 +259,7 @@ impl<'a> PublishScan<'a> {
         self.watcher.watch(&self.shared.local_path(path));
         let mut published = items(self.shared.deps.drive.catalog(), folder)?;
         let is_root = path.is_empty();
-        let listing = match self.tree.entries(path, &self.exclusions) {
+        let listing = match self.tree.entries(path, &self.filter) {
             // The folder is gone. The comparison of its parent will withdraw it.
             Err(error) if error.kind() == ErrorKind::NotFound && !is_root => return Ok(()),
             Err(error) if !is_root => {
@@ -322,7 +325,7 @@ impl<'a> PublishScan<'a> {
             .keys()
             .any(|name| self.tree.exists(&join(path, name.as_bytes())));
         if has_reappeared {
-            let Ok(fresh_listing) = self.tree.entries(path, &self.exclusions) else {
+            let Ok(fresh_listing) = self.tree.entries(path, &self.filter) else {
                 return Ok(());
             };
             for name in fresh_listing.names() {

@@ -346,3 +346,21 @@ fn move_onto_another_file_begins_a_save_only_if_that_file_is_a_backup() -> larde
     }
     Ok(())
 }
+
+#[test]
+fn ignored_items_are_never_published() {
+    let temp = tempfile::tempdir().expect("the temporary folder is created");
+    let dir = temp.path().join("footage");
+    let device = Device::new(&Server::new(), &Arc::default());
+    create_dir_with(&dir, &["a.key", "film"]);
+    create_dir_with(&dir.join("private"), &["diary"]);
+
+    let ignore_file = dir.join(".larderignore");
+    fs::write(&ignore_file, b"*.key\n\xff").expect("the file is written");
+    assert!(publish(&device, &dir, None).is_some());
+    assert!(listed(&device).is_empty());
+
+    fs::write(&ignore_file, "*.key\nprivate/").expect("the file is written");
+    assert_eq!(publish(&device, &dir, None), None);
+    assert_eq!(listed(&device), ["film"]);
+}
