@@ -119,9 +119,10 @@ fn watch_survives_a_disconnected_disk() {
     let device = Device::new(server.address());
     let errors = device.env.path("errors");
     let log = File::create(&errors).expect("the file is created");
+    device.write("a", "a");
+    device.sync(&[]);
     let running = LineProcess::start(device.command(&["--watch"]).stderr(log));
     running.line(TIMEOUT_SECS);
-    assert_sent(&device, &server, "a");
     let marker = device.path(".larder-sync");
     let text = fs::read(&marker).expect("the file is read");
     fs::remove_file(&marker).expect("the file is removed");

@@ -5,7 +5,7 @@
 //! therefore comes from a backup, whose missing and outdated files are not the user's changes.
 
 use super::root::{LocalRoot, MARKER_FILE};
-use larder_core::Result;
+use larder_core::{Error, Result, Timestamp};
 use larder_store::log::Disk;
 use rustix::fs::{Mode, OFlags, openat};
 use std::fs::File;
@@ -49,18 +49,30 @@ impl Marker {
         }))
     }
 
+    /// Advances the generation, at least to the current time. A plain counter would repeat its
+    /// values once the folder and the journal have been restored together.
+    pub(super) fn advance(&mut self, now: Timestamp) {
+        let now_ns = u64::try_from(now.0).unwrap_or_default();
+        self.generation = self.generation.saturating_add(1).max(now_ns);
+    }
+
     /// Durably writes a new marker file. `data_dir` is the pair's data directory.
     pub(super) fn create(&self, root: &LocalRoot, data_dir: &Path) -> Result<()> {
         Disk::new(root.absolute(b""), None).replace(MARKER_FILE, self.text().as_bytes())?;
         record_birth(root, data_dir)
     }
 
-    /// Durably updates the marker file in place, which needs no free space and keeps its birth
-    /// time. A file that is not writable, or that a snapshot shares by a hard link, is replaced.
+    /// Durably updates the marker file in place, which keeps its birth time. A file that is not
+    /// writable, or that a snapshot shares by a hard link, is replaced.
     pub(super) fn update(&self, root: &LocalRoot, data_dir: &Path) -> Result<()> {
         let file = match open(root, OFlags::WRONLY) {
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
                 return self.create(root, data_dir);
+            }
+            Err(e) if e.kind() == io::ErrorKind::ReadOnlyFilesystem => {
+                return Err(
+                    io_error(e).with_hint("upload from a read-only disk with `larder copy`")
+                );
             }
             opened => opened.map_err(io_error)?,
         };
@@ -105,6 +117,6 @@ fn open(root: &LocalRoot, access: OFlags) -> io::Result<File> {
     Ok(openat(root.top_folder()?, MARKER_FILE, flags, Mode::empty())?.into())
 }
 
-fn io_error(e: io::Error) -> larder_core::Error {
+fn io_error(e: io::Error) -> Error {
     LocalRoot::io_error(MARKER_FILE.as_bytes(), e)
 }

@@ -105,8 +105,8 @@ impl FolderDeps {
             self.remote
         ))
         .with_hint(
-            "if the folder was moved, sync with its new path; to create it again from the local \
-             files, sync once with --start-over",
+            "if the folder was moved or deleted by mistake, put it back; to create it again from \
+             the local files, sync once with --start-over",
         )
     }
 
@@ -224,9 +224,12 @@ pub(super) fn check_marker(journal: &Journal, root: &LocalRoot) -> Result<Marker
         // Starting over in a bare mount point would download everything onto the wrong disk.
         let has_items = root.names(b"").is_ok_and(|(_, names)| !names.is_empty());
         let hint = if has_items {
-            format!("if the disk is missing, mount it; otherwise, {START_OVER_HINT}")
+            format!(
+                "if the disk is missing, mount it; otherwise, check that .larderignore is not \
+                 missing too, and {START_OVER_HINT}"
+            )
         } else {
-            "mount the disk; if the files are gone for good, sync into a new folder".to_owned()
+            "mount the disk; if the files are gone for good, sync to another path".to_owned()
         };
         let message =
             format!("{local} has lost its marker file {MARKER_FILE}: is its disk mounted?");

@@ -106,7 +106,7 @@ impl Round<'_> {
         if records.iter().any(JournalRecord::changes_items) {
             // The marker advances first, so that a crash never makes the folder look restored.
             let mut marker = check_marker(&journal, self.root)?;
-            marker.generation = marker.generation.saturating_add(1);
+            marker.advance((self.now)());
             marker.update(self.root, journal.data_dir())?;
             records.push(JournalRecord::Generation(marker.generation));
         }

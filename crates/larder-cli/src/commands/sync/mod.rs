@@ -179,7 +179,10 @@ impl SyncArgs {
         if pair.has_other_device(&server.device_id) && !self.send_held {
             if self.start_over {
                 // Such a run has no preview, and uploads every file that differs.
-                return Err(held_error("local changes"));
+                return Err(held_error("local changes").with_hint(
+                    "check the local files, and add --send-held to upload all that differ from \
+                     the server's",
+                ));
             }
             check_nothing_to_send(&sync.preview()?.plan)?;
         }

@@ -206,6 +206,24 @@ fn folder_that_is_not_older_than_its_journal_keeps_syncing() {
 }
 
 #[test]
+fn backup_from_before_a_restore_of_the_journal_is_outdated() {
+    let (_, [mut one, other]) = devices(["a"]);
+    let january = [&one.local, &one.data_dir].map(|folder| back_up("-a", folder));
+    for text in ["1", "2", "3", "4"] {
+        one.write("a", text);
+        one.sync();
+    }
+    let march = back_up("-a", &one.local);
+    other.write("newer", "newer");
+    other.sync();
+
+    [one.local, one.data_dir] = january;
+    one.sync();
+    one.local = march;
+    assert_is_older(one.try_sync().err());
+}
+
+#[test]
 fn advancing_the_marker_triggers_no_run() {
     let (_, [one, _]) = devices(["folder/a"]);
     one.write("folder/a", "new");
