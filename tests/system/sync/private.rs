@@ -131,7 +131,11 @@ fn publishing_obeys_rules_and_patterns_from_its_first_scan() {
         assert!(!has(path), "{path}");
     }
 
-    // New patterns also apply to folders that have not changed.
+    // New patterns also apply to folders that have not changed, and to files that a rule hides.
+    device
+        .env
+        .run(&["rules", "add", "exclude", "film"], TIMEOUT_SECS)
+        .ok();
     device.write(".larderignore", "film");
     assert!(eventually(|| has("in/b.env") && !has("in/film")));
     assert!(!has("a.key"));

@@ -33,7 +33,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// The ignore file at the root of the synced folder.
-const IGNORE_FILE: &str = ".larderignore";
+pub(super) const IGNORE_FILE: &str = ".larderignore";
 /// Maximum size of the ignore file, which is read in every round.
 const MAX_IGNORE_FILE_BYTES: u64 = 1 << 20;
 /// The file in the pair's data directory with the rules that the last selective run applied.
@@ -427,6 +427,9 @@ fn read_text(file: File) -> Result<String> {
 }
 
 fn compile(file: &str, text: &str) -> Result<Gitignore> {
+    // Editors on Windows may start the file with a byte order mark, which Git skips too.
+    let text = text.trim_start_matches('\u{feff}');
+
     let mut builder = GitignoreBuilder::new("");
     for (line, number) in text.lines().zip(1..) {
         // Do not quote the line. It may be private, and errors from scheduled runs are sent to

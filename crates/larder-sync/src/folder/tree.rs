@@ -2,7 +2,7 @@
 //! skipped because they may be Larder's own mounts.
 
 use super::entry::{self, EntryStat, is_known_id};
-use super::filter::Filter;
+use super::filter::{Filter, IGNORE_FILE};
 use super::root::LocalRoot;
 use crate::parallel_chunker::KnownChunks;
 use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, Name, Result};
@@ -272,6 +272,12 @@ impl LocalTree {
     /// spellings also match.
     pub(crate) fn exists(&self, path: &[u8]) -> bool {
         self.root.entry(path).and_then(|entry| entry.stat()).is_ok()
+    }
+
+    /// Returns the change token of the ignore file, if there is such a file.
+    pub(crate) fn ignore_file_token(&self) -> Option<ChangeToken> {
+        let entry = self.root.entry(IGNORE_FILE.as_bytes()).ok()?;
+        Some(entry.stat().ok()?.change_token)
     }
 
     /// Opens a file for reading.

@@ -63,6 +63,7 @@ impl Publication {
             drive,
             actor,
             origin: None,
+            mirror: None,
         };
         let shared = PublishState::new(deps, settings);
 

@@ -17,10 +17,10 @@ mod records;
 mod scan;
 mod wanted_item;
 
-use crate::SyncDeps;
 use crate::folder::OwnFiles;
 use crate::folder::tree::LocalTree;
 use crate::watcher::{ChangedFolders, FolderChanges, FolderWatcher};
+use crate::{Mirror, SyncDeps};
 use content::ChunkFinder;
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
@@ -107,6 +107,8 @@ struct PublishDeps {
     /// The server that `drive` mirrors, or `None` if this is the server, which shows the folder in
     /// place.
     origin: Option<Arc<dyn Origin>>,
+    /// The catalog of `drive` without the device's rules, unless this is the server.
+    mirror: Option<Arc<Mirror>>,
 }
 
 #[derive(Clone, Default)]
@@ -157,6 +159,7 @@ impl Publication {
                 drive: deps.drive.clone(),
                 actor: deps.actor.clone(),
                 origin: Some(origin.clone()),
+                mirror: Some(deps.mirror.clone()),
             },
             settings,
         );

@@ -12,18 +12,19 @@ use super::records::{
     PublishedItem, hidden_names, item_by_node, items, mark_unreported, set_hidden,
 };
 use super::wanted_item::WantedItem;
+use crate::Mirror;
 use crate::folder::displaced::parked_name;
 use crate::folder::filter::Filter;
 use crate::folder::tree::{ChunkedFile, LocalKind, LocalTree, PublishedEntry};
 use crate::parallel_chunker::KnownChunks;
 use crate::watcher::{ChangedFolders, FolderWatcher};
 use larder_core::{
-    Attrs, ErrorKind, ManifestRoot, Name, Node, NodeContent, NodeId, Result, existing,
+    Attrs, Error, ErrorKind, ManifestRoot, Name, Node, NodeContent, NodeId, Result, existing,
 };
 use larder_policy::folder_sync::path::{is_below, join};
 use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
-use larder_store::catalog::{Replace, Unlink, is_backup_name};
-use larder_store::{Lease, Op};
+use larder_store::catalog::{Commit, Replace, Unlink, is_backup_name};
+use larder_store::{Catalog, Durability, Lease, Op};
 use std::collections::{HashMap, HashSet};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -49,6 +50,8 @@ pub(super) struct PublishScan<'a> {
     watcher: &'a FolderWatcher,
     tree: LocalTree,
     filter: Filter,
+    /// The change token of the ignore file from which `filter` was read.
+    ignore_file_token: Option<ChangeToken>,
     /// The folders to compare, each with its local path, its node, and how far to descend.
     folders: Vec<(TreePath, NodeId, Descend)>,
     /// New folders that are held back.
@@ -91,6 +94,7 @@ impl<'a> PublishScan<'a> {
     ) -> Result<Self> {
         let dir = &shared.settings.dir;
         let tree = shared.open_tree()?;
+        let ignore_file_token = tree.ignore_file_token();
         let filter = Filter::read(dir, "", &shared.settings.own_files)?;
         let root_node = shared.root_node()?;
 
@@ -119,6 +123,7 @@ impl<'a> PublishScan<'a> {
             new_files: Vec::new(),
             replaced_files: Vec::new(),
             filter,
+            ignore_file_token,
             missing: HashMap::new(),
         })
     }
@@ -127,8 +132,8 @@ impl<'a> PublishScan<'a> {
     /// a shown folder withdraws the items that the server has no permission to read.
     ///
     /// # Errors
-    /// `Unavailable` if the local folder has become empty, or any error from the server or the
-    /// store.
+    /// `Unavailable` if the local folder has become empty or its ignore file has changed, or any
+    /// error from the server or the store.
     pub(super) fn run(mut self) -> Result<()> {
         loop {
             if let Some((path, folder, descend)) = self.folders.pop() {
@@ -651,6 +656,13 @@ impl<'a> PublishScan<'a> {
     /// Commits an item to the drive, which sends it to the server. Returns its node if it is a
     /// folder.
     fn commit(&self, path: &[u8], wanted: &WantedItem<'_>) -> Result<Option<NodeId>> {
+        // A scan can take hours, during which the user may notice a private folder.
+        if self.tree.ignore_file_token() != self.ignore_file_token {
+            return Err(Error::unavailable(
+                "the ignore file has changed, so the scan starts again",
+            ));
+        }
+
         let WantedItem {
             folder,
             entry,
@@ -786,13 +798,28 @@ impl PublishState {
         Ok(remote.is_some_and(|remote| item.matches(&remote)))
     }
 
+    /// Returns the mirror if the project still has `item` as it was published, but a rule of this
+    /// device has hidden the item since.
+    fn mirror_if_hidden(&self, folder: NodeId, item: &PublishedItem) -> Result<Option<&Mirror>> {
+        let Some(mirror) = &self.deps.mirror else {
+            return Ok(None);
+        };
+        if self.lookup_remote(folder, &item.name)?.is_some() {
+            return Ok(None);
+        }
+        match existing(mirror.lookup(folder, &item.name))? {
+            Some(node) if item.matches(&node) => Ok(Some(mirror)),
+            _ => Ok(None),
+        }
+    }
+
     /// Returns the project's node called `name` in `folder`.
     fn lookup_remote(&self, folder: NodeId, name: &Name) -> Result<Option<Node>> {
         existing(self.deps.drive.catalog().lookup(folder, name))
     }
 
-    /// Removes a locally deleted item from the project, leaving anything that others have put
-    /// there.
+    /// Removes a locally deleted or ignored item from the project, leaving anything that others
+    /// have put there.
     pub(super) fn withdraw(&self, folder: NodeId, item: &PublishedItem) -> Result<()> {
         let drive = &self.deps.drive;
         // Another client may have renamed the node, and a scan may since have published it under
@@ -811,7 +838,8 @@ impl PublishState {
         }
 
         let mut ops = Vec::new();
-        if self.is_unchanged_in_project(folder, item)? {
+        let hiding_mirror = self.mirror_if_hidden(folder, item)?;
+        if hiding_mirror.is_some() || self.is_unchanged_in_project(folder, item)? {
             let mode = if item.is_folder {
                 Unlink::EmptyFolder
             } else {
@@ -835,7 +863,16 @@ impl PublishState {
         }
         ops.extend_from_slice(&delete_records);
 
-        match self.commit(ops) {
+        let outcome = match hiding_mirror {
+            // The drive rejects every change to a hidden name.
+            Some(mirror) => {
+                mirror.prepare(&ops)?;
+                let commit = Commit::new(drive.clock().now(), ops, Durability::Process);
+                mirror.commit(commit).map(drop)
+            }
+            None => self.commit(ops),
+        };
+        match outcome {
             // Others have put something into the folder.
             Err(error) if error.kind() == ErrorKind::NotEmpty => self.commit(delete_records),
             outcome => outcome,

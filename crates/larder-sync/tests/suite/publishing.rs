@@ -360,7 +360,30 @@ fn ignored_items_are_never_published() {
     assert!(publish(&device, &dir, None).is_some());
     assert!(listed(&device).is_empty());
 
-    fs::write(&ignore_file, "*.key\nprivate/").expect("the file is written");
+    fs::write(&ignore_file, "\u{feff}*.key\nprivate/").expect("the file is written");
     assert_eq!(publish(&device, &dir, None), None);
     assert_eq!(listed(&device), ["film"]);
+}
+
+#[test]
+fn pattern_that_is_added_during_a_scan_applies_to_that_scan() {
+    let temp = tempfile::tempdir().expect("the temporary folder is created");
+    let dir = temp.path().join("footage");
+    create_dir_with(&dir, &[]);
+    create_dir_with(&dir.join("in"), &["diary"]);
+    let device = Device::new(&Server::new(), &Arc::default());
+
+    // The scan queues the folder before it lists the folder's files.
+    let ignore_file = dir.join(".larderignore");
+    device.deps.mirror.set_queue_listener(Box::new(move || {
+        fs::write(&ignore_file, "diary").expect("the file is written");
+    }));
+    publish(&device, &dir, None);
+    let drive = &device.deps.drive;
+    let has = |path| {
+        drive
+            .resolve(&DrivePath::parse(path).expect("the path is valid"))
+            .is_ok()
+    };
+    assert!(has("in") && !has("in/diary"));
 }
