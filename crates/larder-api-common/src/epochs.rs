@@ -32,6 +32,7 @@ use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{Cursor, RawTable};
 use larder_store::{Durability, Op};
 use serde::{Deserialize, Serialize};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Maximum number of stored epochs. A device with an older cursor has to reconcile once.
 const MAX_EPOCHS: usize = 400;
@@ -46,7 +47,11 @@ struct Epoch {
 }
 
 /// The epochs of a drive. The last one is current.
-pub struct Epochs(Vec<Epoch>);
+pub struct Epochs {
+    list: Vec<Epoch>,
+    /// False while a full disk has kept the current epoch from being stored.
+    is_stored: AtomicBool,
+}
 
 impl Epochs {
     /// Begins the epoch for the current run of the server, or resumes that epoch if it has already
@@ -74,7 +79,7 @@ impl Epochs {
         // Storing an epoch makes the log longer, so the epochs of earlier server starts all began
         // before `start`. An epoch that did not must belong to the current run.
         if epochs.last().is_some_and(|last| last.began >= start.0) {
-            return Ok(Self(epochs));
+            return Ok(Self::stored(epochs));
         }
 
         if let Some(last) = epochs.last()
@@ -99,7 +104,36 @@ impl Epochs {
             began: start.0.clone(),
         });
 
-        let value = Some(serde_json::to_vec(&epochs).expect("epochs always serialize"));
+        let epochs = Self {
+            list: epochs,
+            is_stored: AtomicBool::new(false),
+        };
+        match epochs.store(drive) {
+            Ok(()) => {}
+            // A full disk must not prevent reading and deleting. Later requests try again.
+            Err(error) if error.kind().is_full() => {
+                tracing::warn!(%error, "failed to store the change feed epoch");
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(epochs)
+    }
+
+    fn stored(list: Vec<Epoch>) -> Self {
+        Self {
+            list,
+            is_stored: AtomicBool::new(true),
+        }
+    }
+
+    /// Stores the current epoch, unless it is stored already. Otherwise, the next server start
+    /// would look like a restore to every device that has a cursor of this epoch.
+    fn store(&self, drive: &Drive) -> Result<()> {
+        if self.is_stored.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+
+        let value = Some(serde_json::to_vec(&self.list).expect("epochs always serialize"));
         let ops = vec![Op::SetRecord {
             table: RawTable::Settings,
             key: settings::EPOCHS.to_vec(),
@@ -107,21 +141,15 @@ impl Epochs {
         }];
         let actor = Actor::new(Frontend::Api, 0, 0, "");
         // The number is handed to devices in cursors, so it must survive a power failure.
-        match drive.commit(&actor, Vec::new(), ops, Durability::Power) {
-            Ok(_) => {}
-            // A full disk must not prevent reading and deleting. This epoch's cursors become
-            // invalid at the next start, and devices that hold one reconcile once.
-            Err(error) if error.kind().is_full() => {
-                tracing::warn!(%error, "failed to store the change feed epoch");
-            }
-            Err(error) => return Err(error),
-        }
-        Ok(Self(epochs))
+        drive.commit(&actor, Vec::new(), ops, Durability::Power)?;
+
+        self.is_stored.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns the positions at which the epochs began, oldest first.
     pub(crate) fn starts(&self) -> Vec<Cursor> {
-        self.0
+        self.list
             .iter()
             .map(|epoch| Cursor(epoch.began.clone()))
             .collect()
@@ -129,7 +157,7 @@ impl Epochs {
 
     /// Returns the number of the current epoch.
     fn number(&self) -> [u8; NUMBER_BYTES] {
-        self.0
+        self.list
             .last()
             .map_or([0; NUMBER_BYTES], |epoch| epoch.number)
     }
@@ -179,16 +207,16 @@ impl Epochs {
         let Some((number, cursor)) = client_cursor.0.split_first_chunk::<NUMBER_BYTES>() else {
             return Err(Error::invalid("malformed change feed cursor"));
         };
-        let Some(index) = self.0.iter().position(|epoch| epoch.number == *number) else {
+        let Some(index) = self.list.iter().position(|epoch| epoch.number == *number) else {
             // The epoch was either dropped as the oldest of a full list, or lost in a restore.
-            let has_expired = self.0.len() == MAX_EPOCHS && cursor <= &self.0[0].began[..];
+            let has_expired = self.list.len() == MAX_EPOCHS && cursor <= &self.list[0].began[..];
             return Err(if has_expired {
                 expired_error()
             } else {
                 restored_error()
             });
         };
-        match self.0.get(index + 1) {
+        match self.list.get(index + 1) {
             Some(next) if cursor > &next.began[..] => Err(restored_error()),
             _ => Ok(Cursor(cursor.to_vec())),
         }
@@ -214,6 +242,10 @@ impl ProjectAccess {
     /// `Conflict` if a restore removed the changes before the cursor, `Invalid` if it is malformed,
     /// and errors from [`larder_services::Services::cipher`].
     pub fn decode_cursor(&self, client_cursor: &Cursor) -> Result<Cursor> {
+        if let Err(error) = self.epochs().store(&self.drive) {
+            tracing::debug!(%error, "failed to store the change feed epoch");
+        }
+
         self.epochs()
             .decrypt(self.services().cipher()?, client_cursor)
     }
@@ -241,6 +273,7 @@ mod tests {
     use larder_drive::{Clock, DriveDeps, DriveSettings};
     use larder_store::KvCatalog;
     use larder_store::memory::{MemoryChunks, MemoryKv};
+    use larder_testkit::faulty::{Faults, Faulty, StoreCall};
     use std::sync::Arc;
 
     fn epochs(list: &[(u8, u8)]) -> Epochs {
@@ -248,7 +281,7 @@ mod tests {
             number: [*number; NUMBER_BYTES],
             began: vec![*began],
         };
-        Epochs(list.iter().map(epoch).collect())
+        Epochs::stored(list.iter().map(epoch).collect())
     }
 
     #[test]
@@ -290,12 +323,11 @@ mod tests {
         );
     }
 
-    #[test]
-    fn restore_is_detected_even_if_the_first_request_is_late() {
+    fn open_drive(faults: &Faults) -> Arc<Drive> {
         let clock = Clock::manual(Timestamp(1));
         let catalog =
             KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
-        let catalog = Arc::new(catalog);
+        let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
         let chunks = Arc::new(MemoryChunks::default());
         let deps = DriveDeps {
             chunks,
@@ -303,7 +335,25 @@ mod tests {
             clock,
             random: |bytes| bytes.fill(7),
         };
-        let drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
+        Drive::open(deps, DriveSettings::default()).expect("the drive opens")
+    }
+
+    #[test]
+    fn start_on_a_full_disk_is_not_a_restore() -> Result<()> {
+        let faults = Faults::default();
+        let drive = open_drive(&faults);
+        faults.fail(StoreCall::Commit, 0, 1, ErrorKind::NoSpace);
+        let full = Epochs::begin(&drive, &Cursor(vec![1]), &[], |bytes| bytes.fill(1))?;
+        full.store(&drive)?;
+
+        let restarted = Epochs::begin(&drive, &Cursor(vec![9]), &[], |bytes| bytes.fill(2))?;
+        restarted.validate(&full.with_epoch(&Cursor(vec![5])))?;
+        Ok(())
+    }
+
+    #[test]
+    fn restore_is_detected_even_if_the_first_request_is_late() {
+        let drive = open_drive(&Faults::default());
         let begin = |starts: &[u8], random: fn(&mut [u8])| {
             let starts: Vec<Cursor> = starts.iter().map(|start| Cursor(vec![*start])).collect();
             let now = starts.last().expect("there is a start");
