@@ -27,6 +27,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// Maximum number of trashes in a project, and in each of `.Trash` and `.Trashes`.
 const MAX_TRASHES: usize = 1000;
+/// The depth of the deepest folder that holds entries, `.Trash/UID/files`.
+const MAX_TRASH_DEPTH: usize = 3;
 /// How long an entry stays in the trash of a project without history, so that Undo still works.
 const MIN_RETENTION_NS: i64 = DAY_NS;
 /// Maximum number of names to try for an entry that comes back by itself.
@@ -155,21 +157,45 @@ impl History<'_> {
         Ok(node.filter(Node::is_folder).map(|folder| folder.id))
     }
 
-    /// Calls `visit` with each entry of the project's trashes. An entry's last change counts as its
-    /// deletion.
+    /// Calls `visit` with each entry of the project's trashes. An entry counts as deleted at its
+    /// last change, but never before the commit that put it into the trash.
+    ///
+    /// For example, a laptop trashes a file offline, and reconnects 40 days later. The file keeps
+    /// the laptop's ctime, but the other members still get the whole retention period.
     pub(super) fn for_each_trashed(
         &self,
         mut visit: impl FnMut(DeletedEntry) -> Result<()>,
     ) -> Result<()> {
         for parent in self.trash_folders()? {
+            let trash_since = self.at_path_since(parent)?;
             for entry in self.tree.entries(parent) {
                 stop::check()?;
                 let DirEntry { name, node } = entry?;
-                let deletion = trashed_as((parent, name), &node);
+                let (_, arrived_at) = self.arrival_times(&(parent, name.clone()), &node)?;
+                let deletion = Deleted {
+                    at: node.ctime.max(arrived_at).max(trash_since),
+                    ..trashed_as((parent, name), &node)
+                };
                 visit(DeletedEntry { deletion, node })?;
             }
         }
         Ok(())
+    }
+
+    /// Returns when a folder got its current path. A rename can turn a folder of old files into a
+    /// trash.
+    fn at_path_since(&self, mut folder: NodeId) -> Result<Timestamp> {
+        let mut since = Timestamp(i64::MIN);
+        for _ in 0..MAX_TRASH_DEPTH {
+            if folder == NodeId::ROOT {
+                break;
+            }
+            let node = self.catalog().node(folder)?;
+            let (_, arrived_at) = self.trashed_at(&node)?;
+            since = since.max(arrived_at);
+            folder = node.parent;
+        }
+        Ok(since)
     }
 
     /// Returns the entries that came from the folder at `path`, including those of emptied trashes.
@@ -599,18 +625,23 @@ impl History<'_> {
 
     /// Returns the first and the last time at which `entry` arrived at its place in the trash.
     fn trashed_at(&self, entry: &Node) -> Result<(Timestamp, Timestamp)> {
+        match &entry.name {
+            Some(name) => self.arrival_times(&(entry.parent, name.clone()), entry),
+            None => Ok((entry.btime, entry.btime)),
+        }
+    }
+
+    /// Returns the times of the first and the last commit that put `node` at `location`.
+    fn arrival_times(&self, location: &Location, node: &Node) -> Result<(Timestamp, Timestamp)> {
         let mut first = None;
         // A device that trashes a new file before sending it creates the file in the trash.
-        let mut last = entry.btime;
+        let mut last = node.btime;
 
-        if let Some(name) = &entry.name {
-            let location = (entry.parent, name.clone());
-            for arrival in paginate(|after| self.catalog().arrivals(&location, after, PAGE_SIZE)) {
-                let arrival = arrival?;
-                if arrival.node == entry.id {
-                    first.get_or_insert(arrival.at);
-                    last = arrival.at;
-                }
+        for arrival in paginate(|after| self.catalog().arrivals(location, after, PAGE_SIZE)) {
+            let arrival = arrival?;
+            if arrival.node == node.id {
+                first.get_or_insert(arrival.at);
+                last = arrival.at;
             }
         }
         Ok((first.unwrap_or(last), last))

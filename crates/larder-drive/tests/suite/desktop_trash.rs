@@ -1,11 +1,14 @@
 //! Tests that files in a desktop's trash count as deleted.
 
 use crate::selective_sync::{Fixture, assert_rejected, fixture, name};
-use larder_core::{DrivePath, ErrorKind, Location, NodeId, SECOND_NS, Timestamp};
+use larder_core::{
+    DAY_NS, DrivePath, ErrorKind, Location, NodeId, NodeTimes, SECOND_NS, Timestamp,
+};
 use larder_drive::{
     ChangeFilter, ListStart, RenameFlags, RestorePoint, SortBy, SortOrder, desktop_trash,
 };
-use larder_store::catalog::Deleted;
+use larder_store::catalog::{Deleted, Replace};
+use larder_store::{Durability, Op};
 use std::collections::BTreeMap;
 
 /// A time at which [`with_trashed_album`] had not trashed the album yet.
@@ -274,4 +277,58 @@ fn search_and_recent_files_omit_the_trash() {
     let recent = search.recent(9).expect("the files are listed");
     let paths: Vec<_> = recent.iter().map(|hit| hit.path.to_string()).collect();
     assert_eq!(paths, ["/other"]);
+}
+
+/// Lets `days` pass with a retention period of 30 days, and returns how many entries expire.
+fn expire_after(f: &Fixture, days: i64) -> usize {
+    let retention = f.unfiltered.retention();
+    retention.set_history_ns(30 * DAY_NS);
+    f.unfiltered.clock().advance(days * DAY_NS);
+    retention.accept_clock().expect("the clock is accepted");
+
+    retention.purge_history().expect("the history is purged");
+    let history = f.unfiltered.history();
+    history.expire_trashed().expect("the trash is checked")
+}
+
+#[test]
+fn retention_counts_from_the_commit_and_not_from_the_clock_of_a_device() {
+    let f = fixture("", &[".Trash-7/", ".Trash-7/files/", "thesis"]);
+    let file = f.unfiltered.node(f.id("thesis")).expect("it exists");
+    expire_after(&f, 40);
+
+    let device_time = Timestamp(file.ctime.0 + SECOND_NS);
+    let ops = vec![
+        Op::SetTimes(vec![NodeTimes {
+            node: file.id,
+            base_ctime: Some(file.ctime),
+            mtime: None,
+            ctime: device_time,
+        }]),
+        Op::Rename {
+            from: (NodeId::ROOT, name("thesis")),
+            to: (f.id(".Trash-7/files"), name("thesis")),
+            replace: Replace::Nothing,
+        },
+    ];
+    f.unfiltered
+        .commit(&f.actor, Vec::new(), ops, Durability::Process)
+        .expect("it is trashed");
+    let trashed = f.unfiltered.node(file.id).expect("it exists");
+    assert_eq!(trashed.ctime, device_time);
+
+    assert!(deleted(&f)["/thesis"].at >= Timestamp(40 * DAY_NS));
+    assert_eq!([0, 29, 2].map(|days| expire_after(&f, days)), [0, 0, 1]);
+}
+
+#[test]
+fn old_files_do_not_expire_at_once_when_their_folder_becomes_a_trash() {
+    let f = fixture("", &["work/", "work/files/", "work/files/thesis"]);
+    expire_after(&f, 40);
+
+    let [from, to] = ["work", ".Trash-7"].map(|text| (NodeId::ROOT, name(text)));
+    f.unfiltered
+        .rename(&f.actor, from, to)
+        .expect("it is renamed");
+    assert_eq!([0, 29, 2].map(|days| expire_after(&f, days)), [0, 0, 1]);
 }
