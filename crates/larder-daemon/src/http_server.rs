@@ -133,6 +133,10 @@ impl HttpServer {
             ..ServicesSettings::default()
         };
         let services = metrics.opened.services_with(settings)?;
+        // Devices recognize their drive by this key, so even the first backup has to contain it.
+        if let Err(error) = services.cipher() {
+            tracing::warn!(%error, "cannot load the server's key");
+        }
         let generated_password = services.accounts().ensure_admin(admin_password)?;
 
         let limiter = limiter(http, drive, &services)?;

@@ -242,9 +242,8 @@ impl DeviceApi {
         let addresses = self.addresses.clone();
         let queue = self.api.queue(&caller);
         let describe = move || -> larder_core::Result<WireDrive> {
-            let account = services
-                .cipher()?
-                .encrypt(ACCOUNT_CONTEXT, caller.user.as_bytes());
+            let name = services.accounts().unique_name(&caller.user)?;
+            let account = services.cipher()?.encrypt(ACCOUNT_CONTEXT, name.as_bytes());
             Ok(WireDrive {
                 account,
                 addresses: addresses(),

@@ -284,7 +284,11 @@ impl Accounts {
         let added = self.records.guard(ADDED_USERS_GUARD)?;
         self.check_new_name(&account.name)?;
         changes.set_count(&added, added.record.count + 1);
-        changes.put(account, Precondition::Absent);
+        let numbered = Account {
+            serial: Some(added.record.count),
+            ..account.clone()
+        };
+        changes.put(&numbered, Precondition::Absent);
         if account.is_active_admin() {
             self.increment_admins(changes)?;
         }
@@ -391,6 +395,18 @@ impl Accounts {
         Ok(chosen.unwrap_or_else(|| user.to_owned()))
     }
 
+    /// Returns a name for the account of `user` that no other account has, even after `user` is
+    /// removed and added again.
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown user; catalog errors.
+    pub fn unique_name(&self, user: &str) -> Result<String> {
+        Ok(match self.records.user(user)?.record.serial {
+            Some(serial) => format!("{user}/{serial}"),
+            None => user.to_owned(),
+        })
+    }
+
     /// Changes the caller's display name. An empty name removes it.
     ///
     /// # Errors
@@ -459,6 +475,7 @@ impl Accounts {
 pub(crate) fn new_account(name: &str, server_role: ServerRole, password_hash: String) -> Account {
     Account {
         name: name.to_owned(),
+        serial: None,
         display_name: None,
         private_project: None,
         server_role,

@@ -41,6 +41,10 @@ pub struct LinkedIdentity {
 pub struct Account {
     /// The name, which is the key of the record.
     pub name: String,
+    /// Tells this account from a removed one with the same name. `None` if an earlier release
+    /// created the account.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) serial: Option<u64>,
     /// The name that other people see, if the user has chosen one. It need not be unique.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub display_name: Option<String>,
