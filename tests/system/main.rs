@@ -88,6 +88,7 @@ mod devices {
     mod history;
     mod indexers;
     mod listing;
+    mod logins;
     mod lost_cache;
     mod on_demand;
     mod one_device;

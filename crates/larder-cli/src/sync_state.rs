@@ -34,10 +34,10 @@ pub fn own_files(context: &CliContext) -> OwnFiles {
     configured.with(state_directory(context))
 }
 
-/// Returns the pool of IDs for new nodes in `project` on `server`. All of this user's synced
-/// folders and uploads share the pool.
-pub fn shared_ids(context: &CliContext, server: &str, project: &str) -> Result<SharedIds> {
-    let name = ChunkId::from_body(format!("{server}\0{project}").as_bytes()).prefix();
+/// Returns the pool of IDs for new nodes in `project` for the login with the ID `login`. All of its
+/// synced folders and uploads share the pool.
+pub fn shared_ids(context: &CliContext, login: &str, project: &str) -> Result<SharedIds> {
+    let name = ChunkId::from_body(format!("{login}\0{project}").as_bytes()).prefix();
     let state_root = state_directory(context).ok_or_else(paths::no_home_error)?;
     Ok(SharedIds::new(state_root.join(format!("ids-{name:016x}"))))
 }

@@ -20,6 +20,7 @@
 //!   phones.
 //! - [`control`] is the control socket, including its client.
 //! - [`remote`] is the device side: logins, and keeping a mirror in sync with its server.
+//!   [`logout`] ends a login, and removes its caches.
 //! - [`backup`] sets up backups and restores from them, and [`cluster`] runs a server in a
 //!   high-availability cluster.
 //! - [`export`] writes the files of a data directory out as plain files.
@@ -67,6 +68,7 @@ pub mod drive;
 pub mod export;
 pub mod health;
 pub mod http_server;
+pub mod logout;
 mod maintenance;
 mod memory;
 mod metrics;

@@ -3,6 +3,7 @@
 mod acme;
 
 use crate::support::process::{self, ProcessOutput, on_terminal, signal};
+use crate::support::proxy::Proxy;
 use crate::support::server::{PASSWORD, TestEnv};
 use crate::support::{eventually, free_port, missing_requirement, skip};
 use std::io::Write;
@@ -231,4 +232,53 @@ fn certificate_is_used_and_renewed_without_a_restart() {
         "a bad certificate does not stop the server"
     );
     assert!(server.stop().success());
+}
+
+#[test]
+fn a_pinned_certificate_holds_until_the_user_overrides_it() {
+    if let Some(why) = missing_requirement(false, &["openssl"]) {
+        return skip(&why);
+    }
+    let own = TestEnv::new().with_args(&["--tls-self-signed"]);
+    let own_server = own.start();
+    let status = own.json(&["status"], 60);
+    let fingerprint = status["fingerprint"].as_str().expect("the server uses TLS");
+
+    // The other server has a certificate that the device's system trusts.
+    let other = TestEnv::new();
+    let [cert, key] = ["cert.pem", "key.pem"].map(|name| other.path(name).display().to_string());
+    let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=other \
+                   -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:false";
+    let mut arguments: Vec<&str> = request.split(' ').collect();
+    arguments.extend(["-keyout", &key, "-out", &cert]);
+    process::ok("openssl", &arguments, 60);
+    let other = other.with_args(&["--tls-cert", &cert, "--tls-key", &key]);
+    let other_server = other.start();
+
+    let device = TestEnv::new();
+    let proxy = Proxy::start(own_server.address());
+    let url = format!("https://{}", proxy.address());
+    let log_in = |arguments: &[&str]| {
+        let mut login = device.command(&["login", "--password-stdin"]);
+        process::start(login.args(arguments).env("SSL_CERT_FILE", &cert))
+            .feed(PASSWORD.as_bytes())
+            .finish(60)
+    };
+    log_in(&[&url, "--fingerprint", fingerprint]).ok();
+    let token = device.token();
+
+    proxy.redirect(Some(other_server.address()));
+    for address in [&url, &format!("{url}/home")] {
+        let rejected = log_in(&[address]);
+        assert!(
+            rejected.code() == 1 && rejected.stderr.contains("--system-ca"),
+            "{rejected}"
+        );
+    }
+    assert_eq!(device.token(), token);
+    assert_eq!(other.json(&["access", "list"], 60), serde_json::json!([]));
+
+    log_in(&[&url, "--system-ca"]).ok();
+    log_in(&[&url]).ok();
+    assert!(own_server.stop().success() && other_server.stop().success());
 }

@@ -39,10 +39,10 @@ impl<'a> ProjectAccess<'a> {
         }
     }
 
-    /// Returns the server's URL.
-    pub(super) fn url(&self) -> &str {
+    /// Returns the ID of the login, or else the URL of the local server.
+    pub(super) fn id(&self) -> &str {
         match self {
-            Self::Device(login) => &login.url,
+            Self::Device(login) => login.id(),
             Self::Password(password) => &password.running.local_url,
         }
     }

@@ -132,7 +132,7 @@ impl CopyArgs {
         } else {
             origin.project_id()?
         };
-        let ids = &shared_ids(output.context, access.url(), &project_id)?;
+        let ids = &shared_ids(output.context, access.id(), &project_id)?;
 
         let on_event = &|event: UploadEvent<'_>| match event {
             UploadEvent::Uploaded {

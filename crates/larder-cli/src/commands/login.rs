@@ -1,12 +1,13 @@
 //! `larder login`: registers this machine as a device of a server. Stores a token, never the
 //! password.
 
+use super::logout::Logout;
 use crate::context::CliContext;
 use crate::{escape, output, prompt, target};
 use clap::Args;
 use larder_core::Result;
 use larder_daemon::remote::credentials::RegisteredServer;
-use larder_daemon::remote::login::{Login, LoginPrompts};
+use larder_daemon::remote::login::{Login, LoginOutcome, LoginPrompts};
 use larder_services::ADMIN;
 use serde_json::json;
 use std::io::IsTerminal;
@@ -46,7 +47,11 @@ pub struct LoginArgs {
     /// at startup
     #[arg(long, value_name = "HASH", conflicts_with = "ca", help_heading = "TLS")]
     fingerprint: Option<String>,
-    /// Allow plain HTTP to another machine. Anyone on the network can then read passwords and files
+    /// Trust the system's certificate authorities instead of the certificate of the last login
+    #[arg(long, conflicts_with_all = ["ca", "fingerprint"], help_heading = "TLS")]
+    system_ca: bool,
+    /// Allow plain HTTP to another machine. Anyone on any network that this machine joins can then
+    /// take its token, and read your files
     #[arg(long, help_heading = "TLS")]
     insecure_http: bool,
 }
@@ -66,6 +71,7 @@ impl LoginArgs {
             device,
             ca,
             fingerprint,
+            system_ca,
             insecure_http,
         } = self;
         let login = Login {
@@ -74,12 +80,23 @@ impl LoginArgs {
             device,
             ca,
             fingerprint,
+            system_ca,
             insecure_http,
             code,
             in_browser: browser,
         };
-        let server = login.run(&TerminalPrompts { password_stdin })?;
-        let RegisteredServer { user, device, .. } = &server;
+        let outcome = login.run(&TerminalPrompts { password_stdin }, |other| {
+            eprintln!(
+                "larder: this is another account or drive than at the last login, so that login \
+                 has to end"
+            );
+            eprint!("{}", Logout::run(context, other)?.text());
+            Ok(())
+        })?;
+        announce_changes(&outcome);
+
+        let server = &outcome.server;
+        let RegisteredServer { user, device, .. } = server;
         let url = server.address();
 
         let line = format!("Logged in to {url} as {user} (device {device})");
@@ -96,6 +113,23 @@ impl LoginArgs {
         }
         super::push::announce_login(context, url);
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Says how a login has changed the earlier login to the same account. For example, the new address
+/// may lead to a copy of the drive, which then gets all changes.
+pub fn announce_changes(LoginOutcome { server, continued }: &LoginOutcome) {
+    let Some(earlier) = continued else { return };
+
+    let [old, new] = [earlier.address(), server.address()];
+    if old != new {
+        eprintln!(
+            "larder: moved this device from {old} to {new}, where its mounts and folders now send \
+             their changes; to move it back, log in at {old} again"
+        );
+    }
+    if earlier.ca.is_some() && server.ca.is_none() {
+        eprintln!("larder: the certificate of {old} is no longer pinned");
     }
 }
 

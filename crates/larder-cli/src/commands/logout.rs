@@ -1,21 +1,27 @@
-//! `larder logout`: logs this machine out of a server. Never deletes the data of a mount.
+//! `larder logout`: logs this machine out of a server, and says which of its files stay.
 
 use super::sync::pairs::SyncPair;
 use crate::context::CliContext;
-use crate::target;
+use crate::output::Fields;
+use crate::{escape, target};
 use clap::Args;
-use http::Method;
 use larder_core::{Error, Result, existing};
+use larder_daemon::config::StoreSettings;
 use larder_daemon::control::publication;
+use larder_daemon::logout::{KeptDirectory, LogoutReport, log_out};
+use larder_daemon::notify::shell_quote;
 use larder_daemon::remote::credentials::{RegisteredServer, parse_server_url};
-use serde_json::{Value, json};
+use larder_daemon::remote::project_url::{device_directory, is_device_of};
+use serde::Serialize;
+use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Log out of a server
 ///
-/// Removes this device from the server and deletes its saved token. The local data of mounts is
-/// kept. After the next login, `larder push` lets you send or discard any pending changes.
+/// Removes this device from the server, and deletes its token and cached files. Unless the server
+/// confirms that it has everything, the cache stays and the command exits with status 1. Synced and
+/// published folders always stay.
 #[derive(Args, Debug)]
 pub struct LogoutArgs {
     /// Server URL, such as https://host:4918
@@ -23,69 +29,176 @@ pub struct LogoutArgs {
 }
 
 impl LogoutArgs {
-    /// Revokes this device on the server, then deletes the local token even if the server was
-    /// unreachable.
+    /// Logs out, even if the server is unreachable.
     ///
     /// # Errors
-    /// `Invalid` for a bad URL; `NotFound` if this machine is not logged in there; `Conflict` while
-    /// a folder is using the login; disk errors.
+    /// `Invalid` for a bad URL; `NotFound` if this machine is not logged in there; errors from
+    /// [`Logout::run`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let url = parse_server_url(&self.url)?;
         if !RegisteredServer::is_registered(&url) {
             return Err(Error::not_found(format!("not logged in to {url}")));
         }
 
-        let dirs = folders_in_use(context, &url)?;
-        if !dirs.is_empty() {
-            let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
-            let message = format!("the login to {url} is still in use by {}", dirs.join(", "));
-            let hint = "unmount the folder, or stop its `larder sync` or `larder publish`";
-            return Err(Error::conflict(message).with_hint(hint));
+        let logout = Logout::run(context, &RegisteredServer::load(&url)?)?;
+        let report = &logout.report;
+
+        // Only this command mentions an export, because `login` may be talking to the next user.
+        let mut lines = vec![logout.text().trim_end().to_owned()];
+        for KeptDirectory { path, .. } in &report.kept {
+            lines.push(format!(
+                "To save its files without the server, run `larder export {} FOLDER`.",
+                shell_quote(path)
+            ));
         }
+        context.print(&lines.join("\n"), &json!(logout));
 
-        let server = RegisteredServer::load(&url)?;
-        let revoke_error = remove_device(&server).err().map(|error| error.to_string());
-        server.delete_login()?;
+        Ok(
+            if report.kept.is_empty() && report.kept_thumbnails.is_none() {
+                ExitCode::SUCCESS
+            } else {
+                ExitCode::FAILURE
+            },
+        )
+    }
+}
 
-        let RegisteredServer { user, device, .. } = server;
-        let line = match &revoke_error {
-            None => format!("Logged out of {url} and removed {user}'s device {device}"),
+/// A completed logout.
+#[derive(Serialize)]
+pub struct Logout {
+    server: String,
+    user: String,
+    device: String,
+    #[serde(flatten)]
+    report: LogoutReport,
+    /// The synced and published folders, which are the user's own and always stay.
+    folders: Vec<KeptFolder>,
+}
+
+#[derive(Serialize)]
+struct KeptFolder {
+    path: String,
+    /// The directory with the folder's state, which includes file names.
+    state: String,
+}
+
+impl Logout {
+    /// Ends `login`.
+    ///
+    /// # Errors
+    /// `Conflict` while a folder is using the login; disk errors.
+    pub fn run(context: &CliContext, login: &RegisteredServer) -> Result<Self> {
+        let mut pairs = SyncPair::all(context);
+        pairs.retain(|pair| pair.belongs_to(login.id()));
+        let published = publications(context, login);
+        check_unused(login, &pairs, &published)?;
+
+        let report = log_out(login, &caches(context, login)?)?;
+
+        let synced = pairs.into_iter().map(|pair| (pair.data, pair.local));
+        let folders = synced.chain(published).map(|(data, dir)| KeptFolder {
+            path: dir.display().to_string(),
+            state: data.display().to_string(),
+        });
+        Ok(Self {
+            server: login.address().to_owned(),
+            user: login.user.clone(),
+            device: login.device.clone(),
+            report,
+            folders: folders.collect(),
+        })
+    }
+
+    /// Describes what was removed, and what stays.
+    pub fn text(&self) -> String {
+        let Self { server, report, .. } = self;
+        let [user, device] = [&self.user, &self.device].map(|name| escape::line(name));
+        let summary = match &report.error {
+            None => format!("Logged out of {server} and removed {user}'s device {device}"),
             Some(reason) => format!(
-                "Logged out on this machine only: {reason}\n\
-                 If {url} still lists the device {device}, remove it there with \
-                 `larder access remove`"
+                "Logged {user} out on this machine only: {}\n\
+                 If the server still lists the device {device}, remove it there with \
+                 `larder access remove`",
+                escape::line(reason)
             ),
         };
-        let response =
-            json!({ "server": url, "user": user, "device": device, "error": revoke_error });
-        context.print(&line, &response);
-        Ok(ExitCode::SUCCESS)
+
+        let mut fields = Fields::default();
+        for path in &report.removed {
+            fields.add("Removed", format!("the cache in {path}"));
+        }
+        for KeptFolder { path, state } in &self.folders {
+            fields.add(
+                "Kept",
+                format!("the folder {path}, and its state in {state}"),
+            );
+        }
+        if let Some(KeptDirectory { path, reason }) = &report.kept_thumbnails {
+            fields.add("Kept", format!("thumbnails in {path}: {reason}"));
+        }
+        for KeptDirectory { path, reason } in &report.kept {
+            fields.add("Kept", format!("the cache in {path}: {reason}"));
+            fields.add(
+                "",
+                format!("It is used again when {user} logs in to the same drive."),
+            );
+        }
+        format!("{summary}\n{fields}")
     }
 }
 
-/// Returns the mount points, published folders and synced folders that are using the login to
-/// `url`.
-fn folders_in_use(context: &CliContext, url: &str) -> Result<Vec<PathBuf>> {
-    let mut remotes = existing(target::remotes())?.unwrap_or_default();
+/// Returns the data directory and local path of each folder that `login` has published.
+fn publications(context: &CliContext, login: &RegisteredServer) -> Vec<(PathBuf, PathBuf)> {
+    let mut published = publication::recorded();
     if let Some(data) = &context.options.data
-        && let Some(dir) = publication::published_folder(data)
+        && let Some(dir) = publication::recorded_folder(data)
     {
-        remotes.push((data.clone(), dir));
+        published.push((data.clone(), dir));
     }
-    let remotes = remotes
-        .into_iter()
-        .filter(|(data, _)| target::mirrors(data, url))
-        .map(|(_, dir)| dir);
-    let pairs = SyncPair::all(context)
-        .into_iter()
-        .filter(|pair| pair.is_running_with(url));
-    Ok(remotes.chain(pairs.map(|pair| pair.local)).collect())
+    published.retain(|(data, _)| is_device_of(data, login));
+    published
 }
 
-/// Revokes this device on the server.
-fn remove_device(server: &RegisteredServer) -> Result<()> {
-    server
-        .connection()?
-        .json::<Value>(Method::DELETE, "/api/devices/current", Vec::new())
-        .map(drop)
+/// Returns the data directories of the mounts of `login`: the default one, and that in `--data`.
+fn caches(context: &CliContext, login: &RegisteredServer) -> Result<Vec<StoreSettings>> {
+    let mut dirs = Vec::from_iter(device_directory(login));
+    dirs.extend(context.options.data.clone());
+    dirs.retain(|data| is_device_of(data, login) && publication::recorded_folder(data).is_none());
+    dirs.dedup_by_key(|data| data.canonicalize().ok());
+    dirs.into_iter()
+        .map(|data| context.store_in(Some(data)))
+        .collect()
+}
+
+/// Fails if a mount, a synced folder or a published folder is using `login`.
+fn check_unused(
+    login: &RegisteredServer,
+    pairs: &[SyncPair],
+    published: &[(PathBuf, PathBuf)],
+) -> Result<()> {
+    let mut dirs = Vec::new();
+    for (data, dir) in existing(target::devices())?.unwrap_or_default() {
+        if is_device_of(&data, login) {
+            dirs.push(dir);
+        }
+    }
+    for (data, _) in published {
+        dirs.extend(publication::published_folder(data));
+    }
+    for pair in pairs.iter().filter(|pair| pair.is_running()) {
+        dirs.push(pair.local.clone());
+    }
+    if dirs.is_empty() {
+        return Ok(());
+    }
+
+    let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
+    let message = format!(
+        "{}'s login to {} is still in use by {}",
+        login.user,
+        login.address(),
+        dirs.join(", ")
+    );
+    let hint = "unmount the folder, or stop its `larder sync` or `larder publish`, and try again";
+    Err(Error::conflict(message).with_hint(hint))
 }

@@ -80,9 +80,10 @@ impl PublishArgs {
         let own_files = own_files(context);
         own_files.check_outside(&dir)?;
 
+        let login = target::server(self.server.as_deref())?;
         let RegisteredServer {
             url: server, token, ..
-        } = target::server(self.server.as_deref())?;
+        } = &login;
         let (project, folder) = self.to.split_once('/').unwrap_or((&self.to, ""));
         let folder = DrivePath::parse(folder)?;
         let project_url = ProjectUrl::parse(Path::new(&format!("{server}/{}", encoded(project))))?
@@ -92,7 +93,7 @@ impl PublishArgs {
             .options
             .data
             .clone()
-            .or_else(|| publication::data_directory(&server, &self.to, &dir))
+            .or_else(|| publication::data_directory(login.id(), &self.to, &dir))
             .ok_or_else(paths::no_home_error)?;
         let source = project_url.prepare(Some(data))?;
         let data = MountSource::parse(&source).data;

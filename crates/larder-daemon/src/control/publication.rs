@@ -24,19 +24,19 @@ const PUBLICATION_FILE: &str = "publication.json";
 struct PublishedFolder(#[serde(with = "json_path")] PathBuf);
 
 /// Returns the default data directory for the local folder `dir` when it is published at the path
-/// `remote_path` on `server`.
-pub fn data_directory(server: &str, remote_path: &str, dir: &Path) -> Option<PathBuf> {
+/// `remote_path` by the login with the ID `login`.
+pub fn data_directory(login: &str, remote_path: &str, dir: &Path) -> Option<PathBuf> {
     // Treat `team/footage/` and `team/footage` as the same path.
     let remote_path = remote_path.trim_end_matches('/');
     let parts = [
-        server.as_bytes(),
+        login.as_bytes(),
         remote_path.as_bytes(),
         dir.as_os_str().as_bytes(),
     ];
     let ChunkId(hash) = ChunkId::from_body(&parts.join(&b'\0'));
     Some(paths::published_data()?.join(format!(
         "{}-{}",
-        directory_name(server),
+        directory_name(login),
         hex::encode(&hash[..8])
     )))
 }
@@ -78,7 +78,8 @@ pub fn published_folder(data: &Path) -> Option<PathBuf> {
     is_running.then_some(folder)
 }
 
-fn recorded_folder(data: &Path) -> Option<PathBuf> {
+/// Like [`published_folder`], but also for a publication that has stopped.
+pub fn recorded_folder(data: &Path) -> Option<PathBuf> {
     let PublishedFolder(dir) =
         serde_json::from_slice(&std::fs::read(data.join(PUBLICATION_FILE)).ok()?).ok()?;
     Some(dir)

@@ -94,9 +94,11 @@ impl OpenDrive {
         };
 
         let mut mirror = None;
-        if let Some(origin) = OriginFile::read(data)? {
+        if OriginFile::read(data)?.is_some() {
             takeover::move_aside(data)?;
-            mirror = Some((origin.server, cache_limit_bytes(&settings)?));
+            // Read the file again, because the previous step may have rewritten it.
+            let origin = OriginFile::read(data)?.unwrap_or_default();
+            mirror = Some((origin, cache_limit_bytes(&settings)?));
         }
         let mut log_settings = match &mirror {
             Some((_, cache_limit)) => evictor::log_settings(*cache_limit),
@@ -115,12 +117,12 @@ impl OpenDrive {
         Self::assemble(settings, store, None)
     }
 
-    /// Builds the drive on top of `store`. A device passes the URL of its server, and the size
+    /// Builds the drive on top of `store`. A device passes its origin file, and the size
     /// limit of its cache in bytes.
     fn assemble(
         settings: StoreSettings,
         store: Arc<LogStore>,
-        mirror: Option<(String, u64)>,
+        mirror: Option<(OriginFile, u64)>,
     ) -> Result<Self> {
         // Reject a drive in a prerelease format before `KvCatalog::open` can write to it.
         let read_only = KvCatalog::open_for_salvage(store.kv());
@@ -165,8 +167,8 @@ impl OpenDrive {
             lock: Arc::default(),
         };
         let device = match mirror {
-            Some((server, cache_bytes)) => Some(Device::open(
-                &server,
+            Some((origin, cache_bytes)) => Some(Device::open(
+                origin,
                 &settings,
                 maintenance.clone(),
                 cache_bytes,

@@ -4,7 +4,7 @@
 use super::open_drive::OpenDrive;
 use crate::actor;
 use crate::config::source::Scope;
-use crate::remote::desktop_thumbnails::DesktopThumbnails;
+use crate::remote::desktop_thumbnails::{DesktopThumbnails, record_mount_point};
 use crate::remote::device::Device;
 use crate::remote::session::RemoteSession;
 use larder_core::{ErrorKind, Name, ProjectNumber, Result, Role};
@@ -129,6 +129,13 @@ impl OpenDrive {
         dir: &Path,
         options: &mut FuseOptions,
     ) -> Result<MountContent> {
+        // A full disk must not prevent the mount.
+        if let Some(device) = self.device()
+            && let Err(error) = record_mount_point(device.data(), dir)
+        {
+            tracing::warn!(%error, "failed to record the mount point");
+        }
+
         let project = match scope {
             Scope::AllProjects => {
                 return Ok(MountContent::Projects {

@@ -6,16 +6,19 @@
 //! | `~/.config/larder/servers/SCHEME-HOST_3APORT.json` | [`RegisteredServer`], readable only by its owner |
 //! | `~/.config/larder/servers/SCHEME-HOST_3APORT.drive` | what the server last said about itself ([`WireDrive`]) |
 //!
-//! A login is named after the first address that the user logged in at, and so is the device's data
-//! directory. Later logins to the same account add their address. The second file is separate so
-//! that a running mount can update it without ever overwriting a newer token.
+//! A login is named after the first address that the user logged in at. Later logins to the same
+//! account add their address. The second file is separate so that a running mount can update it
+//! without ever overwriting a newer token.
+//!
+//! Another account may log in at the same address later, so caches and sync state belong to
+//! [`RegisteredServer::id`] rather than to a URL.
 
 use super::certificates::parse_trust_anchors;
 use crate::config::paths::{config_directory, home, logins_directory};
 use larder_client::save_json;
 use larder_client::scheduled::DeviceFolders;
 use larder_client::{ApiClient, Credentials, HttpOrigin, RateLimiter};
-use larder_core::{Error, Result};
+use larder_core::{ChunkId, Error, Result};
 use larder_device_proto::WireDrive;
 use larder_rest_proto::ChangedPassword;
 use larder_server::proxy::public_url::{PublicUrl, is_this_machine};
@@ -34,12 +37,16 @@ const MAX_ADDRESSES: usize = 8;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RegisteredServer {
-    /// The URL of the first login, which identifies the drive on this machine even after it has
+    /// The URL of the first login, which names the login on this machine even after it has
     /// stopped working: `http(s)://host:port`, plus the server's base path if it has one.
     pub url: String,
     /// The URLs of the later logins, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub later_urls: Vec<String>,
+    /// A hash of the server's identifier for the account. `None` in a login from an earlier
+    /// version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
     /// User who owns the device.
     pub user: String,
     /// The device's name on the server.
@@ -76,6 +83,33 @@ impl RegisteredServer {
     pub fn load(url: &str) -> Result<Self> {
         let first_url = Self::first_url(url);
         Self::read(&Self::path(&first_url)?, &first_url)
+    }
+
+    /// Returns the owner of this login's state on this machine. The ID is the same after a logout
+    /// and at any address, and differs for every other user or drive.
+    pub fn id(&self) -> &str {
+        self.account.as_deref().unwrap_or(&self.url)
+    }
+
+    /// Loads the login with this [ID](Self::id), which was last seen at `url`.
+    ///
+    /// # Errors
+    /// Errors from [`RegisteredServer::load`]; `Denied` if only another account is logged in.
+    pub(super) fn load_by_id(id: &str, url: &str) -> Result<Self> {
+        let found = Self::all().into_iter().find(|login| login.id() == id);
+        let login = Self::load(found.as_ref().map_or(url, |login| &login.url))?;
+        if login.id() != id {
+            return Err(Error::denied(format!(
+                "these files belong to another account than the current login to {url}"
+            )));
+        }
+        Ok(login)
+    }
+
+    /// Loads the current login to the same account. Running processes use this, so that they never
+    /// pick up the token, certificate or addresses of another account.
+    pub(super) fn reload(&self) -> Result<Self> {
+        Self::load_by_id(self.id(), &self.url)
     }
 
     /// Returns the URL that identifies the login made at `url`. The addresses that a server has
@@ -119,7 +153,7 @@ impl RegisteredServer {
     }
 
     /// Returns what the server last said about itself. It is empty if nothing is saved.
-    pub(super) fn saved_drive(&self) -> WireDrive {
+    pub(crate) fn saved_drive(&self) -> WireDrive {
         let bytes = self
             .drive_path()
             .ok()
@@ -213,7 +247,7 @@ impl RegisteredServer {
     }
 
     /// Logs out of any saved password session, and deletes the saved login.
-    pub fn delete_login(&self) -> Result<()> {
+    pub(crate) fn delete_login(&self) -> Result<()> {
         self.end_session();
         let _ = std::fs::remove_file(self.drive_path()?);
         let path = Self::path(&self.url)?;
@@ -298,15 +332,15 @@ impl RegisteredServer {
         connection: ApiClient,
         accept_device: impl Fn(&str) -> bool + Send + Sync + 'static,
     ) -> ApiClient {
-        let url = self.url.clone();
+        let login = self.clone();
         let reload_token = move || {
-            let server = Self::load(&url).ok()?;
+            let server = login.reload().ok()?;
             let is_accepted = accept_device(&server.device_id);
             is_accepted.then_some(server.token)
         };
-        let url = self.url.clone();
+        let login = self.clone();
         let reload_trust_anchors = move || {
-            let server = Self::load(&url).ok()?;
+            let server = login.reload().ok()?;
             parse_trust_anchors(server.ca.as_deref()).ok()
         };
         connection.with_renewal(Box::new(reload_token), Box::new(reload_trust_anchors))
@@ -322,6 +356,16 @@ fn save_private(path: &Path, value: &impl Serialize) -> Result<()> {
         .expect("the file name is UTF-8");
     std::fs::create_dir_all(folder).map_err(|e| Error::io(folder.display().to_string(), e))?;
     save_json(&Disk::new(folder.to_owned(), None), name, value)
+}
+
+/// Returns the value of [`RegisteredServer::account`] for a drive, if the drive names an account.
+/// The identifier itself is a secret, and must not appear in paths.
+pub(crate) fn account_hash(drive: &WireDrive) -> Option<String> {
+    if drive.account.is_empty() {
+        return None;
+    }
+    let hash = ChunkId::from_body(drive.account.as_bytes());
+    Some(format!("{:016x}", hash.prefix()))
 }
 
 /// Asks a server for the identity and the addresses of its drive.
@@ -367,7 +411,8 @@ pub fn is_insecure(url: &str) -> bool {
 pub fn insecure_error(url: &str) -> Error {
     Error::invalid(format!(
         "{url} is on another machine and does not use TLS: use https://, or log in with \
-         `larder login --insecure-http {url}` to send passwords and files unencrypted"
+         `larder login --insecure-http {url}` to send passwords and files unencrypted on every \
+         network that this machine joins"
     ))
 }
 
@@ -442,6 +487,7 @@ mod tests {
         RegisteredServer {
             url: url.into(),
             later_urls: Vec::new(),
+            account: None,
             user: text(),
             device: text(),
             device_id: text(),

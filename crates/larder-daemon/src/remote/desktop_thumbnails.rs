@@ -5,17 +5,20 @@
 //! request every thumbnail. A thumbnailer of our own would not work, because GNOME runs it without
 //! network access.
 
+use super::origin_file::read_json;
 use super::session::RemoteSession;
 use crate::clock::tick;
 use crate::config::paths;
-use larder_client::HttpOrigin;
+use larder_client::{HttpOrigin, save_json};
 use larder_core::{Error, ManifestRoot, NodeId, Result, Timestamp};
+use larder_device_proto::{escape_bytes, unescape_bytes};
 use larder_drive::{Drive, is_media_name};
 use larder_fuse::ThumbnailProvider;
 use larder_store::DirEntry;
 use larder_store::catalog::entries;
+use larder_store::log::Disk;
 use larder_sync::parallel_for_each;
-use larder_thumbnails::desktop::CacheEntry;
+use larder_thumbnails::desktop::{CacheEntry, remove_below};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
@@ -40,6 +43,10 @@ const FOLDER_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REQUESTS: usize = 6;
 /// How often a thumbnail is downloaded for Tumbler, which deletes it if it wants another size.
 const MAX_TUMBLER_ATTEMPTS: u64 = 5;
+/// The file in the data directory that lists where the device has been mounted, newest first.
+pub(crate) const MOUNT_POINTS_FILE: &str = "mount-points.json";
+/// The maximum number of entries in [`MOUNT_POINTS_FILE`].
+const MAX_MOUNT_POINTS: usize = 1000;
 
 /// Provides the thumbnails for one mount point of a device.
 #[derive(Debug)]
@@ -186,6 +193,30 @@ impl ThumbnailProvider for DesktopThumbnails {
             let _ = tokio::task::spawn_blocking(download).await;
         });
     }
+}
+
+/// Records that the device in `data` is mounted at `dir`. The desktop's cache knows files only by
+/// their paths, so a logout needs this to find the device's thumbnails.
+pub(crate) fn record_mount_point(data: &Path, dir: &Path) -> Result<()> {
+    let mut dirs: Vec<String> = read_json(data, MOUNT_POINTS_FILE)?.unwrap_or_default();
+    let dir = escape_bytes(dir.as_os_str().as_bytes());
+    if dirs.contains(&dir) {
+        return Ok(());
+    }
+
+    dirs.insert(0, dir);
+    dirs.truncate(MAX_MOUNT_POINTS);
+    save_json(&Disk::new(data.to_owned(), None), MOUNT_POINTS_FILE, &dirs)
+}
+
+/// Removes the thumbnails of the device in `data` from the desktop's `cache`.
+pub(crate) fn remove_all(data: &Path, cache: &Path) -> Result<()> {
+    let recorded: Vec<String> = read_json(data, MOUNT_POINTS_FILE)?.unwrap_or_default();
+    let mut dirs = Vec::new();
+    for dir in recorded {
+        dirs.push(PathBuf::from(OsStr::from_bytes(&unescape_bytes(&dir)?)));
+    }
+    remove_below(cache, &dirs).map_err(|e| Error::io("remove thumbnails", e))
 }
 
 /// Formats an mtime as Tumbler does. It accepts no other form, and other readers reject this one.

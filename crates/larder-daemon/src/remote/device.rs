@@ -8,7 +8,7 @@
 //! changes therefore never wait for a particular mount. A project that cannot be opened is listed
 //! as a problem, and the others keep working.
 
-use super::credentials::{RegisteredServer, fetch_drive};
+use super::credentials::fetch_drive;
 use super::known_projects::{KnownProject, KnownProjects, ProjectState};
 use super::meter::BandwidthMeter;
 use super::origin_file::OriginFile;
@@ -39,7 +39,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// The folder in the data directory that holds a peer list for each project, by number.
-const PEERS_FOLDER: &str = "peers";
+pub(crate) const PEERS_FOLDER: &str = "peers";
 /// The number of keys that are deleted at a time when a project is forgotten.
 const PURGE_BATCH: usize = 4096;
 
@@ -109,17 +109,22 @@ impl Device {
     /// `log_deps` opens the data directories of an earlier version.
     ///
     /// # Errors
-    /// `Denied` if this machine is not registered with `server`; `Corrupt` if the list of projects
+    /// `Denied` if the account in `origin` is not logged in; `Corrupt` if the list of projects
     /// cannot be read; errors from starting threads.
     pub(crate) fn open(
-        server: &str,
+        mut origin: OriginFile,
         settings: &StoreSettings,
         maintenance: Maintenance,
         cache_bytes: u64,
         log_deps: &LogDeps,
     ) -> Result<Self> {
         let data = settings.data.clone();
-        let client = RegisteredServer::load(server)?.connection()?;
+        let login = origin.login()?;
+        if origin.server != login.url {
+            origin.server.clone_from(&login.url);
+            origin.save(&data)?;
+        }
+        let client = login.connection()?;
         sent_marker::remove(&data)?;
 
         let mut known = KnownProjects::read(&data)?;
@@ -164,7 +169,7 @@ impl Device {
             is_stopped: AtomicBool::new(false),
             _limiter_worker: limiter.spawn()?,
             deps: DeviceDeps {
-                server: server.to_owned(),
+                login,
                 maintenance,
                 capacity,
                 limiter,
@@ -178,11 +183,6 @@ impl Device {
         Ok(device)
     }
 
-    /// Returns the URL that identifies the login to the server.
-    pub fn server(&self) -> &str {
-        &self.deps.server
-    }
-
     /// Returns the address at which the server is reached.
     pub fn address(&self) -> String {
         self.deps.client.address()
@@ -190,7 +190,7 @@ impl Device {
 
     /// Reads the server's addresses from the login, which the user may have renewed elsewhere.
     pub fn reload_addresses(&self) {
-        if let Ok(login) = RegisteredServer::load(self.server()) {
+        if let Ok(login) = self.deps.login.reload() {
             self.deps.client.set_addresses(&login.addresses());
         }
     }
@@ -201,7 +201,7 @@ impl Device {
         self.reload_addresses();
         if should_ask {
             let learned = fetch_drive(&self.deps.client)
-                .and_then(|drive| RegisteredServer::load(self.server())?.save_drive(&drive));
+                .and_then(|drive| self.deps.login.reload()?.save_drive(&drive));
             if let Err(error) = learned {
                 tracing::debug!(%error, "failed to learn the server's addresses");
             }

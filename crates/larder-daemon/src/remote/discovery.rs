@@ -31,6 +31,8 @@ pub struct Trust {
     /// PEM certificates to trust instead of the system's roots, or the fingerprint of a single
     /// certificate.
     pub ca: Option<String>,
+    /// True if the system's roots replace the certificates that an earlier login has saved.
+    pub system_ca: bool,
     /// True if plain HTTP to another machine is allowed.
     pub insecure_http: bool,
 }
@@ -45,7 +47,7 @@ impl DiscoveredServer {
     ///
     /// If the server's certificate is not trusted, `confirm_trust` is called with the URL and
     /// fingerprint to decide. If this machine is already logged in to that server, only the
-    /// certificate trusted at that login is accepted.
+    /// certificate trusted at that login is accepted, unless `trust` names another.
     ///
     /// # Errors
     /// - `Invalid` for a malformed address, or for plain HTTP that was not allowed.
@@ -59,8 +61,11 @@ impl DiscoveredServer {
         // Report a bad flag up front, so that it is not blamed on the address.
         parse_trust_anchors(trust.ca.as_deref())?;
 
+        let urls = candidate_urls(address)?;
+        let is_trust_given = trust.ca.is_some() || trust.system_ca;
         let mut failures = Vec::new();
-        for url in candidate_urls(address)? {
+        let mut pin_mismatch = None;
+        for url in urls.iter().cloned() {
             let is_scheme_guessed = !address.contains("://");
             if is_scheme_guessed && is_downgrade(&url) {
                 continue;
@@ -69,23 +74,37 @@ impl DiscoveredServer {
                 return Err(insecure_error(&url));
             }
 
-            let ca = trust.ca.clone();
+            let saved = if is_trust_given {
+                None
+            } else {
+                saved_login(&url, &urls)?
+            };
+            let ca = saved.as_ref().map_or(&trust.ca, |login| &login.ca).clone();
             let error = match probe(&url, ca.as_deref()) {
                 Ok(()) => return Ok(Self { url, ca }),
                 Err(error) => error,
             };
 
-            // Only prompt if the user did not specify which certificate to trust.
-            if ca.is_none()
-                && let Some(presented) = UntrustedCertificate::from_error(&error)
-            {
-                if let Ok(RegisteredServer { ca: saved_ca, .. }) = RegisteredServer::load(&url) {
-                    // This machine is logged in there, so require the certificate saved at that
-                    // login. As with ssh, a changed certificate is an error rather than a prompt.
-                    probe(&url, saved_ca.as_deref())?;
-                    return Ok(Self { url, ca: saved_ca });
+            // As with ssh, a changed certificate is an error rather than a prompt.
+            if saved.is_some() && UntrustedCertificate::from_error(&error).is_some() {
+                let error = if ca.is_some() && probe(&url, None).is_ok() {
+                    error.with_hint(format!(
+                        "if you know that the server has switched to a certificate from a public \
+                         authority, run `larder login --system-ca {url}`; otherwise a different \
+                         server is responding"
+                    ))
+                } else {
+                    error
+                };
+                if RegisteredServer::is_registered(&url) {
+                    return Err(error);
                 }
+                pin_mismatch.get_or_insert(error);
+                continue;
+            }
 
+            // Only prompt if the user did not specify which certificate to trust.
+            if !is_trust_given && let Some(presented) = UntrustedCertificate::from_error(&error) {
                 let fingerprint = format!(
                     "{FINGERPRINT_PREFIX}{}",
                     hex::encode(&presented.fingerprint)
@@ -105,6 +124,9 @@ impl DiscoveredServer {
             failures.push(error);
         }
 
+        if let Some(error) = pin_mismatch {
+            return Err(error);
+        }
         if failures.len() == 1 {
             return Err(failures.remove(0));
         }
@@ -113,6 +135,28 @@ impl DiscoveredServer {
                     other machines";
         Err(Error::new(failures[0].kind(), messages.join("; ")).with_hint(hint))
     }
+}
+
+/// Returns the login whose certificates apply at `url`. A login at any of the `candidates` counts,
+/// because an impostor could otherwise avoid the pin by answering at another port or path.
+fn saved_login(url: &str, candidates: &[String]) -> Result<Option<RegisteredServer>> {
+    if !url.starts_with("https://") {
+        return Ok(None);
+    }
+
+    let mut urls = [url]
+        .into_iter()
+        .chain(candidates.iter().map(String::as_str));
+    let known =
+        urls.find(|url| url.starts_with("https://") && RegisteredServer::is_registered(url));
+    known
+        .map(RegisteredServer::load)
+        .transpose()
+        .map_err(|error| {
+            error.with_hint(
+                "choose the certificate to trust with --fingerprint, --ca or --system-ca",
+            )
+        })
 }
 
 /// Expands the address of a server or project to a full URL, if this machine is logged in to that

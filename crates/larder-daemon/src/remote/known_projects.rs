@@ -10,7 +10,7 @@ use larder_store::log::Disk;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-const MIRRORS_FILE: &str = "mirrors.json";
+pub(crate) const MIRRORS_FILE: &str = "mirrors.json";
 /// The maximum number of the user's projects that a device mirrors unasked. Each costs threads and
 /// disk space, and the user does not control their number, because others can add the user to
 /// theirs.

@@ -2,11 +2,12 @@
 //! presented a certificate that the user trusts.
 
 use super::certificates::parse_trust_anchors;
-use super::credentials::{RegisteredServer, fetch_drive, with_code};
+use super::credentials::{RegisteredServer, account_hash, fetch_drive, with_code};
 use super::discovery::{DiscoveredServer, Trust};
 use http::{HeaderName, header};
 use larder_client::{ApiClient, Credentials, NewCredentials, register_in_browser};
 use larder_core::{Error, ErrorKind, Result};
+use larder_device_proto::WireDrive;
 use larder_rest_api::REPLACES_HEADER;
 use larder_rest_proto::{NewDevice, RegisteredDevice};
 use larder_server::tls::FINGERPRINT_PREFIX;
@@ -26,12 +27,22 @@ pub struct Login {
     pub ca: Option<PathBuf>,
     /// Fingerprint of the only certificate to trust.
     pub fingerprint: Option<String>,
+    /// Trust the system's roots, even if an earlier login has pinned a certificate.
+    pub system_ca: bool,
     /// Allow plain HTTP, which exposes the password and files to eavesdroppers.
     pub insecure_http: bool,
     /// A two-factor authentication code.
     pub code: Option<String>,
     /// Log in through a browser instead of with a password.
     pub in_browser: bool,
+}
+
+/// The result of a login.
+pub struct LoginOutcome {
+    /// The login that was saved.
+    pub server: RegisteredServer,
+    /// The earlier login to the same account, which the new one has taken over.
+    pub continued: Option<RegisteredServer>,
 }
 
 /// Interactive prompts during a login. Each is only shown if its answer is needed.
@@ -57,14 +68,19 @@ pub trait LoginPrompts {
 }
 
 impl Login {
-    /// Registers the device and saves its token.
+    /// Registers the device and saves its token. If another account is logged in at the same
+    /// address, `log_out` is called to end that login first.
     ///
     /// # Errors
     /// - `Invalid` if the address is malformed, does not point to a Larder server, or uses plain
     ///   HTTP to another machine without `insecure_http`.
     /// - `Denied` for a wrong password.
-    /// - Network errors.
-    pub fn run(self, prompts: &impl LoginPrompts) -> Result<RegisteredServer> {
+    /// - Errors from `log_out`, and network errors.
+    pub fn run(
+        self,
+        prompts: &impl LoginPrompts,
+        log_out: impl FnOnce(&RegisteredServer) -> Result<()>,
+    ) -> Result<LoginOutcome> {
         let ca = if let Some(fingerprint) = self.fingerprint {
             let digits = fingerprint.trim_start_matches(FINGERPRINT_PREFIX);
             Some(format!("{FINGERPRINT_PREFIX}{digits}"))
@@ -78,6 +94,7 @@ impl Login {
 
         let trust = Trust {
             ca,
+            system_ca: self.system_ca,
             insecure_http: self.insecure_http,
         };
         let DiscoveredServer { url, ca } =
@@ -88,12 +105,12 @@ impl Login {
 
         // Send the existing token, if any, so that the server recognizes this as the same device.
         let existing = RegisteredServer::load(&url).ok();
-        // Someone else may have got a later address by now. The account shows that, further down.
-        let existing = existing.filter(|server| server.url == url || server.ca == ca);
-        let existing_token = existing.as_ref().map(|server| server.token.as_str());
+        // With another certificate, this may be another server. Only the account can tell.
+        let renewable = existing.as_ref().filter(|server| server.ca == ca);
+        let existing_token = renewable.map(|server| server.token.as_str());
         // A login from 0.1.0 has no device ID. Renewing it must not look like a new device, so its
         // ID stays empty.
-        let valid_without_id = match &existing {
+        let valid_without_id = match renewable {
             Some(server) if server.device_id.is_empty() && server.check().is_ok() => Some(server),
             _ => None,
         };
@@ -130,9 +147,11 @@ impl Login {
             Some(renewed) if renewed.user == registered.user => String::new(),
             _ => registered.id,
         };
+        let renewed = renewable.filter(|server| server.device_id == device_id);
         let mut server = RegisteredServer {
             url: url.clone(),
             later_urls: Vec::new(),
+            account: None,
             user: registered.user,
             device: registered.name,
             device_id,
@@ -141,37 +160,68 @@ impl Login {
             insecure_http: self.insecure_http,
         };
 
-        // A server of an earlier version has no such call.
         let connection = ApiClient::new(
             &url,
             &Credentials::Token(&server.token),
             parse_trust_anchors(server.ca.as_deref())?,
         )?;
-        let drive = fetch_drive(&connection).unwrap_or_default();
-        if let Some(existing) = existing {
-            server.continue_login(existing, &url);
-        } else if let Some(earlier) = find_same_account(&server, &drive.account) {
-            server.keep_device(&earlier, &connection)?;
-            server.continue_login(earlier, &url);
+        let drive = match (fetch_drive(&connection), renewed) {
+            // The old token no longer works, so the new one has to be saved in any case.
+            (Err(_), Some(renewed)) => renewed.saved_drive(),
+            (drive, _) => drive?,
+        };
+        server.account = account_hash(&drive);
+
+        let continued = match renewed {
+            Some(renewed) => Some(renewed.clone()),
+            None => find_same_account(&server, &drive),
+        };
+        if continued.is_none() && server.account.is_none() {
+            return Err(Error::corrupt(format!(
+                "{url} did not identify the account"
+            )));
         }
 
+        // Another account's login can stay if it has merely passed through this address.
+        if let Some(other) = &existing
+            && continued.as_ref().is_none_or(|own| own.url != other.url)
+            && (other.url == url || other.address() == url)
+            && let Err(error) = log_out(other)
+        {
+            let _ = remove_device(&connection);
+            return Err(error);
+        }
+
+        if let Some(earlier) = &continued {
+            if renewed.is_none() {
+                server.keep_device(earlier, &connection)?;
+            }
+            server.continue_login(earlier.clone(), &url);
+        }
         server.save_login()?;
         server.save_drive(&drive)?;
-        Ok(server)
+        Ok(LoginOutcome { server, continued })
     }
 }
 
-/// Returns the saved login to the same account as `new`, which was made at another address.
-fn find_same_account(new: &RegisteredServer, account: &str) -> Option<RegisteredServer> {
+/// Returns the saved login to the same account as `new`, at any address.
+fn find_same_account(new: &RegisteredServer, drive: &WireDrive) -> Option<RegisteredServer> {
     let is_pinned = new
         .ca
         .as_ref()
         .is_some_and(|ca| ca.starts_with(FINGERPRINT_PREFIX));
     RegisteredServer::all().into_iter().find(|earlier| {
+        if new.account.is_some() && earlier.account == new.account {
+            return true;
+        }
         match earlier.saved_drive().account.as_str() {
             // The login is older than account identifiers, so only its certificate can tell.
-            "" => is_pinned && (&earlier.ca, &earlier.user) == (&new.ca, &new.user),
-            saved => saved == account,
+            "" => {
+                earlier.account.is_none()
+                    && is_pinned
+                    && (&earlier.ca, &earlier.user) == (&new.ca, &new.user)
+            }
+            saved => saved == drive.account,
         }
     })
 }
@@ -180,6 +230,7 @@ impl RegisteredServer {
     /// Makes this login, which was made at `url`, take the place of `earlier`.
     fn continue_login(&mut self, earlier: Self, url: &str) {
         self.url = earlier.url;
+        self.account = earlier.account;
         self.later_urls = earlier.later_urls;
         if self.address() != url {
             self.add_address(url);
@@ -196,11 +247,7 @@ impl RegisteredServer {
             Err(error) => return Err(error),
         }
 
-        connection.json::<serde_json::Value>(
-            http::Method::DELETE,
-            "/api/devices/current",
-            Vec::new(),
-        )?;
+        remove_device(connection)?;
         self.device.clone_from(&earlier.device);
         self.device_id.clone_from(&earlier.device_id);
         self.token.clone_from(&earlier.token);
@@ -225,6 +272,13 @@ fn register_device(
         headers.push((HeaderName::from_static(REPLACES_HEADER), token));
     }
     connection.post("/api/devices", &headers, body)
+}
+
+/// Revokes the device that `connection` authenticates as.
+pub(crate) fn remove_device(connection: &ApiClient) -> Result<()> {
+    connection
+        .json::<serde_json::Value>(http::Method::DELETE, "/api/devices/current", Vec::new())
+        .map(drop)
 }
 
 /// Asks the server for the ID of the device with this token, which a browser login does not return.

@@ -30,6 +30,6 @@ mod peer_server;
 pub mod problems;
 pub mod project_url;
 mod recent_login;
-mod sent_marker;
+pub(crate) mod sent_marker;
 pub mod session;
 pub(crate) mod takeover;

@@ -1,6 +1,7 @@
 //! The file that marks a data directory as a device's, and names its server. It must be written
 //! before the store is created.
 
+use super::credentials::RegisteredServer;
 use crate::config::data_directory::ORIGIN_FILE;
 use larder_client::save_json;
 use larder_core::{Error, ErrorKind, Result};
@@ -15,6 +16,9 @@ use std::path::Path;
 pub struct OriginFile {
     /// The URL that identifies the login to the server.
     pub server: String,
+    /// The [account](RegisteredServer::account) that the directory belongs to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
     /// The ID of each project that was mounted by name. The name may later refer to a different
     /// project, which must not take the place of this one in fstab.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -39,6 +43,23 @@ impl OriginFile {
 
     pub(crate) fn save(&self, data: &Path) -> Result<()> {
         save_json(&Disk::new(data.to_owned(), None), ORIGIN_FILE, self)
+    }
+
+    /// Returns true if the directory belongs to the account of `login`.
+    pub fn belongs_to(&self, login: &RegisteredServer) -> bool {
+        self.login_id() == login.id()
+    }
+
+    /// Returns the login that the directory belongs to.
+    ///
+    /// # Errors
+    /// `Denied` if its account is not logged in.
+    pub(super) fn login(&self) -> Result<RegisteredServer> {
+        RegisteredServer::load_by_id(self.login_id(), &self.server)
+    }
+
+    fn login_id(&self) -> &str {
+        self.account.as_deref().unwrap_or(&self.server)
     }
 
     /// Returns the ID of the project that was mounted as `name`.

@@ -188,13 +188,13 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
 /// Returns the problem of a drive that is not mounted, unless all its changes are known to have
 /// been sent. `server` is the URL that identifies its login.
 pub fn of_unmounted(server: &str) -> Option<DeviceProblem> {
-    let data = device_directory(server)?;
+    let login = RegisteredServer::load(server).ok()?;
+    let data = device_directory(&login)?;
     if !data.exists() || sent_marker::exists(&data) {
         return None;
     }
 
-    let login = RegisteredServer::load(server).ok();
-    let address = login.as_ref().map_or(server, RegisteredServer::address);
+    let address = login.address();
     Some(
         DeviceProblem::new(
             DeviceProblemCode::NotMounted,

@@ -187,15 +187,20 @@ pub fn prepare_all(url: &str, data: Option<PathBuf>) -> Result<PathBuf> {
 /// Returns the data directory for `server`, and what its origin file says or should say.
 fn find_device(server: &RegisteredServer, data: Option<PathBuf>) -> Result<(PathBuf, OriginFile)> {
     let data = data
-        .or_else(|| device_directory(&server.url))
+        .or_else(|| device_directory(server))
         .ok_or_else(paths::no_home_error)?;
     let data = std::path::absolute(&data).map_err(|e| Error::io(data.display().to_string(), e))?;
 
     match OriginFile::read(&data)? {
-        Some(origin) if origin.server == server.url => Ok((data, origin)),
+        Some(origin) if origin.belongs_to(server) => Ok((data, origin)),
+        Some(origin) if origin.server == server.url => {
+            let message = format!("{} belongs to another account", data.display());
+            Err(Error::conflict(message).with_hint("choose another directory with --data"))
+        }
         None if !contains_drive(&data) => {
             let origin = OriginFile {
                 server: server.url.clone(),
+                account: server.account.clone(),
                 ..OriginFile::default()
             };
             Ok((data, origin))
@@ -215,9 +220,29 @@ fn create_device(data: &Path, origin: &OriginFile) -> Result<()> {
     origin.save(data)
 }
 
-/// Returns the default data directory for the projects of the login with this URL.
-pub fn device_directory(server: &str) -> Option<PathBuf> {
-    Some(paths::devices_data()?.join(directory_name(server)))
+/// Returns the default data directory for the projects of `login`.
+pub fn device_directory(login: &RegisteredServer) -> Option<PathBuf> {
+    let parent = paths::devices_data()?;
+    let name = directory_name(&login.url);
+    let Some(account) = &login.account else {
+        return Some(parent.join(name));
+    };
+
+    let preferred = parent.join(format!("{name}-{account}"));
+    if preferred.exists() {
+        return Some(preferred);
+    }
+
+    // The account may have left unsent changes behind when it logged out at another address.
+    let entries = std::fs::read_dir(&parent).into_iter().flatten().flatten();
+    let dirs = entries.map(|entry| entry.path());
+    let earlier = dirs.filter(|data| is_device_of(data, login)).min();
+    Some(earlier.unwrap_or(preferred))
+}
+
+/// Returns true if `data` is a data directory that belongs to the account of `login`.
+pub fn is_device_of(data: &Path, login: &RegisteredServer) -> bool {
+    matches!(OriginFile::read(data), Ok(Some(origin)) if origin.belongs_to(login))
 }
 
 /// Returns the server's URL if `source` names a whole server rather than one project. A path in the

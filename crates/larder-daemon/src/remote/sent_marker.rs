@@ -7,10 +7,10 @@ use larder_core::{Error, Result};
 use std::fs::{self, File};
 use std::path::Path;
 
-const FILE_NAME: &str = "all-sent";
+pub(crate) const FILE_NAME: &str = "all-sent";
 
 /// Returns true if the data directory `data` is closed, and holds no unsent changes.
-pub(super) fn exists(data: &Path) -> bool {
+pub(crate) fn exists(data: &Path) -> bool {
     data.join(FILE_NAME).exists()
 }
 

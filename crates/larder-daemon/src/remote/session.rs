@@ -29,8 +29,8 @@ use std::sync::{Arc, OnceLock, Weak};
 
 /// What all projects of a device share.
 pub(super) struct DeviceDeps {
-    /// The URL that identifies the login.
-    pub server: String,
+    /// The login with which the device was opened.
+    pub login: RegisteredServer,
     /// The store, and the device's own drive, which holds its settings.
     pub maintenance: Maintenance,
     pub capacity: Arc<Capacity>,
@@ -64,8 +64,8 @@ pub struct RemoteSession {
     received: Arc<ReceivedChunks>,
     /// This device's name on the server.
     pub device: String,
-    /// URL of the server.
-    server: String,
+    /// The login with which the project was opened.
+    login: RegisteredServer,
     mirror: Arc<Mirror>,
     deps: SyncDeps,
     /// The publication of a local folder, if there is one.
@@ -102,7 +102,7 @@ impl RemoteSession {
             ..
         } = &device.maintenance;
         let number = project.number;
-        let server = RegisteredServer::load(&device.server)?;
+        let server = device.login.reload()?;
         let local_catalog = projects.other_catalog(number, own_drive.now())?;
 
         let limiter = device.limiter.clone();
@@ -208,8 +208,8 @@ impl RemoteSession {
             drive,
             catalog: local_catalog,
             received,
-            device: server.device,
-            server: server.url,
+            device: server.device.clone(),
+            login: server,
             mirror,
             deps,
             publication: OnceLock::new(),
@@ -330,7 +330,7 @@ impl RemoteSession {
 
     /// Checks for a new login, and returns the changes that are held because of one.
     pub fn held_changes(&self) -> Result<Option<HeldChanges>> {
-        let login = RegisteredServer::load(&self.server);
+        let login = self.login.reload();
         if let Err(error) = login.and_then(|login| self.mirror.set_device(&login.device_id)) {
             // The connection repeats the check before it uses a new login.
             tracing::debug!(%error, "cannot check for a new login");
@@ -338,9 +338,9 @@ impl RemoteSession {
         self.mirror.held_changes()
     }
 
-    /// Returns the URL of the server.
-    pub fn server(&self) -> &str {
-        &self.server
+    /// See [`Mirror::was_server_restored`].
+    pub(crate) fn was_server_restored(&self) -> Result<bool> {
+        self.mirror.was_server_restored()
     }
 
     /// Returns the number of times that the connection to the server has been lost since startup.

@@ -136,12 +136,12 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Takes the lock that the process with an open data directory holds.
-fn lock(dir: &Path) -> Result<File> {
+pub(crate) fn lock(dir: &Path) -> Result<File> {
     let path = dir.join("lock");
     let lock = File::options().create(true).append(true).open(&path);
     let lock = lock.map_err(|e| Error::io(path.display().to_string(), e))?;
     if lock.try_lock().is_err() {
-        let message = format!("an earlier version of larder has {} open", dir.display());
+        let message = format!("another larder process has {} open", dir.display());
         return Err(Error::conflict(message).with_hint("unmount that project, and try again"));
     }
     Ok(lock)

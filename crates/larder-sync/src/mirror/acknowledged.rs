@@ -79,7 +79,7 @@ impl Mirror {
     ///
     /// # Errors
     /// Any error from the index, or from the server unless it merely rejects a cursor.
-    pub(crate) fn was_server_restored(&self) -> Result<bool> {
+    pub fn was_server_restored(&self) -> Result<bool> {
         let progress = ReconcileProgress::load(self.local())?.unwrap_or_default();
         let followed = match progress.cursor {
             Some(cursor) => Cursor(cursor),

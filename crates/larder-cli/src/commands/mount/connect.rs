@@ -1,9 +1,10 @@
 //! Finds the server for `larder mount`, and logs in if necessary.
 
-use crate::commands::login::TerminalPrompts;
+use crate::commands::login::{TerminalPrompts, announce_changes};
 use crate::prompt;
 use clap::Args;
 use larder_core::{Error, Result};
+use larder_daemon::remote::credentials::RegisteredServer;
 use larder_daemon::remote::discovery::{expand_known_url, url_on_server};
 use larder_daemon::remote::login::Login;
 use std::path::Path;
@@ -59,10 +60,18 @@ impl FirstLogin {
             fingerprint: self.fingerprint.clone(),
             ..Login::default()
         };
-        let server = login.run(&TerminalPrompts {
+        let prompts = TerminalPrompts {
             password_stdin: false,
-        })?;
-        Ok(url_on_server(server.address(), address))
+        };
+        let keep_other = |other: &RegisteredServer| {
+            Err(Error::conflict(format!(
+                "{} has just logged in to {address}",
+                other.user
+            )))
+        };
+        let outcome = login.run(&prompts, keep_other)?;
+        announce_changes(&outcome);
+        Ok(url_on_server(outcome.server.address(), address))
     }
 }
 

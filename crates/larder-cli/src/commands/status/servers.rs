@@ -96,7 +96,8 @@ fn format_with_hint(error: &Error) -> String {
 
 /// Returns the status of the device for the server at `url`, if there is one and it can be opened.
 fn unmounted_status(context: &CliContext, url: &str) -> Option<StatusResponse> {
-    let store = context.store_in(Some(device_directory(url)?)).ok()?;
+    let login = RegisteredServer::load(url).ok()?;
+    let store = context.store_in(Some(device_directory(&login)?)).ok()?;
     let request = ControlRequest::Status {
         path: None,
         space: false,

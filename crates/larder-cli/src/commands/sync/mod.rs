@@ -151,10 +151,10 @@ impl SyncArgs {
         } else {
             origin.project_id()?
         };
-        let pair = SyncPair::new(context, &server.url, &format!("{id}{folder}"), &local)?;
+        let pair = SyncPair::new(context, server.id(), &format!("{id}{folder}"), &local)?;
         let deps = FolderDeps {
             origin: origin.clone(),
-            ids: shared_ids(context, &server.url, &id)?,
+            ids: shared_ids(context, server.id(), &id)?,
             project: id,
             remote: folder,
             local,

@@ -38,7 +38,7 @@ pub struct SyncPair {
 struct PairRecord {
     /// The local folder, in which bytes that are not UTF-8 are written as `%XX`.
     local: String,
-    /// URL of the remote folder.
+    /// The ID of the login, followed by the path of the remote folder.
     remote: String,
     /// The ID of the device that last synced the pair.
     #[serde(default)]
@@ -52,12 +52,12 @@ impl PairRecord {
 }
 
 impl SyncPair {
-    /// Returns the pair formed by `local` and the folder `path` on `server`.
+    /// Returns the pair formed by `local` and the folder `path` of the login with the ID `login`.
     ///
     /// # Errors
     /// `Invalid` if this user has no home directory and `--data` is not given.
-    pub fn new(context: &CliContext, server: &str, path: &str, local: &Path) -> Result<Self> {
-        let remote = format!("{server}/{path}");
+    pub fn new(context: &CliContext, login: &str, path: &str, local: &Path) -> Result<Self> {
+        let remote = format!("{login}/{path}");
         // The state directory is named after a hash of both folders.
         let key = [remote.as_bytes(), local.as_os_str().as_bytes()].join(&b'\0');
         let state_root = state_directory(context).ok_or_else(paths::no_home_error)?;
@@ -108,10 +108,15 @@ impl SyncPair {
             .collect()
     }
 
-    /// Returns true if a process is currently syncing this folder with `server`.
-    pub fn is_running_with(&self, server: &str) -> bool {
-        let path = self.remote.strip_prefix(server);
-        path.is_some_and(|path| path.starts_with('/')) && is_syncing(&self.data)
+    /// Returns true if the pair belongs to the login with the ID `login`.
+    pub fn belongs_to(&self, login: &str) -> bool {
+        let path = self.remote.strip_prefix(login);
+        path.is_some_and(|path| path.starts_with('/'))
+    }
+
+    /// Returns true if a process is currently syncing this folder.
+    pub fn is_running(&self) -> bool {
+        is_syncing(&self.data)
     }
 
     /// Returns the conflicts at and below `path`.

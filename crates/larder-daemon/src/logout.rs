@@ -1,0 +1,195 @@
+//! Ends a login, and removes its cached files from this machine.
+//!
+//! A cache can hold the last copy of a file: an unsent change, a project that is gone, or a file
+//! that a restored server has lost. It is therefore removed only right after the server has
+//! confirmed every project in it.
+
+use crate::config::data_directory::ORIGIN_FILE;
+use crate::config::{StoreSettings, paths};
+use crate::control::client;
+use crate::remote::credentials::{RegisteredServer, account_hash};
+use crate::remote::desktop_thumbnails::{self, MOUNT_POINTS_FILE};
+use crate::remote::device::{Device, DeviceProject, PEERS_FOLDER};
+use crate::remote::known_projects::MIRRORS_FILE;
+use crate::remote::login::remove_device;
+use crate::remote::origin_file::OriginFile;
+use crate::remote::project_url::device_directory;
+use crate::remote::{sent_marker, takeover};
+use larder_core::{Error, ErrorKind, Result};
+use serde::Serialize;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+/// How long a project gets to send its last changes.
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+/// What a device stores in its data directory. The origin file comes last, so that the remains of
+/// an interrupted removal still have an owner.
+const CACHE_ENTRIES: [&str; 15] = [
+    "segments",
+    "index",
+    "staging",
+    "segment-list",
+    "superblock",
+    PEERS_FOLDER,
+    "peer-cert.pem",
+    "peer-key.pem",
+    "peer-port.json",
+    "larder.log",
+    MIRRORS_FILE,
+    MOUNT_POINTS_FILE,
+    sent_marker::FILE_NAME,
+    "lock",
+    ORIGIN_FILE,
+];
+
+/// What a logout has done.
+#[derive(Debug, Default, Serialize)]
+pub struct LogoutReport {
+    /// Why the device could not be removed from the server.
+    pub error: Option<String>,
+    /// The data directories whose cached files were removed.
+    pub removed: Vec<String>,
+    /// The data directories that stay.
+    pub kept: Vec<KeptDirectory>,
+    /// The desktop's thumbnail cache, if it could not be cleaned.
+    pub kept_thumbnails: Option<KeptDirectory>,
+}
+
+/// A directory that still holds files of the account.
+#[derive(Debug, Serialize)]
+pub struct KeptDirectory {
+    /// The directory's path.
+    pub path: String,
+    /// Why the files stay, in English.
+    pub reason: String,
+}
+
+impl KeptDirectory {
+    fn new(path: &Path, reason: &Error) -> Self {
+        Self {
+            path: path.display().to_string(),
+            reason: reason.to_string(),
+        }
+    }
+}
+
+/// Removes those `caches` of `login` that the server can replace, and revokes the device. The token
+/// is deleted even if the server is unreachable.
+///
+/// # Errors
+/// Disk errors from deleting the login.
+pub fn log_out(login: &RegisteredServer, caches: &[StoreSettings]) -> Result<LogoutReport> {
+    let mut report = LogoutReport::default();
+    for cache in caches {
+        // Thumbnails are never the last copy, so they go in any case.
+        if let Some(thumbnails) = paths::desktop_thumbnails()
+            && let Err(error) = desktop_thumbnails::remove_all(&cache.data, &thumbnails)
+        {
+            report.kept_thumbnails = Some(KeptDirectory::new(&thumbnails, &error));
+        }
+
+        match remove_cache(login, cache) {
+            Ok(()) => report.removed.push(cache.data.display().to_string()),
+            Err(error) => {
+                record_account(login, &cache.data)?;
+                report.kept.push(KeptDirectory::new(&cache.data, &error));
+            }
+        }
+    }
+
+    let revoked = login.connection().and_then(|client| remove_device(&client));
+    report.error = revoked.err().map(|error| match error.kind() {
+        // The usual advice, to log in again, would be wrong here.
+        ErrorKind::Denied => format!(
+            "{} no longer accepts this device, or is another server",
+            login.address()
+        ),
+        _ => error.to_string(),
+    });
+    login.delete_login()?;
+    Ok(report)
+}
+
+/// Removes a cache, or returns why it has to stay.
+fn remove_cache(login: &RegisteredServer, cache: &StoreSettings) -> Result<()> {
+    let data = &cache.data;
+    if login.check().is_err() {
+        return Err(Error::unavailable(if sent_marker::exists(data) {
+            "all changes were sent, but the server has not confirmed that it still has them"
+        } else {
+            "it may have unsent changes"
+        }));
+    }
+
+    let opened = client::open(&StoreSettings {
+        fetch_pinned: false,
+        ..cache.clone()
+    })?;
+    let device = opened
+        .device()
+        .ok_or_else(|| Error::invalid("it is not a cache"));
+    let checked = device.and_then(send_and_verify);
+    checked.and(opened.close())?;
+    drop(opened);
+
+    // Closing has written the marker, and a mount that has started since then has removed it.
+    let _lock = takeover::lock(data)?;
+    if !sent_marker::exists(data) {
+        return Err(Error::conflict("it has unsent changes"));
+    }
+
+    let is_default = device_directory(login).as_ref() == Some(data);
+    let io_error = |e| Error::io(data.display().to_string(), e);
+    for name in CACHE_ENTRIES {
+        remove_entry(&data.join(name)).map_err(io_error)?;
+    }
+    // A directory that the user has chosen may also hold other files.
+    if is_default {
+        remove_entry(data).map_err(io_error)?;
+    }
+    Ok(())
+}
+
+/// Gives unsent changes a last chance, and checks that the server has lost nothing.
+fn send_and_verify(device: &Device) -> Result<()> {
+    for DeviceProject { known, session } in device.projects() {
+        let failure = |state: &str| Error::conflict(format!("project {} {state}", known.name));
+        let session = session.map_err(|error| failure(&format!("cannot be opened: {error}")))?;
+
+        match session.was_server_restored() {
+            Ok(false) => {}
+            Ok(true) => return Err(failure("may have files that the restored server has lost")),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Err(failure("is no longer available on the server"));
+            }
+            Err(error) => return Err(failure(&format!("cannot be checked: {error}"))),
+        }
+        session.pusher.flush(SEND_TIMEOUT)?;
+    }
+    Ok(())
+}
+
+fn remove_entry(path: &Path) -> io::Result<()> {
+    let removed = if path.is_dir() {
+        fs::remove_dir_all(path)
+    } else {
+        fs::remove_file(path)
+    };
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+/// Makes sure that the account's next login finds the cache in `data`. The cache of an earlier
+/// version names only a URL.
+fn record_account(login: &RegisteredServer, data: &Path) -> Result<()> {
+    let account = account_hash(&login.saved_drive());
+    match OriginFile::read(data) {
+        Ok(Some(origin)) if account.is_some() && origin.account != account => {
+            OriginFile { account, ..origin }.save(data)
+        }
+        _ => Ok(()),
+    }
+}
