@@ -36,15 +36,17 @@ pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp> {
     point_in_time::parse(text, now, &TimeZone::system())
 }
 
-/// Parses an expiry time. Accepts the same absolute times as [`parse`], but a duration such as
-/// `90d` means that long after `now`.
+/// Converts an expiry time to the REST API's format. Accepts the same absolute times as [`parse`].
+/// A duration such as `90d` is left to the server, because this machine's clock may be wrong.
 ///
 /// # Errors
 /// `Invalid`, with examples of valid times.
-pub fn parse_expiry(text: &str, now: Timestamp) -> Result<Timestamp> {
-    let later = duration_ns(text).map(|duration| Timestamp(now.0.saturating_add(duration)));
-    later
-        .or_else(|| parse_absolute(text, &TimeZone::system()))
+pub fn parse_expiry(text: &str) -> Result<String> {
+    if duration_ns(text).is_some() {
+        return Ok(text.to_owned());
+    }
+    parse_absolute(text, &TimeZone::system())
+        .map(rfc3339)
         .ok_or_else(|| {
             Error::invalid(format!(
                 "invalid time {text:?}: expected 2027-11-20, \"2027-11-20 18:00\" or 90d"
@@ -82,14 +84,12 @@ mod tests {
     }
 
     #[test]
-    fn expiry_durations_are_in_the_future() {
-        let now = Timestamp::new(1_800_000_000, 0);
-        let read = |text: &str| parse_expiry(text, now).expect(text).secs();
-        assert_eq!(read("90d"), 1_800_000_000 + 90 * 86_400);
-        assert_eq!(read(" 2h "), 1_800_000_000 + 7200);
-        assert_eq!(read("2026-11-20T18:00:00Z"), 1_795_197_600);
+    fn expiry_durations_are_left_to_the_server() {
+        let read = |text: &str| parse_expiry(text).expect(text);
+        assert_eq!(read("90d"), "90d");
+        assert_eq!(read("2026-11-20T19:00:00+01:00"), "2026-11-20T18:00:00Z");
         for bad in ["", "90", "never", "-2h"] {
-            assert!(parse_expiry(bad, now).is_err(), "{bad}");
+            assert!(parse_expiry(bad).is_err(), "{bad}");
         }
     }
 }

@@ -184,8 +184,8 @@ pub struct Invite {
 pub struct NewInvite {
     #[schema(schema_with = words::role_or_null)]
     pub role: Option<Role>,
-    /// When the invitation expires, at most a year from now. Defaults to 7 days from now.
-    #[schema(format = DateTime)]
+    /// When the invitation expires, at most a year from now: an RFC 3339 time, or a duration such
+    /// as the default, `7d`.
     pub expires: Option<String>,
     /// How many users can join with the invitation, up to 1,000. Defaults to 1.
     pub uses: Option<u32>,

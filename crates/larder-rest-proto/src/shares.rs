@@ -85,8 +85,7 @@ pub struct NewShare {
     pub path: String,
     #[schema(schema_with = words::share_kind_or_null)]
     pub kind: Option<ShareKind>,
-    /// When the link expires.
-    #[schema(format = DateTime)]
+    /// When the link expires: an RFC 3339 time, or a duration such as `7d`.
     pub expires: Option<String>,
     /// The password required to open the link, 8 to 1,024 bytes.
     pub password: Option<String>,
@@ -109,13 +108,13 @@ pub struct NewShare {
 pub struct ShareUpdate {
     #[schema(schema_with = words::share_kind_or_null)]
     pub kind: Option<ShareKind>,
-    /// When the link expires. Null makes the link valid until it is removed.
+    /// When the link expires, as for a new link. Null makes the link valid until it is removed.
     #[serde(
         default,
         deserialize_with = "words::given",
         skip_serializing_if = "Option::is_none"
     )]
-    #[schema(value_type = Option<String>, format = DateTime)]
+    #[schema(value_type = Option<String>)]
     pub expires: Option<Option<String>>,
     /// The password required to open the link, 8 to 1,024 bytes. Null removes the password.
     #[serde(

@@ -85,9 +85,8 @@ pub struct NewAppPassword {
     /// The ID or name of a project to restrict the app password to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// When the app password expires.
+    /// When the app password expires: an RFC 3339 time, or a duration such as `90d`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(format = DateTime)]
     pub expires: Option<String>,
 }
 

@@ -69,8 +69,9 @@ export function linkUrl(link: Link): string | undefined {
   return link.link ? absoluteUrl(link.link) : undefined;
 }
 
+/** Returns a duration, which the server adds to its own time. This device's clock may be wrong. */
 export function daysFromNow(days: number): string {
-  return new Date(Date.now() + days * DAY_MS).toISOString();
+  return `${days}d`;
 }
 
 /** Returns the number of days until a time. */

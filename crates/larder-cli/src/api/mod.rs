@@ -27,7 +27,6 @@ use crate::output::{number, size};
 use clap::ValueEnum;
 use larder_core::{Result, Role};
 use larder_daemon::time;
-use larder_drive::Clock;
 use larder_policy::parse_size;
 
 /// Role of a user in a project.
@@ -68,10 +67,7 @@ fn parse_quota(text: &str) -> Result<Option<u64>> {
 /// # Errors
 /// `Invalid`, with examples of valid times.
 fn parse_expiry(text: Option<&str>) -> Result<Option<String>> {
-    let expires_at = text
-        .map(|text| time::parse_expiry(text, Clock::system().now()))
-        .transpose()?;
-    Ok(expires_at.map(time::rfc3339))
+    text.map(time::parse_expiry).transpose()
 }
 
 /// Formats an optional role.

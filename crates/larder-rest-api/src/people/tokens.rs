@@ -54,7 +54,7 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
         None => None,
     };
     let only_project = project.as_ref().map(|project| project.number);
-    let expires = time::parse_optional("expires", expires.as_deref())?;
+    let expires = call.services.records().parse_expiry(expires.as_deref())?;
     let new_token = NewToken {
         name,
         kind: TokenKind::App,

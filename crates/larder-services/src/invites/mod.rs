@@ -22,7 +22,7 @@ use crate::records::{
 use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, ProjectNumber, Result, Role, Timestamp};
 use larder_drive::{Clock, Drive};
-use larder_rest_proto::{NewInvite, time};
+use larder_rest_proto::NewInvite;
 use larder_store::catalog::{RecordCursor, RecordRange};
 use std::sync::Arc;
 
@@ -100,7 +100,7 @@ impl Invites {
         let number = self.check_can_create(caller, project)?;
 
         let expires =
-            self.validate_expiry(time::parse_optional("expires", request.expires.as_deref())?)?;
+            self.validate_expiry(self.records.parse_expiry(request.expires.as_deref())?)?;
         let uses = request.uses.unwrap_or(1);
         if !(1..=MAX_USES).contains(&uses) {
             return Err(Error::invalid(format!(

@@ -30,7 +30,7 @@ use crate::secrets_key::SecretsKey;
 use crate::{SharedDeps, passwords, retry};
 use larder_core::{DrivePath, Error, Node, NodeId, NodeKind, ProjectNumber, Result, Timestamp};
 use larder_drive::{Clock, Drive, KeyedLocks};
-use larder_rest_proto::{NewShare, time};
+use larder_rest_proto::NewShare;
 use larder_store::catalog::RecordRange;
 use larder_store::kv_catalog::documents;
 use larder_store::{Commit, Durability};
@@ -113,7 +113,7 @@ impl ShareLinks {
         let path = &DrivePath::from_text(path)
             .map_err(|error| Error::invalid(format!("path: {error}")))?;
         let kind = kind.unwrap_or_default();
-        let expires = time::parse_optional("expires", expires.as_deref())?;
+        let expires = self.records.parse_expiry(expires.as_deref())?;
 
         let handle = self
             .access

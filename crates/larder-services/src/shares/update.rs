@@ -6,7 +6,7 @@ use crate::callers::Caller;
 use crate::records::{Precondition, RecordChanges, ShareLink};
 use crate::{passwords, retry};
 use larder_core::{Error, Result};
-use larder_rest_proto::{ShareUpdate, time};
+use larder_rest_proto::ShareUpdate;
 
 impl ShareLinks {
     /// Updates a share link. Members can update their own links, and owners can update any link.
@@ -32,7 +32,7 @@ impl ShareLinks {
 
         // `None` keeps a setting, and `Some(None)` removes it.
         let expires = match expires {
-            Some(text) => Some(time::parse_optional("expires", text.as_deref())?),
+            Some(text) => Some(self.records.parse_expiry(text.as_deref())?),
             None => None,
         };
         let hash = match password {

@@ -116,6 +116,28 @@ fn concurrent_joins_respect_the_use_limit() {
 }
 
 #[test]
+fn lifetime_counts_from_the_time_of_the_server() -> Result<()> {
+    let (services, store) = services();
+    let [ann] = users(&services, ["ann"]);
+    let project = add_project(&services, &ann, "work").id;
+    let request = NewInvite {
+        expires: Some("2d".to_owned()),
+        uses: Some(2),
+        ..NewInvite::default()
+    };
+    let (_, secret) = services
+        .invites()
+        .create(&ann, &project, &request)?
+        .commit()?;
+
+    store.clock.advance(DAY);
+    sign_up(&services, "ben", &secret)?;
+    store.clock.advance(DAY);
+    assert!(sign_up(&services, "cat", &secret).is_err());
+    Ok(())
+}
+
+#[test]
 fn accepting_twice_consumes_one_use() {
     let (services, store) = services();
     let [ann, ben, cat] = users(&services, ["ann", "ben", "cat"]);
