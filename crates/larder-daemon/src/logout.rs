@@ -1,8 +1,8 @@
 //! Ends a login, and removes its cached files from this machine.
 //!
 //! A cache can hold the last copy of a file: an unsent change, a project that is gone, or a file
-//! that a restored server has lost. It is therefore removed only right after the server has
-//! confirmed every project in it.
+//! that the server has lost. It is therefore removed only right after the server has confirmed
+//! every project in it.
 
 use crate::config::data_directory::ORIGIN_FILE;
 use crate::config::{StoreSettings, paths};
@@ -166,6 +166,12 @@ fn send_and_verify(device: &Device) -> Result<()> {
             Err(error) => return Err(failure(&format!("cannot be checked: {error}"))),
         }
         session.pusher.flush(SEND_TIMEOUT)?;
+
+        if let Some(name) = session.find_last_copy()? {
+            return Err(failure(&format!(
+                "has content that the server lacks, such as {name}"
+            )));
+        }
     }
     Ok(())
 }

@@ -1,9 +1,11 @@
 //! Tests what happens to a device's files at a logout, and when another account logs in.
 
+use crate::server::maintenance::flip_bit;
 use crate::support::process::{self, ProcessOutput};
 use crate::support::proxy::Proxy;
 use crate::support::server::{LineProcess, PASSWORD, TestEnv, binary};
 use crate::support::world::World;
+use larder_testkit::Random;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -200,6 +202,20 @@ fn logout_keeps_a_project_that_is_gone() {
 }
 
 #[test]
+fn logout_keeps_a_file_that_is_damaged_on_the_server() {
+    let Some(world) = World::new() else { return };
+    let laptop = Laptop::of_anna(&world);
+    let photo = Random::seeded().bytes(20_000);
+    laptop.while_mounted(|home| fs::write(home.join("photo"), &photo).expect("it is written"));
+    laptop.write_and_send();
+
+    flip_bit(&world.server_env, &photo);
+    world.server_env.run(&["admin", "scrub"], TIMEOUT_SECS);
+    laptop.assert_logout_keeps_diary("the server lacks, such as photo");
+    assert!(fs::read(laptop.env.path("saved/home/photo")).is_ok_and(|saved| saved == photo));
+}
+
+#[test]
 fn logout_never_drops_a_file_that_a_restored_server_has_lost() {
     let Some(mut world) = World::new() else {
         return;
@@ -275,7 +291,7 @@ fn logout_keeps_held_changes_and_a_new_user_of_the_same_name_does_not_get_them()
     laptop.log_out();
     world.reconnect();
     laptop.log_in("anna").ok();
-    laptop.assert_logout_keeps_diary("it has unsent changes");
+    laptop.assert_logout_keeps_diary("the server lacks, such as diary");
 
     world
         .server_env

@@ -10,7 +10,9 @@ use crate::{actor, random};
 use larder_client::{
     ApiClient, CallMetrics, CountedOrigin, HttpOrigin, PeerSocket, PeersStatus, SharedConnections,
 };
-use larder_core::{DrivePath, Error, Node, NodeId, ProjectNumber, Result, Timestamp, existing};
+use larder_core::{
+    DrivePath, Error, Name, Node, NodeId, ProjectNumber, Result, Timestamp, existing,
+};
 use larder_device_proto::{Origin, RulesRecord};
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{Clock, Drive, DriveDeps, Fetcher, FilteredCatalog, Placements, fetch};
@@ -336,6 +338,11 @@ impl RemoteSession {
             tracing::debug!(%error, "cannot check for a new login");
         }
         self.mirror.held_changes()
+    }
+
+    /// See [`larder_sync::find_last_copy`].
+    pub(crate) fn find_last_copy(&self) -> Result<Option<Name>> {
+        larder_sync::find_last_copy(&self.deps)
     }
 
     /// See [`Mirror::was_server_restored`].
