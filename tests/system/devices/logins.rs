@@ -351,11 +351,14 @@ fn the_state_of_synced_and_published_folders_belongs_to_one_account() {
     );
     let rejected = sync();
     assert!(rejected.stderr.contains("another user"), "{rejected}");
-    assert_eq!(publish_and_count_stores(), 2);
+    let rejected = laptop.run(&["publish", "films", "home/films"]);
+    assert!(rejected.stderr.contains("another account"), "{rejected}");
+    let with_data = ["publish", "films", "home/films", "--data", "state"];
+    LineProcess::start(&mut laptop.command(&with_data)).line(TIMEOUT_SECS);
 
     laptop.log_in("anna").ok();
     sync().ok();
-    assert_eq!(publish_and_count_stores(), 2);
+    assert_eq!(publish_and_count_stores(), 1);
     world.shut_down(Vec::new());
 }
 

@@ -13,7 +13,7 @@ use larder_daemon::config::{StoreSettings, paths};
 use larder_daemon::control::publication;
 use larder_daemon::drive::mount_table;
 use larder_daemon::remote::credentials::RegisteredServer;
-use larder_daemon::remote::project_url::ProjectUrl;
+use larder_daemon::remote::project_url::{ProjectUrl, is_device_of};
 use larder_daemon::run::DaemonPlan;
 use larder_policy::folder_sync::MaxDelete;
 use larder_sync::PublishSettings;
@@ -95,6 +95,9 @@ impl PublishArgs {
             .clone()
             .or_else(|| publication::data_directory(login.id(), &self.to, &dir))
             .ok_or_else(paths::no_home_error)?;
+        if context.options.data.is_none() && !data.exists() {
+            check_same_account(&dir, &login)?;
+        }
         let source = project_url.prepare(Some(data))?;
         let data = MountSource::parse(&source).data;
         if publication::published_folder(&data).as_ref() == Some(&dir) {
@@ -130,6 +133,19 @@ impl PublishArgs {
         };
         larder_daemon::start(plan, self.daemon)
     }
+}
+
+/// Fails if another account at the same address has published `dir`. Otherwise, a service that Anna
+/// set up would publish her folder in Ben's projects once he logs in.
+fn check_same_account(dir: &Path, login: &RegisteredServer) -> Result<()> {
+    for (data, published) in publication::recorded() {
+        if published == dir && target::mirrors(&data, &login.url) && !is_device_of(&data, login) {
+            let message = format!("{} was published by another account", dir.display());
+            return Err(Error::conflict(message)
+                .with_hint("to publish it with this account, name a new directory with --data"));
+        }
+    }
+    Ok(())
 }
 
 /// Canonicalizes `dir`, and checks that it is a folder outside any Larder mount.
