@@ -23,6 +23,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -135,6 +136,19 @@ impl Directory {
             })?;
         }
         Ok(())
+    }
+
+    /// Returns how many bytes of the disk [`Directory::erase`] would free.
+    ///
+    /// # Errors
+    /// Same as [`ObjectStore::get`].
+    pub fn erasable_bytes(&self) -> Result<u64> {
+        let mut bytes = 0;
+        for folder in OBJECT_FOLDERS {
+            let path = self.root.path.join(folder);
+            bytes += self.call("measure", folder, move |_, _| unshared_bytes(path))?;
+        }
+        Ok(bytes)
     }
 
     /// Runs `work` on its own thread, because system calls on an NFS mount block until its server
@@ -265,11 +279,32 @@ impl Root {
             return store_error(format!("cannot open {path}"), errno.into());
         }
         Error::unavailable(format!("the backup is not at {path}")).with_hint(format!(
-            "connect and mount the disk that has the file {} there; to use another disk instead, \
-             run `larder backup restart`",
+            "connect and mount the disk that has the file {} there; to move the backup to another \
+             disk, run `larder backup restart DIRECTORY`",
             self.marker
         ))
     }
+}
+
+/// Returns the disk usage of the files below `top` that have no other hard links.
+fn unshared_bytes(top: PathBuf) -> io::Result<u64> {
+    let mut bytes = 0;
+    let mut folders = vec![top];
+    while let Some(folder) = folders.pop() {
+        let Some(entries) = if_exists(folder.read_dir())? else {
+            continue;
+        };
+        for entry in entries {
+            let entry = entry?;
+            match if_exists(entry.metadata())? {
+                Some(metadata) if metadata.is_dir() => folders.push(entry.path()),
+                // Source: st_blocks in stat(2).
+                Some(metadata) if metadata.nlink() == 1 => bytes += metadata.blocks() * 512,
+                _ => {}
+            }
+        }
+    }
+    Ok(bytes)
 }
 
 /// Writes a temporary file, and renames it once it is durable.
@@ -402,9 +437,7 @@ fn store_error(message: String, error: io::Error) -> Error {
         }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             Error::unavailable(message).with_source(error).with_hint(
-                "free up space on that disk, or delete large files and run `larder deleted \
-                 --purge`; if the drive's own backup still does not fit, `larder backup restart` \
-                 starts afresh, there or on a larger disk",
+                "free up space on that disk, or use a larger one; see `larder backup status`",
             )
         }
         _ => Error::unavailable(message).with_source(error),

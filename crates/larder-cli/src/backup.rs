@@ -224,19 +224,30 @@ fn request_status(context: &CliContext) -> Result<BackupResponse> {
 
 /// Asks for confirmation before a restart erases the backup. A restart elsewhere loses nothing.
 fn confirm_restart(context: &CliContext, destination: Option<&Destination>) -> Result<()> {
-    let url = request_status(context)?.url;
-    if url.is_empty() || destination.is_some_and(|destination| destination.url != url) {
+    let backup = request_status(context)?;
+    let url = &backup.url;
+    if url.is_empty() || destination.is_some_and(|destination| destination.url != *url) {
         return Ok(());
     }
 
-    let consequence = format!(
-        "this erases the backup in {url} with its restore points, and the drive has no backup \
-         until it has been uploaded again"
-    );
+    let consequence = restart_consequence(&backup);
     if prompt::confirm(&format!("Start afresh? Note that {consequence}. [y/N] "))? {
         return Ok(());
     }
     Err(Error::invalid(consequence).with_hint("pass `--yes`, or name another destination"))
+}
+
+/// Says what a restart at the same place destroys.
+fn restart_consequence(backup: &BackupResponse) -> String {
+    let mut consequence = format!(
+        "this erases the backup in {} with its restore points, and the drive has no backup until \
+         it has been uploaded again",
+        backup.url
+    );
+    if !backup.copies.is_empty() {
+        consequence.push_str("; its copies stay, but can no longer be updated");
+    }
+    consequence
 }
 
 fn confirm_reclaim() -> Result<()> {
@@ -424,11 +435,8 @@ fn format_status(backup: &BackupResponse) -> String {
     );
     if let Some(free) = backup.free_bytes.map(size) {
         if backup.is_low_on_space() {
-            let advice = "free up space there, or run `larder backup restart`";
-            fields.add(
-                "Free",
-                format!("only {free} on the backup's disk: {advice}"),
-            );
+            fields.add("Free", format!("only {free} on the backup's disk"));
+            fields.add_each("Next", low_space_advice(backup));
         } else {
             fields.add("Free", format!("{free} on the backup's disk"));
         }
@@ -458,6 +466,28 @@ fn format_status(backup: &BackupResponse) -> String {
         ),
     );
     fields.to_string()
+}
+
+/// Lists the ways out of a full backup disk. Erasing the backup is among them only if that helps.
+fn low_space_advice(backup: &BackupResponse) -> Vec<String> {
+    let mut lines = vec![
+        "free up space there, or move to a larger disk with `larder backup restart DIRECTORY`"
+            .to_owned(),
+    ];
+    if let Some(space) = backup.restart_space {
+        lines.push(format!(
+            "a new backup needs about {} and room to grow, and this disk can hold {}",
+            size(space.needed_bytes),
+            size(space.room_bytes)
+        ));
+    }
+    if backup.restart_makes_room() {
+        let consequence = restart_consequence(backup);
+        lines.push(format!(
+            "to stay on this disk, run `larder backup restart`: {consequence}"
+        ));
+    }
+    lines
 }
 
 fn describe_copy(copy: &BackupCopy) -> String {
@@ -496,6 +526,17 @@ fn format_restarted(response: &RestartResponse) -> String {
                 "{} has a new key; keep a copy somewhere safe",
                 backup.key_file
             ),
+        );
+    }
+    if !response.former_copies.is_empty() {
+        fields.add_each(
+            "Old copies",
+            response.former_copies.iter().map(describe_copy),
+        );
+        fields.add(
+            "",
+            "these can be restored, but not updated: run `larder backup copy` with a new \
+             directory or prefix",
         );
     }
     if let Some(url) = &response.former_url {

@@ -64,6 +64,61 @@ fn restored(disk: &Path, name: &str) -> Vec<u8> {
     get(&mut elsewhere.start().client(), name)
 }
 
+/// Returns true if `larder backup status` suggests a restart at the same place.
+fn suggests_erasing(env: &TestEnv) -> bool {
+    let status = env.run(&["backup", "status"], TIMEOUT_SECS).stdout;
+    let is_suggested = status.contains("`larder backup restart`");
+    assert_eq!(
+        status.contains("erases the backup"),
+        is_suggested,
+        "{status}"
+    );
+    is_suggested
+}
+
+#[test]
+fn restart_keeps_the_backup_if_a_new_one_cannot_fit() {
+    if !is_root() {
+        return skip("mounting a small disk needs root");
+    }
+    let media = TestEnv::new();
+    let _small = ["usb", "stick"].map(|name| SmallDisk::with_size(media.path(name), 10));
+    let [disk, stick, offsite, large] =
+        ["usb/larder", "stick/larder", "offsite", "large"].map(|name| media.path(name));
+    let home = env_with_key(&["--backup", text(&disk)]);
+    let mut random = Random::seeded();
+    let server = home.start();
+    let photo = random.bytes(MIB);
+    put(&mut server.client(), "photo", &photo);
+    home.run(&["backup", "copy", text(&offsite)], TIMEOUT_SECS)
+        .ok();
+
+    // The files alone would fit, but their segment has too little garbage to be compacted.
+    let film = random.bytes(7 * MIB);
+    put(&mut server.client(), "film", &film);
+    put(&mut server.client(), "mistake", &random.bytes(3 * MIB));
+    server.client().ok("DELETE", "/dav/home/mistake", &[], b"");
+    home.run(&["deleted", "--purge"], TIMEOUT_SECS).ok();
+    assert_eq!(home.run(&["backup", "run"], TIMEOUT_SECS).code(), 75);
+    assert!(!suggests_erasing(&home));
+
+    for argument in [text(&disk), text(&stick), "--force"] {
+        let refused = home.run(&["backup", "restart", "--yes", argument], TIMEOUT_SECS);
+        assert!(
+            refused.code() == 1 && refused.stderr.contains("has room for"),
+            "{refused}"
+        );
+    }
+    assert!(restored(&disk, "photo") == photo);
+    let status = home.run(&["backup", "status"], TIMEOUT_SECS);
+    assert!(status.stdout.contains(text(&offsite)), "{status}");
+
+    home.run(&["backup", "restart", text(&large)], TIMEOUT_SECS)
+        .ok();
+    assert!(restored(&large, "film") == film);
+    assert!(restored(&disk, "photo") == photo);
+}
+
 #[test]
 pub(super) fn full_backup_disk_is_announced_and_starts_afresh() {
     if !is_root() {
@@ -87,12 +142,14 @@ pub(super) fn full_backup_disk_is_announced_and_starts_afresh() {
 
     put(&mut server.client(), "mistake", &random.bytes(8 * MIB));
     let failed = home.run(&["backup", "run"], TIMEOUT_SECS);
-    assert!(failed.stderr.contains("larder backup restart"), "{failed}");
+    assert!(failed.stderr.contains("larder backup status"), "{failed}");
+    assert!(!suggests_erasing(&home));
 
     for path in ["/dav/home/film", "/dav/home/mistake"] {
         server.client().ok("DELETE", path, &[], b"");
     }
     home.run(&["deleted", "--purge"], TIMEOUT_SECS).ok();
+    assert!(suggests_erasing(&home));
     let unconfirmed = home.run(&["backup", "restart"], TIMEOUT_SECS);
     assert!(unconfirmed.stderr.contains("--yes"), "{unconfirmed}");
     home.run(&["backup", "restart", "--yes"], TIMEOUT_SECS).ok();
@@ -119,7 +176,7 @@ fn full_backup_catches_up_once_the_file_that_did_not_fit_is_purged() {
 
     put(&mut server.client(), "mistake", &random.bytes(30 * MIB));
     let failed = home.run(&["backup", "run"], TIMEOUT_SECS);
-    assert!(failed.stderr.contains("larder deleted --purge"), "{failed}");
+    assert!(failed.stderr.contains("free up space"), "{failed}");
 
     server.client().ok("DELETE", "/dav/home/mistake", &[], b"");
     put(&mut server.client(), "letter", b"later");
@@ -236,9 +293,16 @@ fn copies_on_two_disks_and_in_a_bucket_can_each_be_restored() {
     let same = home.run(&["backup", "copy", text(&disk)], TIMEOUT_SECS);
     assert!(same.stderr.contains("the backup itself"), "{same}");
 
-    home.run(&["backup", "restart", "--yes"], TIMEOUT_SECS).ok();
+    let unconfirmed = home.run(&["backup", "restart"], TIMEOUT_SECS);
+    assert!(unconfirmed.stderr.contains("its copies"), "{unconfirmed}");
+    let restarted = home.run(&["backup", "restart", "--yes"], TIMEOUT_SECS).ok();
+    assert!(restarted.stdout.contains(text(&offsite)), "{restarted}");
     let status = home.run(&["backup", "status"], TIMEOUT_SECS).ok().stdout;
     assert!(!status.contains("offsite"), "{status}");
+
+    let outdated = home.run(&["backup", "copy", text(&offsite)], TIMEOUT_SECS);
+    assert!(outdated.stderr.contains("an empty directory"), "{outdated}");
+    copy(text(&media.path("empty")));
     server.kill();
     fs::remove_dir_all(&disk).expect("the backup is gone");
 

@@ -9,6 +9,7 @@ use crate::support::world::MIB;
 use crate::support::{process, skip};
 use larder_testkit::Random;
 use larder_testkit::bucket::{Bucket, S3Server};
+use larder_testkit::objects::Method;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
@@ -159,6 +160,54 @@ fn restart_in_the_same_bucket_leaves_only_the_new_backup() {
 
     let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
     assert_eq!(get(&mut replacement.start().client(), "letter"), b"kept");
+}
+
+#[test]
+fn restart_keeps_a_bucket_that_rejects_a_larger_backup() {
+    let (bucket, objects) = bucket_in_memory();
+    let home = backup_env(&["--backup", &bucket.url("home")]);
+    let server = home.start();
+    put(&mut server.client(), "letter", b"kept");
+    backup(&home, "run");
+
+    objects.set_hook(|method, _| match method {
+        Method::Put => Err(larder_core::Error::unavailable("the bucket is full")),
+        _ => Ok(()),
+    });
+    put(&mut server.client(), "film", &Random::seeded().bytes(MIB));
+    let names = objects.names("");
+    let refused = home.run(&["backup", "restart", "--yes"], TIMEOUT_SECS);
+    assert!(refused.stderr.contains("has room for"), "{refused}");
+    assert_eq!(objects.names(""), names);
+    server.kill();
+}
+
+#[test]
+fn forced_restart_gives_up_the_changes_that_only_the_backup_has() {
+    let (bucket, _) = bucket_in_memory();
+    let url = bucket.url("home");
+    let home = backup_env(&["--backup", &url]);
+    let save = |content: &[u8]| {
+        let server = home.start();
+        put(&mut server.client(), "letter", content);
+        server.stop();
+    };
+    let [data, snapshot] = [home.data_dir(), home.path("snapshot")];
+    save(b"before");
+    process::ok("cp", &["-a", text(&data), text(&snapshot)], TIMEOUT_SECS);
+    save(b"after");
+    fs::remove_dir_all(&data).expect("the data directory is removed");
+    fs::rename(&snapshot, &data).expect("the snapshot is put back");
+
+    let server = home.start();
+    let refused = home.run(&["backup", "restart", "--yes"], TIMEOUT_SECS);
+    assert!(refused.stderr.contains("--force to erase"), "{refused}");
+    home.run(&["backup", "restart", "--yes", "--force"], TIMEOUT_SECS)
+        .ok();
+    server.kill();
+
+    let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
+    assert_eq!(get(&mut replacement.start().client(), "letter"), b"before");
 }
 
 #[test]

@@ -531,7 +531,7 @@ export const features: FeatureTexts = {
       ],
       backup_low_space: [
         "Die Festplatte des Backups ist fast voll",
-        "Schaffe dort Platz, oder beginne das Backup mit `larder backup restart` auf dem Server neu. Seine früheren Stände gehen dabei verloren. Mit `larder backup restart VERZEICHNIS` zieht es auf eine größere Festplatte um.",
+        "Schaffe dort Platz, oder ziehe mit `larder backup restart VERZEICHNIS` auf dem Server auf eine größere Festplatte um. `larder backup status` zeigt, wie viel Platz nötig ist und ob es einen anderen Weg gibt.",
       ],
       backup_late: [
         "Neue Änderungen sind noch nicht im Backup",

@@ -533,7 +533,7 @@ export const features = {
       ],
       backup_low_space: [
         "The backup’s disk is nearly full",
-        "Free up space on that disk, or run `larder backup restart` on the server to start the backup afresh, without its restore points. To move to a larger disk, run `larder backup restart DIRECTORY`.",
+        "Free up space on that disk, or move to a larger disk with `larder backup restart DIRECTORY` on the server. `larder backup status` shows how much space is needed, and any other way to make room.",
       ],
       backup_late: [
         "Recent changes are not backed up yet",

@@ -2,11 +2,12 @@
 
 use super::copy;
 use super::start::{probe, record_for};
+use super::status::RestartSpace;
 use crate::config::backup::Destination;
 use crate::config::backup_record::{DriveBackup, as_directory};
 use crate::drive::open_drive::{OpenDrive, log_deps};
 use larder_backends::directory::Directory;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{ByteSize, Error, ErrorKind, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_store::log::Throttle;
 use larder_store::log::backup::{AcceptedLoss, BackupRole, LogBackup, Restart, Standby};
@@ -19,6 +20,7 @@ use larder_store::log::backup::{AcceptedLoss, BackupRole, LogBackup, Restart, St
 /// - `Corrupt`, `Unavailable` or `Conflict` if the old backup may have data that the disk lacks,
 ///   unless `loss` accepts that.
 /// - `Exists` if the destination holds another backup.
+/// - `NoSpace` if the new backup would not fit. The old backup then continues.
 /// - Errors from the new object store.
 pub(crate) fn restart(
     opened: &OpenDrive,
@@ -31,18 +33,25 @@ pub(crate) fn restart(
     let next = next_backup(opened, current, destination)?;
     let is_same_place =
         next.record.url == current.record.url && next.record.marker == current.record.marker;
-    if is_same_place {
-        check_erasable(opened, backup, loss, progress)?;
+    let room_bytes = if is_same_place {
+        room_in_place(backup, &next)?
     } else {
         check_empty(opened, &next).map_err(|error| error.context(&next.record.url))?;
+        next.deps.objects.space().map(|space| space.free_bytes)
+    };
+    check_fits(backup, &next, room_bytes)?;
+    if is_same_place {
+        check_erasable(opened, backup, loss, progress)?;
     }
 
     let restart = backup.begin_restart(loss, on_fetched)?;
-    // Copies of the old backup cannot be updated from the new one, and may need a key that is lost.
-    copy::forget_all(opened.data())?;
+    // Scrubbing and fetching can take hours, in which the drive may have grown.
+    check_fits(backup, &next, room_bytes)?;
     if is_same_place {
         erase(&restart, &next)?;
     }
+    // Copies of the old backup cannot be updated from the new one, and may need a key that is lost.
+    copy::forget_all(opened.data())?;
     next.record.save(opened.data())?;
 
     // Garbage would otherwise be uploaded too, and may be what has filled the old backup.
@@ -63,6 +72,62 @@ pub(crate) fn restart(
         ..TaskProgress::default()
     });
     backup.flush()
+}
+
+/// Estimates how a restart at the same place would fit. Returns `None` if the room is unknown.
+///
+/// # Errors
+/// Errors from reading the index or the backup's directory.
+pub(crate) fn space_in_place(
+    backup: &LogBackup,
+    current: &DriveBackup,
+) -> Result<Option<RestartSpace>> {
+    let Some(room_bytes) = room_in_place(backup, current)? else {
+        return Ok(None);
+    };
+    Ok(Some(RestartSpace {
+        needed_bytes: backup.bytes_after_restart()?,
+        room_bytes,
+    }))
+}
+
+/// Returns how many bytes `place` can hold once the old backup there is erased, if that is known.
+fn room_in_place(backup: &LogBackup, place: &DriveBackup) -> Result<Option<u64>> {
+    if let (Some(path), Some(marker)) = (as_directory(&place.record.url), &place.record.marker) {
+        let erasable_bytes = Directory::new(path, marker).erasable_bytes()?;
+        let space = place.deps.objects.space();
+        return Ok(space.map(|space| space.free_bytes + erasable_bytes));
+    }
+
+    // A bucket does not reveal its quota. If it can be read but rejects uploads, assume that it
+    // holds no more than it does now.
+    place.deps.objects.get("probe", None)?;
+    match backup.connect() {
+        Err(error) if !place.record.has_new_key && error.kind() == ErrorKind::Unavailable => {
+            let status = backup.status();
+            Ok(Some(status.current_bytes + status.retained_bytes))
+        }
+        _ => Ok(None),
+    }
+}
+
+fn check_fits(backup: &LogBackup, next: &DriveBackup, room_bytes: Option<u64>) -> Result<()> {
+    let Some(room_bytes) = room_bytes else {
+        return Ok(());
+    };
+    let needed_bytes = backup.bytes_after_restart()?;
+    if needed_bytes <= room_bytes {
+        return Ok(());
+    }
+
+    let message = format!(
+        "a new backup needs about {}, but {} has room for {}, so the old backup was kept",
+        ByteSize(needed_bytes),
+        next.record.url,
+        ByteSize(room_bytes)
+    );
+    Err(Error::new(ErrorKind::NoSpace, message)
+        .with_hint("make more room there, or choose a larger destination"))
 }
 
 /// Returns the settings of the new backup. It keeps the key, unless that is lost.
@@ -105,8 +170,7 @@ fn check_erasable(
     let _ = backup.connect();
     if let BackupRole::Replaced { host } = backup.status().role {
         let message = format!("the backup now belongs to the server on {host}");
-        return Err(Error::conflict(message)
-            .with_hint("choose another destination, or run `larder backup reclaim`"));
+        return Err(Error::conflict(message).with_hint("choose another destination"));
     }
 
     // A scrub repairs the disk from the backup for the last time.
@@ -123,8 +187,9 @@ fn check_erasable(
     } else {
         return Ok(());
     };
-    Err(Error::conflict(reason)
-        .with_hint("choose another destination, or pass --force to erase the backup anyway"))
+    Err(Error::conflict(reason).with_hint(
+        "choose another destination, or pass --force to erase the backup and lose that data",
+    ))
 }
 
 fn check_empty(opened: &OpenDrive, next: &DriveBackup) -> Result<()> {
@@ -137,8 +202,7 @@ fn check_empty(opened: &OpenDrive, next: &DriveBackup) -> Result<()> {
         Err(error) if error.kind() != ErrorKind::Denied => return Err(error),
         _ => {}
     }
-    Err(Error::exists("it already contains a backup")
-        .with_hint("choose another destination, or delete what is there"))
+    Err(Error::exists("it already contains a backup").with_hint("choose another destination"))
 }
 
 /// Erases the old backup, which is at the place of `next`.

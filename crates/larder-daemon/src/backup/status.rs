@@ -69,6 +69,9 @@ pub struct BackupResponse {
     pub free_bytes: Option<u64>,
     /// The size of the backup's disk in bytes. `None` for a bucket.
     pub disk_bytes: Option<u64>,
+    /// How a restart at the same place would fit. Only `larder backup status` estimates this, and
+    /// only if the backup's disk is nearly full.
+    pub restart_space: Option<RestartSpace>,
     /// The copies of the backup. Only `larder backup status` lists them.
     pub copies: Vec<BackupCopy>,
     /// The oldest restore point available to `--at`.
@@ -84,6 +87,15 @@ pub struct BackupResponse {
     /// Estimated monthly request cost if there are small changes around the clock, at
     /// [`USD_PER_THOUSAND_PUTS`]. `None` for a directory.
     pub requests_usd: Option<f64>,
+}
+
+/// The space for a new backup in place of the current one.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct RestartSpace {
+    /// The estimated size of the new backup, in bytes.
+    pub needed_bytes: u64,
+    /// The bytes that would be free once the current backup is erased.
+    pub room_bytes: u64,
 }
 
 /// A server's role with respect to its backup.
@@ -140,6 +152,7 @@ impl BackupResponse {
             local_bytes: status.local_bytes,
             free_bytes: status.space.map(|space| space.free_bytes),
             disk_bytes: status.space.map(|space| space.size_bytes),
+            restart_space: None,
             copies: Vec::new(),
             oldest: status.oldest_restore_point.map(rfc3339),
             error: status.error,
@@ -171,9 +184,15 @@ impl BackupResponse {
         let (Some(free_bytes), Some(disk_bytes)) = (self.free_bytes, self.disk_bytes) else {
             return false;
         };
-        let growth_bytes = (self.current_bytes / GROWTH_DIVISOR)
-            .max(MIN_BACKUP_ROOM_BYTES.min(disk_bytes / GROWTH_DIVISOR));
-        free_bytes < self.unsent_bytes + growth_bytes
+        free_bytes < self.unsent_bytes + growth_bytes(self.current_bytes, disk_bytes)
+    }
+
+    /// Returns true if a restart at the same place would end [`Self::is_low_on_space`].
+    pub fn restart_makes_room(&self) -> bool {
+        let (Some(space), Some(disk_bytes)) = (self.restart_space, self.disk_bytes) else {
+            return false;
+        };
+        space.room_bytes >= space.needed_bytes + growth_bytes(space.needed_bytes, disk_bytes)
     }
 
     /// Returns true if the backup has every change, and no sign that it could not be restored.
@@ -192,6 +211,11 @@ impl BackupResponse {
             && !self.is_damaged()
             && !self.is_low_on_space()
     }
+}
+
+/// Returns how many bytes should stay free for a backup to grow.
+fn growth_bytes(backup_bytes: u64, disk_bytes: u64) -> u64 {
+    (backup_bytes / GROWTH_DIVISOR).max(MIN_BACKUP_ROOM_BYTES.min(disk_bytes / GROWTH_DIVISOR))
 }
 
 /// Returns the free space on the disk that holds `data`. This is not the free space that users see,

@@ -286,8 +286,8 @@ impl DriveBackup {
             (Some(record), None) => {
                 let store = UnusableStore {
                     reason: format!("the backup key in {KEY_FILE} is missing or damaged"),
-                    hint: "start the server once with --backup-key FILE, or run `larder backup \
-                           restart` to start afresh with a new key"
+                    hint: "start the server once with --backup-key FILE, or start a backup with a \
+                           new key in a new place with `larder backup restart DESTINATION`"
                         .to_owned(),
                 };
                 (record, store)

@@ -3,9 +3,9 @@
 
 use super::protocol::{BackupRequest, encode};
 use super::store::{ScrubResponse, damaged_paths};
-use crate::backup::copy::{self, copy};
+use crate::backup::copy::{self, BackupCopy, copy};
 use crate::backup::drill::drill;
-use crate::backup::restart::restart;
+use crate::backup::restart::{restart, space_in_place};
 use crate::backup::status::BackupResponse;
 use crate::config::StoreSettings;
 use crate::config::backup_record::BackupRecord;
@@ -61,6 +61,8 @@ pub struct RestartResponse {
     pub backup: BackupResponse,
     /// The location of the old backup, if it was left in place.
     pub former_url: Option<String>,
+    /// The copies of the old backup. They can still be restored, but no longer updated.
+    pub former_copies: Vec<BackupCopy>,
     /// True if the old key was lost, so that the new backup has another key.
     pub has_new_key: bool,
     /// The files that are damaged, for example because offloaded data was given up.
@@ -91,10 +93,14 @@ pub fn execute(
 
     match request {
         BackupRequest::Status => {
-            let status = BackupResponse::read(opened).map(|status| BackupResponse {
-                copies: copy::list(opened.data()),
-                ..status
-            });
+            let mut status = BackupResponse::read(opened).unwrap_or_default();
+            status.copies = copy::list(opened.data());
+            if status.is_low_on_space() {
+                match space_in_place(backup, &drive_backup) {
+                    Ok(space) => status.restart_space = space,
+                    Err(error) => tracing::warn!(%error, "failed to estimate a new backup"),
+                }
+            }
             encode(Ok(status))
         }
         BackupRequest::Run => {
@@ -154,6 +160,7 @@ pub fn execute(
             let mut on_fetched = progress_counter("Fetching", &mut fetched_bytes, None, progress);
             let current = (backup, &*drive_backup);
             let loss = accepted_loss(force, no_download);
+            let former_copies = copy::list(opened.data());
             restart(
                 opened,
                 current,
@@ -169,6 +176,7 @@ pub fn execute(
             encode(Ok(RestartResponse {
                 backup: status,
                 former_url: is_left_in_place.then_some(old_url),
+                former_copies,
                 has_new_key: !drive_backup.has_key,
                 damaged_files: damaged_paths(opened, opened.maintenance.damaged_files()?),
             }))

@@ -341,9 +341,9 @@ fn backup_low_space(backup: &BackupResponse) -> Option<Finding> {
     Some(Finding {
         summary: "the backup's disk is nearly full",
         detail: Some(detail),
-        next_step: "Free up space on that disk, or run `larder backup restart`, which starts the \
-                    backup afresh without its garbage and its restore points. To move to a larger \
-                    disk, run `larder backup restart DIRECTORY`.",
+        next_step: "Free up space on that disk, or move to a larger disk with `larder backup \
+                    restart DIRECTORY`. `larder backup status` shows how much space is needed, \
+                    and any other way to make room.",
     })
 }
 

@@ -155,6 +155,7 @@ fn execute(server: &mut Server, command: &str) -> Result<()> {
             let response = server.backup(BackupRequest::Verify { quick })?;
             upload_again(server, &damaged_files(&response))
         }
+        // This operator has one backup disk, and uses it whichever destination a message suggests.
         ["backup", "restart", ..] => {
             let response = server.backup(BackupRequest::Restart {
                 destination: None,

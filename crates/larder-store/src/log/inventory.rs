@@ -3,8 +3,12 @@
 use super::engine::Engine;
 use super::slot::{self, CHUNK, Slot};
 use larder_core::{ChunkId, Result, stop};
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+
+/// The bytes that a chunk takes in the index: its 32-byte id and its location, rounded up.
+const INDEX_ENTRY_BYTES: u64 = 64;
 
 /// The sizes of a store's chunks and of everything around them.
 #[derive(Debug, Default)]
@@ -12,6 +16,8 @@ pub struct Inventory {
     /// The id prefix and the record size of each chunk, sorted by prefix. Claimed chunks have
     /// size 0.
     chunks: Vec<(u64, u32)>,
+    /// The bytes of the indexed chunks in each segment.
+    pub(crate) chunk_bytes_by_segment: BTreeMap<u32, u64>,
     /// Length of the log in bytes, including offloaded parts.
     pub log_bytes: u64,
     /// Approximate bytes that the current keys and values take in the log.
@@ -38,6 +44,10 @@ impl Inventory {
                     inventory
                         .chunks
                         .push((slot::parse_chunk_key(&key)?.prefix(), bytes));
+
+                    let segment = location.position.segment();
+                    *inventory.chunk_bytes_by_segment.entry(segment).or_default() +=
+                        u64::from(bytes);
                 }
                 Slot::Pointer(location) => inventory.metadata_bytes += location.record_bytes(),
                 _ => inventory.metadata_bytes += (key.len() + value.len()) as u64,
@@ -46,6 +56,11 @@ impl Inventory {
         })?;
         inventory.chunks.sort_unstable();
         Ok(inventory)
+    }
+
+    /// Returns the approximate size of the index in bytes.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        self.metadata_bytes + self.chunks.len() as u64 * INDEX_ENTRY_BYTES
     }
 
     /// Returns the bytes that a chunk takes in the log, after compression. Returns 0 if the chunk

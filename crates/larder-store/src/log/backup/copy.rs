@@ -136,7 +136,7 @@ impl Copier<'_> {
     fn previous_manifest(&self) -> Result<BackupManifest> {
         let other_backup_error = || {
             Error::exists("it holds another backup, or a copy that a server has taken over")
-                .with_hint("choose another destination, or delete what is there")
+                .with_hint("choose an empty directory or an unused prefix")
         };
         let last = match primaries::last_primary(self.target, NO_EPOCH) {
             Ok(Some(last)) => last,

@@ -125,7 +125,7 @@ fn without_state(disk: &Disk, deps: &LogDeps, cause: &Error) -> Result<Option<Re
     tracing::warn!(%cause, "opening the drive without its backup");
     let store = UnusableStore {
         reason: format!("{} is missing or damaged", local::FILE_NAME),
-        hint: "run `larder backup restart` to start the backup afresh".to_owned(),
+        hint: "start a backup in a new place with `larder backup restart DESTINATION`".to_owned(),
     };
     let objects = EncryptedObjects::new(Arc::new(store), &[0; 32], deps.random);
     let local = LocalState::new(deps.random);

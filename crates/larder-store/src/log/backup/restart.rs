@@ -10,10 +10,19 @@ use super::uploader::Urgency;
 use super::{AutomaticCheck, LogBackup};
 use crate::log::backup_format::Deltas;
 use crate::log::backup_format::local::LocalState;
+use crate::log::format::position::LogPosition;
+use crate::log::inventory::Inventory;
 use crate::log::maintenance::access::{Maintenance, Throttle};
+use crate::log::maintenance::compaction::COMPACT_BELOW_PERCENT;
 use larder_core::{Error, Result};
 use parking_lot::MutexGuard;
 use std::sync::atomic::Ordering;
+
+/// The index does not say which segment holds which metadata, so an estimate assumes that each
+/// segment has up to this share of it.
+const METADATA_PERCENT: u64 = 10;
+/// An estimate adds this share for encryption, manifests and partly used blocks.
+const OVERHEAD_PERCENT: u64 = 1;
 
 /// A restart in progress. Nothing is uploaded or offloaded meanwhile, and garbage collection ignores
 /// the backup. If this is dropped without [`Restart::finish`], the old backup continues.
@@ -24,6 +33,40 @@ pub struct Restart<'a> {
 }
 
 impl LogBackup {
+    /// Estimates the size in bytes of the backup after a restart, erring on the large side. Reads
+    /// the whole index, and changes nothing.
+    ///
+    /// This exceeds the live data, because a segment that is not compacted is uploaded with its
+    /// garbage. A chunk counts as live until a garbage collection has removed it from the index.
+    pub fn bytes_after_restart(&self) -> Result<u64> {
+        let engine = &self.context.engine;
+        let offloaded_bytes = 0;
+        let inventory = Inventory::read(engine, offloaded_bytes)?;
+        let can_collect = engine.check_complete().is_ok();
+        let movable_bytes = engine.reserve.bytes_for_moves()?;
+
+        let mut total_bytes = inventory.metadata_bytes + inventory.index_bytes();
+        let whole_log = LogPosition(0)..engine.appender.end();
+        for (number, range) in engine.segments.ranges(whole_log)? {
+            let size = range.len() as u64;
+            let chunk_bytes = inventory
+                .chunk_bytes_by_segment
+                .get(&number)
+                .copied()
+                .unwrap_or(0);
+            let live_bytes =
+                chunk_bytes + inventory.metadata_bytes.min(size * METADATA_PERCENT / 100);
+
+            let is_sparse = live_bytes < size * COMPACT_BELOW_PERCENT / 100;
+            if can_collect && is_sparse && chunk_bytes <= movable_bytes {
+                total_bytes += chunk_bytes;
+            } else {
+                total_bytes += size;
+            }
+        }
+        Ok(total_bytes + total_bytes * OVERHEAD_PERCENT / 100)
+    }
+
     /// Fetches all offloaded data, and suspends the backup.
     ///
     /// # Errors

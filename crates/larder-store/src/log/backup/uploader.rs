@@ -190,8 +190,8 @@ impl BackupContext {
         Error::conflict("the backup has changes that are missing from this data directory")
             .with_hint(
                 "to get them back, save any newer files from here and restore into an empty \
-             folder with `larder up --restore-from`; to continue without them, run `larder \
-             backup restart`",
+                 folder with `larder up --restore-from`; to continue without them, start a backup \
+                 in a new place with `larder backup restart DESTINATION`",
             )
     }
 
@@ -740,7 +740,8 @@ impl Uploader {
             let message = "the backup is missing data that was uploaded to it";
             return Err(Error::conflict(message).with_hint(
                 "use the bucket and prefix that this drive was backed up to, with all of their \
-                 objects; if they are gone, run `larder backup restart`",
+                 objects; if they are gone, start a backup in a new place with `larder backup \
+                 restart DESTINATION`",
             ));
         }
         if !is_empty && !context.has_end(current.end)? {
