@@ -126,9 +126,9 @@ impl ErrorKind {
             ErrorKind::Unavailable | ErrorKind::OutOfMemory | ErrorKind::RateLimited => {
                 Some("try again later")
             }
-            ErrorKind::NoSpace => Some(
-                "free up disk space; `larder deleted --purge` permanently removes deleted files",
-            ),
+            ErrorKind::NoSpace => {
+                Some("free up disk space; `larder status` shows what Larder uses")
+            }
             ErrorKind::QuotaExceeded => Some("delete files, or ask for a larger quota"),
             ErrorKind::Conflict | ErrorKind::Locked => {
                 Some("check what else changed or locked it, then try again")
@@ -452,6 +452,8 @@ mod tests {
                 && !hint(Error::internal("x")).contains("scrub")
         );
         assert!(hint(Error::corrupt("x")).contains("larder admin scrub"));
+        // The full disk may be a device's, where a purge frees nothing.
+        assert!(!hint(Error::new(ErrorKind::NoSpace, "x")).contains("purge"));
     }
 
     #[test]

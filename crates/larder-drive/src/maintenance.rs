@@ -424,18 +424,24 @@ impl Maintenance {
     }
 
     /// Measures where the space of a server went. This reads about as much as a garbage collection,
-    /// but writes nothing and does not wait for other jobs.
+    /// but writes nothing and does not wait for other jobs. `superseded` has the result of
+    /// [`History::superseded_files`](crate::History::superseded_files) for each project.
     ///
     /// # Errors
     /// `Unavailable` if the work of this thread is canceled; errors of the store.
-    pub fn measure_space(&self, deleted_projects: &HashSet<ProjectNumber>) -> Result<SpaceReport> {
+    pub fn measure_space(
+        &self,
+        deleted_projects: &HashSet<ProjectNumber>,
+        superseded: &HashSet<(ProjectNumber, NodeId)>,
+    ) -> Result<SpaceReport> {
         let measured_at = self.drive.now();
         let mut inventory = self.store.inventory()?;
-        let referenced =
-            self.catalog
-                .referenced_space(&*self.store, deleted_projects, &mut |id| {
-                    inventory.claim(id)
-                })?;
+        let referenced = self.catalog.referenced_space(
+            &*self.store,
+            deleted_projects,
+            superseded,
+            &mut |id| inventory.claim(id),
+        )?;
 
         let referenced_bytes = referenced.current_bytes
             + referenced.version_bytes

@@ -1,9 +1,9 @@
 //! Tests that every view shows the server's one list of problems, and that next steps work.
 
 use crate::server::maintenance::flip_bit;
-use crate::support::disk::{SmallDisk, text};
+use crate::support::disk::{DISK_MIB, SmallDisk, text};
 use crate::support::http::Client;
-use crate::support::server::TestEnv;
+use crate::support::server::{Server, TestEnv};
 use crate::support::{eventually, is_root, missing_requirement, skip};
 use larder_testkit::Random;
 use serde_json::Value;
@@ -247,4 +247,120 @@ fn hint_of_a_purge_works_on_a_disk_that_another_program_keeps_full() {
     assert_eq!(env.json(&["admin", "stats"], TIMEOUT_SECS)["chunks"], 0);
     server.stop();
     env.assert_no_panic();
+}
+
+/// Uploads new content with `save` until the disk is full. `save` returns the HTTP status.
+fn fill_drive(mut save: impl FnMut(usize, &[u8]) -> u16) {
+    let mut random = Random::seeded();
+    for number in 0..DISK_MIB as usize {
+        if save(number, &random.bytes(4 << 20)) == 507 {
+            return;
+        }
+    }
+    panic!("the disk does not fill up");
+}
+
+fn try_put(server: &Server, path: &str, content: &[u8]) -> u16 {
+    // The server may close the connection before it has read an upload that does not fit.
+    let response = server.client().send("PUT", path, &[], content);
+    response.map_or(507, |response| response.status)
+}
+
+/// Returns the next step for a full drive, once the space report shows that `part` fills it.
+fn step_when_full_of(env: &TestEnv, part: &str) -> String {
+    assert!(eventually(|| {
+        env.run(&["admin", "gc"], TIMEOUT_SECS);
+        let status = env.json(&["status"], TIMEOUT_SECS);
+        status["space"][part].as_u64() > Some((DISK_MIB << 20) / 3)
+    }));
+    let problem = in_status(env, "low_space").expect("the drive is full");
+    problem["next_step"].to_string()
+}
+
+#[test]
+fn disk_full_of_versions_is_freed_without_emptying_the_trash() {
+    if !is_root() {
+        return skip("only root can mount a small disk");
+    }
+    let env = TestEnv::new();
+    let _disk = SmallDisk::mount(env.data_dir());
+    let server = env.start();
+    server
+        .client()
+        .ok("PUT", "/dav/home/contract", &[], b"text");
+    server.client().ok("DELETE", "/dav/home/contract", &[], b"");
+    fill_drive(|_, content| try_put(&server, "/dav/home/db", content));
+
+    let step = step_when_full_of(&env, "version_bytes");
+    assert!(
+        step.contains("versions --purge") && !step.contains("deleted --purge"),
+        "{step}"
+    );
+    env.run(&["versions", "--purge", "home/db"], TIMEOUT_SECS)
+        .ok();
+
+    let report = Random::new(0).bytes(8 << 20);
+    assert_eq!(try_put(&server, "/dav/home/report", &report), 201);
+    env.run(&["restore", "home/contract"], TIMEOUT_SECS).ok();
+    server.stop();
+}
+
+#[test]
+fn purge_is_suggested_once_deleted_files_fill_the_disk() {
+    if !is_root() {
+        return skip("only root can mount a small disk");
+    }
+    let env = TestEnv::new();
+    let _disk = SmallDisk::mount(env.data_dir());
+    let server = env.start();
+    server.client().ok("MKCOL", "/dav/home/films", &[], b"");
+    fill_drive(|number, content| try_put(&server, &format!("/dav/home/films/{number}"), content));
+    let step = step_when_full_of(&env, "current_bytes");
+    assert!(!step.contains("purge"), "{step}");
+
+    server.client().ok("DELETE", "/dav/home/films", &[], b"");
+    let step = step_when_full_of(&env, "deleted_bytes");
+    assert!(step.contains("deleted --purge"), "{step}");
+    env.run(&["deleted", "--purge"], TIMEOUT_SECS).ok();
+
+    let report = Random::new(0).bytes(8 << 20);
+    assert_eq!(try_put(&server, "/dav/home/report", &report), 201);
+    server.stop();
+}
+
+#[test]
+fn purge_is_not_suggested_for_deleted_data_that_it_would_spare() {
+    if !is_root() {
+        return skip("only root can mount a small disk");
+    }
+    let env = TestEnv::new();
+    let _disk = SmallDisk::mount(env.data_dir());
+    let server = env.start();
+    let mut client = server.client();
+    let mut random = Random::seeded();
+    env.run(&["project", "add", "films"], TIMEOUT_SECS).ok();
+    client.ok("PUT", "/dav/films/film", &[], &random.bytes(30 << 20));
+    env.run(&["project", "remove", "films"], TIMEOUT_SECS).ok();
+
+    // An editor saves by moving the old file aside and deleting it.
+    client.ok("PUT", "/dav/home/plan", &[], &random.bytes(30 << 20));
+    client.ok("PUT", "/dav/home/plan.tmp", &[], b"shorter");
+    client.ok(
+        "MOVE",
+        "/dav/home/plan",
+        &[("Destination", "/dav/home/plan~")],
+        b"",
+    );
+    client.ok(
+        "MOVE",
+        "/dav/home/plan.tmp",
+        &[("Destination", "/dav/home/plan")],
+        b"",
+    );
+    client.ok("DELETE", "/dav/home/plan~", &[], b"");
+
+    let step = step_when_full_of(&env, "deleted_bytes");
+    assert!(!step.contains("deleted --purge"), "{step}");
+    assert_eq!(env.json(&["deleted", "--purge"], TIMEOUT_SECS)["purged"], 0);
+    server.stop();
 }

@@ -539,7 +539,7 @@ export const features: FeatureTexts = {
       ],
       low_space: [
         "Das Laufwerk ist fast voll",
-        "Lösche Dateien und führe `larder deleted --purge` auf dem Server aus. Das entfernt alle gelöschten Dateien endgültig. `larder status` nennt weitere Wege, Platz zu schaffen.",
+        "Führe `larder status` auf dem Server aus. Der Befehl zeigt, was den Platz belegt und wie du Platz schaffst.",
       ],
       folder_missing: ["Ein Ordner fehlt", "Schließe seine Festplatte an und hänge sie ein."],
       certificate_expiring: [

@@ -541,7 +541,7 @@ export const features = {
       ],
       low_space: [
         "The drive is nearly full",
-        "Delete files and run `larder deleted --purge` on the server, which permanently removes all deleted files. `larder status` shows other ways to make room.",
+        "Run `larder status` on the server. It shows what uses the space, and how to make room.",
       ],
       folder_missing: ["A shown folder is missing", "Connect and mount its disk."],
       certificate_expiring: [

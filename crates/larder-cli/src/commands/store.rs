@@ -159,8 +159,8 @@ pub(super) fn collect_garbage(store: &StoreSettings) -> Result<u64> {
     Ok(collected.freed_bytes)
 }
 
-/// Replaces the usual hint for a full disk, which is to purge, if a purge or a collection itself
-/// lacks space. That happens once another program has also used up the drive's reserve.
+/// Replaces the usual hint for a full disk if a purge or a collection itself lacks space. That
+/// happens once another program has also used up the drive's reserve.
 pub(super) fn explain_full_disk(error: Error, store: &StoreSettings, retry: &str) -> Error {
     if error.kind() != ErrorKind::NoSpace {
         return error;

@@ -371,11 +371,15 @@ impl OpenDrive {
 
         let maintenance = self.maintenance.clone();
         let measure = move || {
-            let deleted = match services {
-                Some(services) => services.drives().deleted_projects()?,
-                None => Default::default(),
-            };
-            maintenance.measure_space(&deleted)
+            if let Some(services) = services {
+                let drives = services.drives();
+                return maintenance
+                    .measure_space(&drives.deleted_projects()?, &drives.superseded_files()?);
+            }
+
+            let files = maintenance.drive.history().superseded_files()?;
+            let superseded = files.into_iter().map(|id| (ProjectNumber::HOME, id));
+            maintenance.measure_space(&Default::default(), &superseded.collect())
         };
         self.space_meter
             .report(self.store.log_bytes()?, self.store.has_offloaded(), measure)

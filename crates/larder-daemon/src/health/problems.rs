@@ -12,6 +12,7 @@ use crate::drive::open_drive::OpenDrive;
 use crate::notify::Notifier;
 use crate::time::rfc3339;
 use larder_core::{ByteSize, Error, Result};
+use larder_drive::maintenance::SpaceReport;
 use larder_rest_api::{ProblemCode, ServerProblem};
 use larder_server::tls::Tls;
 use std::collections::BTreeMap;
@@ -21,6 +22,8 @@ use std::path::Path;
 pub const MIN_OPEN_FILES: u64 = 4096;
 /// With less free space than this, the store will soon reject writes.
 pub const MIN_FREE_BYTES: u64 = 1 << 30;
+/// A purge is worth suggesting if it frees [`MIN_FREE_BYTES`], or this share of a small drive.
+const WORTHWHILE_PERCENT: u64 = 10;
 /// A certificate with fewer seconds than this left has missed its renewal.
 const MIN_CERTIFICATE_VALIDITY_S: i64 = 14 * 86_400;
 
@@ -28,7 +31,7 @@ const MIN_CERTIFICATE_VALIDITY_S: i64 = 14 * 86_400;
 /// certificate and its notifier. A mirror has no such list, so the result is empty for one.
 ///
 /// Commands in the next steps start with plain `larder`. This function blocks, but never accesses
-/// the network unless damaged files have to be looked up in offloaded data.
+/// the network unless it has to look up damaged files or measure a full drive in offloaded data.
 pub fn problems(opened: &OpenDrive) -> Vec<ServerProblem> {
     server_problems(opened, None, None)
 }
@@ -227,12 +230,18 @@ impl Checks<'_> {
         let next_step = if offloads && is_full {
             "Run `larder backup run` and then `larder backup offload`, or remove other files from \
              that disk."
+        } else if let Some(step) = self
+            .opened
+            .space()
+            .and_then(|space| purge_step(&space, available_bytes))
+        {
+            step
         } else if offloads {
-            "Raise the setting drive-size, or delete files and run `larder deleted --purge`, which \
-             permanently removes all deleted files."
+            "Raise the setting drive-size. `larder status` shows what uses the space, and `larder \
+             admin gc` frees garbage."
         } else {
-            "Remove other files from that disk, or delete files in the drive and run \
-             `larder deleted --purge`, which permanently removes all deleted files."
+            "Make room on that disk, or move the drive to a larger one. `larder status` shows \
+             what uses the space, and `larder admin gc` frees garbage."
         };
         Ok(Some(Finding {
             summary: "the drive is nearly full",
@@ -291,6 +300,37 @@ impl Checks<'_> {
             detail: None,
             next_step,
         })
+    }
+}
+
+/// Returns the purge that frees the most space, unless it frees too little to be worth the loss.
+/// The text names no files, because admins may not see the names in other people's projects.
+fn purge_step(space: &SpaceReport, available_bytes: u64) -> Option<&'static str> {
+    let used = &space.referenced;
+    let capacity_bytes = used.current_bytes
+        + used.version_bytes
+        + used.deleted_bytes
+        + used.upload_bytes
+        + space.garbage_bytes
+        + space.overhead_bytes
+        + available_bytes;
+    let worthwhile_bytes = MIN_FREE_BYTES.min(capacity_bytes * WORTHWHILE_PERCENT / 100);
+    let history_bytes: u64 = used.largest_histories.iter().map(|file| file.bytes).sum();
+
+    if history_bytes.max(used.purgeable_bytes) <= worthwhile_bytes {
+        None
+    } else if history_bytes > used.purgeable_bytes {
+        Some(
+            "Old versions take much of the space, and `larder status` lists the files with the \
+             most. Give the drive more space, or run `larder versions --purge PROJECT/PATH`, \
+             which permanently removes all earlier versions of that file.",
+        )
+    } else {
+        Some(
+            "Deleted files take much of the space. Give the drive more space, or run `larder \
+             deleted --purge`, which permanently removes everyone's deleted files in all \
+             projects.",
+        )
     }
 }
 

@@ -6,7 +6,7 @@
 use super::saves::{MAX_SAVES, Saves};
 use crate::drive::tree::is_concurrent_change;
 use crate::{Actor, History, is_in_tree, retry_on_conflict};
-use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, Result, Timestamp, existing};
+use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, Result, Timestamp, existing, stop};
 use larder_store::catalog::{Deleted, PAGE_SIZE, paginate, versions};
 use larder_store::{Durability, Expect, Op};
 
@@ -331,6 +331,34 @@ impl History<'_> {
             after = next;
             if after.is_none() {
                 return Ok(count);
+            }
+        }
+    }
+
+    /// Returns the deleted files that [`History::purge_all_deleted`] spares, because they are
+    /// earlier versions of files that still exist.
+    ///
+    /// # Errors
+    /// `Unavailable` if the work of this thread is canceled; catalog errors.
+    pub fn superseded_files(&self) -> Result<Vec<NodeId>> {
+        let mut files = Vec::new();
+        let mut after = None;
+        let mut saves = Saves::new(*self);
+        loop {
+            let mut deletions = self.catalog().all_deleted(after.as_ref(), PAGE_SIZE)?;
+            for deletion in &deletions {
+                stop::check()?;
+                if let Some(node) = self.still_deleted(deletion)?
+                    && node.is_file()
+                    && saves.is_version_of_live_file(node.id)?
+                {
+                    files.push(node.id);
+                }
+            }
+
+            after = deletions.pop();
+            if after.is_none() {
+                return Ok(files);
             }
         }
     }

@@ -79,7 +79,7 @@ fn put(drive: &Arc<Drive>, parent: NodeId, text: &str, bytes: &[u8]) -> Node {
 }
 
 fn measure(jobs: &Maintenance) -> SpaceReport {
-    jobs.measure_space(&HashSet::new())
+    jobs.measure_space(&HashSet::new(), &HashSet::new())
         .expect("the space is measured")
 }
 
@@ -197,7 +197,7 @@ fn other_projects_count_until_they_are_deleted() {
     );
 
     let report = jobs
-        .measure_space(&[number].into())
+        .measure_space(&[number].into(), &HashSet::new())
         .expect("the space is measured");
     assert_eq!(
         (units(&report), report.referenced.largest_histories),

@@ -9,7 +9,7 @@ use crate::cache::Cache;
 use crate::callers::SERVER;
 use crate::hosts::HostDevices;
 use crate::records::{ProjectRecord, Records, Versioned, unknown_project};
-use larder_core::{ChunkId, DAY_NS, DrivePath, ProjectNumber, Result};
+use larder_core::{ChunkId, DAY_NS, DrivePath, NodeId, ProjectNumber, Result};
 use larder_drive::{Actor, Clock, Drive, DriveDeps, Frontend, Losses, NO_QUOTA, ProjectSettings};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{HostedContent, RawTable, records};
@@ -310,6 +310,17 @@ impl Drives {
             Ok(())
         })?;
         Ok(drives)
+    }
+
+    /// Returns the deleted files of all projects that are earlier versions of current files.
+    pub fn superseded_files(&self) -> Result<HashSet<(ProjectNumber, NodeId)>> {
+        let mut superseded = HashSet::new();
+        self.for_each_project(|project, drive| {
+            let files = drive.history().superseded_files()?;
+            superseded.extend(files.into_iter().map(|id| (project.number, id)));
+            Ok(())
+        })?;
+        Ok(superseded)
     }
 
     /// Returns the projects that have been deleted.

@@ -32,6 +32,9 @@ pub struct ReferencedSpace {
     pub version_bytes: u64,
     /// Additional bytes of deleted files and deleted projects, with their old versions.
     pub deleted_bytes: u64,
+    /// The part of `deleted_bytes` that purging all deleted files would free. A purge spares
+    /// deleted projects, and files that a save has superseded.
+    pub purgeable_bytes: u64,
     /// Additional bytes of unfinished uploads.
     pub upload_bytes: u64,
     /// The ten files that contribute most to `version_bytes`, largest first, if that is at least
@@ -56,6 +59,8 @@ pub struct HistorySize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Status {
     Current,
+    /// Deleted, but spared by a purge of all deleted files.
+    Spared,
     Deleted,
     /// Permanently deleted, and waiting for garbage collection.
     Purged,
@@ -73,6 +78,7 @@ struct Tally {
 struct SpaceScan<'a> {
     kv: Arc<dyn Kv>,
     deleted_projects: &'a HashSet<ProjectNumber>,
+    superseded: &'a HashSet<(ProjectNumber, NodeId)>,
     folders: HashMap<(ProjectNumber, NodeId), Status>,
     pages: PageMarker<'a>,
     claim: &'a mut dyn FnMut(&ChunkId) -> u64,
@@ -81,7 +87,7 @@ struct SpaceScan<'a> {
 impl KvCatalog {
     /// Adds up the chunks of all projects by use. `claim` must return the size of a chunk the first
     /// time it is called for that chunk, and 0 afterward. Reads all nodes, versions and manifest
-    /// pages.
+    /// pages. `superseded` has the deleted files that are earlier versions of current files.
     ///
     /// # Errors
     /// `Unavailable` if the work of this thread is canceled; errors of the store.
@@ -89,6 +95,7 @@ impl KvCatalog {
         &self,
         chunks: &dyn ChunkStore,
         deleted_projects: &HashSet<ProjectNumber>,
+        superseded: &HashSet<(ProjectNumber, NodeId)>,
         claim: &mut dyn FnMut(&ChunkId) -> u64,
     ) -> Result<ReferencedSpace> {
         // Tolerate missing pages, because garbage collection may run at the same time.
@@ -96,6 +103,7 @@ impl KvCatalog {
         let mut scan = SpaceScan {
             kv: self.kv.clone(),
             deleted_projects,
+            superseded,
             folders: HashMap::new(),
             pages,
             claim,
@@ -104,8 +112,11 @@ impl KvCatalog {
         // The order matters, because a chunk counts only for the first use that claims it.
         let current_bytes = scan.claim_files(self, Status::Current)?;
         let (version_bytes, largest_histories) = scan.claim_versions(self, Status::Current)?;
-        let deleted_file_bytes = scan.claim_files(self, Status::Deleted)?;
-        let (deleted_version_bytes, _) = scan.claim_versions(self, Status::Deleted)?;
+        let mut spared_bytes = 0;
+        if !deleted_projects.is_empty() || !superseded.is_empty() {
+            spared_bytes = scan.claim_with_versions(self, Status::Spared)?;
+        }
+        let purgeable_bytes = scan.claim_with_versions(self, Status::Deleted)?;
         let mut upload_bytes = 0;
         self.for_each_in_all_projects(keys::RECORD_ROOTS, |_, value| {
             upload_bytes += scan.claim_content(&versioned_records::decode_root(value)?)?;
@@ -115,7 +126,8 @@ impl KvCatalog {
         Ok(ReferencedSpace {
             current_bytes,
             version_bytes,
-            deleted_bytes: deleted_file_bytes + deleted_version_bytes,
+            deleted_bytes: spared_bytes + purgeable_bytes,
+            purgeable_bytes,
             upload_bytes,
             largest_histories,
         })
@@ -128,6 +140,13 @@ impl SpaceScan<'_> {
         self.pages
             .mark(root, &mut |id: &ChunkId| bytes += (self.claim)(id))?;
         Ok(bytes)
+    }
+
+    /// Claims all content of the files with the status `wanted`.
+    fn claim_with_versions(&mut self, catalog: &KvCatalog, wanted: Status) -> Result<u64> {
+        let file_bytes = self.claim_files(catalog, wanted)?;
+        let (version_bytes, _) = self.claim_versions(catalog, wanted)?;
+        Ok(file_bytes + version_bytes)
     }
 
     /// Claims the newest content of all files with the status `wanted`.
@@ -256,12 +275,15 @@ impl SpaceScan<'_> {
         for (folder, _) in names {
             status = status.min(self.folder_status(project, folder)?);
         }
-        let is_deleted = file.nlink == 0 || self.deleted_projects.contains(&project);
-        Ok(if is_deleted {
-            status.max(Status::Deleted)
+
+        let own_status = if file.nlink == 0 && !self.superseded.contains(&(project, file.id)) {
+            Status::Deleted
+        } else if file.nlink == 0 || self.deleted_projects.contains(&project) {
+            Status::Spared
         } else {
-            status
-        })
+            Status::Current
+        };
+        Ok(status.max(own_status))
     }
 
     fn folder_status(&mut self, project: ProjectNumber, folder: NodeId) -> Result<Status> {
