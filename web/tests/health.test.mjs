@@ -50,7 +50,7 @@ test("a scrub finds damaged files, and the problem ends once they are uploaded a
   await expect(page.getByRole("button", { name: "Checking" })).toBeVisible();
   release();
   await expect(page.getByRole("heading", { name: "2 issues need attention" })).toBeVisible();
-  await expect(page.getByText(`larder --data ${server.data} deleted --purge`)).toBeVisible();
+  await expect(page.getByText(`larder --data ${server.data} admin scrub`)).toHaveCount(2);
   await expect(page.getByText("2 files damaged")).toBeVisible();
   await expect(page.getByText("home/Plan.pdf")).toBeVisible();
   await expect(page.locator("button:focus"), "the button keeps the focus").toHaveText(/^Check/, {

@@ -327,7 +327,7 @@ pub fn report_restore(
         if scrubbed.lost > 0 || scrubbed.index_gaps.is_some() {
             fields.add(
                 "Next",
-                "some changes to files and folders are lost: run \
+                "some changes to files and folders are lost: to give them up for good, run \
                  `larder admin rebuild --accept-loss`",
             );
         }
@@ -352,7 +352,8 @@ pub fn summary(backup: &BackupResponse) -> String {
             return format!(
                 "{host} has taken over this drive. This server is no longer backed up, and its \
                  last {unsent} of changes exist only here. Save any files that you need and stop \
-                 it, or run `larder backup reclaim` if the other server was only a test"
+                 it. If the other server was only a test, run `larder backup reclaim`, which \
+                 drops that server's changes from the backup"
             );
         }
         Role::View => {

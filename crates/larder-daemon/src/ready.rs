@@ -196,7 +196,7 @@ impl Ready {
         {
             let data = self.data.display();
             return vec![format!(
-                "Next     copy out what you need, then stop this server and delete {data}"
+                "Next     copy out what you need, then stop this server; its data stays in {data}"
             )];
         }
 

@@ -88,7 +88,7 @@ impl PartFile {
                     let description = format!(
                         "{display_path} is a link or a special file, or belongs to another user"
                     );
-                    Error::denied(description).with_hint("remove it, or choose another folder")
+                    Error::denied(description).with_hint("rename it, or choose another folder")
                 }
                 _ => Error::io(display_path.to_string(), errno.into()),
             }

@@ -4,6 +4,7 @@ use crate::server::maintenance::flip_bit;
 use crate::support::disk::{DISK_MIB, SmallDisk, text};
 use crate::support::http::Client;
 use crate::support::server::{Server, TestEnv};
+use crate::support::world::World;
 use crate::support::{eventually, is_root, missing_requirement, skip};
 use larder_testkit::Random;
 use serde_json::Value;
@@ -363,4 +364,65 @@ fn purge_is_not_suggested_for_deleted_data_that_it_would_spare() {
     assert!(!step.contains("deleted --purge"), "{step}");
     assert_eq!(env.json(&["deleted", "--purge"], TIMEOUT_SECS)["purged"], 0);
     server.stop();
+}
+
+#[test]
+fn purging_damaged_files_by_path_leaves_other_deleted_files() {
+    let env = TestEnv::new();
+    let mut random = Random::seeded();
+    let files = ["deleted", "replaced", "intact"].map(|name| (name, random.bytes(20_000)));
+    let server = env.start();
+    let mut client = server.client();
+    for (name, content) in &files {
+        client.ok("PUT", &format!("/dav/home/{name}"), &[], content);
+    }
+    client.ok("PUT", "/dav/home/replaced", &[], b"newer");
+    client.ok("DELETE", "/dav/home/deleted", &[], b"");
+    client.ok("DELETE", "/dav/home/intact", &[], b"");
+    server.stop();
+    for (_, content) in &files[..2] {
+        flip_bit(&env, content);
+    }
+
+    let server = env.start();
+    for (command, path) in [("deleted", "/deleted"), ("versions", "/replaced")] {
+        let scrubbed = env.run(&["admin", "scrub"], TIMEOUT_SECS);
+        let hint = format!("`larder {command} --purge PATH`");
+        assert!(scrubbed.stderr.contains(&hint), "{scrubbed}");
+        env.run(&[command, "--purge", path], TIMEOUT_SECS).ok();
+    }
+
+    env.run(&["admin", "scrub"], TIMEOUT_SECS).ok();
+    assert_eq!(in_status(&env, "damaged_files"), None);
+    env.run(&["restore", "home/intact"], TIMEOUT_SECS).ok();
+    server.stop();
+}
+
+#[test]
+fn cache_that_lost_its_log_starts_over_from_the_server() {
+    let Some(world) = World::new() else { return };
+    let mut device = world.device();
+    device.write("letter", b"sent");
+    device.push();
+    device.process.take().expect("the device is running").stop();
+    let data = device.env.data_dir();
+    fs::remove_file(data.join("segments/00000001")).expect("the segment is lost");
+
+    assert!(device.env.mount_home(world.proxy.address()).is_err());
+    let log = device.env.log();
+    let hint = format!("delete superblock and segments in {}", data.display());
+    assert!(
+        log.contains(&hint) && log.contains("losing any unsent"),
+        "{log}"
+    );
+    fs::remove_file(data.join("superblock")).expect("the superblock is deleted");
+    fs::remove_dir_all(data.join("segments")).expect("the log is deleted");
+
+    device.mount(&world);
+    assert_eq!(device.read("letter"), b"sent");
+    device.write("note", b"later");
+    device.push();
+    assert_eq!(world.get("letter"), b"sent");
+    assert_eq!(world.get("note"), b"later");
+    world.shut_down(vec![device]);
 }

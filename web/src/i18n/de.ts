@@ -491,7 +491,7 @@ export const features: FeatureTexts = {
     problems: {
       replaced: [
         "Ein anderer Server führt dieses Laufwerk weiter",
-        "Änderungen hier sind in keiner Kopie. Sichere die Dateien, die du brauchst, und beende diesen Server. War der andere nur ein Test, führe hier `larder backup reclaim` aus.",
+        "Änderungen hier sind in keiner Kopie. Sichere die Dateien, die du brauchst, und beende diesen Server. War der andere nur ein Test, führe hier `larder backup reclaim` aus. Seine Änderungen sind danach nicht mehr im Backup.",
       ],
       restore_point_view: [
         "Dieser Server zeigt das Laufwerk, wie es früher war",
@@ -507,7 +507,7 @@ export const features: FeatureTexts = {
       ],
       damaged_files: [
         "Dateien sind beschädigt",
-        "Führe `larder admin scrub` auf dem Server aus. Der Befehl repariert, was möglich ist, und nennt die übrigen Dateien. Lade sie neu hoch, oder lösche sie und führe `larder deleted --purge` aus. Ist nur eine frühere Version beschädigt, hilft `larder versions --purge PFAD`.",
+        "Führe `larder admin scrub` auf dem Server aus. Der Befehl repariert, was möglich ist, nennt die übrigen Dateien und sagt dir, wie es weitergeht.",
       ],
       backup_damaged: [
         "Im Backup fehlen Daten",

@@ -493,7 +493,7 @@ export const features = {
     problems: {
       replaced: [
         "Another server has taken over this drive",
-        "Changes made here are not backed up. Save the files you need, then stop this server. If the other server was only a test, run `larder backup reclaim` here.",
+        "Changes made here are not backed up. Save the files you need, then stop this server. If the other server was only a test, run `larder backup reclaim` here, which drops that server’s changes from the backup.",
       ],
       restore_point_view: [
         "This server shows an earlier state of the drive",
@@ -509,7 +509,7 @@ export const features = {
       ],
       damaged_files: [
         "Files are damaged",
-        "Run `larder admin scrub` on the server. It repairs what it can and lists the rest. Upload those files again, or delete them and run `larder deleted --purge`. If only an earlier version is damaged, run `larder versions --purge PATH`.",
+        "Run `larder admin scrub` on the server. It repairs what it can, lists the rest, and tells you how to continue.",
       ],
       backup_damaged: [
         "The backup has lost data",

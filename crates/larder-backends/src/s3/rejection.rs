@@ -89,8 +89,8 @@ impl Rejection {
 
         match (self.code.as_str(), other_region) {
             _ if self.is_full => unavailable("the bucket is full").with_hint(
-                "raise its quota, or delete expired restore points with \
-                 `larder backup prune --force`",
+                "raise its quota; if the backup has restore points older than backup-retention, \
+                 `larder backup prune --force` deletes them",
             ),
             _ if self.is_transient() => unavailable("the store is busy or has failed"),
             ("NoSuchBucket", _) => unavailable("the bucket does not exist")

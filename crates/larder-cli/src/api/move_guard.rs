@@ -32,7 +32,7 @@ impl MoveGuard {
             let data = data.display();
             in_use.push((
                 dir,
-                format!("a published folder (if you no longer publish it, delete {data})"),
+                format!("a published folder (if you no longer publish it, move {data} elsewhere)"),
             ));
         }
 

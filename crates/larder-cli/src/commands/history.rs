@@ -497,7 +497,7 @@ fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
     let purged: u64 = client::decode(&response)?;
     let freed_bytes = collect_garbage(&store)?;
     let text = format_purged(&count(purged, "item"), freed_bytes)
-        + "\nFiles that still exist keep their earlier versions: see `larder versions --purge`";
+        + "\nFiles that still exist keep their earlier versions";
     context.print(
         &text,
         &json!({ "purged": purged, "freed_bytes": freed_bytes }),
@@ -528,8 +528,7 @@ fn purge_versions(context: &CliContext, history: PathHistory) -> Result<ExitCode
     if kept > 0 {
         text += &format!(
             "\n\
-             Kept {} of other files that had this path: if those are deleted, run \
-             `larder deleted --purge` with this path on the server",
+             Kept {} of other files that had this path: `larder versions` lists them",
             count(kept, "version")
         );
     }

@@ -215,7 +215,8 @@ fn format_response(response: &PushResponse, verbose: bool) -> String {
         fields = held_fields(held);
         fields.add(
             "Next",
-            "repeat this command with --send-held or --discard-held",
+            "repeat this command with --send-held, or with --discard-held to lose these changes \
+             for good",
         );
     }
     add_changes(&mut fields, &response.unsent, verbose);

@@ -371,8 +371,9 @@ fn warn_about_clock(response: &GcResponse) {
         };
         eprintln!("larder: the clock is {ahead} ahead of the latest time known to this drive");
         eprintln!(
-            "hint: if the clock is correct, run `larder admin gc --accept-clock` to purge the \
-             history that has expired"
+            "hint: if the clock is correct, run `larder admin gc --accept-clock`, which \
+             permanently removes the old versions and deleted files that have expired by that \
+             clock"
         );
     }
     if let Some(until) = response.history_waits_until.as_deref().map(to_local) {

@@ -46,6 +46,8 @@ pub struct GcResponse {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScrubResponse {
+    /// True if the scrub checked a device's cache.
+    pub is_device: bool,
     /// Number of intact chunks.
     pub chunks: u64,
     /// True if every byte of the log is accounted for below, and no metadata is lost.
@@ -167,6 +169,7 @@ impl ScrubResponse {
         } = scrubbed;
         let damaged = damaged_paths(opened, damaged);
         Self {
+            is_device: opened.is_device(),
             chunks: stats.chunks,
             is_complete: stats.is_complete(),
             checked_bytes: stats.checked_bytes,
@@ -191,10 +194,11 @@ impl ScrubResponse {
         if let Some(missing) = &self.missing_segments {
             let hint = "stop the server or mount, restore the missing segments (for example from a \
                         backup) and run `larder admin scrub` again; if they are permanently lost, \
-                        run `larder admin rebuild --accept-loss`";
+                        run `larder admin rebuild --accept-loss`, which gives up their data";
             return Some(Error::corrupt(missing.clone()).with_hint(hint));
         }
-        let give_up = "run `larder admin rebuild --accept-loss`";
+        let give_up = "run `larder admin rebuild --accept-loss`, which gives up the damaged \
+                       records for good";
         if let Some(gaps) = &self.index_gaps {
             let message =
                 format!("the log is damaged ({gaps}), so files may be missing or outdated");
@@ -203,8 +207,13 @@ impl ScrubResponse {
             )));
         }
         if !self.damaged.is_empty() {
-            let hint = "upload these files again; for a file that is deleted or has been replaced, \
-                        run `larder deleted --purge` or `larder versions --purge PATH`";
+            let hint = if self.is_device {
+                "save these files again from another copy"
+            } else {
+                "upload these files again; otherwise, `larder deleted --purge PATH` permanently \
+                 removes a file that is deleted, and `larder versions --purge PATH` all earlier \
+                 versions of a file that has been replaced"
+            };
             return Some(Error::corrupt("stored data is damaged").with_hint(hint));
         }
         if self.lost > 0 {
@@ -311,12 +320,8 @@ pub fn purge(opened: &OpenDrive, project: Option<&str>, path: Option<&DrivePath>
     }
 
     match purged? {
-        0 => Err(
-            Error::not_found(format!("nothing was deleted at {path}")).with_hint(
-                "list deleted files with `larder deleted FOLDER`, or remove the earlier versions \
-                 of a file with `larder versions --purge`",
-            ),
-        ),
+        0 => Err(Error::not_found(format!("nothing was deleted at {path}"))
+            .with_hint("list deleted files with `larder deleted FOLDER`")),
         count => Ok(count),
     }
 }
@@ -343,6 +348,20 @@ pub fn stats(maintenance: &Maintenance) -> Result<StatsResponse> {
 mod tests {
     use super::*;
     use larder_core::ErrorKind;
+
+    #[test]
+    fn only_a_server_suggests_purging_damaged_files() {
+        for is_device in [false, true] {
+            let response = ScrubResponse {
+                is_device,
+                damaged: vec!["/a".into()],
+                ..ScrubResponse::default()
+            };
+            let error = response.problem().expect("a file is damaged");
+            let hint = error.hint().expect("the error has a hint");
+            assert_eq!(hint.contains("--purge"), !is_device, "{hint}");
+        }
+    }
 
     #[test]
     fn a_scrub_succeeds_only_if_all_data_is_intact() {

@@ -185,10 +185,8 @@ impl Checks<'_> {
         Ok(Some(Finding {
             summary: "files are damaged",
             detail,
-            next_step: "Run `larder admin scrub`, which repairs what it can and lists the rest. \
-                        Upload those files again, or delete them and run \
-                        `larder deleted --purge`. If only an earlier version is damaged, run \
-                        `larder versions --purge PATH`.",
+            next_step: "Run `larder admin scrub`, which repairs what it can, lists the rest, and \
+                        tells you how to continue.",
         }))
     }
 
@@ -341,8 +339,9 @@ fn replaced(backup: &BackupResponse) -> Option<Finding> {
     Some(Finding {
         summary: "another server has taken over this drive, so changes here are not backed up",
         detail: backup.replaced_by.clone(),
-        next_step: "If the other server was only a test, run `larder backup reclaim`. Otherwise, \
-                    copy out the files that exist only here, and run `larder stop`.",
+        next_step: "If the other server was only a test, run `larder backup reclaim`, which drops \
+                    that server's changes from the backup. Otherwise, copy out the files that \
+                    exist only here, and run `larder stop`.",
     })
 }
 

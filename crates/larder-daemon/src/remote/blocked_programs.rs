@@ -37,7 +37,7 @@ impl BlockedPrograms {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|e| {
                 Error::corrupt(path.display().to_string())
                     .with_source(e)
-                    .with_hint("delete the file to return to the default list")
+                    .with_hint("correct the file, or rename it to return to the default list")
             }),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
             Err(e) => Err(Error::io(path.display().to_string(), e)),

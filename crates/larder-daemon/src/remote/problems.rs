@@ -168,7 +168,7 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
             format!("the cache of an earlier version in {dir} was not taken over: {reason}"),
             format!(
                 "Send its changes with `larder push --data {0}`, or save its files with `larder \
-                 export {0} FOLDER` and delete it.",
+                 export {0} FOLDER` and move it elsewhere.",
                 shell_quote(&dir)
             ),
         ));
@@ -212,7 +212,8 @@ fn availability_problem(device: &Device, project: &DeviceProject) -> Option<Devi
     let source = source::one_project(device.data(), &project.known.id);
     let rescue = format!(
         "To save its cached and unsent files, unmount the drive and run `larder export {0} \
-         FOLDER`. To remove it from this device, run `larder admin forget {0}`.",
+         FOLDER`. Then run `larder admin forget {0}`, which permanently deletes them from this \
+         device.",
         shell_quote(&source.to_string_lossy())
     );
 

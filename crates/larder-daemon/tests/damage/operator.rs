@@ -3,7 +3,6 @@
 use crate::server::{Server, describe};
 use larder_core::Result;
 use larder_daemon::control::protocol::BackupRequest;
-use larder_daemon::control::store::purge;
 use larder_daemon::health::{dismiss, problems};
 use larder_rest_api::{ProblemCode, ServerProblem};
 use larder_testkit::Random;
@@ -145,10 +144,8 @@ fn execute(server: &mut Server, command: &str) -> Result<()> {
             server.opened().maintenance.rebuild(accept_loss).map(drop)
         }
         ["admin", "dismiss", code] => dismiss(server.opened(), ProblemCode::parse(code)?),
-        ["deleted", "--purge"] => {
-            purge(server.opened(), None, None)?;
-            server.opened().collect_garbage(false, &|_| {}).map(drop)
-        }
+        // This operator uploads damaged files again, and so has no path to purge.
+        ["deleted", "--purge", "PATH"] => Ok(()),
         ["backup", "run"] => server.backup(BackupRequest::Run).map(drop),
         ["backup", "verify", ..] => {
             let quick = words.contains(&"--quick");

@@ -57,7 +57,8 @@ impl Retention {
             tracing::warn!(
                 days = ahead.as_secs() / (24 * 3600),
                 "clock is ahead of the known time, so history that has expired only by this clock \
-                 is kept; if the clock is correct, run `larder admin gc --accept-clock`"
+                 is kept; if the clock is correct, run `larder admin gc --accept-clock` to \
+                 remove it permanently"
             );
         }
         self.known_time.store()?;

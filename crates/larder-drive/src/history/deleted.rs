@@ -208,9 +208,7 @@ impl History<'_> {
                 "{} seems to be an earlier version of a file that still exists",
                 deletion.name
             );
-            return Err(
-                Error::not_found(message).with_hint("purge the versions of that file instead")
-            );
+            return Err(Error::not_found(message));
         }
         if self.may_be_in_use(deletion.at) {
             let message = format!("{} may still be in use by a reader", deletion.name);

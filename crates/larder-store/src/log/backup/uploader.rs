@@ -1280,5 +1280,8 @@ fn replaced_error(host: &str) -> Error {
     Error::conflict(format!(
         "another server, on {host}, has taken over the backup: this server no longer uploads"
     ))
-    .with_hint("stop one of them; to continue with this one, run `larder backup reclaim`")
+    .with_hint(
+        "stop one of them; to continue with this one, run `larder backup reclaim`, which drops \
+         the other server's changes from the backup",
+    )
 }

@@ -99,7 +99,10 @@ pub(super) fn missing_segments_error(disk: &Disk, problem: String, is_cache: boo
              losing any unsent local changes"
         )
     } else {
-        format!("delete {root}/{superblock} to open what is left")
+        format!(
+            "delete {root}/{superblock} to open what is left, losing the files and changes in \
+             those segments"
+        )
     };
     Error::corrupt(problem).with_hint(format!(
         "put the missing segments back, for example from a backup, or mount their file \

@@ -125,9 +125,9 @@ impl Engine {
         let Some(problem) = self.segments.describe_missing() else {
             return Ok(());
         };
-        let hint = "put the missing segments back and restart the server or mount; if they \
-                    are permanently lost, run `larder admin rebuild --accept-loss`, which \
-                    keeps the data in the index";
+        let hint = "put the missing segments back and restart the server or mount; if they are \
+                    permanently lost, run `larder admin rebuild --accept-loss`, which keeps the \
+                    data in the index and gives up the rest of those segments";
         Err(
             Error::corrupt(format!("{problem}, so a new index would be incomplete"))
                 .with_hint(hint),
