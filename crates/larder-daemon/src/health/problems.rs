@@ -226,8 +226,7 @@ impl Checks<'_> {
         let backup = self.opened.backup();
         let offloads = backup.is_some_and(|(_, backup)| backup.record.offloads());
         let next_step = if offloads && is_full {
-            "Run `larder backup run` and then `larder backup offload`, or remove other files from \
-             that disk."
+            "Run `larder backup run` and then `larder backup offload`, or make room on that disk."
         } else if let Some(step) = self
             .opened
             .space()
