@@ -77,6 +77,8 @@ error_codes! {
         "A change made with a session cookie needs the X-CSRF-Token header.";
     PasswordLength = "password-length",
         "A new password must be between `min` and `max` bytes long.";
+    PasswordGuessable = "password-guessable",
+        "A new password must be neither a common password nor the user's name.";
     NameTaken = "name-taken", "Another project is already called `name`.";
     MovedToProject = "moved-to-project",
         "The folder has become a project. `name`, if present, is the new address: PROJECT/PATH.";

@@ -8,6 +8,7 @@ use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use common_passwords::analyzer::is_common_password;
 use larder_core::{Error, ErrorCode, ErrorParams, Result};
 use unicode_normalization::UnicodeNormalization;
 
@@ -52,11 +53,13 @@ pub(crate) fn matches_alphabet(text: &str, count: usize) -> bool {
     text.len() == count && text.bytes().all(|character| ALPHABET.contains(&character))
 }
 
-/// Returns the hash of a new password, in the PHC format.
+/// Returns the hash of a new password, in the PHC format. `names` are the names of the password's
+/// owner, which an attacker would try first.
 ///
 /// # Errors
-/// `Invalid` if the password is too short or too long; `Unavailable` if there is too little memory.
-pub(crate) fn hash(password: &str, random: fn(&mut [u8])) -> Result<String> {
+/// `Invalid` if the password is too short, too long or easy to guess; `Unavailable` if there is too
+/// little memory.
+pub(crate) fn hash(password: &str, names: &[&str], random: fn(&mut [u8])) -> Result<String> {
     if !(MIN_PASSWORD_BYTES..=MAX_PASSWORD_BYTES).contains(&password.len()) {
         let message = format!(
             "invalid password: expected {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} bytes"
@@ -69,12 +72,51 @@ pub(crate) fn hash(password: &str, random: fn(&mut [u8])) -> Result<String> {
             .with_code(ErrorCode::PasswordLength)
             .with_params(limits));
     }
+    reject_guessable(password, names)?;
+
     let mut salt = [0; 16];
     random(&mut salt);
     let hash: PasswordHash = Argon2::default()
         .hash_password_with_salt(normalized(password).as_bytes(), &salt)
         .map_err(|e| Error::unavailable("hashing a password").with_source(e.to_string()))?;
     Ok(hash.to_string())
+}
+
+/// Rejects common passwords, and passwords that are one of `names`. Source: NIST SP 800-63B
+/// § 5.1.1.2.
+fn reject_guessable(password: &str, names: &[&str]) -> Result<()> {
+    let message = if names.iter().any(|name| spells_name(password, name)) {
+        "this password is too similar to the user's name"
+    } else if is_common_password(password) || is_common_password(password.to_lowercase()) {
+        "this password is too common"
+    } else {
+        return Ok(());
+    };
+
+    Err(Error::invalid(message)
+        .with_code(ErrorCode::PasswordGuessable)
+        .with_hint("choose another password: three or four unrelated words work well"))
+}
+
+/// Returns true if the letters of `password` only spell `name` or one of its words, once or
+/// repeatedly. For example, `Anna1990!` and `bergberg` both spell the name `anna.berg`.
+fn spells_name(password: &str, name: &str) -> bool {
+    let password_letters = lowercase_letters(password);
+    if password_letters.is_empty() {
+        return password == name;
+    }
+
+    name.split(|character: char| !character.is_alphabetic())
+        .chain([name])
+        .map(lowercase_letters)
+        .any(|word| password_letters.replace(&word, "").is_empty())
+}
+
+fn lowercase_letters(text: &str) -> String {
+    text.nfc()
+        .filter(|character| character.is_alphabetic())
+        .flat_map(char::to_lowercase)
+        .collect()
 }
 
 /// Returns a hash that matches no password, for an account that has no password. The hash has the

@@ -101,7 +101,7 @@ impl Accounts {
     /// here.
     ///
     /// # Errors
-    /// `Invalid` if the preset password is too short; catalog errors.
+    /// `Invalid` if the preset password is too short or easy to guess; catalog errors.
     pub fn ensure_admin(&self, preset: Option<String>) -> Result<Option<String>> {
         if self.has_admin()? {
             return Ok(None);
@@ -109,7 +109,7 @@ impl Accounts {
 
         let is_generated = preset.is_none();
         let password = preset.unwrap_or_else(|| generate_password(self.random));
-        let hash = hash(&password, self.random)?;
+        let hash = hash(&password, &[ADMIN], self.random)?;
         let account = Account {
             has_initial_password: is_generated,
             ..new_account(ADMIN, ServerRole::Admin, hash)
@@ -174,7 +174,8 @@ impl Accounts {
         let display_name = parse_display_name(&display_name.unwrap_or_default())?;
         let has_initial_password = password.is_none();
         let password = password.as_deref().or(initial_password);
-        let hash = hash(password.unwrap_or_default(), self.random)?;
+        let names = [name.as_str(), display_name.as_deref().unwrap_or_default()];
+        let hash = hash(password.unwrap_or_default(), &names, self.random)?;
         let mut account = Account {
             has_initial_password,
             display_name,
@@ -355,7 +356,7 @@ impl Accounts {
         }
 
         if let Some(password) = change.password {
-            after.password_hash = hash(&password, self.random)?;
+            after.password_hash = hash(&password, &[&after.name, after.shown_name()], self.random)?;
             after.has_initial_password = false;
         }
         if change.remove_totp {

@@ -132,8 +132,13 @@ impl Accounts {
     ) -> Result<usize> {
         caller.require_password_in_request()?;
         let name = &caller.user;
-        caller.check_account(&self.records.user(name)?.record)?;
-        let hash = hash(&request.password, self.random)?;
+        let current = self.records.user(name)?.record;
+        caller.check_account(&current)?;
+        let hash = hash(
+            &request.password,
+            &[name, current.shown_name()],
+            self.random,
+        )?;
 
         retry(|| {
             let Versioned {

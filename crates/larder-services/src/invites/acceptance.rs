@@ -58,7 +58,8 @@ impl SignUp {
         if let Some(hash) = self.hash.get() {
             return Ok(hash.clone());
         }
-        let hash = passwords::hash(&self.password, random)?;
+        let display_name = self.display_name.as_deref().unwrap_or_default();
+        let hash = passwords::hash(&self.password, &[&self.name, display_name], random)?;
         Ok(self.hash.get_or_init(|| hash).clone())
     }
 }

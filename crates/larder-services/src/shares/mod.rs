@@ -149,7 +149,7 @@ impl ShareLinks {
         }
 
         let password_hash = match password {
-            Some(password) => Some(passwords::hash(password, self.random)?),
+            Some(password) => Some(passwords::hash(password, &[&caller.user], self.random)?),
             None => None,
         };
 

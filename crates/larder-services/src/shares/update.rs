@@ -36,7 +36,11 @@ impl ShareLinks {
             None => None,
         };
         let hash = match password {
-            Some(Some(password)) => Some(Some(passwords::hash(password, self.random)?)),
+            Some(Some(password)) => Some(Some(passwords::hash(
+                password,
+                &[&caller.user],
+                self.random,
+            )?)),
             Some(None) => Some(None),
             None => None,
         };

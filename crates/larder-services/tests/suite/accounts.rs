@@ -3,7 +3,7 @@
 use crate::support::{
     PASSWORD, Store, add_home_member, error_kind, log_in, operator, services, user,
 };
-use larder_core::{ErrorKind, NodeId, Result, Role};
+use larder_core::{ErrorCode, ErrorKind, NodeId, Result, Role};
 use larder_drive::{Actor, Frontend, LockRequest};
 use larder_services::{
     ADMIN, NewPassword, NewToken, NewUser, ServerRole, Services, UserChange, retry,
@@ -88,6 +88,64 @@ fn start_that_loses_the_race_creates_no_admin() {
         "the other start chose the password"
     );
     assert_eq!(names(&services), [ADMIN]);
+}
+
+#[test]
+fn common_passwords_and_the_users_name_are_refused() {
+    let (services, _) = services();
+    let accounts = services.accounts();
+    for preset in ["password", "Admin-7351"] {
+        let refused = accounts.ensure_admin(Some(preset.to_owned()));
+        assert_eq!(
+            refused.map_err(|error| error.code()),
+            Err(ErrorCode::PasswordGuessable)
+        );
+    }
+
+    let add = |password: &str| {
+        let new_user = NewUser {
+            password: Some(password.to_owned()),
+            display_name: Some("Zoë Quandt".to_owned()),
+            ..user("zq.home", ServerRole::User, None)
+        };
+        accounts.add(&operator(), new_user)?.commit().map(drop)
+    };
+    let assert_refuses = |choose: &dyn Fn(&str) -> Result<()>| {
+        for password in [
+            "12345678",
+            "PassWord123",
+            "zq.home1990!",
+            "zoë quandt",
+            "QuandtQuandt",
+        ] {
+            let error = choose(password).expect_err(password);
+            assert_eq!(error.code(), ErrorCode::PasswordGuessable, "{password}");
+        }
+    };
+    assert_refuses(&add);
+    add(PASSWORD).expect("the user is added");
+
+    let zoe = log_in(&services, "zq.home").expect("the password is right");
+    assert_refuses(&|password| {
+        let request = NewPassword {
+            password: password.to_owned(),
+            revoke_devices: false,
+        };
+        accounts.change_password(&zoe, &request, None).map(drop)
+    });
+
+    let reset = |password: &str| {
+        let change = UserChange {
+            password: Some(password.to_owned()),
+            ..UserChange::default()
+        };
+        let current = services.records().user("zq.home")?;
+        accounts.change(&operator(), &current, change).map(drop)
+    };
+    assert_refuses(&reset);
+    for password in ["zoë bakes plum cake", "8302 5519 4476"] {
+        reset(password).expect(password);
+    }
 }
 
 #[test]

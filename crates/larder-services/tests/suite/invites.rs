@@ -165,6 +165,21 @@ fn accepting_twice_consumes_one_use() {
 }
 
 #[test]
+fn sign_up_refuses_guessable_passwords() {
+    let (services, _) = services();
+    let [ann] = users(&services, ["ann"]);
+    let project = add_project(&services, &ann, "work").id;
+    let secret = invite(&services, &ann, &project, Role::Editor, 1);
+
+    for password in ["iloveyou", "Ben-73519"] {
+        let request = SignUp::new("ben".to_owned(), password.to_owned(), None);
+        let refused = services.invites().sign_up(&secret, &request);
+        assert_eq!(error_kind(refused), ErrorKind::Invalid, "{password}");
+    }
+    sign_up(&services, "ben", &secret).expect("the invitation is still unused");
+}
+
+#[test]
 fn sign_up_is_atomic() {
     let (services, store) = services();
     let [ann] = users(&services, ["ann"]);

@@ -755,14 +755,16 @@ fn link_password_is_stored_only_as_a_hash() {
             .expect("the hash is valid")
     };
     assert!(opens(PASSWORD) && !opens("another one") && !opens(""));
-    let short = NewShare {
-        password: Some("short".to_owned()),
-        ..new_share("a")
-    };
-    assert_eq!(
-        error_kind(create_link(&services, &ann, &project, &short)),
-        ErrorKind::Invalid
-    );
+    for password in ["short", "password", "Ann-73519"] {
+        let weak = NewShare {
+            password: Some(password.to_owned()),
+            ..new_share("a")
+        };
+        assert_eq!(
+            error_kind(create_link(&services, &ann, &project, &weak)),
+            ErrorKind::Invalid
+        );
+    }
 }
 
 #[test]
