@@ -258,7 +258,8 @@ impl AuditLog {
 /// Returns the client's address if the event is a successful login.
 fn login_address(entry: &AuditEntry) -> Option<IpAddr> {
     match entry.event.as_str() {
-        "logged-in" | "password-used" => entry.address,
+        // A login on the page that grants a client access leaves only the event for the token.
+        "logged-in" | "password-used" | "token-made" | "token-renewed" => entry.address,
         _ => None,
     }
 }

@@ -185,13 +185,32 @@ fn correct_link_password_is_hashed_only_once() {
     };
     assert_eq!(send(correct_password), "303");
     assert!(
-        (0..30).any(|_| send("a wrong one") == "429"),
+        (0..30).all(|_| send("an old one") == "403"),
+        "a repeated password counts once"
+    );
+    assert!(
+        (0..30).any(|n| send(&format!("guess {n}")) == "429"),
         "guesses are not limited"
     );
     assert_eq!(
         send(correct_password),
         "303",
         "a known password needs no further attempt"
+    );
+
+    let guess = |password: &str| {
+        let field = format!("password={password}");
+        status(
+            &server,
+            &link,
+            &["--interface", "127.0.0.7", "--data-urlencode", &field],
+        )
+    };
+    assert!((0..12).any(|n| guess(&format!("guess {n}")) == "429"));
+    assert_eq!(
+        guess(correct_password),
+        "429",
+        "the cache must not confirm a stranger's guess"
     );
     server.stop();
     env.assert_no_panic();

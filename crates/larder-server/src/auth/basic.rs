@@ -9,6 +9,9 @@
 //!   connect from a known address (one they have logged in from before) get a separate pool.
 //! - Repeats of the same wrong password, so that a device that keeps sending an old password does
 //!   not lock its user out.
+//!
+//! A cached result applies only to the network that sent the credentials. Otherwise an attacker
+//! could ignore the rate limit, and keep guessing until a guess matches a cached password.
 
 use super::basic_header::{encoded_pair, parse_credentials};
 use super::login_limiter::{Attempt, LoginLimiter, network};
@@ -23,7 +26,7 @@ use http::{HeaderMap, HeaderValue, header};
 use larder_core::Error;
 use larder_http::{FairPool, MemoryBudget};
 use larder_rest_api::Login;
-use larder_services::{Caller, RequestClient, Services, WRONG_CODE, WRONG_PASSWORD};
+use larder_services::{Caller, RequestClient, Services, ShareLink, WRONG_CODE, WRONG_PASSWORD};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -56,10 +59,10 @@ pub struct Auth {
     /// (a counter of changes to access records, such as accounts) at which it was checked, and is
     /// valid until that version changes.
     missing_code: Mutex<HashMap<Fingerprint, u64>>,
-    /// Wrong passwords, keyed by the credentials and the network that sent them. Each maps to the
-    /// access version at which it was checked. The network is part of the key so that a client on
-    /// another network cannot learn from a fast response what a user has typed.
+    /// Wrong passwords. Each maps to the access version at which it was checked.
     wrong_passwords: Mutex<HashMap<Fingerprint, u64>>,
+    /// Passwords that were sent for share links, and whether each one was correct.
+    link_passwords: Mutex<HashMap<Fingerprint, bool>>,
     login_limiter: Arc<Mutex<LoginLimiter>>,
     events: PasswordEvents,
     pending_checks: Arc<PendingChecks>,
@@ -71,8 +74,12 @@ pub struct Auth {
     address_lookup_permit: Arc<Semaphore>,
 }
 
-/// A keyed hash of a user name and a password.
-type Fingerprint = [u8; 32];
+/// Identifies credentials, and the network that sent them.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Fingerprint {
+    keyed_hash: [u8; 32],
+    network: IpAddr,
+}
 
 /// Credentials that are being checked. Requests with the same credentials wait for one check
 /// (single-flight).
@@ -132,6 +139,7 @@ impl Auth {
             verified: Mutex::default(),
             missing_code: Mutex::default(),
             wrong_passwords: Mutex::default(),
+            link_passwords: Mutex::default(),
             login_limiter: Arc::new(Mutex::new(login_limiter)),
             pending_checks: Arc::default(),
             known_address_pool: FairPool::new(MAX_CONCURRENT_HASHES, MemoryBudget::default()),
@@ -195,14 +203,16 @@ impl Auth {
         headers: &HeaderMap,
         address: IpAddr,
     ) -> Result<Caller, Rejection> {
-        if let Some(caller) = self.cached_caller(headers) {
+        if let Some(caller) = self.cached_caller(headers, address) {
             return Ok(caller);
         }
 
         let value = headers
             .get(header::AUTHORIZATION)
             .ok_or(Rejection::BadCredentials)?;
-        let fingerprint = self.fingerprint(headers).ok_or(Rejection::BadCredentials)?;
+        let fingerprint = self
+            .header_fingerprint(headers, address)
+            .ok_or(Rejection::BadCredentials)?;
         let (user, password) =
             parse_credentials(value.as_bytes()).ok_or(Rejection::BadCredentials)?;
 
@@ -212,7 +222,7 @@ impl Auth {
         let turn = tokio::time::timeout(HASH_TIMEOUT, slot.lock.clone().lock_owned()).await;
         let turn = turn.map_err(|_| Rejection::Busy)?;
         // Another request may have verified the credentials during the wait.
-        if let Some(caller) = self.cached_caller(headers) {
+        if let Some(caller) = self.cached_caller(headers, address) {
             return Ok(caller);
         }
 
@@ -224,8 +234,7 @@ impl Auth {
         if code.is_none() && self.missing_code.lock().get(&fingerprint) == Some(&version) {
             return Err(Rejection::NeedsCode);
         }
-        let guess = self.guess_fingerprint(&fingerprint, address);
-        if self.wrong_passwords.lock().get(&guess) == Some(&version) {
+        if self.wrong_passwords.lock().get(&fingerprint) == Some(&version) {
             return Err(Rejection::BadCredentials);
         }
 
@@ -241,7 +250,7 @@ impl Auth {
             // Other requests with these credentials wait until the result is cached.
             let _slot = slot;
             let _turn = turn;
-            let checked = auth.check(login, guess, &client, attempt).await;
+            let checked = auth.check(login, fingerprint, &client, attempt).await;
             match &checked {
                 // Each code is accepted only once, so cache the result only if the user does not
                 // need a code.
@@ -259,11 +268,11 @@ impl Auth {
     }
 
     /// Verifies the password, and the code if the user needs one. A wrong password is cached in
-    /// `wrong_passwords` under the key `guess`.
+    /// `wrong_passwords` under `fingerprint`.
     async fn check(
         &self,
         login: Login,
-        guess: Fingerprint,
+        fingerprint: Fingerprint,
         client: &Arc<RequestClient>,
         mut attempt: Attempt,
     ) -> Result<Caller, Rejection> {
@@ -280,8 +289,12 @@ impl Auth {
                 services.accounts().verify(&user, &password)
             })
             .await;
-        if verified == Err(Rejection::BadCredentials) {
-            insert_cached(&self.wrong_passwords, guess, version);
+        let is_wrong = verified == Err(Rejection::BadCredentials);
+        // A wrong password is checked again after every change of access, such as another user's
+        // login. That does not make it a new guess.
+        let is_repeat = is_wrong && self.wrong_passwords.lock().contains_key(&fingerprint);
+        if is_wrong {
+            insert_cached(&self.wrong_passwords, fingerprint, version);
         }
 
         let reason_if_rejected = if verified.is_ok() {
@@ -298,28 +311,54 @@ impl Auth {
             self.events
                 .record_login_failure(&name, client, reason_if_rejected);
         }
-        self.finish_attempt(attempt, &checked);
+        if is_repeat {
+            self.login_limiter.lock().refund(attempt, tick());
+        } else {
+            self.finish_attempt(attempt, &checked);
+        }
         checked
     }
 
-    /// Checks a password that does not belong to a user, such as a share link's. `check` hashes the
-    /// password and returns `None` if it is wrong. The attempt is counted under `name`.
+    /// Checks the password of a share link, under the same limits as a user's password.
     ///
     /// # Errors
     /// A [`Rejection`] with the reason.
     ///
     /// # Cancel safety
     /// A check that has started runs to completion.
-    pub(crate) async fn check_other_password<T: Send + 'static>(
+    pub(crate) async fn check_link_password(
         self: &Arc<Self>,
-        name: &str,
+        link: Arc<ShareLink>,
+        password: String,
         address: IpAddr,
-        check: impl FnOnce(&Services) -> larder_core::Result<Option<T>> + Send + 'static,
-    ) -> Result<T, Rejection> {
-        let attempt = self.begin_attempt(name, address)?;
+    ) -> Result<(), Rejection> {
+        // Include the stored hash, so that changing the password invalidates the cache entry.
+        let stored_hash = link.password_hash.as_deref().unwrap_or_default();
+        let fingerprint = self.fingerprint([stored_hash, &password].concat().as_bytes(), address);
+
+        let slot = self.pending_checks.slot(fingerprint);
+        let turn = tokio::time::timeout(HASH_TIMEOUT, slot.lock.clone().lock_owned()).await;
+        let turn = turn.map_err(|_| Rejection::Busy)?;
+        match self.link_passwords.lock().get(&fingerprint) {
+            Some(true) => return Ok(()),
+            Some(false) => return Err(Rejection::BadCredentials),
+            None => {}
+        }
+
+        let attempt = self.begin_attempt(&format!("link {}", link.id), address)?;
+        let check = move |services: &Services| {
+            let is_correct = services.shares().check_password(&link, &password)?;
+            Ok(is_correct.then_some(()))
+        };
         let auth = self.clone();
         run_to_completion(async move {
+            // Other requests with this password wait until the result is cached.
+            let _slot = slot;
+            let _turn = turn;
             let checked = auth.hash(&attempt, check).await;
+            if matches!(checked, Ok(()) | Err(Rejection::BadCredentials)) {
+                insert_cached(&auth.link_passwords, fingerprint, checked.is_ok());
+            }
             auth.finish_attempt(attempt, &checked);
             checked
         })
@@ -413,28 +452,25 @@ impl Auth {
 
     /// Returns the user in the Authorization header if the password has been verified before and
     /// the account has not changed since. An account that cannot be read is treated as changed.
-    pub(crate) fn cached_caller(&self, headers: &HeaderMap) -> Option<Caller> {
-        let fingerprint = self.fingerprint(headers)?;
+    pub(crate) fn cached_caller(&self, headers: &HeaderMap, address: IpAddr) -> Option<Caller> {
+        let fingerprint = self.header_fingerprint(headers, address)?;
         let caller = self.verified.lock().get(&fingerprint).cloned()?;
         let is_unchanged = self.services.callers().revalidate(&caller).ok()?;
         is_unchanged.then_some(caller)
     }
 
-    /// Returns a keyed hash of the user name and password. It is independent of the header's
+    /// Returns the fingerprint of the user name and password. It is independent of the header's
     /// formatting, because each variant would otherwise cost an argon2 hash.
-    fn fingerprint(&self, headers: &HeaderMap) -> Option<Fingerprint> {
+    fn header_fingerprint(&self, headers: &HeaderMap, address: IpAddr) -> Option<Fingerprint> {
         let pair = encoded_pair(headers.get(header::AUTHORIZATION)?.as_bytes())?;
-        Some(*blake3::keyed_hash(&self.fingerprint_key, pair).as_bytes())
+        Some(self.fingerprint(pair, address))
     }
 
-    /// Returns a keyed hash of credentials and of the network from which they come.
-    fn guess_fingerprint(&self, fingerprint: &Fingerprint, address: IpAddr) -> Fingerprint {
-        let network = network(address).to_string();
-        *blake3::keyed_hash(
-            &self.fingerprint_key,
-            &[&fingerprint[..], network.as_bytes()].concat(),
-        )
-        .as_bytes()
+    fn fingerprint(&self, credentials: &[u8], address: IpAddr) -> Fingerprint {
+        Fingerprint {
+            keyed_hash: *blake3::keyed_hash(&self.fingerprint_key, credentials).as_bytes(),
+            network: network(address),
+        }
     }
 
     /// Runs `check`, which hashes a password, in the sender's queue of the thread pool. The check

@@ -2,9 +2,9 @@
 //!
 //! This module does no I/O, and takes the time as an argument. A correct password gets its token
 //! refunded, so only wrong passwords count. Once a user has logged in from an address, that user's
-//! attempts from that address no longer draw on the user name's bucket. After a restart, the caller
-//! recovers these addresses from the audit log. Even when a bucket is empty, each address keeps a
-//! few attempts per name, so that an attacker cannot lock users out.
+//! attempts from that address draw on separate buckets, which refill faster. After a restart, the
+//! caller recovers these addresses from the audit log. Even when a bucket is empty, each address
+//! keeps a few attempts per name, so that an attacker cannot lock users out.
 
 use super::buckets::{BucketKey, Buckets};
 use larder_policy::Tick;
@@ -13,8 +13,17 @@ use std::collections::HashSet;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
-/// Failed attempts from one address.
+/// The time in which an unfamiliar address regains its attempts. [`PER_ADDRESS`] and [`FALLBACK`]
+/// together allow 10 attempts for one name. Source: the defaults of Nextcloud's brute force
+/// protection.
+const REFILL_SECS: u64 = 30 * 60;
+/// Failed attempts from one address, for users who have never logged in from it.
 const PER_ADDRESS: Allowance = Allowance {
+    burst: 8,
+    period: Duration::from_secs(REFILL_SECS / 8),
+};
+/// Failed attempts from one address, for users who have logged in from it before.
+const PER_KNOWN_ADDRESS: Allowance = Allowance {
     burst: 10,
     period: Duration::from_secs(6),
 };
@@ -23,7 +32,7 @@ const PER_ADDRESS: Allowance = Allowance {
 /// costs a password hash.
 const PER_SITE: Allowance = Allowance {
     burst: 50,
-    period: Duration::from_secs(1),
+    period: Duration::from_secs(REFILL_SECS / 50),
 };
 /// Failed attempts for one user name, from all addresses.
 const PER_USER: Allowance = Allowance {
@@ -34,13 +43,18 @@ const PER_USER: Allowance = Allowance {
 /// address.
 const FALLBACK: Allowance = Allowance {
     burst: 2,
+    period: Duration::from_secs(REFILL_SECS / 2),
+};
+/// Like [`FALLBACK`], for a user who has logged in from the address before.
+const KNOWN_FALLBACK: Allowance = Allowance {
+    burst: 2,
     period: Duration::from_secs(60),
 };
 /// The fallback allowance for one address across all names. It does not apply if the user has
 /// logged in from that address before.
 const FALLBACK_PER_ADDRESS: Allowance = Allowance {
     burst: 10,
-    period: Duration::from_secs(2),
+    period: Duration::from_secs(REFILL_SECS / 4),
 };
 /// The fallback allowance for one name across all addresses. It does not apply to addresses that
 /// the user has logged in from before.
@@ -78,6 +92,8 @@ enum Key {
     Fallback(IpAddr, String),
     FallbackAddress(IpAddr),
     FallbackUser(String),
+    KnownAddress(IpAddr),
+    KnownFallback(IpAddr, String),
     /// Second-factor codes for one user from one address. All addresses that the user has not
     /// logged in from share one bucket, whose address is `None`.
     Code(Option<IpAddr>, String),
@@ -94,6 +110,8 @@ impl BucketKey for Key {
             Key::Fallback(..) => FALLBACK,
             Key::FallbackAddress(_) => FALLBACK_PER_ADDRESS,
             Key::FallbackUser(_) => FALLBACK_PER_USER,
+            Key::KnownAddress(_) => PER_KNOWN_ADDRESS,
+            Key::KnownFallback(..) => KNOWN_FALLBACK,
             Key::Code(..) => CODES,
             Key::RoomAddress(_) => ROOMS_PER_ADDRESS,
             Key::RoomSite(_) => ROOMS_PER_SITE,
@@ -146,17 +164,23 @@ impl LoginLimiter {
         let user = name_key(user);
         let is_known_address = self.known_logins.contains(&(address, user.clone()));
 
-        let mut keys = vec![Key::Address(address)];
-        let mut fallback = vec![Key::Fallback(address, user.clone())];
-        if !is_known_address {
+        let (keys, fallback) = if is_known_address {
+            (
+                vec![Key::KnownAddress(address)],
+                vec![Key::KnownFallback(address, user.clone())],
+            )
+        } else {
             let site = Key::Site(site(address));
-            keys.extend([Key::User(user.clone()), site.clone()]);
-            fallback.extend([
-                Key::FallbackAddress(address),
-                Key::FallbackUser(user.clone()),
-                site,
-            ]);
-        }
+            (
+                vec![Key::Address(address), Key::User(user.clone()), site.clone()],
+                vec![
+                    Key::Fallback(address, user.clone()),
+                    Key::FallbackAddress(address),
+                    Key::FallbackUser(user.clone()),
+                    site,
+                ],
+            )
+        };
 
         let keys = match self.buckets.take(&keys, now) {
             Ok(()) => keys,
@@ -312,7 +336,7 @@ mod tests {
         let mut attempts = LoginLimiter::default();
         assert_eq!(
             exhaust(&mut attempts, HOME, "admin"),
-            12,
+            10,
             "PER_ADDRESS and FALLBACK"
         );
         let wait = attempts
@@ -321,10 +345,37 @@ mod tests {
         attempts
             .take(HOME, "Admin", Tick(0))
             .expect_err("another case gives no further attempts");
-        assert!(wait <= Duration::from_secs(6), "{wait:?}");
+        assert!(wait <= PER_ADDRESS.period, "{wait:?}");
         let _ = attempts
             .take(HOME, "admin", Tick(0).after(wait))
             .expect("an attempt is left after the wait");
+    }
+
+    #[test]
+    fn unfamiliar_address_gets_ten_guesses_in_thirty_minutes() {
+        let mut attempts = LoginLimiter::default();
+        exhaust(&mut attempts, HOME, "admin");
+
+        let mut guesses = 0;
+        for minute in 1..=24 * 60 {
+            let now = Tick(0).after(Duration::from_secs(60 * minute));
+            while attempts.take(HOME, "admin", now).is_ok() {
+                guesses += 1;
+            }
+        }
+        assert_eq!(guesses, 48 * 10);
+    }
+
+    #[test]
+    fn known_address_recovers_within_seconds_but_only_for_its_user() {
+        let mut attempts = LoginLimiter::default();
+        attempts.add_known_addresses("ann", vec![HOME]);
+        assert_eq!(exhaust(&mut attempts, HOME, "admin"), 10);
+        assert_eq!(exhaust(&mut attempts, HOME, "ann"), 12);
+
+        let later = Tick(0).after(Duration::from_secs(6));
+        assert!(attempts.take(HOME, "ann", later).is_ok());
+        assert!(attempts.take(HOME, "admin", later).is_err());
     }
 
     #[test]
@@ -334,7 +385,7 @@ mod tests {
             let tries = (0..1000).take_while(|_| attempts.take_room_code(from(n), Tick(0)).is_ok());
             assert_eq!(tries.count(), 60);
         }
-        assert_eq!(exhaust(&mut attempts, from(1), "admin"), 12);
+        assert_eq!(exhaust(&mut attempts, from(1), "admin"), 10);
     }
 
     #[test]
@@ -426,7 +477,7 @@ mod tests {
         let tries = (0..100)
             .filter(|n| attempts.take(from(*n), &n.to_string(), Tick(0)).is_ok())
             .count();
-        assert_eq!(tries, 10 + 10, "PER_ADDRESS and FALLBACK_PER_ADDRESS");
+        assert_eq!(tries, 8 + 10, "PER_ADDRESS and FALLBACK_PER_ADDRESS");
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub(crate) async fn caller(
 ) -> Result<Caller, Rejection> {
     // Most requests repeat a password that has already been verified. In that case there is no need
     // to check whether it is a token.
-    if let Some(caller) = auth.cached_caller(headers) {
+    if let Some(caller) = auth.cached_caller(headers, address) {
         return Ok(caller);
     }
     if let Some(token) = device_token::bearer_or_password_token(headers) {

@@ -21,8 +21,6 @@ use http::{Method, Request, StatusCode};
 use larder_core::Timestamp;
 use larder_drive::Clock;
 use larder_services::{Services, ShareLink};
-use parking_lot::Mutex;
-use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -32,30 +30,18 @@ const COOKIE_LIFETIME_S: i64 = 24 * 3600;
 const COOKIE: &str = "larder-share";
 /// The media type of the form.
 const FORM_MEDIA_TYPE: &[u8] = b"application/x-www-form-urlencoded";
-/// The maximum number of cached passwords. The cache is cleared when it overflows.
-const MAX_CACHED_PASSWORDS: usize = 4096;
 
 /// Checks the passwords of links.
 pub(crate) struct LinkPasswords {
     auth: Arc<Auth>,
     /// Determines whether a request came over HTTPS.
     guard: Arc<RequestGuard>,
-    /// The key of the hashes in `verified`.
-    key: [u8; 32],
-    /// Keyed hashes of verified link passwords. They are cached because applications send the
-    /// password with every request, and anyone who knows it can submit the form repeatedly.
-    verified: Mutex<HashSet<[u8; 32]>>,
 }
 
 impl LinkPasswords {
     /// Creates a password checker that rate limits attempts through `auth`.
     pub(crate) fn new(auth: Arc<Auth>, guard: Arc<RequestGuard>) -> Self {
-        Self {
-            key: auth.random.array(),
-            auth,
-            guard,
-            verified: Mutex::default(),
-        }
+        Self { auth, guard }
     }
 
     /// Returns true if the request has a valid cookie or the correct password for the link, and
@@ -111,8 +97,7 @@ impl LinkPasswords {
         }
     }
 
-    /// Checks a link's password. A correct password is cached, so that it is hashed only the first
-    /// time.
+    /// Checks a link's password, and records a failure.
     async fn check(
         &self,
         link: &Arc<ShareLink>,
@@ -120,38 +105,16 @@ impl LinkPasswords {
         headers: &HeaderMap,
         client: IpAddr,
     ) -> Result<(), Rejection> {
-        // Include the stored hash, so that changing the password invalidates the cache entry.
-        let link_hash = link.password_hash.as_deref().unwrap_or_default();
-        let cache_key = blake3::keyed_hash(
-            &self.key,
-            &[link_hash.as_bytes(), password.as_bytes()].concat(),
-        );
-        if self.verified.lock().contains(cache_key.as_bytes()) {
-            return Ok(());
-        }
-
-        let link_clone = link.clone();
-        let check = move |services: &Services| {
-            let is_correct = services.shares().check_password(&link_clone, &password)?;
-            Ok(is_correct.then_some(()))
-        };
         let checked = self
             .auth
-            .check_other_password(&format!("link {}", link.id), client, check)
+            .check_link_password(link.clone(), password, client)
             .await;
         if matches!(checked, Err(Rejection::BadCredentials)) {
             self.auth
                 .events()
                 .record_share_failure(link, &describe_client(client, headers));
         }
-        checked?;
-
-        let mut cache = self.verified.lock();
-        if cache.len() >= MAX_CACHED_PASSWORDS {
-            cache.clear();
-        }
-        cache.insert(*cache_key.as_bytes());
-        Ok(())
+        checked
     }
 
     /// Returns a cookie value that proves knowledge of the link's password.

@@ -5,7 +5,7 @@ use crate::system::fake_random;
 use futures_util::FutureExt;
 use larder_core::{ErrorKind, ProjectNumber, Role, Timestamp};
 use larder_drive::{Clock, Drive, DriveDeps, DriveSettings};
-use larder_services::{NewUser, ServerRole, ServicesDeps, ServicesSettings, UserChange};
+use larder_services::{NewToken, NewUser, ServerRole, ServicesDeps, ServicesSettings, UserChange};
 use larder_store::KvCatalog;
 use larder_store::memory::{MemoryChunks, MemoryKv, MemoryProjects};
 use larder_testkit::faulty::{Faults, Faulty, StoreCall};
@@ -14,6 +14,8 @@ use totp_rs::{Builder, Secret};
 
 /// The address of the client.
 const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+/// An address from which nobody has logged in.
+const UNFAMILIAR: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
 
 /// A server with the user `ann`, who has logged in.
 struct Fixture {
@@ -87,8 +89,21 @@ impl Fixture {
         runtime.expect("the runtime starts").block_on(identify)
     }
 
+    fn log_in_from(&self, address: IpAddr, password: &str) -> Result<Caller, Rejection> {
+        let login = Login {
+            user: "ann".to_owned(),
+            password: password.to_owned(),
+            code: None,
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build();
+        let log_in = self.auth.log_in(login, &self.headers, address);
+        runtime.expect("the runtime starts").block_on(log_in)
+    }
+
     fn is_cached(&self) -> bool {
-        self.auth.cached_caller(&self.headers).is_some()
+        self.auth.cached_caller(&self.headers, CLIENT).is_some()
     }
 }
 
@@ -211,6 +226,34 @@ fn repeating_an_old_password_does_not_exhaust_attempts() {
         .headers
         .insert(header::AUTHORIZATION, correct_header);
     assert_eq!(fixture.authenticate(), Err(Rejection::BadCredentials));
+}
+
+#[test]
+fn old_password_counts_once_although_access_keeps_changing() {
+    let fixture = Fixture::new();
+    for number in 0..15 {
+        assert_eq!(
+            fixture.log_in_from(UNFAMILIAR, "an old one"),
+            Err(Rejection::BadCredentials)
+        );
+        fixture.add_user(&format!("user{number}"), Role::Viewer);
+    }
+    fixture
+        .log_in_from(UNFAMILIAR, "long enough")
+        .expect("attempts are left");
+}
+
+#[test]
+fn cache_does_not_confirm_a_guess_beyond_the_limit() {
+    let fixture = Fixture::new();
+    for number in 0..10 {
+        let guess = fixture.log_in_from(UNFAMILIAR, &format!("guess {number}"));
+        assert_eq!(guess, Err(Rejection::BadCredentials));
+    }
+
+    let lucky_guess = fixture.log_in_from(UNFAMILIAR, "long enough");
+    assert!(matches!(lucky_guess, Err(Rejection::TooManyAttempts(_))));
+    fixture.authenticate().expect("the user is not locked out");
 }
 
 #[test]
@@ -356,6 +399,16 @@ fn addresses_are_known_at_the_first_attempt_after_a_restart() {
     let stranger = IpAddr::from([192, 0, 2, 7]);
     let client = |address| describe_client(address, &fixture.headers);
     let ann = fixture.authenticate().expect("the password is right");
+    let phone = IpAddr::from([192, 0, 2, 8]);
+    let on_phone = Caller {
+        client: Some(client(phone)),
+        ..ann.clone()
+    };
+    services
+        .tokens()
+        .create(&on_phone, NewToken::device("phone".to_owned()))
+        .and_then(|token| token.commit())
+        .expect("the device is added");
     services.accounts().audit_password_use(&Caller {
         client: Some(client(CLIENT)),
         ..ann
@@ -371,6 +424,6 @@ fn addresses_are_known_at_the_first_attempt_after_a_restart() {
             .expect("an attempt is left")
             .is_known_address
     };
-    assert!(is_known("ann", CLIENT));
+    assert!(is_known("ann", CLIENT) && is_known("ann", phone));
     assert!(!is_known("ann", stranger) && !is_known("ben", CLIENT));
 }
