@@ -315,6 +315,7 @@ fn guard(http: &ServerSettings, address: SocketAddr, has_tls: bool) -> RequestGu
         proxies: http.proxies.clone(),
         hosts,
         has_tls,
+        sends_hsts: matches!(http.certificate, Some(CertificateSource::Acme(_))),
         ..RequestGuard::default()
     }
 }

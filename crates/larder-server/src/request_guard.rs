@@ -51,6 +51,9 @@ pub struct RequestGuard {
     pub hosts: AllowedHosts,
     /// True if this server has a certificate.
     pub has_tls: bool,
+    /// True if responses tell browsers to insist on a trusted certificate (HSTS). That is only safe
+    /// if the server renews its certificate itself.
+    pub sends_hsts: bool,
     /// True once the warning about an untrusted proxy has been logged.
     pub has_warned: AtomicBool,
 }

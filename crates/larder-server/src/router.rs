@@ -46,6 +46,10 @@ use tracing::{Instrument, Level, Span};
 /// The challenge sent to web pages, which handle login themselves. It uses a scheme that browsers
 /// do not know, because a known scheme would make them show their own password prompt.
 const PAGE_CHALLENGE: HeaderValue = HeaderValue::from_static("Session realm=\"Larder\"");
+/// The HSTS policy: 180 days, as Nextcloud's hardening guide recommends. It leaves out subdomains,
+/// which may belong to other servers. Browsers ignore it until the certificate is trusted. Source:
+/// RFC 6797 § 8.1.
+const HSTS_POLICY: HeaderValue = HeaderValue::from_static("max-age=15552000");
 
 /// Returns true if the client may pause this response for a long time. Only files and archives
 /// qualify, which are the responses with Accept-Ranges. A large archive holds too much memory.
@@ -149,6 +153,9 @@ impl HttpService {
         }
         if is_from_page && status == StatusCode::UNAUTHORIZED {
             headers.insert(header::WWW_AUTHENTICATE, PAGE_CHALLENGE);
+        }
+        if self.guard.sends_hsts {
+            headers.insert(header::STRICT_TRANSPORT_SECURITY, HSTS_POLICY);
         }
         headers.insert(REQUEST_ID, id);
 

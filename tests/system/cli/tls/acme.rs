@@ -161,6 +161,28 @@ fn certificate_is_issued_once_and_reused() {
 }
 
 #[test]
+fn only_acme_certificates_come_with_hsts() {
+    let Some(acme) = AcmeFixture::new(24 * 3600) else {
+        return;
+    };
+    let self_signed = TestEnv::new().with_args(&["--tls-self-signed"]);
+
+    for (env, expected) in [(&acme.env, true), (&self_signed, false)] {
+        let server = env.start();
+        for path in ["/", "/api/me", "/dav/home/"] {
+            let url = format!("https://{}{path}", server.address());
+            let head = process::run(Command::new("curl").args(["-sSkI", &url]), 60).ok();
+            let has_hsts = head
+                .stdout
+                .to_lowercase()
+                .contains("strict-transport-security: max-age=15552000");
+            assert_eq!(has_hsts, expected, "{head}");
+        }
+        assert!(server.stop().success());
+    }
+}
+
+#[test]
 fn certificate_is_renewed_before_it_expires() {
     let Some(acme) = AcmeFixture::new(VALIDITY_S) else {
         return;
