@@ -17,6 +17,8 @@ pub enum AuthError {
     /// The password is correct, but the user has two-factor authentication and the request has no
     /// code.
     NeedsCode,
+    /// The credentials are correct, but the user has to set up a second factor first.
+    NeedsEnrollment,
     /// The request uses a session cookie and would modify something, but lacks the session's CSRF
     /// token.
     NeedsCsrfToken,

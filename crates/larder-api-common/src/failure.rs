@@ -8,6 +8,7 @@ use http::{Response, StatusCode, request};
 use http_body_util::{BodyExt, Full};
 use larder_core::{Error, ErrorCode, ErrorKind, ErrorParams};
 use larder_device_proto::WireProblem;
+use larder_services::ENROLLMENT_MESSAGE;
 
 /// The default and minimum `Retry-After` for an error that a client should retry, in seconds.
 pub const RETRY_AFTER_S: u64 = 5;
@@ -91,6 +92,10 @@ impl Failure {
                 failure
                     .code(ErrorCode::CsrfTokenRequired)
                     .hint("`GET /api/me` returns its value")
+            }
+            AuthError::NeedsEnrollment => {
+                Self::new(StatusCode::FORBIDDEN, ErrorKind::Denied, ENROLLMENT_MESSAGE)
+                    .code(ErrorCode::EnrollmentRequired)
             }
             AuthError::NeedsCode => {
                 let hint = "pass a code from your authenticator app with --code or in the \

@@ -40,7 +40,7 @@ pub const GROUPS: [(&str, &[&str]); 8] = [
 
 /// Settings that belong in the configuration file. Only man pages and the guide show them as
 /// options.
-const HIDDEN_SETTINGS: [&str; 29] = [
+const HIDDEN_SETTINGS: [&str; 30] = [
     "admin_only_schedules",
     "audit_days",
     "backup_interval",
@@ -59,6 +59,7 @@ const HIDDEN_SETTINGS: [&str; 29] = [
     "peers",
     "reader_deadline",
     "requests_per_user",
+    "require_second_factor",
     "room_bandwidth",
     "room_file_max",
     "room_transfers",

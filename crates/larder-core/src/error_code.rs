@@ -69,6 +69,8 @@ error_codes! {
         "The name, password, one-time code or token is missing or wrong.";
     SecondFactorRequired = "second-factor-required",
         "The password is correct, but the user must also send a one-time code.";
+    EnrollmentRequired = "enrollment-required",
+        "The server requires a second factor, and the user has to set one up first.";
     SecondFactorWrong = "second-factor-wrong",
         "The one-time code that confirms a new second factor is wrong.";
     RecentLoginRequired = "recent-login-required",

@@ -128,6 +128,7 @@ impl HttpServer {
         let settings = ServicesSettings {
             uploads: http.uploads,
             admin_only_schedules: http.admin_only_schedules,
+            require_second_factor: http.require_second_factor,
             public_url,
             oidc_provider_name,
             ..ServicesSettings::default()

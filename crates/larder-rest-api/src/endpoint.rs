@@ -70,6 +70,8 @@ pub(crate) struct Endpoint {
     /// The path template, with parameter names in braces.
     pub(crate) path: &'static str,
     pub(crate) access: AccessRule,
+    /// True if users may call the endpoint before they have set up a required second factor.
+    pub(crate) is_open_before_enrollment: bool,
     /// A one-sentence summary.
     pub(crate) summary: &'static str,
     pub(crate) query: &'static [Parameter],
@@ -130,6 +132,7 @@ impl Endpoint {
             method,
             path,
             access,
+            is_open_before_enrollment: false,
             summary: "",
             query: &[],
             takes: None,
@@ -167,6 +170,14 @@ impl Endpoint {
     pub(crate) const fn deprecated(self) -> Self {
         Self {
             is_deprecated: true,
+            ..self
+        }
+    }
+
+    /// Lets users call the endpoint before they have set up a required second factor.
+    pub(crate) const fn before_enrollment(self) -> Self {
+        Self {
+            is_open_before_enrollment: true,
             ..self
         }
     }

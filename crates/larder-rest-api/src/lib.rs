@@ -240,6 +240,16 @@ impl Rest {
         let EndpointMatch { endpoint, params } =
             lookup::find(effective_method(head), head.uri.path())?;
 
+        let callers = self.state.api.services().callers();
+        let caller = match caller {
+            Ok(caller)
+                if !endpoint.is_open_before_enrollment && callers.must_enroll(&caller)? =>
+            {
+                Err(AuthError::NeedsEnrollment)
+            }
+            caller => caller,
+        };
+
         // A client whose credentials were rejected does not count as anonymous. Otherwise, a user
         // with a wrong password or an expired session could sign up for a second account when
         // accepting an invitation.

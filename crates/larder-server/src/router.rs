@@ -294,7 +294,7 @@ impl HttpService {
         };
         let caller = match (request.extensions().get::<DirectCaller>(), session) {
             (Some(DirectCaller(caller)), _) => Ok(caller.clone()),
-            (None, Some(caller)) => caller,
+            (None, Some(caller)) => caller.and_then(|caller| self.auth.require_enrolled(caller)),
             (None, None) => sender::caller(&self.auth, request.headers(), address).await,
         };
         let caller = match self
@@ -391,7 +391,7 @@ impl HttpService {
                 return Box::pin(self.log_in(request, Some(caller), client, connection)).await;
             }
             Some(caller) => caller,
-            None => sender::caller(&self.auth, request.headers(), client.address).await,
+            None => sender::api_caller(&self.auth, request.headers(), client.address).await,
         };
         self.call_api(request, caller, client, connection).await
     }
@@ -539,6 +539,13 @@ impl HttpService {
         let headers = request.headers();
         let is_secure = self.guard.is_secure(client, headers);
 
+        // The REST API checks enrollment for each endpoint.
+        let is_rest = larder_rest_api::is_rest_path(request.uri().path());
+        let caller = match caller {
+            Ok(caller) if !is_rest => self.auth.require_enrolled(caller),
+            caller => caller,
+        };
+
         let auth_result = match caller {
             Ok(caller) => {
                 let caller = Caller {
@@ -579,7 +586,7 @@ impl HttpService {
         }
 
         let request = request.map(larder_api_common::incoming);
-        let response = if larder_rest_api::is_rest_path(request.uri().path()) {
+        let response = if is_rest {
             self.rest.handle(request, auth_result)
         } else {
             self.devices.handle(request, auth_result)

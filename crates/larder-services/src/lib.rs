@@ -67,8 +67,8 @@ pub use access::{Access, HOME, ProjectAction, ProjectHandle, VisibleProject, aut
 pub use accounts::{ADMIN, Accounts, NewPassword, WRONG_CODE, WRONG_PASSWORD};
 pub use audit::{AuditFilter, AuditLog};
 pub use callers::{
-    ANONYMOUS, AccountFingerprint, Caller, Callers, Credentials, OPERATOR, RECENT_LOGIN_WINDOW,
-    SERVER,
+    ANONYMOUS, AccountFingerprint, Caller, Callers, Credentials, ENROLLMENT_MESSAGE, OPERATOR,
+    RECENT_LOGIN_WINDOW, SERVER,
 };
 pub use drives::{Drives, id_offset};
 pub use format::reject_prerelease_drive;
@@ -142,6 +142,8 @@ pub struct ServicesSettings {
     pub uploads: UploadSettings,
     /// True if admins manage the schedules of all users, and other users cannot change theirs.
     pub admin_only_schedules: bool,
+    /// True if users must set up a second factor before their password gives access.
+    pub require_second_factor: bool,
     /// The server's public URL without a trailing slash, or empty if unknown.
     pub public_url: String,
     /// The display name of the OpenID provider, if one is configured.
@@ -157,6 +159,7 @@ impl Default for ServicesSettings {
             audit_retention_ns: DEFAULT_AUDIT_RETENTION_NS,
             uploads,
             admin_only_schedules: false,
+            require_second_factor: false,
             public_url: String::new(),
             oidc_provider_name: None,
             time_zone: TimeZone::UTC,
@@ -184,7 +187,7 @@ impl SharedDeps {
         format::initialize(&records)?;
 
         let secrets_key = SecretsKey::new(&deps, &records);
-        let callers = Callers::new(&deps, &records);
+        let callers = Callers::new(&deps, &records, settings);
         let hosts = HostDevices::new(&deps, &records);
         let drives = Drives::new(&deps, &records, &hosts);
         let recent_views = access::RecentViews::new(deps.clock.clone(), settings.time_zone.clone());

@@ -375,6 +375,95 @@ fn password_alone_is_not_enough_with_two_factor() {
 }
 
 #[test]
+fn required_second_factor_leaves_a_password_nothing_but_enrollment() {
+    let env = TestEnv::new().with_config("require-second-factor = true");
+    let server = env.start();
+    let added = env.json(&["user", "add", "ann"], 60);
+    let password = added["password"].as_str().expect("there is a password");
+    let mut ann = Client::new(server.address(), "ann", password);
+    let mut page = Client::anonymous(server.address());
+    let login = log_in(
+        &mut page,
+        "",
+        &json!({ "user": "ann", "password": password }),
+    );
+    let session_cookie = cookie(&login);
+    let session = [("Cookie", session_cookie.as_str())];
+    let assert_must_enroll = |response: std::io::Result<TestResponse>, what: &str| {
+        let response = response.expect("the server responds");
+        let text = response.text();
+        assert_eq!(response.status, 403, "{what}: {text}");
+        assert!(text.contains("requires two-factor"), "{what}: {text}");
+    };
+
+    for path in [
+        "/dav/home/",
+        "/remote.php/webdav/",
+        "/api/projects",
+        "/api/projects/home/files/?zip",
+        "/api/events",
+    ] {
+        assert_must_enroll(ann.send("GET", path, &[], b""), path);
+        assert_must_enroll(page.send("GET", path, &session, b""), path);
+    }
+    for (method, path) in [
+        ("GET", "/ocs/v2.php/cloud/user"),
+        ("MKCOL", "/remote.php/dav/uploads/ann/1"),
+        ("POST", "/api/tokens"),
+        ("POST", "/api/auth/links"),
+        ("POST", "/api/auth/passkeys"),
+        ("POST", "/api/rooms"),
+    ] {
+        assert_must_enroll(ann.send(method, path, &[], b""), path);
+    }
+    let rejected = device_login(&env, &server, password, &[]);
+    assert!(
+        rejected.code() == 1 && rejected.stderr.contains("requires two-factor"),
+        "{rejected}"
+    );
+
+    // Nextcloud's clients and `larder login --browser` use this page.
+    let flow = page.ok("POST", "/index.php/login/v2", &[], b"").json();
+    let (_, path) = flow["login"]
+        .as_str()
+        .and_then(|url| url.split_once(&server.address().to_string()))
+        .expect("the URL points to this server");
+    let login = login.json();
+    let token = login["csrf_token"].as_str().expect("there is a token");
+    for form in [
+        format!("user=ann&password={password}"),
+        format!("csrf_token={token}"),
+    ] {
+        assert_must_enroll(page.send("POST", path, &session, form.as_bytes()), &form);
+    }
+
+    let confirm = first_code(&mut ann);
+    let confirmed = ann
+        .ok(
+            "POST",
+            "/api/auth/totp/confirm",
+            &[JSON],
+            confirm.as_bytes(),
+        )
+        .json();
+    let code = confirmed["recovery_codes"][0]
+        .as_str()
+        .expect("there is a code");
+    device_login(&env, &server, password, &["--code", code]).ok();
+    let earlier_session = page.send("GET", "/api/projects", &session, b"");
+    assert_eq!(earlier_session.expect("the server responds").status, 401);
+
+    // After a reset, she has to enroll again, but app passwords still work.
+    let app = env.json(&["access", "create", "--user", "ann"], 60);
+    let app_password = app["token"].as_str().expect("there is a password");
+    env.run(&["user", "change", "ann", "--no-totp"], 60).ok();
+    assert_must_enroll(ann.send("GET", "/dav/home/", &[], b""), "after a reset");
+    Client::new(server.address(), "ann", app_password).ok("GET", "/api/projects", &[], b"");
+    server.stop();
+    env.assert_no_panic();
+}
+
+#[test]
 fn one_code_both_resets_a_password_and_revokes_devices() {
     if let Some(reason) = missing_requirement(false, &["script"]) {
         return skip(&reason);

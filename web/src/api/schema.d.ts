@@ -3204,10 +3204,12 @@ export interface components {
          *     - `unsupported`: The operation is not supported.
          *     - `invalid-credentials`: The name, password, one-time code or token is missing or wrong.
          *     - `second-factor-required`: The password is correct, but the user must also send a one-time code.
+         *     - `enrollment-required`: The server requires a second factor, and the user has to set one up first.
          *     - `second-factor-wrong`: The one-time code that confirms a new second factor is wrong.
          *     - `recent-login-required`: The session is too old for this change. Log in again.
          *     - `csrf-token-required`: A change made with a session cookie needs the X-CSRF-Token header.
          *     - `password-length`: A new password must be between `min` and `max` bytes long.
+         *     - `password-guessable`: A new password must be neither a common password nor the user's name.
          *     - `name-taken`: Another project is already called `name`.
          *     - `moved-to-project`: The folder has become a project. `name`, if present, is the new address: PROJECT/PATH.
          *     - `role-required`: The caller's role in the project does not allow this.
@@ -3234,7 +3236,7 @@ export interface components {
          *     - `interrupted`: Command line only: a signal stopped the command.
          * @enum {string}
          */
-        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "name-taken" | "moved-to-project" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "link-traffic-limit" | "server-restored" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted";
+        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "enrollment-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "password-guessable" | "name-taken" | "moved-to-project" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "link-traffic-limit" | "server-restored" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted";
         /** @description An audit log event. */
         Event: {
             /**
@@ -3824,6 +3826,8 @@ export interface components {
             display_name: string;
             /** @description True while the user still has the password that the server generated. */
             has_initial_password: boolean;
+            /** @description True if the server rejects most requests until the user has set up a second factor. */
+            must_enroll: boolean;
             /** @description True if a password login also requires a passkey or, if `totp` is true, a code. */
             needs_passkey: boolean;
             /** @description The number of passkeys. */

@@ -78,6 +78,10 @@ pub fn audited_settings(
             "admin-only-schedules",
             server.admin_only_schedules.to_string(),
         ),
+        (
+            "require-second-factor",
+            server.require_second_factor.to_string(),
+        ),
         ("room-transfers", server.rooms.room_transfers.to_string()),
         (
             "room-user-transfers",

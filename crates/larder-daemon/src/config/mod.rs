@@ -86,6 +86,7 @@ struct ConfigFile {
     uploads_per_user: Option<u32>,
     upload_days: Option<u32>,
     admin_only_schedules: Option<bool>,
+    require_second_factor: Option<bool>,
     room_transfers: Option<u32>,
     room_user_transfers: Option<u32>,
     room_bandwidth: Option<String>,

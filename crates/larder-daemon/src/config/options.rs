@@ -226,6 +226,19 @@ pub struct ServerOptions {
     )]
     #[arg(help_heading = "Limits")]
     pub admin_only_schedules: Option<bool>,
+    /// Make users set up two-factor authentication before their password gives access
+    #[arg(
+        long,
+        env = "LARDER_REQUIRE_SECOND_FACTOR",
+        value_name = "true|false",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        hide_possible_values = true,
+        value_parser = BoolishValueParser::new()
+    )]
+    #[arg(help_heading = "Limits")]
+    pub require_second_factor: Option<bool>,
     /// Maximum concurrent transfers in a room [default: 10]
     #[arg(long, env = "LARDER_ROOM_TRANSFERS", value_name = "NUMBER")]
     #[arg(help_heading = "Rooms")]

@@ -67,6 +67,8 @@ pub struct ServerSettings {
     pub uploads: UploadSettings,
     /// True if only admins may manage schedules.
     pub admin_only_schedules: bool,
+    /// True if every user must set up a second factor.
+    pub require_second_factor: bool,
     /// Limits for rooms.
     pub rooms: RoomLimits,
     /// Where notifications go, if anywhere.
@@ -144,6 +146,10 @@ impl Config {
             admin_only_schedules: options
                 .admin_only_schedules
                 .or(self.file.admin_only_schedules)
+                .unwrap_or(false),
+            require_second_factor: options
+                .require_second_factor
+                .or(self.file.require_second_factor)
                 .unwrap_or(false),
             rooms: self.rooms(options)?,
             notify: self.notify(options)?,

@@ -41,6 +41,8 @@ pub(crate) struct Me {
     passkeys: usize,
     /// True if a password login also requires a passkey or, if `totp` is true, a code.
     needs_passkey: bool,
+    /// True if the server rejects most requests until the user has set up a second factor.
+    must_enroll: bool,
     /// The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that
     /// changes something. Null outside a session.
     csrf_token: Option<String>,
@@ -115,6 +117,7 @@ pub(crate) fn me(call: &ApiCall) -> HandlerResult {
         totp: account.has_totp(),
         passkeys: account.passkeys.len(),
         needs_passkey: account.needs_passkey,
+        must_enroll: call.services.callers().must_enroll(caller)?,
         csrf_token: caller.session().map(BrowserSession::csrf_token),
     };
 

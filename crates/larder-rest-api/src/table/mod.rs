@@ -78,6 +78,7 @@ const SET_PASSWORD: Endpoint = Endpoint::new(
     PasswordInRequest,
     users::set_password,
 )
+.before_enrollment()
 .summary("Changes the caller's password, and logs out all other browsers.")
 .takes::<users::OwnPassword>()
 .returns::<messages::ChangedPassword>(200)
@@ -136,6 +137,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         .summary("Returns this API description as an HTML page.")
         .returns_html(),
     Endpoint::new("GET", "/api/server", Public, server::describe)
+        .before_enrollment()
         .summary("Returns public information about this server and its login methods.")
         .returns::<server::ServerDescription>(200),
     Endpoint::new("GET", "/api/server/status", Admin, server::status)
@@ -149,9 +151,11 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     )
     .summary("Takes the problem `disk_errors` or `no_backup` off the server's list."),
     Endpoint::new("GET", "/api/me", User, users::me)
+        .before_enrollment()
         .summary("Returns the current user.")
         .returns::<users::Me>(200),
     Endpoint::new("PATCH", "/api/me", PasswordLogin, users::update_me)
+        .before_enrollment()
         .summary("Changes the caller's display name.")
         .takes::<users::OwnChange>()
         .returns::<users::Me>(200),
@@ -161,10 +165,12 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         PasswordInRequest,
         sessions::log_in,
     )
+    .before_enrollment()
     .summary("Logs in a browser with the password in the body, and sets a session cookie.")
     .takes::<sessions::Login>()
     .returns::<sessions::LoggedIn>(200),
     Endpoint::new("POST", "/api/auth/logout", PasswordLogin, sessions::log_out)
+        .before_enrollment()
         .summary("Logs out the current session."),
     Endpoint::new("GET", "/api/auth/sessions", PasswordLogin, sessions::list)
         .summary("Lists the caller's browser sessions.")
@@ -208,6 +214,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         PasswordInRequest,
         second_factor::begin,
     )
+    .before_enrollment()
     .summary(
         "Generates a secret for an authenticator app. It takes effect once the first code is \
              confirmed.",
@@ -220,6 +227,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         PasswordLogin,
         second_factor::confirm,
     )
+    .before_enrollment()
     .summary("Enables two-factor authentication, and returns the recovery codes.")
     .takes::<second_factor::FirstCode>()
     .returns::<second_factor::RecoveryCodes>(200)
@@ -659,6 +667,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         Invitee,
         invites::accept,
     )
+    .before_enrollment()
     .summary(
         "Accepts an invitation, either for the caller or for a new user who signs up with \
              it.",

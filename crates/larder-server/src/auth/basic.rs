@@ -441,6 +441,18 @@ impl Auth {
         ok_or_reject(checked.map_err(|_| Rejection::Busy)?)
     }
 
+    /// Rejects a caller who still has to set up a required second factor.
+    ///
+    /// # Errors
+    /// `NeedsEnrollment`; `Busy` if the account cannot be read.
+    pub(crate) fn require_enrolled(&self, caller: Caller) -> Result<Caller, Rejection> {
+        let must_enroll = self.services.callers().must_enroll(&caller);
+        if must_enroll.map_err(log_check_failure)? {
+            return Err(Rejection::NeedsEnrollment);
+        }
+        Ok(caller)
+    }
+
     /// Returns true if the password alone authenticates `caller`: the user has no second factor,
     /// and the account has not changed since the check. The second condition rules out a caller
     /// who sent a code just before the factor was removed. If that caller were cached, the password

@@ -65,6 +65,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> larder_api_common::AuthError {
         }
         Rejection::Busy => larder_api_common::AuthError::Busy(wait_s),
         Rejection::NeedsCode => larder_api_common::AuthError::NeedsCode,
+        Rejection::NeedsEnrollment => larder_api_common::AuthError::NeedsEnrollment,
         Rejection::NeedsCsrfToken => larder_api_common::AuthError::NeedsCsrfToken,
     }
 }

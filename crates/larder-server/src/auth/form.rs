@@ -33,6 +33,7 @@ pub(crate) fn problem(rejection: &Rejection) -> Option<&'static str> {
         Rejection::TooManyAttempts(_)
         | Rejection::RateLimited(_)
         | Rejection::Busy
+        | Rejection::NeedsEnrollment
         | Rejection::NeedsCsrfToken => None,
     }
 }

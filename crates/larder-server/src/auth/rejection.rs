@@ -2,6 +2,9 @@
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
+use larder_core::ErrorCode;
+use larder_dav::Reason;
+use larder_services::ENROLLMENT_MESSAGE;
 
 /// The WWW-Authenticate challenge. It names the realm, and asks for names and passwords in UTF-8.
 /// Source: RFC 7617 § 2.
@@ -21,6 +24,8 @@ pub(crate) enum Rejection {
     Busy,
     /// The password is correct, but the user also needs a second-factor code.
     NeedsCode,
+    /// The credentials are correct, but the user has to set up a second factor first.
+    NeedsEnrollment,
     /// A modifying request had only the session cookie and no CSRF token, so it could have come
     /// from another site.
     NeedsCsrfToken,
@@ -31,7 +36,7 @@ impl Rejection {
     pub(crate) fn status(&self) -> (StatusCode, Option<u64>) {
         match self {
             Rejection::BadCredentials | Rejection::NeedsCode => (StatusCode::UNAUTHORIZED, None),
-            Rejection::NeedsCsrfToken => (StatusCode::FORBIDDEN, None),
+            Rejection::NeedsEnrollment | Rejection::NeedsCsrfToken => (StatusCode::FORBIDDEN, None),
             Rejection::TooManyAttempts(wait_s) | Rejection::RateLimited(wait_s) => {
                 (StatusCode::TOO_MANY_REQUESTS, Some(*wait_s))
             }
@@ -47,6 +52,7 @@ pub(crate) fn rejection_response(rejection: &Rejection) -> Response {
         Rejection::NeedsCode => {
             "this user has a second factor: log in with an app password here\n".to_owned()
         }
+        Rejection::NeedsEnrollment => format!("{ENROLLMENT_MESSAGE}\n"),
         Rejection::BadCredentials => "the password is missing or wrong\n".to_owned(),
         Rejection::TooManyAttempts(wait_s) => {
             format!("too many wrong passwords: try again in {wait_s} seconds\n")
@@ -62,6 +68,12 @@ pub(crate) fn rejection_response(rejection: &Rejection) -> Response {
         response
             .headers_mut()
             .insert(header::WWW_AUTHENTICATE, CHALLENGE);
+    }
+    if *rejection == Rejection::NeedsEnrollment {
+        // A download through the REST API builds its problem document from these.
+        let extensions = response.extensions_mut();
+        extensions.insert(ErrorCode::EnrollmentRequired);
+        extensions.insert(Reason(ENROLLMENT_MESSAGE.to_owned()));
     }
     if let Some(wait_s) = wait_s {
         response

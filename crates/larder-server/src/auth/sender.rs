@@ -8,12 +8,24 @@ use larder_services::Caller;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Authenticates a request for files, the API or the metrics. A token may also be sent as the
-/// password.
+/// Authenticates a request for files or the metrics. A token may also be sent as the password.
 ///
 /// # Errors
 /// A [`Rejection`] with the reason.
 pub(crate) async fn caller(
+    auth: &Arc<Auth>,
+    headers: &HeaderMap,
+    address: IpAddr,
+) -> Result<Caller, Rejection> {
+    auth.require_enrolled(api_caller(auth, headers, address).await?)
+}
+
+/// Like [`caller`], but also accepts a user who still has to set up a required second factor,
+/// because the API has the endpoints for that.
+///
+/// # Errors
+/// A [`Rejection`] with the reason.
+pub(crate) async fn api_caller(
     auth: &Arc<Auth>,
     headers: &HeaderMap,
     address: IpAddr,

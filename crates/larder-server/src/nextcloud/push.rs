@@ -126,7 +126,7 @@ async fn log_in(
     let try_later = || CloseReason::Close(CloseCode::Again);
     let caller = match sender::caller(&pages.auth, &headers, client.address).await {
         Ok(caller) => caller,
-        Err(Rejection::BadCredentials | Rejection::NeedsCode) => {
+        Err(Rejection::BadCredentials | Rejection::NeedsCode | Rejection::NeedsEnrollment) => {
             socket
                 .send(Message::text("err: Invalid credentials"))
                 .await?;

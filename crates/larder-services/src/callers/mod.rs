@@ -5,12 +5,12 @@ mod token_uses;
 
 pub(crate) use token_uses::TokenUses;
 
-use crate::ServicesDeps;
 use crate::cache::Cache;
 use crate::records::{
     Account, AccountState, AuditEvent, BrowserSession, Records, RequestClient, Scopes, ServerRole,
     ShareLink, Token, TokenKind, Versioned,
 };
+use crate::{ServicesDeps, ServicesSettings};
 use larder_core::{Error, ErrorCode, ProjectNumber, Result, Timestamp};
 use larder_drive::Clock;
 use larder_drive::actor::SERVER_MACHINE;
@@ -26,6 +26,9 @@ pub const SERVER: &str = "(server)";
 pub const ANONYMOUS: &str = "(stranger)";
 /// How long a login counts as proof that the user is present.
 pub const RECENT_LOGIN_WINDOW: Duration = Duration::from_secs(10 * 60);
+/// The message for a caller who [must enroll](Callers::must_enroll).
+pub const ENROLLMENT_MESSAGE: &str =
+    "this server requires two-factor authentication: log in to the web app to set it up";
 
 /// The credentials with which a caller was authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -344,6 +347,7 @@ impl Caller {
 pub(crate) struct CachedAccount {
     pub(crate) server_role: ServerRole,
     pub(crate) fingerprint: AccountFingerprint,
+    has_second_factor: bool,
 }
 
 /// Authenticates tokens, checks that credentials are still valid, and records their use.
@@ -357,10 +361,16 @@ pub struct Callers {
     /// Sessions that were used recently, by key.
     live_sessions: Cache<Vec<u8>, BrowserSession>,
     token_uses: TokenUses,
+    /// See [`ServicesSettings::require_second_factor`].
+    require_second_factor: bool,
 }
 
 impl Callers {
-    pub(crate) fn new(deps: &ServicesDeps, records: &Records) -> Arc<Self> {
+    pub(crate) fn new(
+        deps: &ServicesDeps,
+        records: &Records,
+        settings: &ServicesSettings,
+    ) -> Arc<Self> {
         Arc::new(Self {
             records: records.clone(),
             clock: deps.clock.clone(),
@@ -368,6 +378,7 @@ impl Callers {
             live_tokens: Cache::default(),
             live_sessions: Cache::default(),
             token_uses: TokenUses::default(),
+            require_second_factor: settings.require_second_factor,
         })
     }
 
@@ -450,6 +461,46 @@ impl Callers {
         self.revalidate(caller).unwrap_or(true)
     }
 
+    /// Returns true if the server requires a second factor, and the caller may do nothing but
+    /// *enroll*, which means to set one up.
+    ///
+    /// Tokens are exempt, because a caller who must enroll cannot create one. So are sessions from
+    /// an OpenID provider, whose users may have no password.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn must_enroll(&self, caller: &Caller) -> Result<bool> {
+        let is_exempt = match &caller.credentials {
+            Credentials::Password(_) => false,
+            Credentials::Session(session) => session.identity_id.is_some(),
+            Credentials::Token(_) | Credentials::Operator | Credentials::Link(_) => true,
+        };
+        if is_exempt {
+            return Ok(false);
+        }
+        self.lacks_required_factor(&caller.user)
+    }
+
+    /// Returns true if the server requires a second factor, and `user` has none.
+    pub(crate) fn lacks_required_factor(&self, user: &str) -> Result<bool> {
+        if !self.require_second_factor {
+            return Ok(false);
+        }
+        let account = self.active_account(user)?;
+        Ok(account.is_none_or(|account| !account.has_second_factor))
+    }
+
+    /// Rejects a caller who [must enroll](Callers::must_enroll).
+    ///
+    /// # Errors
+    /// `Denied`; catalog errors.
+    pub fn require_enrolled(&self, caller: &Caller) -> Result<()> {
+        if self.must_enroll(caller)? {
+            return Err(Error::denied(ENROLLMENT_MESSAGE).with_code(ErrorCode::EnrollmentRequired));
+        }
+        Ok(())
+    }
+
     /// Returns the account of `user` if it can log in.
     pub(crate) fn active_account(&self, user: &str) -> Result<Option<CachedAccount>> {
         let version = self.records.access_version();
@@ -461,6 +512,7 @@ impl Callers {
             Ok(active.map(|account| CachedAccount {
                 server_role: account.server_role,
                 fingerprint: AccountFingerprint::from_account(&account),
+                has_second_factor: account.has_second_factor(),
             }))
         })
     }
@@ -488,8 +540,10 @@ impl Callers {
     /// gain access that outlives it.
     ///
     /// # Errors
-    /// `Denied`.
+    /// `Denied`, also for a caller who [must enroll](Callers::must_enroll); catalog errors.
     pub fn require_recent_login(&self, caller: &Caller) -> Result<()> {
+        self.require_enrolled(caller)?;
+
         match caller.session() {
             Some(session) if self.is_recent(session.created_at) && !session.is_from_link => Ok(()),
             Some(_) => {

@@ -109,6 +109,9 @@ impl Logins {
     /// linked to another user; catalog errors.
     pub fn link_identity(&self, caller: &Caller, identity: &VerifiedIdentity) -> Result<()> {
         caller.require_password_in_request()?;
+        // A linked identity would let the caller in without ever setting up a second factor.
+        self.callers.require_enrolled(caller)?;
+
         retry(|| {
             let account = self.records.user(&caller.user)?;
             caller.check_account(&account.record)?;

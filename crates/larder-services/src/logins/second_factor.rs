@@ -161,6 +161,11 @@ impl Logins {
                 .with_hint(hint));
         }
 
+        // Otherwise a session that a thief has begun with the password would now gain full access.
+        if self.callers.lacks_required_factor(&caller.user)? {
+            self.remove_other_sessions(&mut changes, caller)?;
+        }
+
         let codes: Vec<String> = (0..RECOVERY_CODES)
             .map(|_| random_groups(self.random, RECOVERY_GROUPS, RECOVERY_GROUP_CHARS))
             .collect();

@@ -211,6 +211,20 @@ impl Logins {
         Ok(())
     }
 
+    /// Like [`Logins::remove_sessions`], but keeps the caller's own session.
+    pub(super) fn remove_other_sessions(
+        &self,
+        changes: &mut RecordChanges,
+        caller: &Caller,
+    ) -> Result<()> {
+        for session in &self.user_sessions(&caller.user)? {
+            if caller.session().is_none_or(|own| own.id != session.id) {
+                remove_session(changes, session);
+            }
+        }
+        Ok(())
+    }
+
     /// Removes up to [`MAX_RECORDS_PER_PAGE`] expired sessions.
     ///
     /// # Errors

@@ -370,3 +370,27 @@ fn user_who_signs_up_through_a_provider_has_no_password() {
         );
     }
 }
+
+#[test]
+fn only_an_existing_identity_replaces_a_required_second_factor() {
+    let (services, mut store) = services();
+    add_home_member(&services, "ann", Role::Editor);
+    let ann = log_in(&services, "ann").expect("the password is right");
+    let own_identity = identity("1", None);
+    services
+        .logins()
+        .link_identity(&ann, &own_identity)
+        .expect("she sent the password");
+
+    drop(services);
+    store.settings.require_second_factor = true;
+    let services = store.open().expect("the services open");
+
+    let by_thief = services.logins().link_identity(&ann, &identity("2", None));
+    assert_eq!(error_kind(by_thief), ErrorKind::Denied);
+    let session = log_in_with(&services, &own_identity, false).expect("the identity is linked");
+    services
+        .callers()
+        .require_enrolled(&session)
+        .expect("the provider checks the second factor");
+}

@@ -61,6 +61,8 @@ pub struct Store {
     pub faults: Faults,
     /// The faults of the chunks in `home`.
     pub chunk_faults: Faults,
+    /// The settings with which the services are opened.
+    pub settings: ServicesSettings,
 }
 
 impl Store {
@@ -77,6 +79,7 @@ impl Store {
             clock,
             faults,
             chunk_faults: Faults::default(),
+            settings: ServicesSettings::default(),
         }
     }
 
@@ -105,7 +108,7 @@ impl Store {
             clock: clock.clone(),
             random,
         };
-        Services::open(deps, ServicesSettings::default())
+        Services::open(deps, self.settings.clone())
     }
 
     pub fn commit(&self, ops: Vec<Op>) {
