@@ -32,6 +32,7 @@ import { watchLinks } from "./sharing/project-links";
 import { loadStars } from "./starred/stars";
 import { onEvents } from "./api/events";
 
+const EnrollmentPage = lazy(() => import("./session/enrollment"));
 const FirstPasswordPage = lazy(() => import("./session/first-password"));
 const GuestPage = lazy(() => import("./guests/guest-page"));
 const LinkLogIn = lazy(() => import("./phone/link-login"));
@@ -74,6 +75,9 @@ export function App() {
         </Match>
         <Match when={needsSetup()}>
           <FirstPasswordPage />
+        </Match>
+        <Match when={me()?.must_enroll}>
+          <EnrollmentPage />
         </Match>
         <Match when={me()}>
           <Shell>

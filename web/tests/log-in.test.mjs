@@ -48,6 +48,26 @@ test("a new user replaces the generated password, but not one that was chosen", 
   await expect(other.getByRole("heading", { name: "Nothing here yet" })).toBeVisible();
 });
 
+test("the setup refuses a common password, and lists what the first one left behind", async ({
+  server,
+  openAs,
+}) => {
+  await server.send("POST", "/api/tokens", { body: { name: "intruder", scopes: "read" } });
+  const page = await openAs(server.admin, "/", { hasEvents: false });
+  await page.getByLabel("New password").fill("password123");
+  await page.getByRole("button", { name: "Open my drive" }).click();
+  await expect(page.getByText("This password is too easy to guess.")).toBeVisible();
+
+  await page.getByLabel("New password").fill("maple rivet harbour");
+  await page.getByRole("button", { name: "Open my drive" }).click();
+  await expect(page.getByText("App password “intruder”")).toBeVisible();
+  await expectAccessible(page);
+
+  await page.getByRole("button", { name: "Manage devices" }).click();
+  await expect(page.getByRole("heading", { level: 1, name: "Devices" })).toBeVisible();
+  expectNoFaults(page, { except: /400/ });
+});
+
 test("a wrong password shows an error on the page", async ({ open }) => {
   const page = await open("/");
   await page.getByLabel("Name").fill("admin");

@@ -77,6 +77,32 @@ test("a user changes their password, and turns on two-factor codes", async ({ an
   expectNoFaults(page, { except: /401/ });
 });
 
+test.describe("on a server that requires a second factor", () => {
+  test.use({ isFirstRun: true, serverArgs: ["--require-second-factor"] });
+
+  test("a new user sets up codes before seeing any files", async ({ server, openAs }) => {
+    const page = await openAs(server.admin, "/", { hasEvents: false });
+    await page.getByLabel("New password").fill("maple rivet harbour");
+    await page.getByRole("button", { name: "Open my drive" }).click();
+    await expect(page.getByRole("heading", { name: "Protect your account" })).toBeVisible();
+    await expectAccessible(page);
+
+    await page.reload();
+    await page.getByRole("button", { name: "Set up codes" }).click();
+    await page.getByLabel("Current password").fill("maple rivet harbour");
+    await page.getByRole("button", { name: "Next" }).click();
+    const code = totpCode(await page.getByRole("dialog").locator("code").innerText());
+    await page.getByLabel("Code shown in the app").fill(code);
+    await page.getByRole("button", { name: "Turn on", exact: true }).click();
+
+    // The recovery codes stay open while the drive loads behind them.
+    await expect(page.getByText("Nothing here yet")).toBeVisible();
+    await expect(page.getByText("Save these codes.")).toBeVisible();
+    await page.getByRole("button", { name: "Done" }).click();
+    expectNoFaults(page, { except: /403/ });
+  });
+});
+
 test("each hour of the week can have its own speed limit", async ({ server, openSettings }) => {
   const page = await openSettings(await server.addUser("ben"), { scheme: "dark" });
   /** Returns the server's time windows after a change. */

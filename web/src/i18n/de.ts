@@ -213,6 +213,7 @@ export const core: CoreTexts = {
       "invalid-credentials": "Name oder Passwort ist falsch.",
       "password-length": ({ min, max }) => `Ein Passwort braucht ${min} bis ${max} Zeichen.`,
       "password-guessable": "Dieses Passwort ist zu leicht zu erraten. Nimm drei oder vier beliebige Wörter.",
+      "enrollment-required": "Richte zuerst in den Einstellungen eine Authenticator-App ein.",
       "second-factor-wrong": "Dieser Code ist falsch. Gib den nächsten ein.",
       "link-expired": "Dieser Link gilt nicht mehr. Bitte um einen neuen.",
       "link-full": "Dieser Link nimmt keine Dateien mehr an. Bitte um einen neuen.",
@@ -235,6 +236,7 @@ export const core: CoreTexts = {
       enough: "Lang genug",
       short: (min) => `Mindestens ${min} Zeichen`,
       open: "Laufwerk öffnen",
+      devices: "Geräte verwalten",
       as: "Du meldest dich an als",
     },
     login: {
@@ -1325,6 +1327,12 @@ export const features: FeatureTexts = {
   },
 
   session: {
+    enrollment: {
+      title: "Schütze dein Konto",
+      why: "Dieser Server verlangt zusätzlich zum Passwort einen Code aus einer Authenticator-App. Halte dein Telefon bereit.",
+      start: "Codes einrichten",
+      logOut: "Abmelden",
+    },
     reauthentication: {
       password: "Dein jetziges Passwort",
       code: "Code deiner Authenticator-App",

@@ -215,6 +215,7 @@ export const core = {
       "invalid-credentials": "Wrong name or password.",
       "password-length": ({ min, max }: ProblemParams) => `A password needs ${min} to ${max} characters.`,
       "password-guessable": "This password is too easy to guess. Try three or four unrelated words.",
+      "enrollment-required": "Set up an authenticator app under Settings first.",
       "second-factor-wrong": "This code is wrong. Enter the next one.",
       "link-expired": "This link no longer works. Ask for a new one.",
       "link-full": "This link accepts no more files. Ask for a new one.",
@@ -237,6 +238,7 @@ export const core = {
       enough: "Long enough",
       short: (min: number) => `At least ${min} characters`,
       open: "Open my drive",
+      devices: "Manage devices",
       as: "Your login name is",
     },
     login: {
@@ -1313,6 +1315,12 @@ export const features = {
   },
 
   session: {
+    enrollment: {
+      title: "Protect your account",
+      why: "This server requires a code from an authenticator app in addition to your password. Have your phone ready.",
+      start: "Set up codes",
+      logOut: "Log out",
+    },
     reauthentication: {
       password: "Current password",
       code: "Code from your authenticator app",

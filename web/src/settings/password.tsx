@@ -1,27 +1,23 @@
-import { For, Show, createSignal } from "solid-js";
+import { Show, createSignal } from "solid-js";
 import { api } from "../api/client";
-import type { Schemas } from "../api/types";
 import { Dialog, openDialog } from "../components/dialog";
 import { PasswordField } from "../components/field";
 import { Form } from "../components/form";
 import { showToast } from "../components/toasts";
-import { displayName } from "../files/paths";
-import { formatDate } from "../format";
 import { CredentialFields, withCredentials } from "../session/reauthentication";
 import { loadMe } from "../session/session";
 import { featureTexts } from "../i18n/features";
+import { RemainingAccess, hasRemainingAccess, type Changed } from "./remaining-access";
 
 const MIN_PASSWORD_LENGTH = 8;
 
 const texts = () => featureTexts().settings.password;
 
-type Changed = Schemas["ChangedPassword"];
-
 export function PasswordRow(props: { onChanged: () => void }) {
   const [changed, setChanged] = createSignal<Changed>();
 
   function onChanged(result: Changed) {
-    setChanged(result);
+    setChanged(hasRemainingAccess(result) ? result : undefined);
     props.onChanged();
   }
 
@@ -37,29 +33,14 @@ export function PasswordRow(props: { onChanged: () => void }) {
           {texts().change}
         </button>
       </li>
-      <Show when={changed()}>{(result) => <RemainingAccess changed={result()} />}</Show>
+      <Show when={changed()}>
+        {(result) => (
+          <li>
+            <RemainingAccess changed={result()} />
+          </li>
+        )}
+      </Show>
     </>
-  );
-}
-
-/** Lists what still gives access, because anyone who knew the old password could have added it. */
-function RemainingAccess(props: { changed: Changed }) {
-  return (
-    <Show when={props.changed.credentials?.length || props.changed.share_links}>
-      <li>
-        <div class="stack" role="status">
-          <strong>{texts().remaining}</strong>
-          <For each={props.changed.credentials}>
-            {({ kind, name, created_at }) => (
-              <span>
-                {texts().credential(texts().kinds[kind], displayName(name), formatDate(created_at))}
-              </span>
-            )}
-          </For>
-          <Show when={props.changed.share_links}>{(count) => <span>{texts().links(count())}</span>}</Show>
-        </div>
-      </li>
-    </Show>
   );
 }
 

@@ -62,7 +62,7 @@ function DisableDialog(props: { onClose: () => void }) {
 /**
  * Three steps: confirm the password, scan the secret and enter a first code, then save the recovery codes.
  */
-function EnableDialog(props: { onClose: () => void }) {
+export function EnableDialog(props: { onClose: () => void }) {
   const [secret, setSecret] = createSignal<Schemas["NewTotp"]>();
   const [codes, setCodes] = createSignal<string[]>();
 
