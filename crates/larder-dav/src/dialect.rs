@@ -177,7 +177,7 @@ impl Service {
     /// changed permissions and changed visibility rules only if the tag changes.
     pub(crate) fn folder_tag(&self, folder: NodeId, may_write: bool) -> Result<String> {
         let change_tokens = self.drive.change_tokens(&[folder])?;
-        let permission = if may_write { "w" } else { "r" };
+        let permission = if may_write { "w" } else { "v" };
         let rules = rules_version(&self.drive);
         Ok(format!(
             "\"{:x}{permission}{rules:x}\"",

@@ -1,5 +1,5 @@
-//! Adds helpful details to error responses: the allowed methods for a 405, and the URL of the lock
-//! for a 423.
+//! Adds helpful details to error responses: the reason for a 403, the allowed methods for a 405,
+//! and the URL of the lock for a 423.
 
 use crate::Service;
 use crate::call::DavCall;
@@ -14,6 +14,7 @@ use std::sync::Arc;
 /// Adds these details to a failure of `call`.
 pub(crate) async fn add_details(failure: Failure, call: &Arc<DavCall>) -> Failure {
     match failure.status() {
+        StatusCode::FORBIDDEN if call.is_from_desktop() => failure.with_error_string(),
         // Source: RFC 9110 § 15.5.6.
         StatusCode::METHOD_NOT_ALLOWED => match options::allow_header(call).await {
             Ok(allowed) => failure.header(header::ALLOW, allowed),

@@ -10,6 +10,9 @@ use larder_core::{Error, ErrorCode, ErrorKind};
 
 /// The minimum Retry-After value in seconds. An error can ask for a longer wait.
 const MIN_RETRY_AFTER_S: u64 = 5;
+/// The header whose text Nextcloud and ownCloud desktop clients show for a failed request. They
+/// ignore a body in plain text. Source: nextcloud/desktop, `AbstractNetworkJob::errorString`.
+pub const ERROR_STRING: HeaderName = HeaderName::from_static("oc-errorstring");
 
 /// An unsuccessful response.
 #[derive(Debug)]
@@ -93,6 +96,14 @@ impl Failure {
         Self {
             message: message.to_owned(),
             ..self
+        }
+    }
+
+    /// Repeats the message in [`ERROR_STRING`].
+    pub(crate) fn with_error_string(self) -> Self {
+        match HeaderValue::try_from(&self.message) {
+            Ok(message) => self.header(ERROR_STRING, message),
+            Err(_) => self,
         }
     }
 

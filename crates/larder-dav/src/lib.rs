@@ -77,7 +77,7 @@ mod xml_writer;
 pub use archive::{ChecksumCache, LargeArchive, RequestedArchive};
 pub use body::Body;
 pub use dialect::{Dialect, HistoryTarget, file_id_from_node, node_from_file_id};
-pub use failure::{Reason, error_response};
+pub use failure::{ERROR_STRING, Reason, error_response};
 pub use history::restore_point::RequestedRestorePoint;
 pub use methods::put::AssembleUpload;
 pub use path::{DavProject, ProjectView, RequestScope, RequestedProjects, other_normalizations};

@@ -267,7 +267,7 @@ impl DavProjects {
 
     /// Opens the project that the caller sees under `name`, or under another Unicode normalization
     /// of it.
-    async fn open_project(&self, caller: &Caller, name: &str) -> Result<ProjectHandle> {
+    pub(crate) async fn open_project(&self, caller: &Caller, name: &str) -> Result<ProjectHandle> {
         let not_found = match self.api.enter(caller, name, ProjectAction::Read).await {
             Err(error) if error.kind() == ErrorKind::NotFound && !name.is_ascii() => error,
             handle => return handle,
@@ -287,6 +287,13 @@ impl DavProjects {
             }
         }
         Err(not_found)
+    }
+
+    /// Returns the names of the projects that the caller may change.
+    pub(crate) async fn writable_projects(&self, caller: &Caller) -> Result<Vec<Name>> {
+        let mut projects = self.api.enter_all(caller).await?;
+        projects.retain(|project| project.role != Role::Viewer);
+        Ok(projects.into_iter().map(|project| project.name).collect())
     }
 
     /// Returns the name of the caller's private project, unless the caller has a project called

@@ -14,7 +14,7 @@ use super::lease_gate::LeaseGate;
 use super::nextcloud::direct::{DirectCaller, DirectUrls};
 use super::nextcloud::uploads::ChunkedUploads;
 use super::nextcloud::urls::{FilesRoot, UploadUrl};
-use super::nextcloud::{auto_upload, tus};
+use super::nextcloud::{auto_upload, misplaced, tus};
 use super::proxy::Client;
 use super::proxy::base_path::{BasePath, is_under};
 use super::proxy::request_client::{REQUEST_ID, describe_client, new_request_id};
@@ -320,6 +320,12 @@ impl HttpService {
                 if let Err(error) = rewritten {
                     return self.project_error_response(&error, address);
                 }
+            }
+            if let Some(path) = misplaced::written_path(files, &request)
+                && let Some(rejection) =
+                    Box::pin(misplaced::rejection(&self.dav, &caller, &path)).await
+            {
+                return rejection;
             }
         }
 

@@ -2,6 +2,7 @@
 //! for real, and others are covered by replaying their requests.
 
 mod history;
+mod misplaced;
 mod phones;
 mod push;
 mod restored;
@@ -366,9 +367,17 @@ pub fn sync_command(
     command
 }
 
+/// Calls `check` with the path of Debian 13's `nextcloudcmd`, which `tests/setup` unpacks.
+fn with_debian_13_client(check: fn(&str)) {
+    match setting("LARDER_TEST_NEXTCLOUDCMD") {
+        Some(program) => check(&program),
+        None => skip("LARDER_TEST_NEXTCLOUDCMD names no program: run tests/run"),
+    }
+}
+
 /// A client that syncs a folder with all projects.
 struct SyncClient<'a> {
-    program: &'static str,
+    program: &'a str,
     env: &'a TestEnv,
     server: &'a Server,
     /// The proxy between the client and the server.
@@ -403,7 +412,7 @@ impl SyncClient<'_> {
 
 /// Tests a client with new files on both sides, renames, a conflict, and kills during a large
 /// upload.
-fn check_client(program: &'static str) {
+fn check_client(program: &str) {
     if let Some(reason) = missing_requirement(false, &[program]) {
         return skip(&reason);
     }
@@ -574,6 +583,11 @@ fn check_large_file(sync: &SyncClient<'_>) {
 #[test]
 fn nextcloudcmd_syncs_both_ways() {
     check_client("nextcloudcmd");
+}
+
+#[test]
+fn nextcloudcmd_of_debian_13_syncs_both_ways() {
+    with_debian_13_client(check_client);
 }
 
 #[test]

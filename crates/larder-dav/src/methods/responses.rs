@@ -337,6 +337,18 @@ impl ResponseWriter {
                 self.out.close();
                 Ok(true)
             }
+            PropItem::Live(live @ LiveProp::Permissions)
+                if self.is_for_desktop
+                    && !requested.names_only
+                    && !entry.may_write
+                    && entry.node.is_folder()
+                    && self.service.history().is_none() =>
+            {
+                self.open_ok_propstat(entry);
+                self.out
+                    .element(live.tag(), nextcloud::READ_ONLY_FOLDER_FOR_DESKTOP);
+                Ok(true)
+            }
             PropItem::Live(live @ LiveProp::Favorite) if !requested.names_only => {
                 let user = self.locks.user();
                 // The project list borrows the node of a project's root, so it must not report that

@@ -534,3 +534,39 @@ fn others_see_a_lock_without_downloading_the_file() {
     world.send("LOCK", "/home/a/f", &[("X-User-Lock", "1")], "");
     assert_eq!(permissions(), "RGDNVW");
 }
+
+#[test]
+fn desktop_clients_never_see_a_folder_that_accepts_no_files() {
+    let world = World::new();
+    world.send("MKCOL", "/home/sub", &[], "");
+    world.send("PUT", "/home/sub/f", &[], "text");
+    let viewer = Server::with_service(
+        world.service.clone(),
+        world.server.drive.clone(),
+        Role::Viewer,
+    );
+
+    for (server, path, for_desktop) in [
+        (&world.server, "/", "GCK"),
+        (&viewer, "/", "GCK"),
+        (&viewer, "/home", "GCK"),
+        (&viewer, "/home/sub", "GCK"),
+        (&viewer, "/home/sub/f", "G"),
+    ] {
+        for (agent, expected) in [(DESKTOP, for_desktop), (RCLONE, "G")] {
+            let url = format!("{FILES}{path}");
+            let listed = server.send("PROPFIND", &url, &[agent, ("Depth", "0")], PROPFIND_BODY);
+            assert_eq!(
+                listed.element("oc:permissions").as_deref(),
+                Some(expected),
+                "{path} {agent:?}"
+            );
+        }
+    }
+
+    let rejected = viewer.send("PUT", &format!("{FILES}/home/new"), &[DESKTOP], "text");
+    assert_eq!(
+        rejected.header("oc-errorstring"),
+        Some("this user has read-only access")
+    );
+}

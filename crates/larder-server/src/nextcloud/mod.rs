@@ -4,7 +4,8 @@
 //! - `urls` parses their WebDAV URLs, under which `larder-dav` serves files and history. `previews`
 //!   handles thumbnail URLs.
 //! - `uploads` receives large files in parts, and `tus` does so through the tus protocol.
-//!   `auto_upload` sends uploads from phones to the private project by default.
+//!   `auto_upload` sends uploads from phones to the private project by default. `misplaced` says
+//!   where a rejected file belongs.
 //! - `pages` describes the server and its users, and `login_flow` issues an app password once the
 //!   user has granted access in a browser. `envelope` is the format of their responses.
 //! - `shares` manages share links, and `search` finds files by name. `params` parses the parameters
@@ -15,6 +16,7 @@ pub(crate) mod auto_upload;
 pub(crate) mod direct;
 pub(crate) mod envelope;
 pub(crate) mod login_flow;
+pub(crate) mod misplaced;
 pub mod pages;
 pub(crate) mod params;
 pub(crate) mod previews;

@@ -6,8 +6,8 @@
 //! Sources: Nextcloud, "Chunked file upload"; observed requests of nextcloudcmd 3.7 and rclone
 //! 1.75.
 
-use super::auto_upload;
 use super::urls::{self, FilesRoot, UploadUrl};
+use super::{auto_upload, misplaced};
 use crate::connection_access::ConnectionAccess;
 use crate::dav_projects::{DavHandler, DavProjects};
 use axum::body::{Body, Bytes, HttpBody};
@@ -85,6 +85,13 @@ impl ChunkedUploads<'_> {
         if auto_upload::is_from_phone(&head.headers) {
             auto_upload::rewrite_destination(self.dav, &self.caller, &mut head.headers).await?;
         }
+        if matches!(head.method.as_str(), "MKCOL" | "MOVE")
+            && let Some(path) = misplaced::destination(&head.headers)
+            && let Some(rejection) = misplaced::rejection(self.dav, &self.caller, &path).await
+        {
+            return Ok(rejection);
+        }
+
         match (head.method.as_str(), part.as_deref()) {
             ("MKCOL", None) => self.start(name, &head.headers).await,
             ("PUT", Some(part)) => self.receive(name, part, body).await,

@@ -508,7 +508,7 @@ fn android_uploads_photos_to_the_private_project() {
     );
     assert_eq!(
         send(&mut phone, &format!("MKCOL {EVE_FILES}/New"), &[], "").status,
-        404,
+        403,
         "not a phone"
     );
 }

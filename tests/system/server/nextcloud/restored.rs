@@ -49,7 +49,16 @@ fn restored_server_does_not_reuse_etags() {
 
 #[test]
 fn clients_keep_files_newer_than_a_restored_server() {
-    if let Some(reason) = missing_requirement(false, &["nextcloudcmd"]) {
+    check_newer_files_are_kept("nextcloudcmd");
+}
+
+#[test]
+fn nextcloudcmd_of_debian_13_keeps_files_newer_than_a_restored_server() {
+    super::with_debian_13_client(check_newer_files_are_kept);
+}
+
+fn check_newer_files_are_kept(program: &str) {
+    if let Some(reason) = missing_requirement(false, &[program]) {
         return skip(&reason);
     }
     let env = TestEnv::new();
@@ -59,7 +68,7 @@ fn clients_keep_files_newer_than_a_restored_server() {
     let login = ["admin", PASSWORD];
     let sync = || {
         process::run(
-            &mut sync_command("nextcloudcmd", &env, proxy.address(), login),
+            &mut sync_command(program, &env, proxy.address(), login),
             TIMEOUT_SECS,
         )
     };

@@ -20,6 +20,14 @@ use larder_http::media_type;
 use std::pin::Pin;
 use std::sync::Arc;
 
+/// The permissions that desktop clients see on a folder that the user cannot change. They claim
+/// that files (C) and folders (K) can be created, because some clients permanently delete
+/// whatever is new in a folder without these letters, including their own conflict copies. After a
+/// rejected upload, they keep the file.
+///
+/// Source: nextcloud/desktop 3.16, `handleRemnantReadOnlyFolders`.
+pub(crate) const READ_ONLY_FOLDER_FOR_DESKTOP: &str = "GCK";
+
 /// A resource whose properties are listed.
 pub(crate) struct ListedResource<'a> {
     pub node: &'a Node,
