@@ -65,6 +65,7 @@ pub use mount::mount_stack::{
 pub use mount::mountinfo::{FS_TYPE, unescape_path};
 pub use mount::passed_mount::{MountRequest, PassedMount, credentials};
 pub use mount::supervisor::supervise;
+pub use mount::write_protection::protect_mount_point;
 pub use procfs::is_stopped;
 pub use requests::{OperationCounts, RequestMetrics};
 pub use session::{FuseMount, serve_passed, spawn};

@@ -9,3 +9,4 @@ pub(crate) mod mount_stack;
 pub(crate) mod mountinfo;
 pub(crate) mod passed_mount;
 pub(crate) mod supervisor;
+pub(crate) mod write_protection;

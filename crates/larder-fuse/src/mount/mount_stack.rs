@@ -10,7 +10,7 @@
 use crate::FuseOptions;
 use crate::mount::mount_point::MountPoint;
 use crate::mount::mountinfo::FS_TYPE;
-use crate::mount::{attach, mountinfo};
+use crate::mount::{attach, mountinfo, write_protection};
 use larder_core::{Error, ErrorKind, Result};
 use rustix::fs::{CWD, Dir, Mode, OFlags};
 use rustix::io::Errno;
@@ -85,7 +85,7 @@ pub(crate) fn prepare(
 pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attached> {
     attach::is_available()?;
     let mountpoint = point.path();
-    let (state, underlying) = prepare(point, options)?;
+    let (state, mut underlying) = prepare(point, options)?;
 
     if attach::may_mount() {
         return Ok(Attached {
@@ -93,25 +93,24 @@ pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attache
             underlying,
         });
     }
-    if state != MountpointState::Dead {
-        return Ok(Attached {
-            connection: attach::mount_with_fusermount(mountpoint, options)?,
-            underlying,
-        });
+
+    // fusermount3 cannot cover a dead mount, so unmount first.
+    if state == MountpointState::Dead {
+        attach::unmount_lazily(mountpoint)?;
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        underlying = rustix::fs::open(mountpoint, flags, Mode::empty()).ok();
     }
+    let connection = write_protection::while_lifted(mountpoint, || {
+        attach::mount_with_fusermount(mountpoint, options)
+    })?;
 
-    // fusermount3 cannot cover a dead mount, so unmount first. Applications may write to the
-    // underlying folder until the new mount is in place, so warn about any files found there.
-    attach::unmount_lazily(mountpoint)?;
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let underlying = rustix::fs::open(mountpoint, flags, Mode::empty()).ok();
-    let connection = attach::mount_with_fusermount(mountpoint, options)?;
-
+    // Applications can write to the underlying folder while fusermount3 runs.
     let hidden = underlying
         .as_ref()
         .and_then(|underlying| entries(underlying).ok())
         .unwrap_or_default();
-    if !hidden.is_empty() {
+    let is_reported = options.nonempty && state == MountpointState::Free;
+    if !hidden.is_empty() && !is_reported {
         let mountpoint = mountpoint.display();
         let hidden = describe_entries(&hidden, MAX_NAMED_STRAY_ENTRIES);
         tracing::warn!(
