@@ -15,7 +15,7 @@ use crate::config::source::{MountSource, Scope};
 use crate::control::handlers::{DaemonDeps, RequestHandler};
 use crate::control::{client, rest, server};
 use crate::drive::mounts::{
-    Mounts, create_mount_point, remount_dead_mounts, warn_about_dead_mounts,
+    Mounts, create_mount_point, protect_mount_point, remount_dead_mounts, warn_about_dead_mounts,
 };
 use crate::drive::open_drive::OpenDrive;
 use crate::drive::shown_folders;
@@ -101,8 +101,8 @@ pub struct MountPlan {
     pub dir: PathBuf,
     /// Mount options, as in mount(8).
     pub options: Vec<String>,
-    /// If true, the mount point is created when it is missing, and a failure to mount is reported
-    /// without stopping the process.
+    /// If true, the mount point is created when it is missing, and a failure to mount is a problem
+    /// that does not stop the process.
     pub is_optional: bool,
 }
 
@@ -330,12 +330,19 @@ fn create_mount(
     ready: &mut Ready,
 ) -> Result<()> {
     let created = if mount.is_optional {
+        protect_mount_point(&mount.dir);
         create_mount_point(&mount.dir)
     } else {
         Ok(())
     };
     let mounted =
         created.and_then(|()| mounts.add(opened, &mount.source, &mount.dir, &mount.options));
+    if mount.is_optional {
+        let error = mounted.as_ref().err();
+        opened
+            .startup_mount
+            .set(&mount.source, &mount.dir, &mount.options, error);
+    }
 
     match mounted {
         Ok(is_read_only) => {
@@ -514,6 +521,7 @@ impl Tasks {
         // Cancel any wait for the server first, because dropping the worker joins its thread.
         handler.stop();
         drop(saving);
+        handler.opened().startup_mount.clear();
         handler.mounts().map_or(Ok(()), Mounts::shut_down)
     }
 }

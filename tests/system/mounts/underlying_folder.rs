@@ -275,6 +275,30 @@ fn busy_mount_neither_delays_shutdown_nor_loses_writes() {
 }
 
 #[test]
+fn nothing_can_be_saved_in_the_mount_point_of_a_stopped_server() {
+    if !can_mount_as_other_users() {
+        return;
+    }
+    let mounter = Mounter::new(NOBODY);
+    let can_save = || {
+        let mut mkdir = mounter.command(Path::new("mkdir"));
+        mkdir
+            .arg("-p")
+            .arg(mounter.env.mount_point().join("home/Scans"));
+        support::process::run(&mut mkdir, 60).code() == 0
+    };
+
+    // The second server mounts on the protected folder.
+    for _ in 0..2 {
+        let server = mounter.start();
+        assert!(can_save());
+        signal(server.id(), libc::SIGTERM);
+        server.exit_status();
+        assert!(!can_save());
+    }
+}
+
+#[test]
 fn root_mount_never_exposes_the_underlying_folder_after_a_crash() {
     if can_mount_as_other_users() {
         kill_and_restart(0, |server| signal(server, libc::SIGKILL));

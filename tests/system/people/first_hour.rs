@@ -16,7 +16,10 @@ case "$*" in
 "--user cat larder@.service" | "--user show default.target") ;;
 "--user enable --now larder@Larder")
     . "$HOME/.config/larder/mounts/Larder.env"
+    mkdir -p "$HOME/.config/systemd/user/default.target.wants"
+    ln -sf larder@.service "$HOME/.config/systemd/user/default.target.wants/larder@Larder.service"
     exec "$LARDER" mount --daemon "$LARDER_PROJECT" "$HOME/Larder" ;;
+"--user disable --now larder@Larder") rm "$HOME"/.config/systemd/user/default.target.wants/* ;;
 *) exit 1 ;;
 esac
 "#;
@@ -109,6 +112,19 @@ fn one_command_shows_the_files_of_a_server_on_a_new_machine() {
         TIMEOUT_SECS,
     )
     .ok();
+
+    // The mount is missing for as long as its unit is enabled.
+    let is_missing = || {
+        let doctor = process::run(&mut user_command(&device, &["doctor"]), TIMEOUT_SECS);
+        doctor.stdout.contains(&format!("{shared} is not mounted"))
+    };
+    assert!(is_missing());
+    let mut disable = Command::new(device.path("bin/systemctl"));
+    disable
+        .args(["--user", "disable", "--now", "larder@Larder"])
+        .env("HOME", device.path("home"));
+    process::run(&mut disable, TIMEOUT_SECS).ok();
+    assert!(!is_missing());
     server.stop();
 }
 

@@ -545,6 +545,10 @@ export const features: FeatureTexts = {
         "Führe `larder status` auf dem Server aus. Der Befehl zeigt, was den Platz belegt und wie du Platz schaffst.",
       ],
       folder_missing: ["Ein Ordner fehlt", "Schließe seine Festplatte an und hänge sie ein."],
+      not_mounted: [
+        "Das Laufwerk ist auf dem Server nicht eingehängt",
+        "Wähle „Verbinden“ in der Benachrichtigung auf seinem Desktop oder starte den Server neu.",
+      ],
       certificate_expiring: [
         "Das Zertifikat endet bald und wurde nicht erneuert",
         "Erneuere es und starte den Server neu, sonst lehnen Browser und Geräte ihn ab.",

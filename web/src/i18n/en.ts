@@ -547,6 +547,10 @@ export const features = {
         "Run `larder status` on the server. It shows what uses the space, and how to make room.",
       ],
       folder_missing: ["A shown folder is missing", "Connect and mount its disk."],
+      not_mounted: [
+        "The drive is not mounted on the server",
+        "Choose Connect in the notification on its desktop, or restart the server.",
+      ],
       certificate_expiring: [
         "The certificate expires soon and has not been renewed",
         "Renew it and restart the server, or browsers and devices will refuse to connect.",

@@ -164,9 +164,6 @@ fn check_server(server: &ServerState) -> Vec<Finding> {
         None => Finding::fine("login", format!("{} is reachable", server.url)),
     }];
 
-    for message in &server.failed {
-        findings.push(Finding::problem("mount", message.clone()));
-    }
     for problem in &server.problems {
         let message = format!("{}. {}", problem.summary, problem.next_step);
         findings.push(Finding::problem(problem.code.label(), message));

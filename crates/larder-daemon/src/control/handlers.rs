@@ -398,6 +398,8 @@ impl RequestHandler {
     }
 
     fn unmount(&self, dir: PathBuf) -> Result<Unmounted> {
+        let startup_mount = &self.opened.startup_mount;
+        let was_missing = startup_mount.missing().is_some();
         let was_removed = match self.mounts() {
             Some(mounts) => mounts.remove(&dir)?,
             None => false,
@@ -405,6 +407,11 @@ impl RequestHandler {
         if !was_removed {
             return Err(not_mounted_error(&dir));
         }
+        // Unlike the eject button of a file manager, this command is not used by accident.
+        if !was_missing && startup_mount.missing().is_some() {
+            startup_mount.clear();
+        }
+
         if !self.should_exit() {
             self.update_projects();
             return Ok(Unmounted {

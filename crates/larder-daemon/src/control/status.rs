@@ -12,7 +12,7 @@ use crate::drive::mounts::Mounts;
 use crate::drive::projects::OpenProject;
 use crate::health;
 use crate::remote::device::DeviceProject;
-use crate::remote::problems::{self, DeviceProblem};
+use crate::remote::problems::{self, DeviceProblem, MissingMount};
 use crate::remote::session::RemoteSession;
 use crate::time::rfc3339;
 use larder_client::{PeerStatus, PeersStatus};
@@ -68,6 +68,9 @@ pub struct StatusResponse {
     /// For each mount, the number of entries that it hides in the underlying folder. `None` if no
     /// mount hides any.
     pub hidden: Option<BTreeMap<String, usize>>,
+    /// The mount that the server was started with, if it is missing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing_mount: Option<MissingMount>,
     /// The data directory.
     #[serde(serialize_with = "json_path::shown")]
     pub data: PathBuf,
@@ -403,6 +406,7 @@ impl RequestHandler {
                 .map(rfc3339),
             mounts: mounts.into_iter().map(|(_, dir)| dir).collect(),
             hidden: daemon.and_then(|daemon| daemon.mounts.hidden()),
+            missing_mount: self.opened().startup_mount.missing(),
             data: self.opened().data().to_owned(),
             space: if with_space { self.space() } else { None },
             shown: self.opened().shown_folders.status(),

@@ -2,7 +2,7 @@
 //!
 //! - `open_drive` assembles the drive from its components.
 //! - `mounts` serves the drive at its mount points, and `mount_table` lists the mounts on this
-//!   machine.
+//!   machine. `startup_mount` notices when a server's own mount is missing.
 //! - `projects` selects the project that a command is about, and the projects that a mount shows.
 //! - `shown_folders` runs the publishers of the folders that a server shows in place.
 //! - `backup_sender` runs the thread that keeps the backup up to date.
@@ -20,3 +20,4 @@ pub mod mounts;
 pub mod open_drive;
 pub mod projects;
 pub mod shown_folders;
+pub mod startup_mount;

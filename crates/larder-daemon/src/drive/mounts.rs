@@ -405,15 +405,28 @@ pub fn validate_options(
     Ok(parsed)
 }
 
-/// Creates the mount point directory if it does not exist.
+/// Creates the mount point directory if it does not exist, and [protects](protect_mount_point) the
+/// new directory.
 pub fn create_mount_point(dir: &Path) -> Result<()> {
     // Try `create_dir` first. `create_dir_all` calls stat(2) on an existing directory, which blocks
     // if a mount there does not respond.
     match std::fs::create_dir(dir) {
+        Ok(()) => {}
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => std::fs::create_dir_all(dir)
-            .map_err(|e| Error::io(format!("mount point {}", dir.display()), e)),
+            .map_err(|e| Error::io(format!("mount point {}", dir.display()), e))?,
         // Leave other errors to the mount call, which can report them more precisely.
-        _ => Ok(()),
+        Err(_) => return Ok(()),
+    }
+
+    protect_mount_point(dir);
+    Ok(())
+}
+
+/// Makes writes to `dir` fail whenever nothing is mounted there. A failure is only logged, because
+/// some file systems have no modes, and the mount call reports an unusable folder.
+pub fn protect_mount_point(dir: &Path) {
+    if let Err(error) = larder_fuse::protect_mount_point(dir) {
+        tracing::debug!(%error, "cannot protect the mount point");
     }
 }
 

@@ -16,6 +16,7 @@ use crate::drive::health_record::HealthRecord;
 use crate::drive::instance_lock;
 use crate::drive::lease::PrimaryStore;
 use crate::drive::shown_folders::ShownFolders;
+use crate::drive::startup_mount::StartupMount;
 use crate::remote::device::Device;
 use crate::remote::origin_file::OriginFile;
 use crate::remote::takeover;
@@ -55,6 +56,8 @@ pub struct OpenDrive {
     pub(crate) settings: StoreSettings,
     /// The folders that a server shows in place.
     pub(crate) shown_folders: ShownFolders,
+    /// The mount that a server was started with.
+    pub(crate) startup_mount: StartupMount,
     /// The server's user and project services, opened on first use.
     services: Mutex<Option<Arc<Services>>>,
     /// The mirrored projects. `None` on a server.
@@ -207,6 +210,7 @@ impl OpenDrive {
             backup_sender: Mutex::default(),
             space_meter: SpaceMeter::default(),
             shown_folders: ShownFolders::default(),
+            startup_mount: StartupMount::default(),
             health_record,
             damaged_files: DamagedFiles::default(),
         })

@@ -147,6 +147,7 @@ impl Checks<'_> {
             ProblemCode::BackupLate => backup.and_then(backup_late),
             ProblemCode::LowSpace => self.low_space()?,
             ProblemCode::FolderMissing => self.folder_missing(),
+            ProblemCode::NotMounted => self.not_mounted(),
             ProblemCode::CertificateExpiring => self.certificate_expiring(),
             ProblemCode::LowOpenFileLimit => low_open_file_limit(),
             ProblemCode::NotifyFailing => self.notifier.and_then(notify_failing),
@@ -259,6 +260,20 @@ impl Checks<'_> {
             detail: Some(paths.join(", ")),
             next_step: "Connect and mount its disk, or remove the folder from the setting show and \
                         restart the server.",
+        })
+    }
+
+    fn not_mounted(&self) -> Option<Finding> {
+        let mount = self.opened.startup_mount.missing()?;
+        let detail = match mount.failure {
+            Some(failure) => format!("{}: {failure}", mount.dir),
+            None => mount.dir,
+        };
+        Some(Finding {
+            summary: "the drive is not mounted on the server",
+            detail: Some(detail),
+            next_step: "Choose Connect in the notification on its desktop, or restart the server. \
+                        If you need no mount there, start the server with --no-mount.",
         })
     }
 

@@ -38,13 +38,30 @@ pub struct DeviceProblem {
     /// The name of the project, unless the problem is the whole device's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// What the problem is about, depending on the code: the server's URL, a program's name, or the
-    /// path of the first file in conflict.
+    /// What the problem is about, depending on the code: the server's URL, a mount point, a
+    /// program's name, or the path of the first file in conflict.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
     /// The number of conflicts or rejected changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count: Option<usize>,
+    /// For `NotMounted`, the automatic mount that is missing, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mount: Option<MissingMount>,
+    /// For `NotMounted`, true unless the server is known to have all changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_have_unsent: bool,
+}
+
+/// A mount that should exist, but does not.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissingMount {
+    /// The mount point.
+    pub dir: String,
+    /// The arguments with which `larder mount` brings the mount back.
+    pub arguments: Vec<String>,
+    /// Why mounting has failed, if that is known.
+    pub failure: Option<String>,
 }
 
 /// The kinds of problem, most urgent first.
@@ -71,7 +88,7 @@ pub enum DeviceProblemCode {
     Unreachable,
     /// A change has not been sent for an hour.
     Unsent,
-    /// A drive that is not mounted may have unsent changes.
+    /// An automatic mount is missing, or a drive that is not mounted may have unsent changes.
     NotMounted,
     /// A program is downloading a large part of the project.
     BulkDownload,
@@ -113,6 +130,8 @@ impl DeviceProblem {
             project: None,
             subject: None,
             count: None,
+            mount: None,
+            may_have_unsent: false,
         }
     }
 
@@ -195,14 +214,49 @@ pub fn of_unmounted(server: &str) -> Option<DeviceProblem> {
     }
 
     let address = login.address();
-    Some(
-        DeviceProblem::new(
-            DeviceProblemCode::NotMounted,
-            format!("{address} is not mounted, and may have unsent changes"),
-            format!("Run `larder mount {address}`."),
-        )
-        .about(address),
-    )
+    let problem = DeviceProblem::new(
+        DeviceProblemCode::NotMounted,
+        format!("{address} is not mounted, and may have unsent changes"),
+        format!("Run `larder mount {address}`."),
+    );
+    Some(DeviceProblem {
+        may_have_unsent: true,
+        ..problem.about(address)
+    })
+}
+
+/// Returns the problem of an automatic mount that is missing. `opt_out` is the command that makes
+/// the mount no longer automatic.
+pub fn of_missing_mount(
+    mount: MissingMount,
+    may_have_unsent: bool,
+    opt_out: Option<&str>,
+) -> DeviceProblem {
+    let mut summary = format!("{} is not mounted", mount.dir);
+    if may_have_unsent {
+        summary += ", and may have unsent changes";
+    }
+    if let Some(failure) = &mount.failure {
+        summary += &format!(": {failure}");
+    }
+
+    let arguments: Vec<_> = mount
+        .arguments
+        .iter()
+        .map(|argument| shell_quote(argument))
+        .collect();
+    let mut next_step = format!("Run `larder mount {}`.", arguments.join(" "));
+    if let Some(command) = opt_out {
+        next_step += &format!(" If you no longer want this mount, run `{command}`.");
+    }
+
+    let problem =
+        DeviceProblem::new(DeviceProblemCode::NotMounted, summary, next_step).about(&mount.dir);
+    DeviceProblem {
+        mount: Some(mount),
+        may_have_unsent,
+        ..problem
+    }
 }
 
 /// Returns what keeps a project from being in sync with the server. The text for a lost connection

@@ -74,6 +74,8 @@ pub enum ProblemCode {
     LowSpace,
     /// The disk of a folder that is shown in place is missing.
     FolderMissing,
+    /// The mount that the server was started with has failed, or was ejected.
+    NotMounted,
     /// The certificate expires soon and has not been renewed.
     CertificateExpiring,
     /// The process's open file limit is too low.
@@ -89,7 +91,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All codes that this release reports, most urgent first.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Replaced,
         Self::RestorePointView,
         Self::MissingSegments,
@@ -104,6 +106,7 @@ impl ProblemCode {
         Self::BackupLate,
         Self::LowSpace,
         Self::FolderMissing,
+        Self::NotMounted,
         Self::CertificateExpiring,
         Self::LowOpenFileLimit,
         Self::NotifyFailing,
@@ -136,6 +139,7 @@ impl ProblemCode {
             Self::BackupLate => "backup_late",
             Self::LowSpace => "low_space",
             Self::FolderMissing => "folder_missing",
+            Self::NotMounted => "not_mounted",
             Self::CertificateExpiring => "certificate_expiring",
             Self::LowOpenFileLimit => "low_open_file_limit",
             Self::NotifyFailing => "notify_failing",
@@ -161,6 +165,7 @@ impl ProblemCode {
                 | Self::BackupLate
                 | Self::LowSpace
                 | Self::FolderMissing
+                | Self::NotMounted
         )
     }
 

@@ -1,10 +1,15 @@
 //! Mounts a server's projects whenever the user logs in to this machine, using the systemd user
-//! unit `larder@`.
+//! unit `larder@`, and reports the automatic mounts that are missing.
 
 use crate::context::CliContext;
 use crate::systemd::{Unit, has_user_manager};
 use larder_core::{Error, Result, hex};
 use larder_daemon::config::paths;
+use larder_daemon::drive::mount_table;
+use larder_daemon::notify::shell_quote;
+use larder_daemon::remote::credentials::RegisteredServer;
+use larder_daemon::remote::problems::{self, DeviceProblem, MissingMount};
+use larder_daemon::remote::project_url::{ProjectUrl, server_root_url};
 use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -16,20 +21,34 @@ pub const DEFAULT_FOLDER: &str = "Larder";
 const URL_ASSIGNMENT: &str = "LARDER_PROJECT=";
 /// Location of the environment files, relative to the home directory. See systemd/larder@.service.
 const SETTINGS_DIR: &str = ".config/larder/mounts";
+/// The extension of a file in [`SETTINGS_DIR`] whose mount systemd does not manage.
+const MANUAL_EXTENSION: &str = "manual";
+/// Where `systemctl --user enable` links the units, relative to the home directory. A status bar
+/// asks too often to run `systemctl`. See `WantedBy` in systemd/larder@.service.
+const ENABLED_UNITS_DIR: &str = ".config/systemd/user/default.target.wants";
 
-/// Mounts `url` at `dir`, now and whenever the user logs in to this machine. Returns false if the
-/// systemd unit is not available.
+/// The result of [`enable`].
+pub enum Autostart {
+    /// The unit is enabled, and has mounted the drive.
+    Mounted,
+    /// The unit is enabled, but the caller has to mount the drive this time.
+    NotMounted,
+    /// This machine does not have the unit, or does not run systemd.
+    Unavailable,
+}
+
+/// Mounts `url` at `dir`, now and whenever the user logs in to this machine.
 ///
 /// # Errors
 /// `Invalid` if `dir` is outside the home directory; `Exists` if another server is already set up
 /// to mount there; `Unavailable`, with the reason, if mounting fails.
-pub fn enable(context: &CliContext, url: &str, dir: &Path) -> Result<bool> {
+pub fn enable(context: &CliContext, url: &str, dir: &Path) -> Result<Autostart> {
     if !Unit::User("larder@.service").exists() || !has_user_manager() {
         eprintln!(
             "larder: this mount will last until you reboot; to mount at every login, install the \
              systemd units (see \"Getting started\" in the manual)"
         );
-        return Ok(false);
+        return Ok(Autostart::Unavailable);
     }
 
     let home = paths::home().ok_or_else(paths::no_home_error)?;
@@ -46,6 +65,7 @@ pub fn enable(context: &CliContext, url: &str, dir: &Path) -> Result<bool> {
     let name = escape_unit_name(folder);
     let settings_file = home.join(SETTINGS_DIR).join(format!("{name}.env"));
     save(&settings_file, url, dir)?;
+    forget(dir);
 
     let unit = format!("larder@{name}");
     Unit::User(&unit)
@@ -56,6 +76,10 @@ pub fn enable(context: &CliContext, url: &str, dir: &Path) -> Result<bool> {
                 .context(format!("{} is not mounted", dir.display()))
                 .with_hint(hint)
         })?;
+    // After an eject, the unit stays active if its process serves another mount too.
+    if !is_mounted(dir) {
+        return Ok(Autostart::NotMounted);
+    }
 
     let shown = dir.display();
     let line = format!(
@@ -67,7 +91,7 @@ pub fn enable(context: &CliContext, url: &str, dir: &Path) -> Result<bool> {
         &line,
         &json!({ "ready": true, "mount": shown.to_string(), "unit": unit }),
     );
-    Ok(true)
+    Ok(Autostart::Mounted)
 }
 
 /// Records the server URL in a mount's environment file, preserving other settings.
@@ -94,41 +118,116 @@ fn save(file: &Path, url: &str, dir: &Path) -> Result<()> {
     std::fs::write(file, format!("{existing}{line}\n")).map_err(io_error)
 }
 
-/// A server that is mounted whenever the user logs in.
-pub struct AutostartMount {
-    pub url: String,
-    pub dir: PathBuf,
-    /// Why the mount failed, if it did.
-    pub failure: Option<String>,
+/// Records that `url` should stay mounted at `dir`, although systemd does not manage the mount.
+/// Does nothing for a folder outside the home directory.
+pub fn remember(url: &str, dir: &Path) -> Result<()> {
+    let Some(file) = manual_record(dir) else {
+        return Ok(());
+    };
+    forget(dir);
+    save(&file, url, dir)
 }
 
-/// Returns all autostart mounts.
-pub fn all() -> Vec<AutostartMount> {
+/// Undoes [`remember`]. Returns false if there was no record for `dir`.
+pub fn forget(dir: &Path) -> bool {
+    manual_record(dir).is_some_and(|file| std::fs::remove_file(file).is_ok())
+}
+
+fn manual_record(dir: &Path) -> Option<PathBuf> {
+    let home = paths::home()?;
+    // The mount table has paths without symlinks.
+    let real_home = home.canonicalize().ok()?;
+    let folder = dir
+        .strip_prefix(&home)
+        .or_else(|_| dir.strip_prefix(&real_home));
+    let name = escape_unit_name(folder.ok()?.to_str()?);
+    Some(
+        home.join(SETTINGS_DIR)
+            .join(format!("{name}.{MANUAL_EXTENSION}")),
+    )
+}
+
+/// Returns true if a drive is mounted at `dir`, or if that cannot be determined.
+fn is_mounted(dir: &Path) -> bool {
+    !matches!(mount_table::find_at(dir), Ok(None))
+}
+
+/// Returns a problem for each missing automatic mount of the login that `server` identifies.
+pub fn missing(server: &str, may_have_unsent: bool) -> Vec<DeviceProblem> {
     let Some(home) = paths::home() else {
         return Vec::new();
     };
     let Ok(files) = std::fs::read_dir(home.join(SETTINGS_DIR)) else {
         return Vec::new();
     };
-    let read = |file: PathBuf| {
-        let name = file.file_stem()?.to_str()?.to_owned();
-        let text = std::fs::read_to_string(&file).ok()?;
+
+    let mut found = Vec::new();
+    for file in files.flatten() {
+        let Some(mount) = AutomaticMount::read(&home, &file.path()) else {
+            continue;
+        };
+        if mount.server().as_deref() == Some(server) && !is_mounted(&mount.dir) {
+            found.push(mount.into_problem(may_have_unsent));
+        }
+    }
+    found
+}
+
+/// A server or project that the user wants to be mounted at all times.
+struct AutomaticMount {
+    url: String,
+    dir: PathBuf,
+    /// The systemd unit, if systemd manages the mount.
+    unit: Option<String>,
+}
+
+impl AutomaticMount {
+    /// Reads a file in [`SETTINGS_DIR`]. Returns `None` if its unit has been disabled.
+    fn read(home: &Path, file: &Path) -> Option<Self> {
+        let name = file.file_stem()?.to_str()?;
+        let link = home
+            .join(ENABLED_UNITS_DIR)
+            .join(format!("larder@{name}.service"));
+        let unit = match file.extension()?.to_str()? {
+            "env" if link.is_symlink() => Some(format!("larder@{name}")),
+            MANUAL_EXTENSION => None,
+            _ => return None,
+        };
+
+        let text = std::fs::read_to_string(file).ok()?;
         let url = text
             .lines()
-            .find_map(|line| line.strip_prefix(URL_ASSIGNMENT))?
-            .trim_matches('"')
-            .to_owned();
-        let failure = Unit::User(&format!("larder@{name}")).failure();
-        Some(AutostartMount {
-            url,
-            dir: home.join(unescape_unit_name(&name)),
-            failure,
+            .find_map(|line| line.strip_prefix(URL_ASSIGNMENT))?;
+        Some(Self {
+            url: url.trim_matches('"').to_owned(),
+            dir: home.join(unescape_unit_name(name)),
+            unit,
         })
-    };
-    files
-        .flatten()
-        .filter_map(|entry| read(entry.path()))
-        .collect()
+    }
+
+    /// Returns the URL that identifies the mount's login.
+    fn server(&self) -> Option<String> {
+        let source = Path::new(&self.url);
+        let address = match server_root_url(source) {
+            Some(address) => address,
+            None => ProjectUrl::parse(source).ok()??.server,
+        };
+        Some(RegisteredServer::first_url(&address))
+    }
+
+    fn into_problem(self, may_have_unsent: bool) -> DeviceProblem {
+        let dir = self.dir.display().to_string();
+        let opt_out = match &self.unit {
+            Some(unit) => format!("systemctl --user disable --now '{unit}'"),
+            None => format!("larder umount {}", shell_quote(&dir)),
+        };
+        let mount = MissingMount {
+            arguments: vec!["--always".to_owned(), self.url, dir.clone()],
+            dir,
+            failure: self.unit.and_then(|unit| Unit::User(&unit).failure()),
+        };
+        problems::of_missing_mount(mount, may_have_unsent, Some(&opt_out))
+    }
 }
 
 /// Decodes a path from a unit name.

@@ -14,6 +14,7 @@ pub mod umount;
 use super::serve::base_plan;
 use crate::context::CliContext;
 use crate::target::{self, absolute};
+use autostart::Autostart;
 use clap::Args;
 use connect::FirstLogin;
 use larder_core::{Error, ErrorKind, Result};
@@ -23,7 +24,9 @@ use larder_daemon::config::paths;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::drive::mount_table;
-use larder_daemon::drive::mounts::{REMOUNT_OPTION, REPLACE_DEAD_OPTION, create_mount_point};
+use larder_daemon::drive::mounts::{
+    REMOUNT_OPTION, REPLACE_DEAD_OPTION, create_mount_point, protect_mount_point,
+};
 use larder_daemon::remote::project_url::{ProjectUrl, prepare_all, server_root_url};
 use larder_daemon::run::{DaemonPlan, MountPlan};
 use larder_daemon::{background, sd_notify};
@@ -109,12 +112,20 @@ impl MountArgs {
         if address.is_some() {
             create_mount_point(&dir)?;
         }
+        // Any other folder that already exists, such as ~/mnt, may have further uses.
+        let is_default =
+            paths::home().is_some_and(|home| dir == home.join(autostart::DEFAULT_FOLDER));
+        if is_default || is_persistent || sd_notify::is_enabled() {
+            protect_mount_point(&dir);
+        }
 
+        let url = self.source.display().to_string();
+        let mut should_remember = false;
         if is_persistent && !background::is_child() {
-            let url = self.source.display().to_string();
-            let is_mounted_by_systemd = autostart::enable(context, &url, &dir)?;
-            if is_mounted_by_systemd {
-                return Ok(ExitCode::SUCCESS);
+            match autostart::enable(context, &url, &dir)? {
+                Autostart::Mounted => return Ok(ExitCode::SUCCESS),
+                Autostart::NotMounted => {}
+                Autostart::Unavailable => should_remember = context.options.data.is_none(),
             }
             self.daemon = true;
         }
@@ -125,7 +136,11 @@ impl MountArgs {
             return background::start();
         }
 
-        self.mount(context, &dir)
+        let status = self.mount(context, &dir)?;
+        if should_remember && status == ExitCode::SUCCESS {
+            autostart::remember(&url, &dir)?;
+        }
+        Ok(status)
     }
 
     /// Returns where a mount of all projects already shows the requested server or project, if

@@ -1,6 +1,7 @@
 //! `larder umount`: unmounts through the process that serves the mount, or directly if no process
 //! does.
 
+use super::autostart;
 use crate::context::CliContext;
 use crate::escape;
 use crate::output::{self, count, size};
@@ -45,7 +46,12 @@ impl UmountArgs {
         }
         // Look this up now, while the mount is still in the mount table.
         let mount_again = remount_command(&dir)?;
-        let unsent = unmount(context, &dir)?;
+        let was_automatic = autostart::forget(&dir);
+        let unsent = if was_automatic && mount_table::find_at(&dir)?.is_none() {
+            UnsentFiles::default()
+        } else {
+            unmount(context, &dir)?
+        };
 
         if context.options.json {
             output::print(&format!(

@@ -22,7 +22,7 @@ use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::{PathStatus, StatusResponse, UnsentChanges};
 use larder_daemon::drive::mount_table::{self, MountEntry};
 use larder_daemon::remote::origin_file::OriginFile;
-use larder_daemon::remote::problems;
+use larder_daemon::remote::problems::{self, DeviceProblem};
 use larder_rest_api::ServerProblem;
 use serde_json::{Value, json};
 use servers::ServerState;
@@ -94,7 +94,7 @@ impl StatusArgs {
         })?;
         if self.path.is_none() && !context.options.json {
             let mut fields = output::Fields::default();
-            add_device_problems(&mut fields, &context.unmounted_problems());
+            add_device_problems(&mut fields, &servers::mount_problems(context));
             output::print(&fields.to_string());
         }
 
@@ -380,7 +380,8 @@ fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
     let stores = match path {
         Some(path) => vec![context.store_at(path)?],
         None => {
-            unmounted = context.unmounted_problems();
+            unmounted = servers::mount_problems(context);
+            unmounted.extend(own_server_mount_problem(context));
             let sources = match context.remote_sources() {
                 Err(error) if error.kind() == ErrorKind::NotFound && !unmounted.is_empty() => {
                     Vec::new()
@@ -425,6 +426,22 @@ fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
     );
     context.print(&text, &json!({ "text": text, "problems": problems }));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns a problem if this user's own server runs without the mount that it was started with.
+/// With `--data`, the server's list of problems already covers that.
+fn own_server_mount_problem(context: &CliContext) -> Option<DeviceProblem> {
+    if context.options.data.is_some() {
+        return None;
+    }
+
+    let status = client::status(&context.store().ok()?).ok()??;
+    let may_have_unsent = false;
+    Some(problems::of_missing_mount(
+        status.missing_mount?,
+        may_have_unsent,
+        None,
+    ))
 }
 
 /// Sends `request` to the process that has the drive open. Never opens the drive itself, because

@@ -24,18 +24,15 @@ pub struct ServerState {
     pub error: Option<String>,
     /// The mount points of its projects.
     pub mounts: Vec<PathBuf>,
-    /// Autostart mounts that have failed, with the reasons.
-    pub failed: Vec<String>,
     /// The number of unsent changes, if nothing is mounted.
     pub unsent: u64,
-    /// The device's problems, if nothing is mounted.
+    /// The missing automatic mounts and, if nothing is mounted, the device's other problems.
     pub problems: Vec<DeviceProblem>,
 }
 
 /// Returns the status of every server that this machine is logged in to.
 pub fn all(context: &CliContext) -> Vec<ServerState> {
     let mounted = target::devices().unwrap_or_default();
-    let autostart = autostart::all();
 
     let mut states = Vec::new();
     for url in RegisteredServer::registered_urls() {
@@ -50,16 +47,8 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
             .filter(|(data, _)| target::mirrors(data, &url))
             .map(|(_, dir)| dir.clone())
             .collect();
-        let mut failed = Vec::new();
-        for mount in &autostart {
-            if mount.url.starts_with(&url)
-                && let Some(reason) = &mount.failure
-            {
-                failed.push(format!("{}: {reason}", mount.dir.display()));
-            }
-        }
 
-        let status = if mounts.is_empty() {
+        let mut status = if mounts.is_empty() {
             unmounted_status(context, &url).unwrap_or_else(|| StatusResponse {
                 device_problems: Vec::from_iter(problems::of_unmounted(&url)),
                 ..StatusResponse::default()
@@ -67,6 +56,10 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
         } else {
             StatusResponse::default()
         };
+        let may_have_unsent = mounts.is_empty() && problems::of_unmounted(&url).is_some();
+        status
+            .device_problems
+            .extend(autostart::missing(&url, may_have_unsent));
 
         let address = server
             .as_ref()
@@ -77,12 +70,38 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
             user,
             error,
             mounts,
-            failed,
             unsent: status.unsent.map_or(0, |unsent| unsent.changes),
             problems: status.device_problems,
         });
     }
     states
+}
+
+/// Returns the missing automatic mounts, and the other drives that are not mounted and may have
+/// unsent changes. Opens no drive, and contacts no server. With `--data`, there are none.
+pub fn mount_problems(context: &CliContext) -> Vec<DeviceProblem> {
+    if context.options.data.is_some() {
+        return Vec::new();
+    }
+
+    let mounted = target::devices().unwrap_or_default();
+    let mut found = Vec::new();
+    for url in RegisteredServer::registered_urls() {
+        let is_open = mounted.iter().any(|(data, _)| target::mirrors(data, &url));
+        let unsent = if is_open {
+            None
+        } else {
+            problems::of_unmounted(&url)
+        };
+
+        let missing = autostart::missing(&url, unsent.is_some());
+        if missing.is_empty() {
+            found.extend(unsent);
+        } else {
+            found.extend(missing);
+        }
+    }
+    found
 }
 
 /// Formats an error together with its hint.
@@ -121,7 +140,6 @@ impl ServerState {
             [] => fields.add("Mounted", "nothing"),
             mounts => fields.add_each("Mounted", mounts.iter().map(|dir| dir.display())),
         }
-        fields.add_each("Failed", &self.failed);
         if self.unsent > 0 {
             fields.add("Not sent", count(self.unsent, "change"));
         }
@@ -143,17 +161,22 @@ impl ServerState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use larder_daemon::remote::problems::MissingMount;
 
     #[test]
     fn shows_the_server_and_next_step_when_nothing_is_mounted() {
+        let mount = MissingMount {
+            dir: "/home/anna/Larder".into(),
+            arguments: Vec::new(),
+            failure: Some("it is not empty".into()),
+        };
         let state = ServerState {
             url: "https://drive:4918".into(),
             user: Some("anna".into()),
             error: None,
             mounts: Vec::new(),
-            failed: vec!["/home/anna/Larder: it is not empty".into()],
             unsent: 2,
-            problems: Vec::new(),
+            problems: vec![problems::of_missing_mount(mount, true, None)],
         };
         let text = state.text();
         for expected in [

@@ -14,6 +14,7 @@ use larder_daemon::config::options::{MountOptions, ServerOptions};
 use larder_daemon::config::{paths, source};
 use larder_daemon::drive::mounts::parse_options;
 use larder_daemon::run::MountPlan;
+use larder_daemon::{background, sd_notify};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -54,6 +55,12 @@ impl UpArgs {
         let source = source::all_projects(&context.store()?.data);
         // Validate the mount options before creating any files.
         parse_options(&source, &self.mount.options)?;
+
+        // The desktop reports a missing mount, but knows only the user's default drive.
+        if context.options.data.is_none() && !background::is_child() && !sd_notify::is_enabled() {
+            super::desktop::set_up_for_mount();
+        }
+
         let mount = MountPlan {
             source,
             dir,
