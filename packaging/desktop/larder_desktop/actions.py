@@ -1,6 +1,8 @@
 """What the menu items and the buttons of notifications do. Each action runs `larder` commands."""
 
+import json
 import os
+import shlex
 import stat
 import subprocess
 
@@ -24,6 +26,9 @@ class Refused(Exception):
 
 def run(name, arguments):
     """Runs an action, shows what has failed, and returns the exit status."""
+    if name == "details":
+        return _show_details(*arguments)
+
     failures = []
 
     def for_each(action, items):
@@ -49,6 +54,15 @@ def run(name, arguments):
     if failures:
         _show_failures(name, failures)
     return 1 if failures else 0
+
+
+def _show_details(message, details, action=None, argument=None):
+    """Explains a problem. Also offers its next step, because the click has closed the notification."""
+    if action is None:
+        dialogs.tell(message, details)
+    elif dialogs.offer(message, details, action):
+        return run(action, [argument])
+    return 0
 
 
 def _run_on_paths(name, paths, for_each):
@@ -291,6 +305,34 @@ def _log_in_with_browser(arguments):
         raise CommandError(line)
 
 
+def _mount(description):
+    """Offers to try again after a failure, because the notification and its button are gone."""
+    mount = json.loads(description)
+    folder = mount.get("dir")
+    while True:
+        try:
+            command.run("mount", *mount["arguments"])
+            return
+        except CommandError as error:
+            if folder and _has_stray_files(folder):
+                link = dialogs.file_link(text("conflict.open-folder"), folder)
+                dialogs.ask(text("mount.not-empty", name=_name(folder)), ["mount"], [link])
+            elif not dialogs.offer(text("failed", action=text("action.mount")), str(error), "mount"):
+                raise dialogs.Canceled from error
+
+
+def _has_stray_files(folder):
+    try:
+        return not os.path.ismount(folder) and bool(os.listdir(folder))
+    except OSError:
+        return False
+
+
+def _block(program):
+    dialogs.ask(text("block", program=program, quoted=shlex.quote(program)), ["block"])
+    command.run("block", "--", program)
+
+
 # The actions on a file or folder in a mount, except for "link" and "resolve".
 PATH_ACTIONS = {
     "keep": _keep,
@@ -306,7 +348,6 @@ PATH_ACTIONS = {
 # The actions on the subject of a problem.
 PROBLEM_ACTIONS = {
     "log-in": _log_in,
-    "mount": lambda address: command.run("mount", address),
-    "block": lambda program: command.run("block", "--", program),
-    "details": lambda details: dialogs.tell(text("action.details"), details),
+    "mount": _mount,
+    "block": _block,
 }

@@ -48,10 +48,10 @@ class Agent(Gio.Application):
         self._mount_monitor = Gio.UnixMountMonitor.get()
         self._mount_monitor.connect("mounts-changed", lambda _: self._update_mounts())
         self._update_mounts()
-        self._check_status_later()
 
     def do_activate(self):
-        """Does nothing, because the agent has no window."""
+        """Runs whenever a command that is about to mount starts the agent. The mount may fail."""
+        self._check_status_later()
 
     def _update_mounts(self):
         current = mounts.current()
@@ -139,5 +139,6 @@ class Agent(Gio.Application):
 
         self._notifications.update(problems)
 
-        is_stranded = any(problem.code in ("disk_full", "not_mounted") for problem in problems.values())
+        is_stranded = any(problem.code == "disk_full" for problem in problems.values())
+        is_stranded |= any(entry.get("may_have_unsent") for entry in self._status_problems)
         self._logout.set_active(is_stranded or any(state.has_unsent for state in self._mounts.values()))

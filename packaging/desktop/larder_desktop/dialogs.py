@@ -10,7 +10,7 @@ gi.require_version("Gtk", "3.0")
 
 from gi.repository import Gdk, Gio, Gtk, Pango  # noqa: E402
 
-from .texts import text  # noqa: E402
+from .texts import has_text, text  # noqa: E402
 
 
 class Canceled(Exception):
@@ -27,6 +27,11 @@ def ask(message, buttons, widgets=(), default="cancel"):
 
 def tell(message, details=""):
     _run(message, ["close"], [_label(details)] if details else [], "close")
+
+
+def offer(message, details, action):
+    """Like `tell`, with a button for `action`. Returns true if the user chooses that button."""
+    return _run(message, ["close", action], [_label(details)], "close") == action
 
 
 def ask_password(message, needs_code):
@@ -84,7 +89,8 @@ def _run(message, buttons, widgets, default, on_focus=lambda: None):
         dialog.get_message_area().add(widget)
         widget.show_all()
     for index, button in enumerate(buttons):
-        dialog.add_button(text(f"button.{button}"), index)
+        kind = "button" if has_text(f"button.{button}") else "action"
+        dialog.add_button(text(f"{kind}.{button}"), index)
     dialog.set_default_response(buttons.index(default))
 
     response = dialog.run()

@@ -1,6 +1,7 @@
 """Shows one notification for each problem. Source: the Desktop Notifications Specification."""
 
 import html
+import json
 import os
 from typing import NamedTuple
 
@@ -13,7 +14,7 @@ from .texts import has_text, text
 # The action for the next step of each problem, and the field of `Problem` that is its argument.
 NEXT_STEPS = {
     "login_needed": ("log-in", "subject"),
-    "not_mounted": ("mount", "subject"),
+    "not_mounted": ("mount", "mount"),
     "bulk_download": ("block", "subject"),
     "conflict": ("resolve", "folder"),
     "rejected": ("resolve", "folder"),
@@ -30,11 +31,15 @@ class Problem(NamedTuple):
     subject: str
     count: int
     details: str
+    # For `not_mounted`, the mount point and the arguments of `larder mount`, as JSON.
+    mount: str
 
     @classmethod
     def parse(cls, entry, folder):
         details = f"{entry['summary']}\n\n{entry['next_step']}"
-        return cls(entry["code"], folder, entry.get("subject", ""), entry.get("count", 1), details)
+        subject = entry.get("subject", "")
+        mount = json.dumps(entry.get("mount", {"arguments": [subject]}))
+        return cls(entry["code"], folder, subject, entry.get("count", 1), details, mount)
 
 
 class Notifications:
@@ -65,34 +70,47 @@ class Notifications:
         self._problems = problems
 
     def _show(self, problem, replaces):
-        key = f"problem.{problem.code}" if has_text(f"problem.{problem.code}") else "problem.check_failed"
-        subject = problem.subject.lstrip("/")
-        if problem.count > 1:
-            subject = text("and-more", first=subject, count=problem.count - 1)
-        project = GLib.filename_display_name(os.path.basename(problem.folder))
-        title, _, body = text(key, subject=subject, project=project).partition("\n")
+        title, _, body = describe(problem).partition("\n")
 
         # Other people choose the names of files, and most notification servers interpret markup.
         body = html.escape(body, quote=False)
-        action, _ = next_step(problem)
-        label = text(f"action.{action}")
-        buttons = ["default", label, action, label]
+        action = NEXT_STEPS[problem.code][0] if problem.code in NEXT_STEPS else "details"
+        buttons = ["default", text("action.details"), action, text(f"action.{action}")]
         never_expires = 0
         return self._service.call(
             "Notify", "susssasa{sv}i", "Larder", replaces, "larder", title, body, buttons, {}, never_expires
         )
 
-    def _on_action(self, notification, _button):
+    def _on_action(self, notification, button):
         for key, shown in self._ids.items():
-            if shown == notification:
-                action, argument = next_step(self._problems[key])
-                command.start_action(action, [argument])
+            if shown != notification:
+                continue
+
+            # A click anywhere on the notification is "default". People also click to dismiss one.
+            problem = self._problems[key]
+            step = next_step(problem)
+            if step and button == step[0]:
+                command.start_action(button, step[1:])
+            else:
+                command.start_action("details", [describe(problem), problem.details, *step])
 
     def _on_closed(self, notification, _reason):
         self._ids = {key: 0 if shown == notification else shown for key, shown in self._ids.items()}
 
 
+def describe(problem):
+    """Returns a heading and an explanation in the user's language, on one line each."""
+    key = f"problem.{problem.code}" if has_text(f"problem.{problem.code}") else "problem.check_failed"
+    subject = problem.subject if problem.code == "not_mounted" else problem.subject.lstrip("/")
+    if problem.count > 1:
+        subject = text("and-more", first=subject, count=problem.count - 1)
+    project = GLib.filename_display_name(os.path.basename(problem.folder))
+    return text(key, subject=subject, project=project)
+
+
 def next_step(problem):
-    """Returns the action behind a problem's button, and its argument."""
-    action, field = NEXT_STEPS.get(problem.code, ("details", "details"))
-    return action, getattr(problem, field)
+    """Returns the action that solves a problem and its argument, or an empty list."""
+    if problem.code not in NEXT_STEPS:
+        return []
+    action, field = NEXT_STEPS[problem.code]
+    return [action, getattr(problem, field)]

@@ -81,7 +81,7 @@ fn each_problem_has_one_notification_whose_button_solves_it() {
 
     desktop.cause_conflict("letter.txt");
     assert_eq!(wait_for_notification(&desktop, "Conflict"), 1);
-    desktop.sh("dunstctl action");
+    desktop.sh("dunstctl context");
     desktop.click("Keep both");
     desktop.wait_for_output("larder status --line", "✓");
 
@@ -90,13 +90,13 @@ fn each_problem_has_one_notification_whose_button_solves_it() {
     let id = devices[0]["id"].as_str().expect("there is an id");
     server.run(&["access", "remove", id], 60).ok();
     assert_eq!(wait_for_notification(&desktop, "Log in"), 2);
-    desktop.sh("echo late >$D/late.txt; dunstctl action");
+    desktop.sh("echo late >$D/late.txt; dunstctl context");
     desktop.answer("Password", "wrong");
     desktop.answer("rejected", PASSWORD);
 
     assert_eq!(wait_for_notification(&desktop, "approval"), 3);
     desktop.wait_for_output("dunstctl count displayed", "1");
-    desktop.sh("dunstctl action");
+    desktop.sh("dunstctl context");
     desktop.wait_for_text("Discard");
     desktop.click("Send");
     desktop.wait_until("the held file", || desktop.on_server("late.txt").exists());
@@ -106,8 +106,78 @@ fn each_problem_has_one_notification_whose_button_solves_it() {
     desktop.run("echo left >$D/left.txt; larder umount Larder");
     assert_eq!(wait_for_notification(&desktop, "not connected"), 4);
     desktop.world.reconnect();
-    desktop.sh("dunstctl action");
+    desktop.sh("dunstctl context");
     desktop.wait_until("the unsent file", || desktop.on_server("left.txt").exists());
+}
+
+#[track_caller]
+fn assert_nothing_can_be_saved(desktop: &Desktop) {
+    for script in ["mkdir -p $D/Scans", "echo film >$D"] {
+        let output = desktop.run(script);
+        assert!(output.stderr.contains("Permission denied"), "{output}");
+    }
+}
+
+#[test]
+fn an_ejected_drive_accepts_no_files_and_returns_without_a_terminal() {
+    let Some(desktop) = Desktop::start(&["tesseract"]) else {
+        return;
+    };
+    desktop.sh("fusermount3 -uz Larder");
+    assert_nothing_can_be_saved(&desktop);
+    wait_for_notification(&desktop, "not connected");
+    for command in ["larder status", "larder doctor"] {
+        desktop.wait_for_output(command, "Larder is not mounted");
+    }
+
+    // A click on the notification itself only shows details.
+    desktop.sh("dunstctl action");
+    desktop.wait_for_text("Close");
+    assert_nothing_can_be_saved(&desktop);
+    desktop.sh("dunstctl close-all");
+    desktop.click("Connect");
+    desktop.wait_for_output("ls Larder", "home");
+
+    // The next step also says how to do without the mount.
+    desktop.sh("fusermount3 -uz Larder");
+    assert_nothing_can_be_saved(&desktop);
+    desktop.wait_for_output("larder status --line --json", "larder umount");
+    desktop.sh("larder umount Larder");
+    assert!(
+        !desktop
+            .run("larder status --line --json")
+            .stdout
+            .contains("larder umount")
+    );
+}
+
+#[test]
+fn a_server_without_its_mount_has_a_problem_that_the_desktop_solves() {
+    let Some(desktop) = Desktop::start(&["tesseract"]) else {
+        return;
+    };
+    let has_problem = || desktop.sh("larder status --json").contains("not_mounted");
+    desktop.sh("larder umount Larder");
+    // Only root can write to the protected folder.
+    fs::write(desktop.home().join("Larder/stray"), "x").expect("the file is written");
+    desktop.sh("larder up --daemon --listen 127.0.0.1:0");
+    assert!(has_problem());
+    desktop.wait_for_output("larder doctor", "move its contents elsewhere");
+
+    wait_for_notification(&desktop, "not connected");
+    desktop.sh("dunstctl context");
+    desktop.wait_for_text("in the way");
+    desktop.sh("mv Larder/stray .; dunstctl close-all");
+    desktop.click("Connect");
+    desktop.wait_for_output("ls Larder", "home");
+    assert!(!has_problem());
+
+    desktop.sh("fusermount3 -uz Larder");
+    assert!(has_problem());
+    assert_nothing_can_be_saved(&desktop);
+
+    desktop.sh("larder stop; larder up --daemon --listen 127.0.0.1:0; larder umount Larder");
+    assert!(!has_problem(), "the user has asked for this");
 }
 
 #[test]

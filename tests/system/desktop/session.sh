@@ -23,7 +23,9 @@ Exec=$HOME/opener %u
 MimeType=text/plain;x-scheme-handler/http;
 END
 printf '%s\n' '[Default Applications]' {text/plain,x-scheme-handler/http}=opener.desktop >.config/mimeapps.list
-printf '%s\n' '[global]' 'origin = bottom-right' 'markup = full' >.config/dunst/dunstrc
+# With this menu, `dunstctl context` presses a notification's button. `dunstctl action` clicks beside it.
+printf '%s\n' '[global]' 'origin = bottom-right' 'markup = full' 'dmenu = /bin/grep -v ,default]' \
+    >.config/dunst/dunstrc
 # Text recognition needs large letters.
 printf '%s\n' '[Settings]' 'gtk-font-name=DejaVu Sans 13' 'gtk-enable-animations=false' |
     tee .config/gtk-{3,4}.0/settings.ini >/dev/null
