@@ -258,8 +258,8 @@ impl Services {
         let members = Members::new(&deps, &tokens, &shares, &uploads);
         let projects = Projects::new(&deps, &members);
         let accounts = Accounts::new(&deps, &tokens, &members, &projects);
-        let invites = Invites::new(&deps, &members, &accounts, &projects);
-        let logins = Logins::new(&deps, &accounts, &projects);
+        let invites = Invites::new(&deps, &members, &accounts);
+        let logins = Logins::new(&deps, &accounts);
 
         let services = Arc::new(Self {
             records: deps.records,

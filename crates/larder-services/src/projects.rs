@@ -7,8 +7,9 @@ use crate::drives::Drives;
 use crate::members::Members;
 use crate::passwords::random_chars;
 use crate::records::{
-    Account, AuditEvent, BY_KEY, FormerRetention, MemberRecord, Precondition, Prepared,
-    ProjectRecord, RecordChanges, RecordPage, Records, Versioned, changed_names, unknown_project,
+    Account, AuditEvent, BY_KEY, FormerRetention, MemberRecord, PRIVATE_LABEL, Precondition,
+    Prepared, ProjectRecord, RecordChanges, RecordPage, Records, Versioned, changed_names,
+    private_project_name, unknown_project,
 };
 use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, ErrorKind, Name, ProjectNumber, Result, Role, Timestamp};
@@ -34,8 +35,6 @@ pub(crate) const PROJECTS_GUARD: &str = "projects";
 /// The name of the guard record that stores the last assigned project number. Numbers are never
 /// reused.
 const LAST_NUMBER_GUARD: &str = "last-project";
-/// The name under which users see their private project, until they rename it.
-const PRIVATE_LABEL: &str = "private";
 
 /// A project, with the details that are shown to a particular caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -171,27 +170,13 @@ impl Projects {
         Ok(ProjectRecord::new(number, id, name))
     }
 
-    /// Returns the private project of `user`. The first admin starts without one, so the first call
-    /// creates it. This does not check whether a caller's credentials cover the project.
-    ///
-    /// Returns `None` if the user has deleted or shared the project.
+    /// Returns the private project of `user`, or `None` if the user has deleted or shared it. This
+    /// does not check whether a caller's credentials cover the project.
     ///
     /// # Errors
-    /// `NotFound` for an unknown user; `Denied` if the user has too many projects; catalog errors.
+    /// `NotFound` for an unknown user; catalog errors.
     pub fn private_project(&self, user: &str) -> Result<Option<VisibleProject>> {
-        let number = retry(|| {
-            let Versioned {
-                version,
-                record: mut account,
-            } = self.records.user(user)?;
-            let mut changes = RecordChanges::default();
-            let is_new = self.add_private(&mut changes, &mut account)?;
-            if is_new {
-                changes.put(&account, Precondition::Version(version));
-                self.records.commit(changes)?;
-            }
-            Ok(account.private_project)
-        })?;
+        let number = self.records.user(user)?.record.private_project;
         let active = self.access.own_projects(user)?.active;
         let Some(own) = active.iter().find(|own| Some(own.number) == number) else {
             return Ok(None);
@@ -202,28 +187,25 @@ impl Projects {
         Ok(Some(own.clone()))
     }
 
-    /// Adds the creation of a private project to `changes`, which must also store `account`.
-    /// Returns false if the user has had one before.
+    /// Adds the private project of a new account to `changes`, which must also store `account`.
     pub(crate) fn add_private(
         &self,
         changes: &mut RecordChanges,
         account: &mut Account,
-    ) -> Result<bool> {
-        if account.private_project.is_some() {
-            return Ok(false);
-        }
+    ) -> Result<()> {
         let user = &account.name;
-        let mut project = self.allocate_uncounted(changes, PRIVATE_LABEL.to_owned())?;
-        self.members
-            .join(changes, &mut project, user, Role::Owner)?;
-        // Rename the project after joining, so that the user keeps seeing the short name. Admins
-        // see the new name, which lets them tell the private projects of all users apart.
-        project.name = format!("{user} ({PRIVATE_LABEL})");
+        let mut project = self.allocate_uncounted(changes, private_project_name(user))?;
         project.payer = Some(user.clone());
         project.created_for = Some(user.clone());
+        let member = self
+            .members
+            .new_member(&project, user, Role::Owner, PRIVATE_LABEL.to_owned());
+        project.update_counts(None, Some(member.role));
+
+        changes.put(&member, Precondition::Absent);
         changes.put(&project, Precondition::Absent);
         account.private_project = Some(project.number);
-        Ok(true)
+        Ok(())
     }
 
     /// Updates a project using optimistic locking, where `current` is the version that the caller

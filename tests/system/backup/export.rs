@@ -68,8 +68,8 @@ fn read_only_data_directory_is_exported_with_attributes_and_links() -> std::io::
 
     assert_eq!(
         fs::read_dir(&target)?.count(),
-        1,
-        "there is one project, and no leftovers"
+        2,
+        "there are two projects, and no leftovers"
     );
     let project = target.join("home");
     let metadata = |name: &str| fs::metadata(project.join(name));
@@ -357,7 +357,7 @@ fn files_are_rescued_when_their_folder_and_project_are_lost() -> std::io::Result
     let (target, output) = &exports[0];
     assert!(output.stdout.contains("1 file into lost+found"), "{output}");
     assert_eq!(
-        fs::read(target.join("project (1)/lost+found/2/may/cat"))?,
+        fs::read(target.join("project (2)/lost+found/2/may/cat"))?,
         b"a cat"
     );
     Ok(())

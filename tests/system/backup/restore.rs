@@ -277,7 +277,7 @@ fn drill_detects_corruption_in_the_bucket() {
     let report = backup(&home, "drill");
     assert_eq!(
         [&report["projects"], &report["read_files"]],
-        [2, 2],
+        [3, 2],
         "{report}"
     );
     assert_eq!(report["read_bytes"], film.len() + 5);

@@ -151,7 +151,7 @@ fn projects(clients: &mut Clients, _: u64) -> Value {
     Value::Object(
         names
             .into_iter()
-            .filter(|name| name.starts_with('p'))
+            .filter(|name| name.starts_with('p') && name != "private")
             .map(members)
             .collect(),
     )

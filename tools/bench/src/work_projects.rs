@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::contender::{Server, ServerKind, output};
 use crate::device::{Device, LoggedInDevice};
-use crate::http::Connection;
+use crate::http::{Body, Connection};
 use crate::machine::{MIB, fresh_bytes, memory, sleep};
 use crate::options::Options;
 use crate::table::Table;
@@ -129,6 +129,9 @@ fn start_server(options: &Options, name: &str, count: usize) -> io::Result<Serve
     let server = Server::start(ServerKind::Larder, &options.larder, &dir, &[])?;
 
     let mut owner = Connection::connect(&server)?;
+    owner
+        .request("DELETE", "/api/projects/private", "", Body::Empty)?
+        .success("DELETE")?;
     for number in 1..count {
         let name = project_name(number);
         owner.post_json("/api/projects", &format!(r#"{{"name":"{name}"}}"#))?;

@@ -109,6 +109,9 @@ impl Server {
             .list(&anna, false, None, 100)?
             .items
         {
+            if info.project.record.is_private() {
+                continue;
+            }
             let access = self.services.access();
             let handle = access.open_project(&anna, &info.name, ProjectAction::Write)?;
             self.projects.insert(info.name, handle);

@@ -51,8 +51,8 @@ fn parse_example(block: &str) -> Example<'_> {
 #[test]
 fn every_example_matches_the_servers_response() {
     // The examples show generated ids and tokens, so other tests must not draw from the same
-    // sequence.
-    static STATE: AtomicU64 = AtomicU64::new(1);
+    // sequence. This seed produces the values in the document.
+    static STATE: AtomicU64 = AtomicU64::new(0x303f_9a64_9fe8_3050);
     let world = World::with_random(|bytes| noise_from(&STATE, bytes), |settings| settings);
     let docs = world.folder(NodeId::ROOT, "docs");
     world.clock.advance(1_000_000_000);

@@ -521,12 +521,12 @@ fn projects_and_members_are_managed_by_their_owners() {
             count(&list_projects(&ed, "")),
             count(&list_projects(&ed, "?deleted"))
         ),
-        (1, 1)
+        (2, 1)
     );
     let restored = ok(&world, &ed, &format!("POST {project}/restore"), Value::Null);
     assert_eq!(
         (&restored["purged_at"], count(&list_projects(&ed, ""))),
-        (&Value::Null, 2)
+        (&Value::Null, 3)
     );
     send(
         &world,

@@ -110,14 +110,14 @@ impl Accounts {
         let is_generated = preset.is_none();
         let password = preset.unwrap_or_else(|| generate_password(self.random));
         let hash = hash(&password, &[ADMIN], self.random)?;
-        let account = Account {
+        let mut account = Account {
             has_initial_password: is_generated,
             ..new_account(ADMIN, ServerRole::Admin, hash)
         };
 
         let is_added = retry(|| {
             let mut changes = RecordChanges::default();
-            let inserted = self.insert_account(&mut changes, &account, Some(Role::Owner));
+            let inserted = self.insert_account(&mut changes, &mut account, Some(Role::Owner));
             // If an admin was added concurrently, a failed insertion is not an error.
             if self.has_admin()? {
                 return Ok(false);
@@ -185,8 +185,7 @@ impl Accounts {
         };
 
         let mut changes = RecordChanges::default();
-        self.projects.add_private(&mut changes, &mut account)?;
-        self.insert_account(&mut changes, &account, role)?;
+        self.insert_account(&mut changes, &mut account, role)?;
         changes.audit(home_event(caller, "user-added", &name));
         Ok(Prepared {
             value: account,
@@ -210,7 +209,7 @@ impl Accounts {
         let mut changes = RecordChanges::default();
         self.insert_account(
             &mut changes,
-            &new_account(name, server_role, hash.to_owned()),
+            &mut new_account(name, server_role, hash.to_owned()),
             Some(role),
         )?;
         self.records.commit(changes)
@@ -271,25 +270,24 @@ impl Accounts {
         self.check_new_name(name)
     }
 
-    /// Adds the creation of `account` to `changes`. If a role is given, the user also becomes a
-    /// member of the home project with that role.
+    /// Adds the creation of `account` and of its private project to `changes`. If a role is given,
+    /// the user also becomes a member of the home project with that role.
     ///
     /// # Errors
     /// `Invalid` for a bad name; `Exists` if it resembles another name; catalog errors.
     pub(crate) fn insert_account(
         &self,
         changes: &mut RecordChanges,
-        account: &Account,
+        account: &mut Account,
         home_role: Option<Role>,
     ) -> Result<()> {
         let added = self.records.guard(ADDED_USERS_GUARD)?;
         self.check_new_name(&account.name)?;
+
+        self.projects.add_private(changes, account)?;
         changes.set_count(&added, added.record.count + 1);
-        let numbered = Account {
-            serial: Some(added.record.count),
-            ..account.clone()
-        };
-        changes.put(&numbered, Precondition::Absent);
+        account.serial = Some(added.record.count);
+        changes.put(account, Precondition::Absent);
         if account.is_active_admin() {
             self.increment_admins(changes)?;
         }

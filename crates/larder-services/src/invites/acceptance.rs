@@ -164,10 +164,9 @@ impl Invites {
             quota_bytes,
             ..new_account(&request.name, ServerRole::User, hash)
         };
-        self.projects.add_private(&mut changes, &mut account)?;
         let home_role = None;
         self.accounts
-            .insert_account(&mut changes, &account, home_role)?;
+            .insert_account(&mut changes, &mut account, home_role)?;
 
         let member = self.members.join(
             &mut changes,

@@ -13,7 +13,6 @@ use crate::access::{Access, ProjectAction, authorize};
 use crate::accounts::Accounts;
 use crate::callers::{Caller, Callers, Credentials};
 use crate::members::Members;
-use crate::projects::Projects;
 use crate::records::{
     Account, AuditEvent, InviteRecord, Precondition, Prepared, ProjectRecord, REMOVAL_BATCH_SIZE,
     RecordChanges, RecordPage, Records, Token, UnknownFields, Versioned, project_range,
@@ -45,7 +44,6 @@ pub struct Invites {
     access: Arc<Access>,
     members: Arc<Members>,
     accounts: Arc<Accounts>,
-    projects: Arc<Projects>,
 }
 
 impl Invites {
@@ -53,7 +51,6 @@ impl Invites {
         deps: &SharedDeps,
         members: &Arc<Members>,
         accounts: &Arc<Accounts>,
-        projects: &Arc<Projects>,
     ) -> Arc<Self> {
         Arc::new(Self {
             records: deps.records.clone(),
@@ -64,7 +61,6 @@ impl Invites {
             access: deps.access.clone(),
             members: members.clone(),
             accounts: accounts.clone(),
-            projects: projects.clone(),
         })
     }
 

@@ -167,10 +167,9 @@ impl Logins {
                 ..new_account(name, ServerRole::User, unmatchable_hash(self.random))
             };
             let mut changes = RecordChanges::default();
-            self.projects.add_private(&mut changes, &mut account)?;
             let home_role = None;
             self.accounts
-                .insert_account(&mut changes, &account, home_role)?;
+                .insert_account(&mut changes, &mut account, home_role)?;
             changes.audit(home_event(&identity.caller(&account), "user-added", name));
             self.records.commit(changes)
         })

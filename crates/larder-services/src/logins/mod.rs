@@ -12,7 +12,6 @@
 use crate::SharedDeps;
 use crate::accounts::Accounts;
 use crate::callers::Callers;
-use crate::projects::Projects;
 use crate::records::Records;
 use crate::secrets_key::SecretsKey;
 use larder_drive::Clock;
@@ -49,17 +48,12 @@ pub struct Logins {
     secrets_key: Arc<SecretsKey>,
     callers: Arc<Callers>,
     accounts: Arc<Accounts>,
-    projects: Arc<Projects>,
     /// The login links that other browsers can use.
     links: LoginLinks,
 }
 
 impl Logins {
-    pub(crate) fn new(
-        deps: &SharedDeps,
-        accounts: &Arc<Accounts>,
-        projects: &Arc<Projects>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(deps: &SharedDeps, accounts: &Arc<Accounts>) -> Arc<Self> {
         Arc::new(Self {
             records: deps.records.clone(),
             clock: deps.clock.clone(),
@@ -67,7 +61,6 @@ impl Logins {
             secrets_key: deps.secrets_key.clone(),
             callers: deps.callers.clone(),
             accounts: accounts.clone(),
-            projects: projects.clone(),
             links: LoginLinks::default(),
         })
     }

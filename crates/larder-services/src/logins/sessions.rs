@@ -84,11 +84,6 @@ impl Logins {
         caller: &Caller,
         origin: &SessionOrigin,
     ) -> Result<(BrowserSession, String)> {
-        // The first admin starts without a private project. Looking it up creates it if necessary.
-        if let Err(error) = self.projects.private_project(&caller.user) {
-            tracing::debug!(%error, "cannot create a private project");
-        }
-
         retry(|| {
             let account = self.records.user(&caller.user)?.record;
             caller.check_account(&account)?;

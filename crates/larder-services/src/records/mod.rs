@@ -39,8 +39,8 @@ pub(crate) use larder_rest_proto::{
 };
 pub(crate) use lookups::{MAX_USER_NAME_BYTES, project_range, unknown_project, unknown_user};
 pub use passkey::Passkey;
-pub(crate) use project::SplitSource;
 pub use project::{FormerRetention, MemberRecord, ProjectRecord};
+pub(crate) use project::{PRIVATE_LABEL, SplitSource, private_project_name};
 pub(crate) use schedule::truncate_outcome;
 pub use schedule::{FolderPair, LastRun, Schedule, ScheduledRun, ScheduledTask};
 pub use session::BrowserSession;

@@ -6,6 +6,14 @@ use larder_core::{NodeId, ProjectNumber, Role, Timestamp};
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 
+/// The name under which users see their private project, until they rename it.
+pub(crate) const PRIVATE_LABEL: &str = "private";
+
+/// Returns the initial name of a user's private project, by which admins tell such projects apart.
+pub(crate) fn private_project_name(user: &str) -> String {
+    format!("{user} ({PRIVATE_LABEL})")
+}
+
 /// A project. This record also guards the membership: every member change checks and rewrites it,
 /// so that the project always keeps an owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,8 @@
 //! Tests that records in an unsupported format are rejected and left unchanged.
 
-use crate::support::{Store, add_home_member, error_kind, services};
-use larder_core::{ErrorKind, Role};
-use larder_services::{GuardRecord, Precondition, RecordChanges, Services};
+use crate::support::{Store, error_kind, services};
+use larder_core::ErrorKind;
+use larder_services::{ADMIN, Account, GuardRecord, Precondition, RecordChanges, Services};
 use larder_store::Op;
 use larder_store::catalog::RawTable;
 use larder_testkit::faulty::StoreCall;
@@ -61,6 +61,18 @@ fn remove_user_counter(services: &Services) {
     records.commit(changes).expect("the guard is removed");
 }
 
+fn forget_private_project(services: &Services) {
+    let records = services.records();
+    let admin = records.user(ADMIN).expect("the admin exists");
+    let mut fields = serde_json::json!(admin.record);
+    fields["private_project"] = serde_json::Value::Null;
+    let account: Account = serde_json::from_value(fields).expect("the field is optional");
+
+    let mut changes = RecordChanges::default();
+    changes.put(&account, Precondition::Version(admin.version));
+    records.commit(changes).expect("the account is stored");
+}
+
 #[test]
 fn a_prerelease_drive_is_rejected_without_a_commit() {
     let (services, store) = services();
@@ -69,6 +81,7 @@ fn a_prerelease_drive_is_rejected_without_a_commit() {
         .ensure_admin(None)
         .expect("the admin is created");
     remove_user_counter(&services);
+    forget_private_project(&services);
     store
         .faults
         .fail(StoreCall::Commit, 0, u64::MAX, ErrorKind::Unavailable);
@@ -92,11 +105,7 @@ fn a_damaged_drive_is_not_mistaken_for_a_prerelease_drive() {
         .accounts()
         .ensure_admin(None)
         .expect("the admin is created");
-    add_home_member(&services, "ann", Role::Editor);
-    services
-        .projects()
-        .private_project("ann")
-        .expect("the project is created");
+
     remove_user_counter(&services);
 
     store.open().expect("the drive opens");

@@ -28,14 +28,8 @@ fn every_user_gets_a_private_project() {
         .accounts()
         .ensure_admin(Some(PASSWORD.into()))
         .expect("the admin is added");
+    assert_eq!(project_names(&services, ADMIN), [HOME, "private"]);
     let admin = log_in(&services, ADMIN).expect("the password is right");
-    for _ in 0..2 {
-        services
-            .logins()
-            .begin_session(&admin)
-            .expect("the session begins");
-        assert_eq!(project_names(&services, ADMIN), [HOME, "private"]);
-    }
 
     set_role(&services, &admin, HOME, "ann", Role::Owner).expect("she is added");
     for (creator, name) in [(&admin, "ben"), (&ann, "guest")] {

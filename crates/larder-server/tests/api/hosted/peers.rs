@@ -166,7 +166,12 @@ fn a_remembered_peer_stays_only_if_it_has_access() {
     );
     assert!(peers(&world, &second) == remembered_peers);
     let id = second.device();
-    let elsewhere = ProjectNumber(HOME.0 + 1);
+    let private = world
+        .services
+        .projects()
+        .private_project("vic")
+        .expect("the records are read");
+    let elsewhere = private.expect("every user has one").number;
     assert_eq!(
         world
             .services
