@@ -319,7 +319,9 @@ def export(log, target):
         if "shown_folder" in record:
             problems.append(f"{record['name']}: the files are in {record['shown_folder']}")
             continue
-        path = child_path(target, record["name"])
+        # Any user can name a project `.git`, which would put their hooks above everyone's files.
+        prefix = "_" if record["name"].startswith((".", "-")) else ""
+        path = child_path(target, prefix + record["name"])
         while os.path.lexists(path):
             path = target / f"{path.name} ({number})"
         if number in projects:

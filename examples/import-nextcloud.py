@@ -62,12 +62,13 @@ def find_project(user):
     projects = [project for project in larder("project", "list") if project["payer"] == user]
     substitute = f"{user[:50]} (Nextcloud)"
     for project in projects:
-        if project["name"] == substitute:
+        # As a member, the admin sees the name with its origin.
+        if project["name"] in (substitute, f"{substitute.lstrip('.-')} ({user})"):
             return project
     for project in projects:
         # A run that was killed leaves the admin behind as a second member.
         has_only_admin = user != ADMIN and project["members"] == 2 and project["role"] is not None
-        if project["private"] or (has_only_admin and project["name"] == f"{user} (private)"):
+        if project["private"] or (has_only_admin and project["name"] == f"private ({user})"):
             return project
     return larder("project", "add", f"--owner={user}", "--", substitute)
 

@@ -270,7 +270,7 @@ test("an invitation suggests a login name, and keeps its fields after an error",
   for (const [login, result] of [
     ["Oma Erna", "no spaces"],
     ["Ben", "is taken"],
-    ["erna", "Welcome to Our photos."],
+    ["erna", "Welcome to Our photos (anna)."],
   ]) {
     await page.getByLabel("Login name").fill(login);
     await button(page, "Sign up and join").click();
@@ -282,5 +282,5 @@ test("an invitation suggests a login name, and keeps its fields after an error",
   await button(page, "I already have an account").click();
   await logIn(page, { user: "erna", password: "a long password" });
   await button(page, "Join as Oma Erna").click();
-  await expect(page.getByText("Welcome to Rowing club.")).toBeVisible();
+  await expect(page.getByText("Welcome to Rowing club (anna).")).toBeVisible();
 });

@@ -61,7 +61,7 @@ test("an upload over the quota says what to do", async ({ server, anna, openAs }
   await server.send("POST", "/api/projects", { body: { name: "small" } });
   await server.send("POST", "/api/projects/small/members", { body: { user: "anna", role: "editor" } });
   await server.send("PATCH", "/api/projects/small", { body: { quota: 1_000_000 } });
-  const page = await openAs(anna, "/p/small");
+  const page = await openAs(anna, "/p/small (admin)");
   await expect(page.getByText("Nothing here yet")).toBeVisible();
   await uploadWithShortcut(page, file(2_000_000));
   await expect(page.getByText(/Not enough space \(the limit is 1(\.0)?\sMB\)\. Delete files/)).toBeVisible();

@@ -43,12 +43,12 @@ test("a person gets one folder of a private project, and its link keeps working 
   await closeWithEscape(page);
   await expect(page.getByRole("heading", { level: 1, name: "Trip" })).toBeVisible();
 
-  await link(other, "Trip").click();
+  await link(other, "Trip (anna)").click();
   await expect(link(other, "plan.txt")).toBeVisible();
   await expect
     .poll(async () => (await fetch(new URL(`${share.link}/plan.txt`, server.url))).text())
     .toBe("north");
-  await server.send("DELETE", "/dav/Trip/plan.txt", { by: ben });
+  await server.send("DELETE", "/dav/Trip (anna)/plan.txt", { by: ben });
   await link(page, "Deleted files").click();
   await expect(page.getByText("deleted by Ben Berg")).toBeVisible();
   expectNoFaults(page);
@@ -148,6 +148,19 @@ test("sharing a folder of home explains what changes, and a member's existing ac
   await page.getByLabel("User name").fill("ben");
   await button(page.getByRole("dialog"), "Share").click();
   await expect(page.getByText("Ben Berg can already edit everything in “home”.")).toBeVisible();
+});
+
+test("a viewer renames a project without affecting its owner", async ({ ben, openAs, asAnna }) => {
+  const { id } = await asAnna("POST", "/api/projects", { name: "Club" });
+  await asAnna("POST", `/api/projects/${id}/members`, { user: "ben", role: "viewer" });
+  const page = await openAs(ben, "/p/Club (anna)");
+  await link(page, "2 members").click();
+  await button(page, "Rename").click();
+  await page.getByRole("dialog").getByRole("textbox").fill("Rowing");
+  await button(page.getByRole("dialog"), "Save").click();
+  await expect(link(page, "Rowing")).toBeVisible();
+  await expect.poll(async () => (await asAnna("GET", `/api/projects/${id}`)).name).toBe("Club");
+  expectNoFaults(page);
 });
 
 test("only owners are offered to manage a project", async ({ ben, openAs }) => {

@@ -230,7 +230,7 @@ test("someone without an account joins a new project through an invitation link 
   await guest.getByLabel("Your name").fill("fay");
   await guest.getByLabel("Choose a password").fill("a long password");
   await guest.getByRole("button", { name: "Sign up and join" }).click();
-  await expect(guest.getByText("Welcome to Rowing club.")).toBeVisible();
+  await expect(guest.getByText("Welcome to Rowing club (anna).")).toBeVisible();
   await expect(guest.getByRole("heading", { level: 1, name: "Rowing club" })).toBeVisible();
   await expect(guest.getByRole("button", { name: "Share" }), "a viewer shares nothing").toHaveCount(0);
 

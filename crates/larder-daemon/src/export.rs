@@ -173,6 +173,12 @@ fn export_projects(
             seen: HashSet::new(),
             links: HashMap::new(),
         };
+        // Any user can name a project `.git`, which would put their hooks above everyone's files.
+        let name = if name.starts_with(['.', '-']) {
+            format!("_{name}")
+        } else {
+            name
+        };
         let path = unused_path(child(target, &Name::truncated(&name)?), number.0.into());
         let written = project.write_project(&path);
         project.skip_on_error(written, &path)?;

@@ -113,6 +113,9 @@ impl AccessRule {
             AccessRule::Project(ProjectAction::Write | ProjectAction::Share) => {
                 "Owners and editors of the project."
             }
+            AccessRule::Project(ProjectAction::Rename) => {
+                "Owners of the project, and admins. Other members may change only `name`."
+            }
             AccessRule::Project(ProjectAction::Manage) => "Owners of the project, and admins.",
             AccessRule::Project(ProjectAction::Administer) => "Admins.",
         }

@@ -77,7 +77,7 @@ pub struct ProjectSplit {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ProjectChange {
-    /// The new name.
+    /// The new name. Other current members keep their own names for the project.
     pub name: Option<String>,
     /// The maximum total size of the project's files in bytes. Null removes the limit. Only admins
     /// can change it.

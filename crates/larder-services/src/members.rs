@@ -5,7 +5,7 @@
 //! that concurrent commits cannot give two of the user's projects the same name.
 
 use crate::access::{Access, ProjectAction, authorize};
-use crate::callers::Caller;
+use crate::callers::{Caller, Credentials};
 use crate::drives::Drives;
 use crate::records::{
     Account, AuditEvent, BY_KEY, MemberRecord, Precondition, Prepared, ProjectRecord,
@@ -192,7 +192,7 @@ impl Members {
             record: mut project,
         } = self.records.project(found.number)?;
         let mut changes = RecordChanges::default();
-        let value = self.upsert(&mut changes, &mut project, &account, role)?;
+        let value = self.upsert(&mut changes, &mut project, &account, role, added_by(caller))?;
         changes.put(&project, Precondition::Version(version));
         changes.audit(member_event(&project, caller, "member-set", &user));
         Ok(Prepared {
@@ -292,7 +292,13 @@ impl Members {
             }
 
             let mut changes = RecordChanges::default();
-            self.upsert(&mut changes, &mut project, &account, Role::Owner)?;
+            self.upsert(
+                &mut changes,
+                &mut project,
+                &account,
+                Role::Owner,
+                added_by(caller),
+            )?;
             if changes_payer {
                 project.payer = Some(new_owner.to_owned());
                 if let Some(own) = self.records.member(found.number, &caller.user)?
@@ -330,7 +336,7 @@ impl Members {
     }
 
     /// Gives a user a role in a project, adding them as a member if necessary. The caller must
-    /// store `project`.
+    /// store `project`. See [`Access::label_for_joining`] for `added_by`.
     ///
     /// # Errors
     /// `Denied` when demoting the last owner, or if a limit is reached; catalog errors.
@@ -340,6 +346,7 @@ impl Members {
         project: &mut ProjectRecord,
         account: &Versioned<Account>,
         role: Role,
+        added_by: Option<&str>,
     ) -> Result<MemberRecord> {
         let user = &account.record.name;
         // Rewrite the account, so that a concurrent join or removal of this user causes a conflict.
@@ -351,21 +358,22 @@ impl Members {
                 ..existing.record
             });
         }
-        self.join(changes, project, user, role)
+        let label = self.access.label_for_joining(user, project, added_by)?;
+        self.join(changes, project, user, role, label)
     }
 
     /// Adds a user who is not a member yet. The caller must store `project` and the user's account
     /// in the same commit.
     ///
     /// # Errors
-    /// `Denied` if the project has too many members or the user has too many projects; catalog
-    /// errors.
+    /// `Denied` if the project has too many members.
     pub(crate) fn join(
         &self,
         changes: &mut RecordChanges,
         project: &mut ProjectRecord,
         user: &str,
         role: Role,
+        label: String,
     ) -> Result<MemberRecord> {
         if project.members >= MAX_MEMBERS {
             let message = format!(
@@ -374,12 +382,7 @@ impl Members {
             );
             return Err(Error::denied(message));
         }
-        let member = self.new_member(
-            project,
-            user,
-            role,
-            self.access.label_for_joining(user, project)?,
-        );
+        let member = self.new_member(project, user, role, label);
         add(changes, project, &member);
         Ok(member)
     }
@@ -418,6 +421,7 @@ impl Members {
             user: user.to_owned(),
             role,
             label,
+            renamed_at: None,
             joined_at: self.clock.now(),
             has_changed_role: false,
             unknown_fields: UnknownFields::new(),
@@ -531,6 +535,11 @@ pub(crate) fn last_owner_error(user: &str, projects: &str) -> Error {
         "{user} is the last owner of {projects}: add another one first"
     ))
     .with_code(ErrorCode::LastOwner)
+}
+
+/// Returns the user whom a new member's label names, or `None` for the operator.
+fn added_by(caller: &Caller) -> Option<&str> {
+    (caller.credentials != Credentials::Operator).then_some(caller.user.as_str())
 }
 
 /// Returns an audit event about a member.

@@ -20,8 +20,8 @@ use larder_rest_proto::{NewProject, ProjectChange};
 use larder_store::catalog::{RecordCursor, RecordRange};
 use std::sync::Arc;
 
-/// The maximum length of a project name, in bytes. The name that a member sees may have a numeric
-/// suffix on top of this.
+/// The maximum length of a project name, in bytes. The name that a member sees may have
+/// suffixes on top of this.
 const MAX_NAME_BYTES: usize = 100;
 /// The maximum number of projects on a server, including deleted projects. `home` and private
 /// projects do not count, so that sign-ups cannot use up the limit.
@@ -211,6 +211,9 @@ impl Projects {
     /// Updates a project using optimistic locking, where `current` is the version that the caller
     /// has read. Returns the new version.
     ///
+    /// A new name becomes the caller's label, and never changes the labels of other members. If the
+    /// caller may manage the project, it also becomes the name that future members start from.
+    ///
     /// # Errors
     /// Errors from [`authorize`]; `Denied` for renaming `home`; `Conflict` if the project has
     /// changed since it was read; `Exists` if the caller sees another project under the new name;
@@ -221,6 +224,7 @@ impl Projects {
         current: &Versioned<ProjectRecord>,
         change: ProjectChange,
     ) -> Result<Versioned<ProjectRecord>> {
+        let action = ProjectAction::for_change(&change);
         let ProjectChange {
             name,
             quota: quota_bytes,
@@ -230,11 +234,6 @@ impl Projects {
         } = change;
 
         let number = current.record.number;
-        let action = if quota_bytes.is_some() {
-            ProjectAction::Administer
-        } else {
-            ProjectAction::Manage
-        };
         let role = self.access.role_in(number, &caller.user)?;
         authorize(caller, number, role, action)?;
         if current.record.is_deleted() {
@@ -266,6 +265,13 @@ impl Projects {
             after.name = validate_name(&name)?;
             self.update_label(&mut changes, &caller.user, &after)?;
         }
+        if authorize(caller, number, role, ProjectAction::Manage).is_err() {
+            // Only the caller's label changes.
+            changes.require_unchanged(current);
+            self.records.commit(changes)?;
+            return Ok(current.clone());
+        }
+
         changes.put(&after, Precondition::Version(current.version));
         let event = caller.audit_event("project-changed", &after.id);
         changes.audit(AuditEvent {
@@ -324,7 +330,11 @@ impl Projects {
         // Rewrite the account, so that a concurrent commit that takes the same name conflicts.
         changes.put(&account.record, Precondition::Version(account.version));
         changes.put(
-            &MemberRecord { label, ..member },
+            &MemberRecord {
+                label,
+                renamed_at: Some(self.home.now()),
+                ..member
+            },
             Precondition::Version(version),
         );
         Ok(())

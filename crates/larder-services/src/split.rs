@@ -10,7 +10,7 @@
 //!
 //! See `docs/decisions/0711-shared-folders-become-projects.md`.
 
-use crate::access::{ProjectAction, ProjectHandle};
+use crate::access::{ProjectAction, ProjectHandle, plain_name};
 use crate::callers::Caller;
 use crate::drives::server_actor;
 use crate::projects::validate_name;
@@ -61,7 +61,8 @@ impl Services {
             .ok_or_else(|| Error::invalid("path: this is already a project"))?;
         let name = match &request.name {
             Some(name) => validate_name(name)?,
-            None => validate_name(folder_name.to_string_lossy().trim())?,
+            // Any editor may have named the folder.
+            None => validate_name(&plain_name(&folder_name.to_string_lossy()))?,
         };
 
         let folder = handle.drive.resolve(&path)?;
@@ -75,6 +76,7 @@ impl Services {
         let source = SplitSource {
             project: handle.number,
             folder: folder.id,
+            user: Some(caller.user.clone()),
         };
         let location = (folder.parent, folder_name.clone());
         // Keep the deleted folder until its links and stars have moved, even in a project without
@@ -82,7 +84,7 @@ impl Services {
         let _pin = handle.drive.commits().pin_snapshot();
         let snapshot = NodeSnapshot::new(&handle.drive, folder, location)?;
 
-        let new = retry(|| self.begin_split(caller, source, &name))?;
+        let new = retry(|| self.begin_split(caller, &source, &name))?;
         let moved = self.move_folder(caller, &handle, source.folder, &snapshot, new.number);
         // Settle in a fresh cancellation scope, so that it runs even if the request was canceled.
         let settled = Stop::new().scope(|| self.settle_split(caller, new.number));
@@ -142,7 +144,7 @@ impl Services {
     fn begin_split(
         &self,
         caller: &Caller,
-        source: SplitSource,
+        source: &SplitSource,
         name: &str,
     ) -> Result<ProjectRecord> {
         // Once revealed, the new project inherits the source's quota, doubling the granted space.
@@ -155,7 +157,7 @@ impl Services {
 
         let mut changes = RecordChanges::default();
         let mut project = self.projects.allocate(&mut changes, name.to_owned())?;
-        project.split_from = Some(source);
+        project.split_from = Some(source.clone());
         for member in self
             .records
             .all::<MemberRecord>(BY_KEY, &project_range(source.project))?
@@ -215,7 +217,7 @@ impl Services {
     /// lock.
     fn settle_split(&self, caller: &Caller, number: ProjectNumber) -> Result<()> {
         let project = self.records.project(number)?;
-        let Some(source) = project.record.split_from else {
+        let Some(source) = project.record.split_from.clone() else {
             return Ok(());
         };
         let from = self.drives.open(source.project)?;
@@ -231,7 +233,7 @@ impl Services {
             .all::<MemberRecord>(BY_KEY, &project_range(source.project))?
         {
             let MemberRecord { user, role, .. } = &member.record;
-            retry(|| self.carry_member(caller, number, user, *role))?;
+            retry(|| self.carry_member(&source, number, user, *role))?;
 
             let mut ops = Vec::new();
             for node in from.favorites().list(user)? {
@@ -260,7 +262,7 @@ impl Services {
     /// removed.
     fn carry_member(
         &self,
-        caller: &Caller,
+        source: &SplitSource,
         number: ProjectNumber,
         user: &str,
         role: Role,
@@ -276,10 +278,11 @@ impl Services {
             version,
             record: mut project,
         } = self.records.project(number)?;
-        let label = if user == caller.user {
-            self.access.label_for_splitting(user, &project)
+        let split_by = source.user.as_deref();
+        let label = if split_by == Some(user) {
+            self.access.chosen_label(user, &project)
         } else {
-            self.access.label_for_joining(user, &project)
+            self.access.label_for_joining(user, &project, split_by)
         };
         // The limit on a user's projects was checked at the start, and must not fail the split now.
         let label = label.unwrap_or_else(|_| project.id.clone());
@@ -307,6 +310,7 @@ impl Services {
             version,
             record: hidden,
         } = self.records.project(number)?;
+        let split_by = hidden.split_from.clone().and_then(|split| split.user);
         let mut project = ProjectRecord {
             payer: source.record.payer.clone(),
             quota_bytes: source.record.quota_bytes,
@@ -320,8 +324,13 @@ impl Services {
         // The payer must be an owner, but may have changed since the members were carried over.
         if let Some(payer) = &source.record.payer {
             let account = self.records.user(payer)?;
-            self.members
-                .upsert(&mut changes, &mut project, &account, Role::Owner)?;
+            self.members.upsert(
+                &mut changes,
+                &mut project,
+                &account,
+                Role::Owner,
+                split_by.as_deref(),
+            )?;
         }
 
         changes.require_unchanged(&source);

@@ -1,7 +1,7 @@
 //! Tests mounting a server URL without a project, which shows each of the user's projects as a
 //! folder.
 
-use super::team::{add_project, add_user};
+use super::team::{add_project, add_user, rename_project};
 use crate::support::http::Client;
 use crate::support::process::{self, ProcessOutput};
 use crate::support::remote::{errno, names};
@@ -46,6 +46,8 @@ impl Team {
         let password = add_user(&env, "anna");
         let anna = json!({ "user": "anna", "role": "editor" });
         let photos_id = add_project(&mut server.client(), "photos", &anna);
+        let mut member = Client::new(server.address(), "anna", &password);
+        rename_project(&mut member, &photos_id, "photos");
         let device = TestEnv::new().with_mount(TIMEOUT_SECS);
         device.log_in_as(server.address(), ["anna", &password]);
         Some(Team {
@@ -111,7 +113,8 @@ impl Team {
             .unwrap_or_else(|| panic!("{metrics}"))
     }
 
-    /// Adds a project in which anna has this role, and returns its ID.
+    /// Adds a project in which anna has this role, and returns its ID. She sees it as
+    /// `NAME (admin)`.
     fn add_project(&self, name: &str, role: &str) -> String {
         let anna = json!({ "user": "anna", "role": role });
         add_project(&mut self.owner(), name, &anna)
@@ -404,12 +407,18 @@ fn projects_come_and_go_without_a_remount() {
     let drafts_id = team.add_project("drafts", "owner");
     team.owner().ok("PUT", "/dav/drafts/f", &[], b"seen");
     let mounted = team.mount();
-    let open_file = fs::File::open(team.file("drafts/f")).expect("the file opens");
+    let open_file = fs::File::open(team.file("drafts (admin)/f")).expect("the file opens");
 
     let music_id = team.add_project("music", "viewer");
-    team.wait_for_folders(&["drafts", "home", "music", "photos", "private"]);
+    team.wait_for_folders(&[
+        "drafts (admin)",
+        "home",
+        "music (admin)",
+        "photos",
+        "private",
+    ]);
     assert_eq!(
-        errno(fs::write(team.file("music/f"), "mine")),
+        errno(fs::write(team.file("music (admin)/f"), "mine")),
         Some(libc::EROFS)
     );
 
@@ -417,9 +426,11 @@ fn projects_come_and_go_without_a_remount() {
     let membership = format!("/api/projects/{music_id}/members/anna");
     team.owner()
         .ok("PATCH", &membership, &json, br#"{"role":"editor"}"#);
-    assert!(eventually(
-        || fs::write(team.file("music/f"), "mine").is_ok()
-    ));
+    assert!(eventually(|| fs::write(
+        team.file("music (admin)/f"),
+        "mine"
+    )
+    .is_ok()));
 
     let mut anna = Client::new(team.server.address(), "anna", &team.anna_password);
     anna.ok(
@@ -428,7 +439,7 @@ fn projects_come_and_go_without_a_remount() {
         &json,
         br#"{"name":"book"}"#,
     );
-    team.wait_for_folders(&["book", "home", "music", "photos", "private"]);
+    team.wait_for_folders(&["book", "home", "music (admin)", "photos", "private"]);
     assert_eq!(
         std::io::read_to_string(open_file).ok().as_deref(),
         Some("seen")
@@ -436,7 +447,7 @@ fn projects_come_and_go_without_a_remount() {
 
     let membership = format!("/api/projects/{}/members/anna", team.photos_id);
     team.owner().ok("DELETE", &membership, &[], b"");
-    team.wait_for_folders(&["book", "home", "music", "private"]);
+    team.wait_for_folders(&["book", "home", "music (admin)", "private"]);
     assert_eq!(errno(fs::read_dir(team.file("photos"))), Some(libc::ENOENT));
     mounted.stop();
     team.shut_down();
@@ -467,7 +478,7 @@ fn inode_numbers_are_distinct_small_and_stable() {
 
     team.add_project("art", "editor");
     let mounted = team.mount();
-    names(&team.file("art"));
+    names(&team.file("art (admin)"));
     assert_eq!(numbers(), before);
     mounted.stop();
     team.shut_down();
@@ -610,7 +621,7 @@ fn a_server_shows_its_owner_s_projects_and_records_changes_under_that_account() 
         folders.retain(|name| !name.starts_with('.'));
         folders
     };
-    assert_eq!(folders(), ["home"]);
+    assert_eq!(folders(), ["home", "private"]);
 
     fs::create_dir(env.project_root().join("trip")).expect("the folder is created");
     fs::write(env.project_root().join("trip/plan"), "north").expect("the file is written");
@@ -620,7 +631,7 @@ fn a_server_shows_its_owner_s_projects_and_records_changes_under_that_account() 
         .client()
         .ok("POST", "/api/projects/home/split", &json, split);
     assert!(
-        eventually(|| folders() == ["home", "trip"]),
+        eventually(|| folders() == ["home", "private", "trip"]),
         "{:?}",
         folders()
     );
@@ -637,6 +648,37 @@ fn a_server_shows_its_owner_s_projects_and_records_changes_under_that_account() 
         .ok();
     assert!(versions.stdout.contains("admin"), "{versions}");
     server.stop();
+    env.assert_no_panic();
+}
+
+#[test]
+fn another_member_cannot_choose_a_name_in_a_mount_or_hide_one_in_an_export() {
+    if let Some(reason) = missing_requirement(true, &[]) {
+        return skip(&reason);
+    }
+    let env = TestEnv::new().with_mount(TIMEOUT_SECS);
+    let server = env.start();
+    let mut ben = Client::new(server.address(), "ben", &add_user(&env, "ben"));
+    let id = add_project(
+        &mut ben,
+        ".git",
+        &json!({ "user": "admin", "role": "viewer" }),
+    );
+    ben.ok("PUT", &format!("/dav/{id}/config"), &[], b"hostile");
+
+    let has = |path: &str| env.mount_point().join(path).exists();
+    assert!(eventually(|| has("git (ben)/config")));
+    assert!(!has(".git"));
+    server.stop();
+
+    let target = env.path("exported");
+    let paths = [&env.data_dir(), &target].map(|path| path.display().to_string());
+    env.run(&["export", &paths[0], &paths[1]], TIMEOUT_SECS)
+        .ok();
+    assert_eq!(
+        names(&target),
+        ["_.git", "admin (private)", "ben (private)", "home"]
+    );
     env.assert_no_panic();
 }
 
@@ -676,11 +718,11 @@ fn unsent_change_survives_when_its_folder_becomes_a_project() {
         .ok()
         .stdout;
     assert!(
-        conflicts.contains("moved to the project trip"),
+        conflicts.contains("moved to the project trip (admin)"),
         "{conflicts}"
     );
     assert!(
-        eventually(|| read(&team.file("trip/plan")).as_deref() == Some("north")),
+        eventually(|| read(&team.file("trip (admin)/plan")).as_deref() == Some("north")),
         "{}",
         team.device.log()
     );
@@ -702,14 +744,14 @@ fn limits_and_the_mode_also_cover_later_projects() {
     team.add_project("videos", "editor");
     let mounted = team.mount();
     team.run(&["resume"]).ok();
-    let videos = team.file("videos").display().to_string();
+    let videos = team.file("videos (admin)").display().to_string();
     let limits = team.device.json(&["limit", &videos], TIMEOUT_SECS);
     assert_eq!(
         (&limits["link"], &limits["up"]),
         (&json!("metered"), &json!("100KiB/s"))
     );
 
-    fs::write(team.file("videos/f"), "waits").expect("the file is written");
+    fs::write(team.file("videos (admin)/f"), "waits").expect("the file is written");
     team.run(&["push", &team.dir()]).ok();
     assert_eq!(team.status()["unsent"]["changes"], 1);
     mounted.stop();
@@ -735,7 +777,7 @@ fn the_rate_limit_is_shared_by_all_projects() {
     let started = Instant::now();
     std::thread::scope(|scope| {
         for name in PROJECTS {
-            let file = team.file(name).join("f");
+            let file = team.file(&format!("{name} (admin)/f"));
             scope.spawn(move || fs::read(file).expect("the file is read"));
         }
     });
@@ -826,7 +868,7 @@ fn twenty_projects_need_no_more_processes_or_ports_than_three() {
 
     team.owner().ok("PUT", "/dav/p16/f", &[], b"news");
     assert!(eventually(
-        || read(&team.file("p16/f")).as_deref() == Some("news")
+        || read(&team.file("p16 (admin)/f")).as_deref() == Some("news")
     ));
     mounted.stop();
     team.shut_down();

@@ -93,7 +93,7 @@ fn new_users_sign_up_on_the_invitation_page() {
     let joined = browse(address, &post, &[FORM, ("Origin", &origin)], account);
     assert_eq!(
         (joined.status, joined.header("location")),
-        (303, Some("../p/photos?welcome"))
+        (303, Some("../p/photos%20%28admin%29?welcome"))
     );
     let session = joined
         .header("set-cookie")

@@ -161,7 +161,8 @@ fn every_kind_of_revocation_aborts_in_flight_requests() {
         );
         let password = added["password"].as_str().expect("there is a password");
         let client = Client::new(server.address(), &name, password);
-        let upload = InFlightRequest::start(&client, "PUT /dav/photos/new", UPLOAD_HEADERS);
+        let upload =
+            InFlightRequest::start(&client, "PUT /dav/photos%20(admin)/new", UPLOAD_HEADERS);
         change(&line.replace("NAME", &name), &body);
         upload.assert_closed(Instant::now());
     }

@@ -42,6 +42,16 @@ pub(super) fn add_project(owner: &mut Client, name: &str, member: &Value) -> Str
     id
 }
 
+/// Changes the name under which `member` sees a project, which at first says who added them.
+#[track_caller]
+pub(crate) fn rename_project(member: &mut Client, project: &str, name: &str) {
+    let path = format!("/api/projects/{}", larder_core::percent::encoded(project));
+    assert_eq!(
+        send_json(member, "PATCH", &path, &json!({ "name": name })),
+        200
+    );
+}
+
 /// Adds a user, who is an editor in `home`, and returns the password.
 #[track_caller]
 pub(crate) fn add_user(env: &TestEnv, name: &str) -> String {
@@ -86,6 +96,7 @@ fn only_members_can_see_a_project() {
     let mut eve = Client::new(server.address(), "eve", &add_user(&env, "eve"));
     let member = json!({ "user": "anna", "role": "editor" });
     let id = add_project(&mut server.client(), "Fotos für Anna", &member);
+    rename_project(&mut anna, &id, "Fotos für Anna");
     assert_eq!(
         list_paths(&mut anna, "/dav/"),
         [
@@ -181,6 +192,7 @@ fn a_viewer_can_set_favorites_but_no_other_property() {
             .status
     };
     let vic = || Client::new(server.address(), "vic", &password);
+    rename_project(&mut vic(), "photos (admin)", "photos");
     let starred = || vic().ok("GET", "/api/stars", &[], b"").json()["items"][0]["path"].clone();
     assert_eq!(
         patch(reader, "/dav/photos/f", ""),
@@ -213,6 +225,7 @@ fn every_frontend_rejects_writes_by_a_viewer() {
     owner.ok("PUT", "/dav/photos/f", &[], b"seen");
 
     let mut vic = Client::new(server.address(), "vic", &password);
+    rename_project(&mut vic, "photos (admin)", "photos");
     assert_eq!(vic.ok("GET", "/dav/photos/f", &[], b"").text(), "seen");
     vic.ok(
         "COPY",
@@ -242,7 +255,11 @@ fn every_frontend_rejects_writes_by_a_viewer() {
         );
     }
     for (method, path, body) in [
-        ("PATCH", "/api/projects/photos", json!({ "name": "mine" })),
+        (
+            "PATCH",
+            "/api/projects/photos",
+            json!({ "history_days": 0 }),
+        ),
         (
             "POST",
             "/api/projects/photos/members",
@@ -292,7 +309,7 @@ fn mount_becomes_read_only_when_its_user_is_demoted() {
     );
     let device = TestEnv::new().with_mount(TIMEOUT_S);
     device.log_in_as(server.address(), ["ed", &password]);
-    let mounted = mount(&device, server.address(), "photos");
+    let mounted = mount(&device, server.address(), "photos (admin)");
     let created = Cell::new(0);
     let create_folder = || {
         created.set(created.get() + 1);
@@ -413,6 +430,7 @@ fn only_the_payer_sees_their_remaining_quota() {
         ),
         200
     );
+    rename_project(&mut vic, "photos (admin)", "photos");
     let available_bytes = |client: &mut Client| {
         let response = client
             .ok("PROPFIND", "/dav/photos/", &[("Depth", "0")], b"")

@@ -2,7 +2,7 @@
 //! through every frontend, while the server is killed and one user's device is revoked.
 
 use super::revoked::{InFlightRequest, REVOCATION_TIMEOUT, UPLOAD_HEADERS, device_client};
-use super::team::mount;
+use super::team::{mount, rename_project};
 use crate::server::nextcloud::sync_command;
 use crate::server::shares::{curl, share};
 use crate::support::http::{Client, JSON, base64};
@@ -71,6 +71,8 @@ impl World {
             );
             let account = json!({ "name": name, "password": password }).to_string();
             Client::anonymous(server.address()).ok("POST", &accept, &[JSON], account.as_bytes());
+            let mut member = Client::new(server.address(), name, password);
+            rename_project(&mut member, "tools (admin)", "tools");
         }
         let proxy = Proxy::start(server.address());
         let device = TestEnv::new().with_mount(4 * timeout_secs());

@@ -983,7 +983,7 @@ export interface paths {
         head?: never;
         /**
          * Updates a project.
-         * @description Owners of the project, and admins.
+         * @description Owners of the project, and admins. Other members may change only `name`.
          */
         patch: operations["patch_api_projects_project"];
         trace?: never;
@@ -4550,7 +4550,7 @@ export interface components {
              *     their devices.
              */
             member_peers?: boolean | null;
-            /** @description The new name. */
+            /** @description The new name. Other current members keep their own names for the project. */
             name?: string | null;
             /**
              * Format: u-int64

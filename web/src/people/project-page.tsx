@@ -135,7 +135,7 @@ function SettingsCard(props: { project: Project }) {
         props.project.in_place ? texts().inPlaceNote : isOwner() && isHome() ? texts().homeNote : undefined
       }
     >
-      <Show when={isOwner() && !isHome()}>
+      <Show when={!isHome()}>
         <Row text={props.project.name}>
           <button class="btn" onClick={() => rename(props.project)}>
             {texts().rename}

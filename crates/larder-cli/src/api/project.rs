@@ -212,9 +212,11 @@ fn format_changed(project: Project) -> String {
 
 fn format_transferred(project: Project, user: &str) -> String {
     let awaits_acceptance = project.payer.as_deref() != Some(user);
-    let mut text = format_projects(&[project]);
+    let mut text = format_projects(std::slice::from_ref(&project));
     if awaits_acceptance {
-        text += &format!("{user} can accept the transfer by running the same command\n");
+        // The other user sees the project under another name.
+        let id = &project.id;
+        text += &format!("{user} can accept with `larder project transfer {id} {user}`\n");
     }
     text
 }
@@ -286,6 +288,7 @@ mod tests {
         let paid_by = |payer: &str| {
             format_transferred(
                 Project {
+                    id: "p1".to_owned(),
                     payer: Some(payer.to_owned()),
                     ..Project::default()
                 },
@@ -293,8 +296,7 @@ mod tests {
             )
         };
         assert!(
-            paid_by("ben")
-                .ends_with("\nanna can accept the transfer by running the same command\n")
+            paid_by("ben").ends_with("\nanna can accept with `larder project transfer p1 anna`\n")
         );
         assert_eq!(paid_by("anna").lines().count(), 2);
     }

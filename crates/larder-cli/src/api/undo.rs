@@ -8,6 +8,7 @@ use crate::{escape, progress, prompt};
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::control::client;
+use larder_daemon::notify::shell_quote;
 use larder_daemon::time;
 use larder_drive::Clock;
 use larder_drive::maintenance::TaskProgress;
@@ -112,7 +113,7 @@ impl UndoArgs {
         let project = if self.path == "home" {
             String::new()
         } else {
-            format!(" {}", self.path)
+            format!(" {}", shell_quote(&self.path))
         };
         finish(
             context,

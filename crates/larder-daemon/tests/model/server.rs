@@ -269,8 +269,18 @@ impl Server {
             path: in_project(path).to_text(),
             name: Some(name.to_owned()),
         };
-        self.services
+        let id = self
+            .services
             .split_project(&caller(User::Anna), project(path), &split)?;
+
+        // Histories use the same paths for both users.
+        let ben = caller(User::Ben);
+        let current = self.services.projects().info(&ben, &id)?.project;
+        let change = ProjectChange {
+            name: split.name,
+            ..ProjectChange::default()
+        };
+        self.services.projects().change(&ben, &current, change)?;
         self.open_projects()
     }
 
@@ -316,6 +326,11 @@ impl Server {
         drop(self);
 
         larder_daemon::export::export(&Config::default().store(&options)?, target, &|_| {})?;
+        // No history uses the private projects, so their folders must be empty.
+        for user in [User::Anna, User::Ben] {
+            let private = target.join(format!("{} (private)", user.name()));
+            std::fs::remove_dir(private).expect("the folder is empty");
+        }
         Ok(Tree::read(target))
     }
 }

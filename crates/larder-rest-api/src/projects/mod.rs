@@ -85,11 +85,10 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     let services = &call.services;
     let caller = call.require_caller()?;
     let id = call.param("project");
-    if request.quota.is_some() {
-        services
-            .access()
-            .check(caller, id, ProjectAction::Administer)?;
-    }
+    services
+        .access()
+        .check(caller, id, ProjectAction::for_change(&request))?;
+
     // Resolve the ID first, because the URL may use the name that is about to change.
     let id = services.projects().info(caller, id)?.project.record.id;
     let read = || {

@@ -32,6 +32,7 @@ use sync::SYNC_ENDPOINTS;
 const DESCRIBE: AccessRule = Project(ProjectAction::Describe);
 const READ: AccessRule = Project(ProjectAction::Read);
 const STAR: AccessRule = Project(ProjectAction::Star);
+const RENAME: AccessRule = Project(ProjectAction::Rename);
 const MANAGE: AccessRule = Project(ProjectAction::Manage);
 const MANAGE_OR_SELF: AccessRule = SelfOr(ProjectAction::Manage);
 const SHARE: AccessRule = Project(ProjectAction::Share);
@@ -308,7 +309,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     Endpoint::new("GET", "/api/projects/{project}", DESCRIBE, projects::get)
         .summary("Returns a project.")
         .returns::<messages::Project>(200),
-    Endpoint::new("PATCH", "/api/projects/{project}", MANAGE, projects::update)
+    Endpoint::new("PATCH", "/api/projects/{project}", RENAME, projects::update)
         .summary("Updates a project.")
         .takes::<messages::ProjectChange>()
         .returns::<messages::Project>(200),

@@ -303,16 +303,16 @@ fn each_project_has_its_own_roles_and_rules() {
     let device = world.device("vic");
     let send =
         |method: &str, path: &str, body: &str| device_request(&world, &device, method, path, body);
-    assert_eq!(send("POST", "work/ranges", "{}").status, 200);
+    assert_eq!(send("POST", "work%20(ann)/ranges", "{}").status, 200);
     assert_eq!(send("POST", "home/ranges", "{}").status, 403);
 
     let rules = json!({ "version": 0, "text": "exclude plans\n" }).to_string();
     assert_eq!(
-        send("PUT", "work/devices/current/rules", &rules).json()["version"],
+        send("PUT", "work%20(ann)/devices/current/rules", &rules).json()["version"],
         1
     );
     assert_eq!(
-        send("GET", "work/devices/current/rules", "").json()["version"],
+        send("GET", "work%20(ann)/devices/current/rules", "").json()["version"],
         1
     );
     assert_eq!(
@@ -321,6 +321,6 @@ fn each_project_has_its_own_roles_and_rules() {
     );
 
     assert_eq!(manage("DELETE", "members/vic", b""), 204);
-    send("GET", "work", "").assert_problem(404, "not-found");
+    send("GET", "work%20(ann)", "").assert_problem(404, "not-found");
     assert_eq!(send("GET", "home", "").status, 200);
 }

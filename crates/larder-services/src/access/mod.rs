@@ -7,8 +7,8 @@ mod recent_views;
 mod visible_projects;
 
 pub(crate) use recent_views::RecentViews;
-pub(crate) use visible_projects::PROJECT_ID_CHARS;
 pub use visible_projects::VisibleProject;
+pub(crate) use visible_projects::{PROJECT_ID_CHARS, is_bidi_control, plain_name};
 
 use crate::cache::Cache;
 use crate::callers::{Caller, Callers};
@@ -17,6 +17,7 @@ use crate::records::{Records, Scopes, ServerRole, unknown_project};
 use larder_core::{Error, ErrorCode, ErrorKind, Name, ProjectNumber, Result, Role};
 use larder_drive::{Audience, Drive};
 use larder_policy::point_in_time;
+use larder_rest_proto::ProjectChange;
 use std::sync::Arc;
 use visible_projects::OwnProjects;
 
@@ -39,10 +40,29 @@ pub enum ProjectAction {
     Write,
     /// Share files with non-members.
     Share,
+    /// Change the name under which the caller sees the project. Every member may do this.
+    Rename,
     /// Change the project's settings and members.
     Manage,
     /// Change the project's quota, or delete the project permanently.
     Administer,
+}
+
+impl ProjectAction {
+    /// Returns the action that a caller must be permitted in order to apply `change`.
+    pub fn for_change(change: &ProjectChange) -> Self {
+        match change {
+            ProjectChange { quota: Some(_), .. } => Self::Administer,
+            ProjectChange {
+                name: Some(_),
+                quota: None,
+                history_days: None,
+                member_peers: None,
+                if_version: _,
+            } => Self::Rename,
+            _ => Self::Manage,
+        }
+    }
 }
 
 /// Checks that `caller`, who has `role` in `project`, may do `action` there. `role` is `None` for a
@@ -72,7 +92,10 @@ pub fn authorize(
     let scope = match action {
         ProjectAction::Describe | ProjectAction::Read => Scopes::Read,
         ProjectAction::Star | ProjectAction::Write => Scopes::Write,
-        ProjectAction::Share | ProjectAction::Manage | ProjectAction::Administer => Scopes::Admin,
+        ProjectAction::Share
+        | ProjectAction::Rename
+        | ProjectAction::Manage
+        | ProjectAction::Administer => Scopes::Admin,
     };
     if caller.scopes < scope {
         return Err(Error::denied("this token does not have the required scope")
@@ -86,7 +109,7 @@ pub fn authorize(
         ProjectAction::Manage if !is_admin && role != Some(Role::Owner) => {
             Err(Error::denied("only owners may do that").with_code(ErrorCode::RoleRequired))
         }
-        ProjectAction::Manage if caller.is_from_login_link() => {
+        ProjectAction::Rename | ProjectAction::Manage if caller.is_from_login_link() => {
             let message = "a browser that was added with a code cannot manage projects";
             Err(Error::denied(message)
                 .with_code(ErrorCode::RecentLoginRequired)
@@ -100,6 +123,7 @@ pub fn authorize(
         | ProjectAction::Star
         | ProjectAction::Write
         | ProjectAction::Share
+        | ProjectAction::Rename
         | ProjectAction::Manage
         | ProjectAction::Administer => Ok(()),
     }

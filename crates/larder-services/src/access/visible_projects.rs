@@ -5,13 +5,17 @@
 //! suffix, which it keeps after a restore for as long as the other project exists.
 //!
 //! Each member has their own name for a project, its *label*. If names were unique per server,
-//! choosing one would reveal whether someone else already uses it.
+//! choosing one would reveal whether someone else already uses it. Labels are the top-level
+//! names of a user's drive, which programs trust, so only that user may choose one freely. See
+//! [`label_with_origin`].
 
 use super::Access;
 use crate::access::{HOME, ResolvedProject};
 use crate::callers::Caller;
 use crate::passwords::matches_alphabet;
-use crate::records::{ProjectRecord, RecordPage, Versioned, unknown_project};
+use crate::records::{
+    PRIVATE_LABEL, ProjectRecord, RecordPage, Versioned, private_project_name, unknown_project,
+};
 use larder_core::{
     Error, ErrorCode, ErrorParams, Name, NodeId, ProjectNumber, Result, Role, existing, stop,
 };
@@ -24,9 +28,8 @@ use unicode_normalization::UnicodeNormalization;
 /// The maximum number of projects per user. Deleted projects count if the user pays for them, so
 /// that a single user cannot exhaust the [server's project limit](crate::projects).
 const MAX_PROJECTS_PER_USER: usize = 1000;
-/// The folders to which Nextcloud's iOS and Android apps upload photos by default, in English and
-/// German.
-const PHONE_FOLDERS: [&str; 3] = ["Photos", "InstantUpload", "SofortUpload"];
+/// The origin in the label of a project that comes from no particular user.
+const SERVER_ORIGIN: &str = "server";
 /// The number of random characters (5 bits each) in a project ID, after the `p` prefix.
 pub(crate) const PROJECT_ID_CHARS: usize = 15;
 
@@ -274,11 +277,14 @@ impl Access {
             return Ok(None);
         }
 
-        // If several projects have the same name, the newest active one keeps it.
+        // If several projects have the same name, the active one that got it last keeps it. For
+        // example, Ben deletes a project, and Anna reuses her name for it. If Ben then restores his
+        // project, it must not take the place of hers.
         own.sort_by_key(|(member, project)| {
+            let labeled_at = member.renamed_at.unwrap_or(member.joined_at);
             (
                 project.is_deleted(),
-                Reverse((member.joined_at, project.number.0)),
+                Reverse((labeled_at, project.number.0)),
             )
         });
 
@@ -384,11 +390,7 @@ impl Access {
     /// Like [`Access::available_label`], but appends "(shared)" if the label is also a top-level
     /// name in the user's private project. The user's phone may be uploading to a folder of that
     /// name, and would otherwise start uploading to this project instead.
-    pub(crate) fn label_for_splitting(
-        &self,
-        user: &str,
-        project: &ProjectRecord,
-    ) -> Result<String> {
+    pub(crate) fn chosen_label(&self, user: &str, project: &ProjectRecord) -> Result<String> {
         let label = self.available_label(user, project)?;
 
         let private = self
@@ -412,13 +414,29 @@ impl Access {
         Ok(label)
     }
 
-    /// Like [`Access::label_for_splitting`], for a user who did not choose the project's name. Also
-    /// avoids the phones' default folders, which do not exist before the first upload.
-    pub(crate) fn label_for_joining(&self, user: &str, project: &ProjectRecord) -> Result<String> {
-        if PHONE_FOLDERS.contains(&project.name.as_str()) {
-            return self.shared_label(user, project);
-        }
-        self.label_for_splitting(user, project)
+    /// Like [`Access::chosen_label`], for a user who did not choose the project's name. The label
+    /// names `added_by`, the user who adds or invites `user`. If there is no such other user, it
+    /// names the project's payer.
+    pub(crate) fn label_for_joining(
+        &self,
+        user: &str,
+        project: &ProjectRecord,
+        added_by: Option<&str>,
+    ) -> Result<String> {
+        let origin = added_by
+            .filter(|other| *other != user)
+            .or(project.payer.as_deref());
+        let name = match origin {
+            // Avoid `ben (private) (ben)`.
+            Some(origin) if project.name == private_project_name(origin) => PRIVATE_LABEL,
+            _ => &project.name,
+        };
+
+        let labeled = ProjectRecord {
+            name: label_with_origin(name, origin),
+            ..project.clone()
+        };
+        self.chosen_label(user, &labeled)
     }
 
     fn shared_label(&self, user: &str, project: &ProjectRecord) -> Result<String> {
@@ -440,6 +458,41 @@ impl Access {
         self.records
             .find_in(Some(ProjectRecord::BY_ID), id.as_bytes())
     }
+}
+
+/// Returns a label such as `Taxes (ben)` for a name that someone else chose. Without the suffix,
+/// Ben could put a `.git` or `node_modules` above all of the user's files, or receive the photos
+/// that the user's phone uploads to `Photos`.
+///
+/// `origin` is a user name rather than a display name, because anyone can take any display name.
+fn label_with_origin(name: &str, origin: Option<&str>) -> String {
+    let name = plain_name(name);
+    let is_reserved = |user: &str| {
+        user.eq_ignore_ascii_case(PRIVATE_LABEL) || user.eq_ignore_ascii_case(SERVER_ORIGIN)
+    };
+    match origin {
+        // `Taxes (private)` would look like a safe place.
+        Some(user) if is_reserved(user) => format!("{name} (user {user})"),
+        Some(user) => format!("{name} ({user})"),
+        None => format!("{name} ({SERVER_ORIGIN})"),
+    }
+}
+
+/// Removes the characters with which a name could hide its folder (a leading dot), become an option
+/// in `tar cf x *` (a leading dash), or scramble the text that follows it.
+pub(crate) fn plain_name(name: &str) -> String {
+    let name = name.replace(is_bidi_control, "");
+    let is_special = |character: char| matches!(character, '.' | '-') || character.is_whitespace();
+    match name.trim_start_matches(is_special).trim_end() {
+        "" => "project".to_owned(),
+        plain => plain.to_owned(),
+    }
+}
+
+/// Returns true for a character that changes the direction of the text after it. Source: Unicode
+/// Standard Annex #9 § 2.
+pub(crate) fn is_bidi_control(character: char) -> bool {
+    matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Returns a key that is equal for names that collide on Windows or macOS.

@@ -6,7 +6,7 @@ mod passwords;
 
 pub use passwords::{NewPassword, WRONG_CODE, WRONG_PASSWORD};
 
-use crate::access::Access;
+use crate::access::{Access, is_bidi_control};
 use crate::callers::{Caller, Callers};
 use crate::members::Members;
 use crate::passwords::{generate_password, hash};
@@ -527,10 +527,6 @@ fn check_name(name: &str) -> Result<()> {
 /// `Invalid` for more than 64 characters, and for control characters.
 pub(crate) fn parse_display_name(text: &str) -> Result<Option<String>> {
     let name = text.trim();
-    // These change the direction of the text that follows the name. Source: Unicode Standard
-    // Annex #9 § 2.
-    let is_bidi_control =
-        |character: char| matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     if name.chars().count() > MAX_DISPLAY_NAME_CHARS
         || name.contains(char::is_control)
         || name.contains(is_bidi_control)

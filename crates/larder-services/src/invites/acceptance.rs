@@ -121,9 +121,13 @@ impl Invites {
             existing.record
         } else {
             self.consume_use(&mut changes, &invite)?;
-            let member = self
-                .members
-                .upsert(&mut changes, &mut project, &account, role)?;
+            let member = self.members.upsert(
+                &mut changes,
+                &mut project,
+                &account,
+                role,
+                invited_by(&invite.record),
+            )?;
             changes.put(&project, Precondition::Version(version));
             changes.audit(joined_event(caller, &member));
             member
@@ -168,11 +172,15 @@ impl Invites {
         self.accounts
             .insert_account(&mut changes, &mut account, home_role)?;
 
+        let label =
+            self.access
+                .label_for_joining(&account.name, &project, invited_by(&invite.record))?;
         let member = self.members.join(
             &mut changes,
             &mut project,
             &account.name,
             invite.record.role,
+            label,
         )?;
         changes.put(&project, Precondition::Version(version));
 
@@ -274,6 +282,11 @@ impl Invites {
         let has_unlimited_quota = invite.is_from_admin && is_still_admin;
         Ok(if has_unlimited_quota { None } else { Some(0) })
     }
+}
+
+/// Returns the user who created an invitation, or `None` for the operator.
+fn invited_by(invite: &InviteRecord) -> Option<&str> {
+    (invite.creator != OPERATOR).then_some(invite.creator.as_str())
 }
 
 /// Returns true if the role `role` grants everything that the role `other` does.

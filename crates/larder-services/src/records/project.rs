@@ -67,10 +67,13 @@ pub struct ProjectRecord {
 }
 
 /// A folder that is being turned into a project.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SplitSource {
     pub(crate) project: ProjectNumber,
     pub(crate) folder: NodeId,
+    /// The user who started the split, and so chose the project's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) user: Option<String>,
 }
 
 /// The former retention of a project's history, which applies until a shorter one takes effect.
@@ -95,6 +98,9 @@ pub struct MemberRecord {
     pub role: Role,
     /// The name under which the user sees the project.
     pub label: String,
+    /// When the user last changed the label, if ever.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) renamed_at: Option<Timestamp>,
     /// When the user joined.
     #[serde(rename = "joined")]
     pub joined_at: Timestamp,
@@ -156,7 +162,7 @@ impl ProjectRecord {
 
     /// Returns the project that an unfinished split takes this project's files from.
     pub fn split_source(&self) -> Option<ProjectNumber> {
-        self.split_from.map(|source| source.project)
+        self.split_from.as_ref().map(|source| source.project)
     }
 
     /// Returns the key of the record of a project.

@@ -8,6 +8,7 @@ mod hosts;
 mod identities;
 mod idle;
 mod invites;
+mod labels;
 mod members;
 mod names;
 mod private_projects;

@@ -160,7 +160,10 @@ fn sole_owner_of_a_project_cannot_be_removed() {
     services
         .remove_user(&operator(), "ann")
         .expect("each project in use has another owner");
-    assert_eq!(names(&services, &ben), ["music", "private", "work"]);
+    assert_eq!(
+        names(&services, &ben),
+        ["music (ann)", "private", "work (ann)"]
+    );
     // An admin can give the deleted project a new owner.
     services
         .projects()
@@ -190,12 +193,15 @@ fn each_member_has_their_own_project_names() {
         set_role(&services, &ben, &other, "ann", Role::Viewer)
             .expect("the member is added")
             .label,
-        "PHOTOS 2"
+        "PHOTOS (ben)"
     );
-    assert_eq!(names(&services, &ann), ["PHOTOS 2", "photos", "private"]);
+    assert_eq!(
+        names(&services, &ann),
+        ["PHOTOS (ben)", "photos", "private"]
+    );
     for (name, id) in [
         ("photos", &own),
-        ("PHOTOS 2", &other),
+        ("PHOTOS (ben)", &other),
         (&own[..], &own),
         (&other[..], &other),
     ] {
@@ -263,11 +269,14 @@ fn each_member_has_their_own_project_names() {
         set_role(&services, &ben, &other, "cat", Role::Viewer)
             .expect("the member is added")
             .label,
-        "pictures"
+        "pictures (ben)"
     );
     rename(&current(), "Pictures").expect("only the case differs");
     assert_eq!(names(&services, &ben), ["Pictures", "private"]);
-    assert_eq!(names(&services, &ann), ["PHOTOS 2", "photos", "private"]);
+    assert_eq!(
+        names(&services, &ann),
+        ["PHOTOS (ben)", "photos", "private"]
+    );
 }
 
 #[test]
@@ -690,7 +699,11 @@ fn leaving_a_project_revokes_its_tokens() {
     let text = |text: &str| Some(text.to_owned());
     assert_eq!(
         visible_per_token(),
-        [text("work"), text("photos"), text("photos private work")]
+        [
+            text("work (ann)"),
+            text("photos (ann)"),
+            text("photos (ann) private work (ann)")
+        ]
     );
     services
         .members()
@@ -698,7 +711,7 @@ fn leaving_a_project_revokes_its_tokens() {
         .expect("owners are allowed");
     assert_eq!(
         visible_per_token(),
-        [None, text("photos"), text("photos private")]
+        [None, text("photos (ann)"), text("photos (ann) private")]
     );
     assert_eq!(
         services
@@ -746,7 +759,7 @@ fn new_members_never_see_a_project_as_a_phone_folder() {
         set_role(&services, &ben, &project, "ann", Role::Editor).expect("the member is added");
         assert_eq!(
             names(&services, &ann),
-            [format!("{name} (shared)").as_str(), "private"]
+            [format!("{name} (ben)").as_str(), "private"]
         );
         assert_eq!(names(&services, &ben), [name, "private"]);
     }
@@ -763,12 +776,12 @@ fn phone_folder_is_protected_in_every_unicode_normalization() -> Result<()> {
                 .access()
                 .open_project(&ann, "private", ProjectAction::Read)?
                 .drive,
-            used,
+            &format!("{used} (ben)"),
             1,
         )?;
         let project = add_project(&services, &ben, shared).id;
         let member = set_role(&services, &ben, &project, "ann", Role::Editor)?;
-        assert_eq!(member.label, format!("{shared} (shared)"));
+        assert_eq!(member.label, format!("{shared} (ben) (shared)"));
     }
     Ok(())
 }

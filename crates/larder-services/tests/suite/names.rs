@@ -65,7 +65,7 @@ fn new_project_can_reuse_the_name_of_a_deleted_one() {
     );
     assert_eq!(
         visible(&services, &ben, false),
-        [named("photos", &first)],
+        [named("photos (ann)", &first)],
         "he is not a member of the other one"
     );
     services

@@ -170,7 +170,7 @@ fn a_deleted_project_can_be_restored_for_30_days() {
     )
     .expect("the file is stored");
     assert_eq!(
-        error_kind(services.projects().delete(&ben, "work")),
+        error_kind(services.projects().delete(&ben, "work (ann)")),
         ErrorKind::Denied
     );
 
@@ -214,7 +214,7 @@ fn a_deleted_project_can_be_restored_for_30_days() {
     assert_eq!(ids(&listed(&services, &ann, true)), [&project[..]]);
 
     assert_eq!(
-        error_kind(services.projects().restore(&ben, "work")),
+        error_kind(services.projects().restore(&ben, "work (ann)")),
         ErrorKind::Denied
     );
     for _ in 0..2 {
@@ -226,7 +226,7 @@ fn a_deleted_project_can_be_restored_for_30_days() {
             root_entries(
                 &services
                     .access()
-                    .open_project(&ben, "work", ProjectAction::Read)
+                    .open_project(&ben, "work (ann)", ProjectAction::Read)
                     .expect("a member may read")
             ),
             ["file"]
@@ -237,7 +237,7 @@ fn a_deleted_project_can_be_restored_for_30_days() {
     assert!(
         services
             .access()
-            .open_project(&ben, "work", ProjectAction::Read)
+            .open_project(&ben, "work (ann)", ProjectAction::Read)
             .is_ok()
     );
     assert_eq!(
@@ -505,7 +505,7 @@ fn user_name_is_free_only_after_all_memberships_are_removed() {
     }
     let drive = services
         .access()
-        .open_project(&ben, "c", ProjectAction::Write)
+        .open_project(&ben, "c (ann)", ProjectAction::Write)
         .expect("he may write")
         .drive;
     let request = LockRequest {
@@ -618,7 +618,7 @@ fn admins_see_projects_but_not_their_files() {
     assert!(
         services
             .access()
-            .open_project(&eve, "work", ProjectAction::Read)
+            .open_project(&eve, "work (ann)", ProjectAction::Read)
             .is_ok()
     );
 }

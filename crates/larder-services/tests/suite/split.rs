@@ -119,9 +119,9 @@ fn members_links_and_stars_follow_the_folder() -> Result<()> {
         old.favorites().set_ops("ben", day, true)?,
         Durability::Process,
     )?;
-    let to_photo = share(&services, &ben, "work", "trip/day/photo")?;
+    let to_photo = share(&services, &ben, "work (ann)", "trip/day/photo")?;
     save_photo(&old, day, 6)?;
-    let to_other = share(&services, &ben, "work", "other")?;
+    let to_other = share(&services, &ben, "work (ann)", "other")?;
     let inbox = NewShare {
         path: "trip".into(),
         kind: Some(ShareKind::Upload),
@@ -144,13 +144,13 @@ fn members_links_and_stars_follow_the_folder() -> Result<()> {
     old.remove(&actor(), link.node, &name("sent"), Unlink::File)?;
 
     assert_eq!(
-        error_kind(split(&services, &ben, "work")),
+        error_kind(split(&services, &ben, "work (ann)")),
         ErrorKind::Denied,
         "he is only an editor"
     );
     let id = split(&services, &ann, "work")?;
 
-    let new = open(&services, "vic", "trip")?;
+    let new = open(&services, "vic", "trip (ann)")?;
     assert_eq!([node(&old, "trip"), node(&new, "sent")], [None, None]);
     let members = services.members().list(&ann, &id, None, 10)?.items;
     let roles: Vec<_> = members
@@ -212,12 +212,12 @@ fn split_neither_needs_nor_frees_quota() -> Result<()> {
     };
     set_project_quota(Some(10))?;
     assert_eq!(
-        error_kind(split(&services, &ben, "work")),
+        error_kind(split(&services, &ben, "work (ann)")),
         ErrorKind::Denied
     );
     set_project_quota(None)?;
-    split(&services, &ben, "work")?;
-    for project in ["work", "trip"] {
+    split(&services, &ben, "work (ann)")?;
+    for project in ["work (ann)", "trip"] {
         assert_eq!(
             error_kind(write(&open(&services, "ben", project)?, "more", 1)),
             ErrorKind::QuotaExceeded
@@ -240,7 +240,7 @@ fn folder_that_needs_several_commits_arrives_complete() -> Result<()> {
         )?;
     }
     split(&services, &Caller::operator("ann"), HOME)?;
-    let new = open(&services, "ben", "trip")?;
+    let new = open(&services, "ben", "trip (ann)")?;
     assert!((0..600).all(|number| node(&new, &format!("{number}/photo")).is_some()));
     Ok(())
 }
@@ -266,7 +266,7 @@ fn folder_is_in_exactly_one_project_after_a_crash_at_any_commit() -> Result<()> 
             node(services.home(), "trip/day/photo").is_some(),
             "after {passes} commits"
         );
-        assert_eq!(stored_projects(&services)?, 1 + usize::from(has_moved));
+        assert_eq!(stored_projects(&services)?, 2 + usize::from(has_moved));
         assert_eq!(target(&services, &secret)?.name, name("photo"));
         if is_done {
             assert!(has_moved);
@@ -290,7 +290,7 @@ fn concurrent_write_is_kept_and_fails_the_split() -> Result<()> {
         error_kind(split(&services, &ann, HOME)),
         ErrorKind::Conflict
     );
-    assert_eq!(stored_projects(&services)?, 1);
+    assert_eq!(stored_projects(&services)?, 2);
     split(&services, &ann, HOME)?;
     assert!(node(&*open(&services, "ann", "trip")?, "day/late").is_some());
     Ok(())
@@ -358,7 +358,7 @@ fn only_the_caller_sees_a_split_as_a_phone_folder() -> Result<()> {
     };
     services.split_project(&Caller::operator("ann"), HOME, &request)?;
     open(&services, "ann", "Photos")?;
-    open(&services, "ben", "Photos (shared)")?;
+    open(&services, "ben", "Photos (ann)")?;
     Ok(())
 }
 

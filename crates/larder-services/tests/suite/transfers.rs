@@ -2,7 +2,7 @@
 //! expire.
 
 use crate::support::{
-    DAY, SECOND, Store, add_project, error_kind, operator, services, set_role, users, write,
+    DAY, SECOND, Store, add_project, error_kind, operator, rename, services, set_role, users, write,
 };
 use larder_core::{ErrorKind, Name, NodeId, Result, Role};
 use larder_policy::TransferSource;
@@ -186,8 +186,9 @@ fn progress_is_reported_four_times_a_second() {
 fn only_the_requester_and_owners_see_a_transfer() {
     let (services, _, ann) = services_with_film();
     let [ben, eve] = users(&services, ["ben", "eve"]);
-    for name in ["ben", "eve"] {
-        set_role(&services, &ann, "work", name, Role::Editor).expect("owners are allowed");
+    for member in [&ben, &eve] {
+        set_role(&services, &ann, "work", &member.user, Role::Editor).expect("owners are allowed");
+        rename(&services, member, "work (ann)", "work").expect("members are allowed");
     }
     let id = request(&services, &ben, None)
         .expect("a member may read")

@@ -1,6 +1,7 @@
 //! Tests what each role may do with deleted files, versions and locks, using the requests of the
 //! Nextcloud Android and desktop clients.
 
+use crate::people::team::rename_project;
 use crate::support::http::{Client, JSON};
 use crate::support::server::{Server, TestEnv};
 use serde_json::json;
@@ -48,10 +49,11 @@ impl World {
                 );
             }
             let password = added["password"].as_str().expect("there is a password");
-            User {
-                name,
-                client: Client::new(server.address(), name, password),
+            let mut client = Client::new(server.address(), name, password);
+            if role.is_some() {
+                rename_project(&mut client, "photos (admin)", "photos");
             }
+            User { name, client }
         });
         let [ed, vic, eve] = others;
         let owner = User {

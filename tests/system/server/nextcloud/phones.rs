@@ -604,7 +604,7 @@ fn ios_uploads_stay_private_after_joining_a_project_with_the_same_name() {
 
     eve.ok(
         "PUT",
-        &format!("{EVE_FILES}/Photos%20%28shared%29/c.jpg"),
+        &format!("{EVE_FILES}/Photos%20%28admin%29/c.jpg"),
         &[IOS],
         b"shared",
     );

@@ -34,6 +34,7 @@ const NEEDS_PASSWORD: Row = [401, 403, 403, 0, 0, 0, 0, 0, 403, 403, 403, 403];
 const ADMIN: Row = [401, 403, 403, 403, 403, 403, 0, 403, 0, 403, 0, 0];
 const RECENT_ADMIN: Row = [401, 403, 403, 403, 403, 403, 0, 403, 403, 403, 403, 0];
 const DESCRIBE: Row = [401, 0, 0, 0, 0, 0, 0, 404, 0, 0, 0, 0];
+const RENAME: Row = [401, 403, 403, 0, 0, 0, 0, 404, 0, 403, 0, 0];
 const MANAGE: Row = [401, 403, 403, 403, 403, 0, 0, 404, 0, 403, 0, 0];
 const RECENT_OWNER: Row = [401, 403, 403, 403, 403, 0, 0, 404, 403, 403, 403, 0];
 const SHARE: Row = [401, 403, 403, 403, 0, 0, 404, 404, 404, 404, 404, 404];
@@ -93,7 +94,7 @@ const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/projects", READ),
     ("POST /api/projects", CHANGE),
     ("GET /api/projects/{project}", DESCRIBE),
-    ("PATCH /api/projects/{project}", MANAGE),
+    ("PATCH /api/projects/{project}", RENAME),
     ("DELETE /api/projects/{project}", MANAGE),
     ("POST /api/projects/{project}/restore", MANAGE),
     ("POST /api/projects/{project}/split", MANAGE),

@@ -112,7 +112,7 @@ fn anyone_with_an_invitation_can_view_it_and_sign_up() {
         .iter()
         .map(|project| &project["name"])
         .collect();
-    assert_eq!(names, ["photos", "private"]);
+    assert_eq!(names, ["photos (ed)", "private"]);
     assert_eq!(ok(&world, &fay, "GET /api/me", Value::Null)["quota"], 0);
 }
 
@@ -126,7 +126,7 @@ fn users_join_once_with_their_account() {
     let id = project.rsplit('/').next().expect("the path is not empty");
     assert_eq!(
         joined,
-        json!({ "user": "vic", "project": id, "name": "photos", "role": "editor" })
+        json!({ "user": "vic", "project": id, "name": "photos (ed)", "role": "editor" })
     );
     assert_eq!(
         ok(&world, &vic, &accept, json!({})),

@@ -4,8 +4,8 @@
 use larder_core::{ErrorKind, Name, NodeId, Result, Role, Timestamp};
 use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, WriteTarget};
 use larder_services::{
-    Caller, MemberRecord, NewMember, NewProject, NewUser, ProjectRecord, RequestClient, ServerRole,
-    Services, ServicesDeps, ServicesSettings, retry,
+    Caller, MemberRecord, NewMember, NewProject, NewUser, ProjectChange, ProjectRecord,
+    RequestClient, ServerRole, Services, ServicesDeps, ServicesSettings, retry,
 };
 use larder_store::memory::{MemoryChunks, MemoryKv, MemoryProjects};
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op, ProjectStore};
@@ -237,6 +237,19 @@ pub fn set_role(
             .set(&caller, project, new.clone())?
             .commit()
     })
+}
+
+/// Changes the name under which `caller` sees a project.
+pub fn rename(services: &Services, caller: &Caller, project: &str, name: &str) -> Result<()> {
+    let current = services.projects().info(caller, project)?.project;
+    let change = ProjectChange {
+        name: Some(name.to_owned()),
+        ..ProjectChange::default()
+    };
+    services
+        .projects()
+        .change(caller, &current, change)
+        .map(drop)
 }
 
 /// Stores a file of `len` bytes.

@@ -4,8 +4,8 @@
 use super::{PART_BYTES, concatenate, read, send, send_part, start, upload_spec};
 use crate::quota::limit_project;
 use crate::support::{
-    DAY, SECOND, Store, add_home_member, add_project, error_kind, log_in, operator, services,
-    set_role, users,
+    DAY, SECOND, Store, add_home_member, add_project, error_kind, log_in, operator, rename,
+    services, set_role, users,
 };
 use larder_core::{ErrorKind, ProjectNumber, Role};
 use larder_services::{Caller, HOME, NewToken, PartLayout, UploadSettings, UploadSpec, retry};
@@ -181,6 +181,7 @@ fn abandoned_uploads_release_quota_for_new_ones() {
     let [ann, ben] = users(&services, ["ann", "ben"]);
     let project = add_project(&services, &ann, "work").id;
     set_role(&services, &ann, "work", "ben", Role::Editor).expect("owners are allowed");
+    rename(&services, &ben, "work (ann)", "work").expect("members are allowed");
     limit_project(&services, &project, Some(100));
     let begin = |caller: &Caller, len: usize| {
         store.clock.advance(SECOND);
@@ -419,10 +420,13 @@ fn upload_is_kept_for_a_week_after_its_last_part() {
 fn uploads_stop_when_their_user_loses_access() {
     let (services, store) = services();
     let [ann, ben] = users(&services, ["ann", "ben"]);
-    let project = add_project(&services, &ann, "work").number;
+    let work = add_project(&services, &ann, "work");
+    let project = work.number;
     let new = upload_spec("a.txt", b"hello");
-    let join =
-        || set_role(&services, &ann, "work", "ben", Role::Editor).expect("owners are allowed");
+    let join = || {
+        set_role(&services, &ann, "work", "ben", Role::Editor).expect("owners are allowed");
+        rename(&services, &ben, &work.id, "work").expect("members are allowed");
+    };
     let begin = |caller: &Caller| {
         let id = start(&services, caller, &new)
             .expect("editors are allowed")
