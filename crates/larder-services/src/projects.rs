@@ -327,6 +327,15 @@ impl Projects {
         }
         let account = self.records.user(user)?;
         let label = self.access.require_exact_label(user, project)?;
+        // For example, the user's phone uploads to `Photos` in the private project. Renaming
+        // `Photos (ben)` to `Photos` would send the next photos to Ben.
+        if project.members > 1 && self.access.chosen_label(user, project)? != label {
+            let message = format!("your private project has an item called {label}");
+            return Err(Error::exists(message).with_hint(
+                "choose another name, or a phone that uploads there would upload to this project",
+            ));
+        }
+
         // Rewrite the account, so that a concurrent commit that takes the same name conflicts.
         changes.put(&account.record, Precondition::Version(account.version));
         changes.put(

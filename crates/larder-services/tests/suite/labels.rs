@@ -209,3 +209,24 @@ fn a_restored_project_does_not_take_back_a_reused_label() -> Result<()> {
     assert_eq!(label(&services, "ann", &his)?, "Taxes 2");
     Ok(())
 }
+
+#[test]
+fn renaming_a_shared_project_does_not_divert_the_uploads_of_a_phone() -> Result<()> {
+    let (services, _) = services();
+    let [ann, ben] = ["ann", "ben"].map(|name| colleague(&services, name, Role::Viewer));
+    let private = services
+        .access()
+        .open_project(&ann, "private", ProjectAction::Write)?;
+    let phone = Actor::new(Frontend::Dav, 0, 0, "ann");
+    private
+        .drive
+        .make_folder(&phone, NodeId::ROOT, Name::new("Photos")?, 0o755)?;
+    let id = add_project(&services, &ben, "Photos").id;
+    add(&services, &ben, &id, "ann")?;
+
+    assert_eq!(
+        error_kind(rename(&services, &ann, &id, "Photos")),
+        ErrorKind::Exists
+    );
+    rename(&services, &ann, &id, "Family photos")
+}
