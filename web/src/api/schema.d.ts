@@ -3921,10 +3921,7 @@ export interface components {
         };
         /** @description A request to create an app password. */
         NewAppPassword: {
-            /**
-             * Format: date-time
-             * @description When the app password expires.
-             */
+            /** @description When the app password expires: an RFC 3339 time, or a duration such as `90d`. */
             expires?: string | null;
             /** @description A name for the app password: 1 to 64 bytes, without slashes. */
             name: string;
@@ -4017,8 +4014,8 @@ export interface components {
         /** @description A request to create an invitation. */
         NewInvite: {
             /**
-             * Format: date-time
-             * @description When the invitation expires, at most a year from now. Defaults to 7 days from now.
+             * @description When the invitation expires, at most a year from now: an RFC 3339 time, or a duration such
+             *     as the default, `7d`.
              */
             expires?: string | null;
             /** @enum {string|null} */
@@ -4146,10 +4143,7 @@ export interface components {
              * @description The maximum number of downloads.
              */
             downloads?: number | null;
-            /**
-             * Format: date-time
-             * @description When the link expires.
-             */
+            /** @description When the link expires: an RFC 3339 time, or a duration such as `7d`. */
             expires?: string | null;
             /**
              * Format: u-int64
@@ -5485,10 +5479,7 @@ export interface components {
              * @description The number of downloads remaining. Null removes the limit.
              */
             downloads?: number | null;
-            /**
-             * Format: date-time
-             * @description When the link expires. Null makes the link valid until it is removed.
-             */
+            /** @description When the link expires, as for a new link. Null makes the link valid until it is removed. */
             expires?: string | null;
             /**
              * Format: u-int64
