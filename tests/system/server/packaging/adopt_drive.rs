@@ -281,6 +281,16 @@ fn drive_of_the_service_is_replaced_only_if_it_is_unused() {
         refused adopt_after "project add taxes" "project remove taxes"
         grep "already has a drive" output
 
+        cp -a new unused
+        larder up --no-mount --daemon --listen 127.0.0.1:0 --data new
+        echo text > diary
+        larder copy diary private --data new
+        larder stop --data new
+        refused adopt_after
+        grep "already has a drive" output
+        rm -r new
+        mv unused new
+
         # A key for the incoming drive does not hide that the old drive is unused.
         printf '%064d' 1 | install -D -o larder -m 400 /dev/stdin /etc/larder/key
         echo 'encryption-key = "/etc/larder/key"' > /etc/larder/larder.toml

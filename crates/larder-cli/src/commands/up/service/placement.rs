@@ -18,6 +18,8 @@ use larder_daemon::config::data_directory::create_private;
 use larder_daemon::config::paths::{SERVICE_DATA, SERVICE_DISK_DROP_IN, contains_drive};
 use larder_daemon::control::client;
 use larder_daemon::control::status::StatusResponse;
+use larder_rest_proto::Project;
+use larder_services::HOME;
 use serde_json::Value;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
@@ -259,11 +261,15 @@ fn check_unused(replacement: &Path) -> Result<()> {
 
     let StatusResponse { nodes, .. } = client::decode(&query_service(&["status"])?)?;
     let count = |command: &[&str]| query_service(command).map(|list| list.as_array().map(Vec::len));
-    // A new drive has the user `admin` and the project `home`, whose root folder counts as one
-    // node.
+    let projects: Vec<Project> = client::decode(&query_service(&["project", "list"])?)?;
+
+    // A new drive has the user `admin`, an empty private project, and the project `home`, whose
+    // root folder counts as one node.
+    let is_initial =
+        |project: &Project| project.id == HOME || (project.private && project.used == 0);
     if nodes <= 1
         && count(&["user", "list"])?.is_some_and(|users| users <= 1)
-        && count(&["project", "list"])? == Some(1)
+        && projects.iter().all(is_initial)
         && count(&["project", "list", "--deleted"])? == Some(0)
     {
         return Ok(());
