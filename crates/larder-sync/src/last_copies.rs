@@ -3,22 +3,17 @@
 
 use crate::SyncDeps;
 use crate::mirror::none_if_gone;
-use larder_core::{ChunkId, ManifestRoot, Name, NodeId, Result};
-use larder_device_proto::MAX_MISSING_QUERY_IDS;
+use larder_core::{ChunkId, ErrorKind, ManifestRoot, Name, NodeId, Result};
+use larder_device_proto::{MAX_MISSING_QUERY_IDS, Origin};
 use larder_store::catalog::{DirEntry, entries};
 use std::collections::{HashMap, HashSet};
 
-/// Returns the name of a file with cached chunks that the server lacks, if there is such a file.
+/// Returns the name of a file with cached chunks that `server` lacks, if there is such a file.
 /// Finds nothing for a viewer, who may not ask the server about chunks.
 ///
 /// # Errors
 /// Any error from the server or the store.
-pub fn find_last_copy(deps: &SyncDeps) -> Result<Option<Name>> {
-    deps.mirror.check_permission();
-    if !deps.mirror.is_writable() {
-        return Ok(None);
-    }
-
+pub fn find_last_copy(deps: &SyncDeps, server: &dyn Origin) -> Result<Option<Name>> {
     let mut batch = HashMap::new();
     let mut folders = vec![NodeId::ROOT];
     // Concurrent moves can leave a cycle in a mirror.
@@ -38,14 +33,14 @@ pub fn find_last_copy(deps: &SyncDeps) -> Result<Option<Name>> {
             for id in cached_chunks(deps, root)? {
                 batch.insert(id, name.clone());
                 if batch.len() == MAX_MISSING_QUERY_IDS
-                    && let Some(name) = ask_server(deps, std::mem::take(&mut batch))?
+                    && let Some(name) = ask_server(server, std::mem::take(&mut batch))?
                 {
                     return Ok(Some(name));
                 }
             }
         }
     }
-    ask_server(deps, batch)
+    ask_server(server, batch)
 }
 
 fn cached_chunks(deps: &SyncDeps, root: &ManifestRoot) -> Result<Vec<ChunkId>> {
@@ -59,11 +54,14 @@ fn cached_chunks(deps: &SyncDeps, root: &ManifestRoot) -> Result<Vec<ChunkId>> {
 }
 
 /// Returns the file of the first chunk that the server lacks.
-fn ask_server(deps: &SyncDeps, mut files: HashMap<ChunkId, Name>) -> Result<Option<Name>> {
+fn ask_server(server: &dyn Origin, mut files: HashMap<ChunkId, Name>) -> Result<Option<Name>> {
     if files.is_empty() {
         return Ok(None);
     }
     let ids: Vec<ChunkId> = files.keys().copied().collect();
-    let missing = deps.origin.missing(&ids)?;
+    let missing = match server.missing(&ids) {
+        Err(error) if error.kind() == ErrorKind::Denied => return Ok(None),
+        missing => missing?,
+    };
     Ok(missing.first().and_then(|id| files.remove(id)))
 }

@@ -1,6 +1,7 @@
 //! Tests what happens to a device's files at a logout, and when another account logs in.
 
 use crate::server::maintenance::flip_bit;
+use crate::support::http::JSON;
 use crate::support::process::{self, ProcessOutput};
 use crate::support::proxy::Proxy;
 use crate::support::server::{LineProcess, PASSWORD, TestEnv, binary};
@@ -187,6 +188,33 @@ fn logout_keeps_a_cache_that_the_server_does_not_confirm() {
     laptop.write_and_send();
     world.disconnect();
     laptop.assert_logout_keeps_diary("has not confirmed");
+
+    // Follow the advice for removing the cache.
+    fs::remove_dir_all(&laptop.caches()[0]).expect("the cache is removed");
+    world.reconnect();
+    laptop.log_in("anna").ok();
+    laptop.while_mounted(|home| assert!(fs::read(home.join("diary")).is_ok()));
+    world.shut_down(Vec::new());
+}
+
+#[test]
+fn logout_removes_the_cache_of_a_paused_viewer() {
+    let Some(world) = World::new() else { return };
+    let laptop = Laptop::of_anna(&world);
+    laptop.write_and_send();
+    laptop.while_mounted(|_| {
+        laptop.run(&["pause", "mount"]).ok();
+    });
+    let mut admin = world.server().client();
+    admin.ok(
+        "PATCH",
+        "/api/projects/home/members/anna",
+        &[JSON],
+        br#"{"role":"viewer"}"#,
+    );
+
+    laptop.log_out().ok();
+    assert!(laptop.caches().is_empty());
     world.shut_down(Vec::new());
 }
 

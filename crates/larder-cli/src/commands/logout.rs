@@ -47,7 +47,8 @@ impl LogoutArgs {
         let mut lines = vec![logout.text().trim_end().to_owned()];
         for KeptDirectory { path, .. } in &report.kept {
             lines.push(format!(
-                "To save its files without the server, run `larder export {} FOLDER`.",
+                "To save its files without the server, run `larder export {} FOLDER`.\n\
+                 Deleting that directory removes the cache, and loses whatever exists only there.",
                 shell_quote(path)
             ));
         }

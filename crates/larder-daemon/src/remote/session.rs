@@ -342,7 +342,9 @@ impl RemoteSession {
 
     /// See [`larder_sync::find_last_copy`].
     pub(crate) fn find_last_copy(&self) -> Result<Option<Name>> {
-        larder_sync::find_last_copy(&self.deps)
+        // The session's own connection rejects the query while uploads are paused.
+        let server = HttpOrigin::new(self.login.connection()?, &self.id);
+        larder_sync::find_last_copy(&self.deps, &server)
     }
 
     /// See [`Mirror::was_server_restored`].
