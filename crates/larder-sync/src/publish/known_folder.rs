@@ -3,7 +3,9 @@
 //! deleted.
 
 use super::PublishState;
-use super::records::{all_items, item_by_node, items, last_folder, set_last_folder};
+use super::records::{
+    all_items, had_ignore_file, item_by_node, items, last_folder, mark_ignore_file, set_last_folder,
+};
 use crate::folder::tree::LocalTree;
 use larder_core::{Error, NodeId, Result};
 use larder_policy::folder_sync::path::join;
@@ -37,6 +39,21 @@ impl PublishState {
         }
         self.commit(vec![set_last_folder(&folder_id)])?;
         Ok(false)
+    }
+
+    /// Checks that the local folder has not lost its ignore file. For example, a restore with
+    /// `cp -a backup/*` brings back the private files, but not the hidden file that excludes them.
+    ///
+    /// # Errors
+    /// `Unavailable` if the file is gone, or any error from the index.
+    pub(super) fn check_ignore_file(&self, is_present: bool) -> Result<()> {
+        match (had_ignore_file(self.deps.drive.catalog())?, is_present) {
+            (true, false) => Err(Error::unavailable(
+                ".larderignore is missing: put it back, or create an empty one to include all files",
+            )),
+            (false, true) => self.commit(vec![mark_ignore_file()]),
+            _ => Ok(()),
+        }
     }
 
     /// Checks that the local folder has most of the published files.

@@ -13,6 +13,7 @@
 //! | `r`, node id (8 bytes) | marks a file that still has to be reported |
 //! | `l` | [`PublishSettings::login_hash`](super::PublishSettings::login_hash) when all files were last reported |
 //! | `f` | the [`FolderId`] of the local folder |
+//! | `e` | marks a local folder that has had an ignore file |
 
 use crate::folder::tree::FolderId;
 use larder_core::{ChunkId, Error, ManifestRoot, Name, Node, NodeId, Result};
@@ -29,6 +30,8 @@ const HASH_BYTES: usize = 16;
 const LOGIN_KEY: &[u8] = b"l";
 /// The key for the id of the local folder.
 const FOLDER_KEY: &[u8] = b"f";
+/// The key that marks a local folder that has had an ignore file.
+const IGNORE_FILE_KEY: &[u8] = b"e";
 /// The key prefix for files that have to be reported.
 const UNREPORTED: &[u8] = b"r";
 
@@ -209,6 +212,18 @@ pub(super) fn last_folder(catalog: &dyn Catalog) -> Result<Option<FolderId>> {
 /// Returns the operation that records which local folder is published.
 pub(super) fn set_last_folder(folder: &FolderId) -> Op {
     set(FOLDER_KEY.to_vec(), Some(encode(folder)))
+}
+
+/// Returns true once [`mark_ignore_file`] has been committed.
+pub(super) fn had_ignore_file(catalog: &dyn Catalog) -> Result<bool> {
+    Ok(catalog
+        .record(RawTable::Published, IGNORE_FILE_KEY)?
+        .is_some())
+}
+
+/// Returns the operation that records that the local folder has an ignore file.
+pub(super) fn mark_ignore_file() -> Op {
+    set(IGNORE_FILE_KEY.to_vec(), Some(vec![1]))
 }
 
 /// Returns the parent folder and the item of a published node, or `None` if the node is no longer

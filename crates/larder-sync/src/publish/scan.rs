@@ -99,6 +99,8 @@ impl<'a> PublishScan<'a> {
         let root_node = shared.root_node()?;
 
         let is_same_folder = shared.is_same_folder(&tree, root_node)?;
+        shared.check_ignore_file(ignore_file_token.is_some())?;
+
         let last_hash = shared.patterns_hash.lock().replace(filter.hash);
         let folders = match changed {
             ChangedFolders::Some(changed) if is_same_folder && last_hash == Some(filter.hash) => {

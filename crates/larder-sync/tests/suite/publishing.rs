@@ -363,6 +363,15 @@ fn ignored_items_are_never_published() {
     fs::write(&ignore_file, "\u{feff}*.key\nprivate/").expect("the file is written");
     assert_eq!(publish(&device, &dir, None), None);
     assert_eq!(listed(&device), ["film"]);
+
+    // A restore has left out the hidden files.
+    fs::remove_file(&ignore_file).expect("the file is removed");
+    assert!(publish(&device, &dir, None).is_some_and(|error| error.contains("an empty one")));
+    assert_eq!(listed(&device), ["film"]);
+
+    fs::write(&ignore_file, "").expect("the file is written");
+    assert_eq!(publish(&device, &dir, None), None);
+    assert_eq!(listed(&device), ["a.key", "film", "private"]);
 }
 
 #[test]
