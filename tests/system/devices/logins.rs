@@ -1,7 +1,8 @@
 //! Tests what happens to a device's files at a logout, and when another account logs in.
 
+use crate::people::team::rename_project;
 use crate::server::maintenance::flip_bit;
-use crate::support::http::JSON;
+use crate::support::http::{Client, JSON};
 use crate::support::process::{self, ProcessOutput};
 use crate::support::proxy::Proxy;
 use crate::support::server::{LineProcess, PASSWORD, TestEnv, binary};
@@ -387,6 +388,26 @@ fn the_state_of_synced_and_published_folders_belongs_to_one_account() {
     laptop.log_in("anna").ok();
     sync().ok();
     assert_eq!(publish_and_count_stores(), 1);
+    world.shut_down(Vec::new());
+}
+
+#[test]
+fn a_published_folder_keeps_its_state_when_its_project_is_renamed() {
+    let Some(world) = World::new() else { return };
+    let laptop = Laptop::of_anna(&world);
+    fs::create_dir(laptop.env.path("films")).expect("the folder is created");
+    let publish_and_count_stores = |to| {
+        LineProcess::start(&mut laptop.command(&["publish", "films", to])).line(TIMEOUT_SECS);
+        entries(&laptop.env.path("home/.local/share/larder-published")).len()
+    };
+    assert_eq!(publish_and_count_stores("private/films"), 1);
+
+    let mut anna = Client::new(world.server().address(), "anna", PASSWORD);
+    rename_project(&mut anna, "private", "mine");
+    assert_eq!(
+        ["mine/films", "mine/other", "home/films"].map(publish_and_count_stores),
+        [1, 2, 3]
+    );
     world.shut_down(Vec::new());
 }
 

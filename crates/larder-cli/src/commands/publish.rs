@@ -13,7 +13,8 @@ use larder_daemon::config::{StoreSettings, paths};
 use larder_daemon::control::publication;
 use larder_daemon::drive::mount_table;
 use larder_daemon::remote::credentials::RegisteredServer;
-use larder_daemon::remote::project_url::{ProjectUrl, is_device_of};
+use larder_daemon::remote::origin_file::OriginFile;
+use larder_daemon::remote::project_url::ProjectUrl;
 use larder_daemon::run::DaemonPlan;
 use larder_policy::folder_sync::MaxDelete;
 use larder_sync::PublishSettings;
@@ -89,15 +90,10 @@ impl PublishArgs {
         let project_url = ProjectUrl::parse(Path::new(&format!("{server}/{}", encoded(project))))?
             .ok_or_else(|| Error::invalid(format!("invalid project {project:?}")))?;
 
-        let data = context
-            .options
-            .data
-            .clone()
-            .or_else(|| publication::data_directory(login.id(), &self.to, &dir))
-            .ok_or_else(paths::no_home_error)?;
-        if context.options.data.is_none() && !data.exists() {
-            check_same_account(&dir, &login)?;
-        }
+        let data = match &context.options.data {
+            Some(data) => data.clone(),
+            None => default_data(&login, &project_url, &self.to, &dir)?,
+        };
         let source = project_url.prepare(Some(data))?;
         let data = MountSource::parse(&source).data;
         if publication::published_folder(&data).as_ref() == Some(&dir) {
@@ -135,17 +131,47 @@ impl PublishArgs {
     }
 }
 
-/// Fails if another account at the same address has published `dir`. Otherwise, a service that Anna
-/// set up would publish her folder in Ben's projects once he logs in.
-fn check_same_account(dir: &Path, login: &RegisteredServer) -> Result<()> {
-    for (data, published) in publication::recorded() {
-        if published == dir && target::mirrors(&data, &login.url) && !is_device_of(&data, login) {
+/// Returns the default data directory for publishing `dir` at the path `to`. If the project has been
+/// renamed, this is the directory that was used under its former name.
+///
+/// # Errors
+/// `Conflict` if another account at the same address has published `dir`. Otherwise, a service that
+/// Anna set up would publish her folder in Ben's projects once he logs in. Errors from the server.
+fn default_data(
+    login: &RegisteredServer,
+    project: &ProjectUrl,
+    to: &str,
+    dir: &Path,
+) -> Result<PathBuf> {
+    let (name, folder) = to.split_once('/').unwrap_or((to, ""));
+    let directory_for = |name: &str| {
+        publication::data_directory(login.id(), &format!("{name}/{folder}"), dir)
+            .ok_or_else(paths::no_home_error)
+    };
+    let preferred = directory_for(name)?;
+    if preferred.exists() {
+        return Ok(preferred);
+    }
+
+    let mut earlier = publication::recorded();
+    earlier.retain(|(_, published)| published == dir);
+    for (data, _) in earlier {
+        let origin = OriginFile::read(&data)?.unwrap_or_default();
+        if origin.server == login.url && !origin.belongs_to(login) {
             let message = format!("{} was published by another account", dir.display());
             return Err(Error::conflict(message)
                 .with_hint("to publish it with this account, name a new directory with --data"));
         }
+
+        for (former_name, id) in &origin.names {
+            if directory_for(former_name)? == data
+                && (origin.id_of(name) == Some(id) || project.find_id(login)? == *id)
+            {
+                return Ok(data);
+            }
+        }
     }
-    Ok(())
+    Ok(preferred)
 }
 
 /// Canonicalizes `dir`, and checks that it is a folder outside any Larder mount.

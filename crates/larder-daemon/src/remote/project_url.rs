@@ -149,7 +149,10 @@ impl ProjectUrl {
     }
 
     /// Checks that the project exists, and returns its ID.
-    fn find_id(&self, server: &RegisteredServer) -> Result<String> {
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown project, or any error from the server.
+    pub fn find_id(&self, server: &RegisteredServer) -> Result<String> {
         let origin = server.origin(&self.project, Arc::new(Unlimited))?;
         let found = origin.project().and_then(|_| {
             if self.project == HOME {
