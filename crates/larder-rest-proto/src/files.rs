@@ -164,27 +164,3 @@ pub struct ReleasedLock {
     /// The path of the file or folder that was locked.
     pub path: String,
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn type_names_match_their_json_values() {
-        let kinds = [
-            NodeKind::File,
-            NodeKind::Folder,
-            NodeKind::Symlink,
-            NodeKind::Fifo,
-        ];
-        assert_eq!(
-            json!(kinds.map(FileType::from_kind)),
-            json!(FILE_TYPE_NAMES)
-        );
-        assert_eq!(
-            kinds.map(|kind| FileType::from_kind(kind).as_str()),
-            FILE_TYPE_NAMES
-        );
-    }
-}

@@ -59,39 +59,3 @@ impl FileProgress {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_whole_file_is_complete() {
-        let almost = FileProgress::new("a/film", (4 << 20) - 1, 4 << 20, 1 << 20);
-        assert_eq!(
-            (almost.filename.as_str(), almost.percentage_complete),
-            ("film", 99)
-        );
-        assert_eq!(
-            (
-                almost.slices_received,
-                almost.total_slices,
-                almost.is_complete
-            ),
-            (3, 4, false)
-        );
-        assert_eq!(
-            (almost.size_human.as_str(), almost.speed_human.as_str()),
-            ("4.0 MiB", "1.0 MiB/s")
-        );
-        assert_eq!(almost.eta_seconds, Some(0));
-        let empty = FileProgress::new("empty", 0, 0, 0);
-        assert_eq!(
-            (
-                empty.percentage_complete,
-                empty.is_complete,
-                empty.eta_seconds
-            ),
-            (100, true, None)
-        );
-    }
-}

@@ -22,6 +22,7 @@ mod times;
 mod transfers;
 mod tus;
 mod uploads;
+mod wire_types;
 
 use crate::support::{TestResponse, World};
 use bytes::Bytes;
