@@ -2,6 +2,7 @@
 
 mod chunks;
 mod limits;
+mod media;
 mod relay;
 mod states;
 mod support;
