@@ -1,12 +1,12 @@
 //! Repository checks that the compiler does not cover: crate layering, module cycles, a comment on
-//! every dependency, dead links, and the list of tests in the merge gate.
+//! every dependency, dead links, tests that would never run, and the tests in the merge gate.
 
 mod gate;
 mod modules;
 mod pages;
 mod source;
 
-use source::sources;
+use source::{Source, sources};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -93,6 +93,28 @@ fn every_dependency_has_a_comment() {
                 && (index == 0 || !lines[index - 1].starts_with('#'))
             {
                 problems.push(format!("no comment above {line}"));
+            }
+        }
+    }
+    fail_on(problems);
+}
+
+#[test]
+fn libraries_without_a_test_binary_have_no_unit_tests() {
+    let mut problems = Vec::new();
+    for (name, _) in RANKS {
+        let manifest = std::fs::read_to_string(root().join("crates").join(name).join("Cargo.toml"))
+            .expect("the manifest is read");
+        let skips_tests = manifest
+            .split("\n[")
+            .any(|section| section.starts_with("lib]") && section.contains("\ntest = false"));
+        if !skips_tests {
+            continue;
+        }
+
+        for Source { path, text } in sources(root(), &[&format!("crates/{name}/src")]) {
+            if text.contains("#[test]") || text.contains("#[tokio::test") {
+                problems.push(format!("{path} has a test, but {name} sets `test = false`"));
             }
         }
     }
