@@ -1,12 +1,11 @@
 //! Opens the drives, the device and the backup that each release wrote, as
 //! `docs/guide/upgrading.md` promises. The script `old_data/make` creates these fixtures and shows
-//! what they contain.
+//! what they contain. The tests also run it with the current build, so that it keeps working.
 
 use crate::support;
 use crate::support::http::Client;
 use crate::support::process::ok;
-use crate::support::server::{PASSWORD, Server, TestEnv};
-use larder_daemon::config::data_directory::create_private;
+use crate::support::server::{PASSWORD, Server, TestEnv, binary};
 use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
@@ -14,8 +13,6 @@ use std::path::Path;
 
 /// The folder that contains one archive of fixtures per release.
 const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/server/old_data");
-/// Written shortly before 0.1.0, when a device had one data directory for each project.
-const PRERELEASE: &str = "0.1.0-pre.tar.gz";
 /// Ten years in seconds.
 const TEN_YEARS_S: i64 = 3653 * 86_400;
 /// The server's address when the fixtures were created.
@@ -52,20 +49,42 @@ impl Release {
     }
 }
 
-/// Runs `check` for every release, both now and ten years from now, which shows that no fixture
-/// expires.
+/// Runs `check` for the current build and every release, both now and ten years from now, which
+/// shows that no fixture expires.
 fn for_each_release(check: impl Fn(&Release)) {
-    if let Some(reason) = support::missing_requirement(true, &["fusermount3", "rsync", "cc"]) {
+    let programs = [
+        "fusermount3",
+        "rsync",
+        "cc",
+        "ip",
+        "curl",
+        "python3",
+        "setfattr",
+    ];
+    if let Some(reason) = support::missing_requirement(true, &programs) {
         return support::skip(&reason);
     }
-    for name in support::remote::names(Path::new(ARCHIVES))
-        .iter()
-        .filter(|name| name.ends_with(".tar.gz"))
-    {
+
+    let scratch = TestEnv::new();
+    let current = scratch.path("current.tar.gz").display().to_string();
+    ok(
+        &format!("{ARCHIVES}/make"),
+        &[binary(), &current],
+        TIMEOUT_SECS,
+    );
+
+    let mut archives = vec![current];
+    for name in support::remote::names(Path::new(ARCHIVES)) {
+        if name.ends_with(".tar.gz") {
+            archives.push(format!("{ARCHIVES}/{name}"));
+        }
+    }
+
+    for archive in archives {
         for clock_offset_s in [0, TEN_YEARS_S] {
-            eprintln!("opening {name} with the clock {clock_offset_s} s ahead");
+            eprintln!("opening {archive} with the clock {clock_offset_s} s ahead");
             check(&Release {
-                archive: format!("{ARCHIVES}/{name}"),
+                archive: archive.clone(),
                 clock_offset_s,
             });
         }
@@ -175,15 +194,6 @@ fn assert_records_are_intact(env: &TestEnv, server: &Server) {
 }
 
 #[test]
-fn this_version_has_fixtures() {
-    let archive = format!("{ARCHIVES}/{}.tar.gz", env!("CARGO_PKG_VERSION"));
-    assert!(
-        Path::new(&archive).exists(),
-        "create {archive} with the script next to it"
-    );
-}
-
-#[test]
 fn drives_from_earlier_versions_are_intact() {
     for_each_release(|release| {
         for fixture in ["plain", "encrypted"] {
@@ -261,33 +271,10 @@ fn replace_address(file: &Path, address: SocketAddr) {
 
 #[test]
 fn devices_from_earlier_versions_keep_pins_and_push_pending_changes() {
-    for_each_release(|release| check_device(release, Layout::OneProject));
+    for_each_release(check_device);
 }
 
-#[test]
-fn the_directory_of_each_project_is_taken_over_by_one_device() {
-    for_each_release(|release| check_device(release, Layout::FolderPerProject));
-}
-
-#[test]
-fn a_second_mirror_of_a_project_is_a_problem_until_its_changes_are_sent() {
-    for_each_release(|release| check_device(release, Layout::TwoMirrors));
-}
-
-/// How an earlier version has used a device's data directory.
-#[derive(PartialEq)]
-enum Layout {
-    OneProject,
-    FolderPerProject,
-    /// One project was mounted twice, under different names.
-    TwoMirrors,
-}
-
-fn check_device(release: &Release, layout: Layout) {
-    if layout != Layout::OneProject && !release.archive.ends_with(PRERELEASE) {
-        return;
-    }
-
+fn check_device(release: &Release) {
     let address = SocketAddr::from(([127, 0, 0, 1], support::free_port()));
     let server_env = release.open("plain").on_port(address.port());
     let device = release.open("device");
@@ -300,37 +287,8 @@ fn check_device(release: &Release, layout: Layout) {
     fs::remove_dir(device.path("home")).expect("the home is empty");
     fs::rename(device.path("device-home"), device.path("home")).expect("the file is renamed");
 
-    let mut url = format!("http://{address}/");
-    if layout == Layout::OneProject {
-        url.push_str("home");
-    } else {
-        fs::rename(device.data_dir(), device.path("project")).expect("the directory is moved");
-        create_private(&device.data_dir()).expect("the directory is created");
-        fs::rename(device.path("project"), device.data_dir().join("home"))
-            .expect("the directory is moved");
-    }
-
-    let push_second_mirror = || {
-        let mut command = std::process::Command::new(support::server::binary());
-        command
-            .args(["push", "--data"])
-            .arg(device.data_dir().join("@earlier/second"));
-        command
-            .env("HOME", device.path("home"))
-            .env_remove("XDG_CONFIG_HOME");
-        support::process::run(&mut command, TIMEOUT_SECS).ok();
-    };
-    if layout == Layout::TwoMirrors {
-        let [from, to] =
-            ["home", "second"].map(|name| device.data_dir().join(name).display().to_string());
-        support::process::ok("cp", &["-a", &from, &to], TIMEOUT_SECS);
-        device.mount_project(&url).expect("it mounts").stop();
-        // This follows the problem's advice, but cannot send anything yet.
-        push_second_mirror();
-    }
-
     let mounted = device
-        .mount_project(&url)
+        .mount_home(address)
         .unwrap_or_else(|reason| panic!("{reason}\n{}", device.log()));
     // The server is not running yet, so this comes from the device's own directory.
     assert_eq!(
@@ -350,11 +308,6 @@ fn check_device(release: &Release, layout: Layout) {
     );
 
     let server = server_env.start();
-    if layout == Layout::TwoMirrors {
-        let pushed = device.run(&["push", "--wait"], TIMEOUT_SECS);
-        assert!(pushed.stdout.contains("second mirror"), "{pushed}");
-        push_second_mirror();
-    }
     device
         .run(&["push", &mount_point, "--wait"], TIMEOUT_SECS)
         .ok();
