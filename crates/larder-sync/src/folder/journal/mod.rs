@@ -24,7 +24,7 @@ use larder_policy::folder_sync::{
 };
 use larder_store::log::Disk;
 use parking_lot::RwLock;
-use record::{decode_transaction, encode_transaction};
+use record::{decode_records, encode_transaction, split_transaction};
 use rustix::fs::{FlockOperation, flock};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{File, OpenOptions};
@@ -82,11 +82,24 @@ pub fn is_syncing(data_dir: &Path) -> bool {
     lock.is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
 }
 
+/// Returns the error for a journal in `data_dir` that this version cannot read.
+fn unsupported_error(data_dir: &Path) -> Error {
+    let message = format!(
+        "{} was written by another version of Larder",
+        data_dir.display()
+    );
+    Error::unsupported(message).with_hint(
+        "use that version, or move the directory elsewhere and sync with --start-over, which \
+         brings back the files that were deleted on only one side",
+    )
+}
+
 impl Journal {
     /// Opens the journal in `data_dir`, creating the directory and the journal if necessary.
     ///
     /// # Errors
-    /// `Conflict` if another process is using the journal, or any local I/O error.
+    /// `Conflict` if another process is using the journal, `Unsupported` if another version of
+    /// Larder wrote it, or any local I/O error.
     pub(super) fn open(data_dir: &Path) -> Result<Self> {
         let io_error = |e| Error::io(data_dir.display().to_string(), e);
         let created = Disk::new(data_dir.to_owned(), None).create_root();
@@ -129,7 +142,8 @@ impl Journal {
         };
 
         let mut rest = &bytes[..];
-        while let Some((records, tail)) = decode_transaction(rest) {
+        while let Some((payload, tail)) = split_transaction(rest) {
+            let records = decode_records(payload).ok_or_else(|| unsupported_error(data_dir))?;
             journal.apply_transaction(records, (rest.len() - tail.len()) as u64);
             rest = tail;
         }
@@ -498,6 +512,30 @@ mod tests {
             .commit(vec![synced("f")])
             .expect("the change is committed");
         assert_eq!(paths(&open()), ["a", "c", "f"]);
+    }
+
+    #[test]
+    fn unknown_records_are_rejected_and_kept_but_zeros_are_cut_off() {
+        let data_dir = tempfile::tempdir().expect("the temporary folder is created");
+        let file = data_dir.path().join(JOURNAL_FILE);
+        let known = encode_transaction(&[synced("a")]);
+
+        // A record of an unknown kind, and a `Forgotten` record with an extra field.
+        for payload in [[1, 127, 0, 0], [1, 1, 0, 7]] {
+            let checksum = crc32c::crc32c(&payload).to_le_bytes();
+            let bytes = [&known[..], &4_u32.to_le_bytes(), &checksum, &payload].concat();
+            std::fs::write(&file, &bytes).expect("the file is written");
+
+            let error = Journal::open(data_dir.path())
+                .err()
+                .expect("it is rejected");
+            assert_eq!(error.kind(), ErrorKind::Unsupported);
+            assert_eq!(std::fs::read(&file).expect("the file is read"), bytes);
+        }
+
+        std::fs::write(&file, [&known[..], &[0; 64]].concat()).expect("the file is written");
+        Journal::open(data_dir.path()).expect("the journal opens");
+        assert_eq!(std::fs::read(&file).expect("the file is read"), known);
     }
 
     #[test]

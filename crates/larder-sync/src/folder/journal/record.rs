@@ -132,14 +132,21 @@ pub(super) fn encode_transaction(records: &[JournalRecord]) -> Vec<u8> {
     .concat()
 }
 
-/// Decodes the first transaction and returns it with the remaining bytes, or `None` if it is
-/// incomplete or corrupt.
-pub(super) fn decode_transaction(bytes: &[u8]) -> Option<(Vec<JournalRecord>, &[u8])> {
+/// Returns the payload of the first transaction and the remaining bytes, or `None` if the
+/// transaction is incomplete or corrupt.
+pub(super) fn split_transaction(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let (checksum, rest) = rest.split_first_chunk::<4>()?;
     let (payload, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-    if crc32c::crc32c(payload) != u32::from_le_bytes(*checksum) {
+    // A crash can leave zeros, which look like an empty payload with a correct checksum.
+    if payload.is_empty() || crc32c::crc32c(payload) != u32::from_le_bytes(*checksum) {
         return None;
     }
-    Some((postcard::from_bytes(payload).ok()?, rest))
+    Some((payload, rest))
+}
+
+/// Decodes the payload of a transaction. Returns `None` if it is in another version's format.
+pub(super) fn decode_records(payload: &[u8]) -> Option<Vec<JournalRecord>> {
+    let (records, rest) = postcard::take_from_bytes(payload).ok()?;
+    rest.is_empty().then_some(records)
 }
