@@ -151,7 +151,8 @@ fn export_projects(
     let home = Arc::new(KvCatalog::open_for_salvage(store.kv()));
     let projects = Projects::open(home.clone(), store.clone(), store.leases().clone())?;
 
-    // The data directory of an earlier version holds its one project as a server holds `home`.
+    // An export is the way out for a device directory that cannot be mounted, including those that
+    // hold their only project as a server holds `home`.
     let is_cache = report.is_device && !projects.numbers()?.is_empty();
     let mut names = if is_cache {
         mirror_names(settings, projects.numbers()?)?

@@ -7,14 +7,13 @@
 use crate::config::data_directory::ORIGIN_FILE;
 use crate::config::{StoreSettings, paths};
 use crate::control::client;
-use crate::remote::credentials::{RegisteredServer, account_hash};
+use crate::remote::credentials::RegisteredServer;
 use crate::remote::desktop_thumbnails::{self, MOUNT_POINTS_FILE};
 use crate::remote::device::{Device, DeviceProject, PEERS_FOLDER};
 use crate::remote::known_projects::MIRRORS_FILE;
 use crate::remote::login::remove_device;
-use crate::remote::origin_file::OriginFile;
 use crate::remote::project_url::device_directory;
-use crate::remote::{sent_marker, takeover};
+use crate::remote::sent_marker;
 use larder_core::{Error, ErrorKind, Result};
 use serde::Serialize;
 use std::path::Path;
@@ -91,10 +90,7 @@ pub fn log_out(login: &RegisteredServer, caches: &[StoreSettings]) -> Result<Log
 
         match remove_cache(login, cache) {
             Ok(()) => report.removed.push(cache.data.display().to_string()),
-            Err(error) => {
-                record_account(login, &cache.data)?;
-                report.kept.push(KeptDirectory::new(&cache.data, &error));
-            }
+            Err(error) => report.kept.push(KeptDirectory::new(&cache.data, &error)),
         }
     }
 
@@ -134,7 +130,7 @@ fn remove_cache(login: &RegisteredServer, cache: &StoreSettings) -> Result<()> {
     drop(opened);
 
     // Closing has written the marker, and a mount that has started since then has removed it.
-    let _lock = takeover::lock(data)?;
+    let _lock = lock(data)?;
     if !sent_marker::exists(data) {
         return Err(Error::conflict("it has unsent changes"));
     }
@@ -188,14 +184,13 @@ fn remove_entry(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes sure that the account's next login finds the cache in `data`. The cache of an earlier
-/// version names only a URL.
-fn record_account(login: &RegisteredServer, data: &Path) -> Result<()> {
-    let account = account_hash(&login.saved_drive());
-    match OriginFile::read(data) {
-        Ok(Some(origin)) if account.is_some() && origin.account != account => {
-            OriginFile { account, ..origin }.save(data)
-        }
-        _ => Ok(()),
+/// Takes the lock that the process with an open data directory holds.
+fn lock(data: &Path) -> Result<fs::File> {
+    let path = data.join("lock");
+    let lock = fs::File::options().create(true).append(true).open(&path);
+    let lock = lock.map_err(|e| Error::io(path.display().to_string(), e))?;
+    if lock.try_lock().is_err() {
+        return Err(Error::conflict("another larder process has it open"));
     }
+    Ok(lock)
 }

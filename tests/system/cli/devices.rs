@@ -534,7 +534,7 @@ fn first_mount_fails_clearly_without_the_server() {
 fn mirror_cannot_be_served() {
     let env = TestEnv::new();
     std::fs::create_dir_all(env.data_dir()).expect("the folder is created");
-    let origin = r#"{"server":"http://127.0.0.1:1","project":"home"}"#;
+    let origin = r#"{"server":"http://127.0.0.1:1","account":"0123456789abcdef"}"#;
     std::fs::write(
         std::path::Path::new(&env.data_dir()).join("origin.json"),
         origin,

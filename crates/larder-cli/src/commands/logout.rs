@@ -11,6 +11,7 @@ use larder_daemon::control::publication;
 use larder_daemon::logout::{KeptDirectory, LogoutReport, log_out};
 use larder_daemon::notify::shell_quote;
 use larder_daemon::remote::credentials::{RegisteredServer, parse_server_url};
+use larder_daemon::remote::origin_file::check_device_format;
 use larder_daemon::remote::project_url::{device_directory, is_device_of};
 use serde::Serialize;
 use serde_json::json;
@@ -87,7 +88,8 @@ impl Logout {
     /// Ends `login`.
     ///
     /// # Errors
-    /// `Conflict` while a folder is using the login; disk errors.
+    /// `Conflict` while a folder is using the login; `Unsupported` if another version of Larder
+    /// wrote its cache; disk errors.
     pub fn run(context: &CliContext, login: &RegisteredServer) -> Result<Self> {
         let mut pairs = SyncPair::all(context);
         pairs.retain(|pair| pair.belongs_to(login.id()));
@@ -164,6 +166,10 @@ fn publications(context: &CliContext, login: &RegisteredServer) -> Vec<(PathBuf,
 fn caches(context: &CliContext, login: &RegisteredServer) -> Result<Vec<StoreSettings>> {
     let mut dirs = Vec::from_iter(device_directory(login));
     dirs.extend(context.options.data.clone());
+    for data in &dirs {
+        check_device_format(data)?;
+    }
+
     dirs.retain(|data| is_device_of(data, login) && publication::recorded_folder(data).is_none());
     dirs.dedup_by_key(|data| data.canonicalize().ok());
     dirs.into_iter()

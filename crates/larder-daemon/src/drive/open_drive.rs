@@ -18,8 +18,7 @@ use crate::drive::lease::PrimaryStore;
 use crate::drive::shown_folders::ShownFolders;
 use crate::drive::startup_mount::StartupMount;
 use crate::remote::device::Device;
-use crate::remote::origin_file::OriginFile;
-use crate::remote::takeover;
+use crate::remote::origin_file::{OriginFile, check_device_format};
 use crate::space::SpaceMeter;
 use larder_backends::postgres::PrimaryLease;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
@@ -97,10 +96,8 @@ impl OpenDrive {
         };
 
         let mut mirror = None;
-        if OriginFile::read(data)?.is_some() {
-            takeover::move_aside(data)?;
-            // Read the file again, because the previous step may have rewritten it.
-            let origin = OriginFile::read(data)?.unwrap_or_default();
+        if let Some(origin) = OriginFile::read(data)? {
+            check_device_format(data)?;
             mirror = Some((origin, cache_limit_bytes(&settings)?));
         }
         let mut log_settings = match &mirror {
@@ -175,7 +172,6 @@ impl OpenDrive {
                 &settings,
                 maintenance.clone(),
                 cache_bytes,
-                &log_deps(&settings)?,
             )?),
             None => None,
         };

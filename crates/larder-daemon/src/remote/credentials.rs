@@ -43,17 +43,13 @@ pub struct RegisteredServer {
     /// The URLs of the later logins, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub later_urls: Vec<String>,
-    /// A hash of the server's identifier for the account. `None` in a login from an earlier
-    /// version.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub account: Option<String>,
+    /// A hash of the server's identifier for the account.
+    pub account: String,
     /// User who owns the device.
     pub user: String,
     /// The device's name on the server.
     pub device: String,
     /// The device's ID on the server, which changes if the machine logs in after a revocation.
-    /// Empty in a login from 0.1.0.
-    #[serde(default)]
     pub device_id: String,
     /// Token with which the device authenticates.
     pub token: String,
@@ -79,7 +75,8 @@ impl RegisteredServer {
     ///
     /// # Errors
     /// `Denied` if this machine is not registered there. `Invalid` if the URL uses plain HTTP to
-    /// another machine and the user did not allow that when logging in.
+    /// another machine and the user did not allow that when logging in. `Unsupported` if another
+    /// version of Larder saved the login.
     pub fn load(url: &str) -> Result<Self> {
         let first_url = Self::first_url(url);
         Self::read(&Self::path(&first_url)?, &first_url)
@@ -88,7 +85,7 @@ impl RegisteredServer {
     /// Returns the owner of this login's state on this machine. The ID is the same after a logout
     /// and at any address, and differs for every other user or drive.
     pub fn id(&self) -> &str {
-        self.account.as_deref().unwrap_or(&self.url)
+        &self.account
     }
 
     /// Loads the login with this [ID](Self::id), which was last seen at `url`.
@@ -182,7 +179,17 @@ impl RegisteredServer {
             _ => Error::io(path.display().to_string(), e),
         })?;
         let corrupt = || Error::corrupt(path.display().to_string());
-        let server: Self = serde_json::from_slice(&bytes).map_err(|e| corrupt().with_source(e))?;
+        let fields = serde_json::from_slice(&bytes).map_err(|e| corrupt().with_source(e))?;
+        let Ok(server) = serde_json::from_value::<Self>(fields) else {
+            let message = format!(
+                "{} was written by another version of Larder",
+                path.display()
+            );
+            return Err(Error::unsupported(message).with_hint(format!(
+                "use that version, or move the file elsewhere and run `larder login {url}`"
+            )));
+        };
+
         if server.url != url {
             return Err(
                 corrupt().with_source(format!("it belongs to {}, not to {url}", server.url))
@@ -257,11 +264,19 @@ impl RegisteredServer {
     /// Returns the URLs of all servers that this machine is registered with, most recent login
     /// first.
     pub fn registered_urls() -> Vec<String> {
-        Self::all().into_iter().map(|login| login.url).collect()
+        Self::saved().into_iter().map(|(url, _)| url).collect()
     }
 
-    /// Returns all saved logins, most recent first.
+    /// Returns the saved logins that this version can use, most recent first.
     pub(super) fn all() -> Vec<Self> {
+        let saved = Self::saved().into_iter();
+        saved
+            .filter_map(|(_, fields)| serde_json::from_value(fields).ok())
+            .collect()
+    }
+
+    /// Returns the URL and the fields of each login that any version has saved, most recent first.
+    fn saved() -> Vec<(String, Value)> {
         let Some(Ok(entries)) = logins_directory().map(std::fs::read_dir) else {
             return Vec::new();
         };
@@ -273,15 +288,16 @@ impl RegisteredServer {
         // Skip damaged files, which are reported when their server is used. Each login replaces its
         // server's file, so the modification time is the time of the login.
         let read = |path: PathBuf| {
-            let server: Self = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
-            Some((path.metadata().ok()?.modified().ok()?, server))
+            let fields: Value = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
+            let url = fields["url"].as_str()?.to_owned();
+            Some((path.metadata().ok()?.modified().ok()?, url, fields))
         };
         let mut servers: Vec<_> = files.filter_map(read).collect();
-        servers.sort_by_key(|(modified, server)| (*modified, server.url.clone()));
+        servers.sort_by_key(|(modified, url, _)| (*modified, url.clone()));
         servers
             .into_iter()
             .rev()
-            .map(|(_, server)| server)
+            .map(|(_, url, fields)| (url, fields))
             .collect()
     }
 
@@ -358,14 +374,11 @@ fn save_private(path: &Path, value: &impl Serialize) -> Result<()> {
     save_json(&Disk::new(folder.to_owned(), None), name, value)
 }
 
-/// Returns the value of [`RegisteredServer::account`] for a drive, if the drive names an account.
-/// The identifier itself is a secret, and must not appear in paths.
-pub(crate) fn account_hash(drive: &WireDrive) -> Option<String> {
-    if drive.account.is_empty() {
-        return None;
-    }
+/// Returns the value of [`RegisteredServer::account`] for a drive. The identifier itself is a
+/// secret, and must not appear in paths.
+pub(super) fn account_hash(drive: &WireDrive) -> String {
     let hash = ChunkId::from_body(drive.account.as_bytes());
-    Some(format!("{:016x}", hash.prefix()))
+    format!("{:016x}", hash.prefix())
 }
 
 /// Asks a server for the identity and the addresses of its drive.
@@ -487,7 +500,7 @@ mod tests {
         RegisteredServer {
             url: url.into(),
             later_urls: Vec::new(),
-            account: None,
+            account: text(),
             user: text(),
             device: text(),
             device_id: text(),

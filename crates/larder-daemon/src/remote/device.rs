@@ -15,7 +15,6 @@ use super::origin_file::OriginFile;
 use super::peer_server::PeerServer;
 use super::sent_marker;
 use super::session::{DeviceDeps, MirrorSettings, RemoteSession};
-use super::takeover::{self, EarlierMirror};
 use crate::config::StoreSettings;
 use crate::config::data_directory::create_private;
 use larder_client::{CallMetrics, SharedConnections};
@@ -25,7 +24,6 @@ use larder_drive::{Worker, has_autosaves};
 use larder_policy::{NetworkMode, Rate};
 use larder_server::bandwidth::limit_table::{LimitTable, LimitUpdate, ModeChoice, RateLimits};
 use larder_server::bandwidth::limiter::{Limiter, LimiterStop};
-use larder_store::log::LogDeps;
 use larder_store::{Capacity, ProjectStore};
 use larder_sync::evictor::FreeReport;
 use larder_sync::{CachedProject, ConflictPolicy, Evictor, FeedFailure};
@@ -57,8 +55,6 @@ pub struct Device {
     evictor: Evictor,
     /// Set once peer-to-peer transfers are enabled. `None` if no port could be opened.
     peer_listener: OnceLock<Option<PeerServer>>,
-    /// The data directories of an earlier version that could not be taken over, with the reasons.
-    left_behind: Vec<(PathBuf, String)>,
     changes: watch::Sender<()>,
     list_requests: Notify,
     is_stopped: AtomicBool,
@@ -106,7 +102,6 @@ impl DeviceState {
 
 impl Device {
     /// Opens all projects in the store of `maintenance`, which keeps at most `cache_bytes` of them.
-    /// `log_deps` opens the data directories of an earlier version.
     ///
     /// # Errors
     /// `Denied` if the account in `origin` is not logged in; `Corrupt` if the list of projects
@@ -116,7 +111,6 @@ impl Device {
         settings: &StoreSettings,
         maintenance: Maintenance,
         cache_bytes: u64,
-        log_deps: &LogDeps,
     ) -> Result<Self> {
         let data = settings.data.clone();
         let login = origin.login()?;
@@ -129,14 +123,6 @@ impl Device {
 
         let mut known = KnownProjects::read(&data)?;
         known.add_orphans(&maintenance.projects.numbers()?);
-        let mut left_behind = Vec::new();
-        for mirror in takeover::earlier_mirrors(&data) {
-            if let Err(error) = mirror.take_over(&data, &mut known, &maintenance, log_deps) {
-                let EarlierMirror { dir, .. } = mirror;
-                tracing::warn!(%error, dir = %dir.display(), "cannot take over a project");
-                left_behind.push((dir, error.to_string()));
-            }
-        }
         let state = Arc::new(RwLock::new(DeviceState {
             known,
             ..DeviceState::default()
@@ -163,7 +149,6 @@ impl Device {
             listing: Mutex::default(),
             evictor: Evictor::start(capacity.clone(), &maintenance, cached, settings.history_ns)?,
             peer_listener: OnceLock::new(),
-            left_behind,
             changes: watch::Sender::default(),
             list_requests: Notify::new(),
             is_stopped: AtomicBool::new(false),
@@ -258,12 +243,6 @@ impl Device {
             .collect()
     }
 
-    /// Returns the data directories of an earlier version that could not be taken over, with the
-    /// reasons.
-    pub fn left_behind(&self) -> &[(PathBuf, String)] {
-        &self.left_behind
-    }
-
     /// Returns the project with this ID or name, or the only project for `None`.
     ///
     /// # Errors
@@ -305,8 +284,7 @@ impl Device {
         if known.find(id).is_none() {
             let names = OriginFile::read(&self.data)?.unwrap_or_default().names;
             let name = names.iter().find(|(_, named)| *named == id);
-            let number = known.allocate_number();
-            known.add(number, id, name.map_or(id, |(name, _)| name));
+            known.add(id, name.map_or(id, |(name, _)| name));
             self.store_list(known)?;
         }
 
@@ -381,7 +359,7 @@ impl Device {
     pub(crate) fn mark_if_all_sent(&self) {
         let projects = self.known().projects;
         let has_work = projects.iter().any(|known| self.has_work(known.number));
-        if !has_work && self.left_behind.is_empty() {
+        if !has_work {
             sent_marker::create(&self.data);
         }
     }

@@ -9,7 +9,7 @@ use crate::config::options::DEFAULT_PORT;
 use http::Method;
 use http::uri::Authority;
 use larder_client::{ApiClient, Credentials, UntrustedCertificate};
-use larder_core::{Error, Result, hex};
+use larder_core::{Error, ErrorKind, Result, hex};
 use larder_server::proxy::public_url::is_this_machine;
 use larder_server::tls::FINGERPRINT_PREFIX;
 use serde::Deserialize;
@@ -152,10 +152,11 @@ fn saved_login(url: &str, candidates: &[String]) -> Result<Option<RegisteredServ
     known
         .map(RegisteredServer::load)
         .transpose()
-        .map_err(|error| {
-            error.with_hint(
+        .map_err(|error| match error.kind() {
+            ErrorKind::Unsupported => error,
+            _ => error.with_hint(
                 "choose the certificate to trust with --fingerprint, --ca or --system-ca",
-            )
+            ),
         })
 }
 

@@ -91,7 +91,7 @@ impl KnownProjects {
         self.with_id(project).or_else(by_name)
     }
 
-    pub(super) fn with_id(&self, id: &str) -> Option<&KnownProject> {
+    fn with_id(&self, id: &str) -> Option<&KnownProject> {
         self.projects.iter().find(|known| known.id == id)
     }
 
@@ -105,13 +105,14 @@ impl KnownProjects {
     }
 
     /// Returns a number that no project has had.
-    pub(super) fn allocate_number(&mut self) -> ProjectNumber {
+    fn allocate_number(&mut self) -> ProjectNumber {
         self.last_number += 1;
         ProjectNumber(self.last_number)
     }
 
     /// Adds a project that the server has not listed yet.
-    pub(super) fn add(&mut self, number: ProjectNumber, id: &str, name: &str) {
+    pub(super) fn add(&mut self, id: &str, name: &str) {
+        let number = self.allocate_number();
         self.push(KnownProject {
             number,
             id: id.to_owned(),

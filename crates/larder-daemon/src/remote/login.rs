@@ -7,7 +7,6 @@ use super::discovery::{DiscoveredServer, Trust};
 use http::{HeaderName, header};
 use larder_client::{ApiClient, Credentials, NewCredentials, register_in_browser};
 use larder_core::{Error, ErrorKind, Result};
-use larder_device_proto::WireDrive;
 use larder_rest_api::REPLACES_HEADER;
 use larder_rest_proto::{NewDevice, RegisteredDevice};
 use larder_server::tls::FINGERPRINT_PREFIX;
@@ -75,6 +74,7 @@ impl Login {
     /// - `Invalid` if the address is malformed, does not point to a Larder server, or uses plain
     ///   HTTP to another machine without `insecure_http`.
     /// - `Denied` for a wrong password.
+    /// - `Unsupported` if another version of Larder has saved a login at this address.
     /// - Errors from `log_out`, and network errors.
     pub fn run(
         self,
@@ -104,16 +104,13 @@ impl Login {
         let certificates = parse_trust_anchors(ca.as_deref())?;
 
         // Send the existing token, if any, so that the server recognizes this as the same device.
-        let existing = RegisteredServer::load(&url).ok();
+        let existing = match RegisteredServer::load(&url) {
+            Err(error) if error.kind() == ErrorKind::Unsupported => return Err(error),
+            loaded => loaded.ok(),
+        };
         // With another certificate, this may be another server. Only the account can tell.
         let renewable = existing.as_ref().filter(|server| server.ca == ca);
         let existing_token = renewable.map(|server| server.token.as_str());
-        // A login from 0.1.0 has no device ID. Renewing it must not look like a new device, so its
-        // ID stays empty.
-        let valid_without_id = match renewable {
-            Some(server) if server.device_id.is_empty() && server.check().is_ok() => Some(server),
-            _ => None,
-        };
 
         let name = self.device.unwrap_or_else(machine_name);
         let registered = if self.in_browser {
@@ -143,44 +140,40 @@ impl Login {
             )?
         };
 
-        let device_id = match valid_without_id {
-            Some(renewed) if renewed.user == registered.user => String::new(),
-            _ => registered.id,
-        };
-        let renewed = renewable.filter(|server| server.device_id == device_id);
-        let mut server = RegisteredServer {
-            url: url.clone(),
-            later_urls: Vec::new(),
-            account: None,
-            user: registered.user,
-            device: registered.name,
-            device_id,
-            token: registered.token,
-            ca,
-            insecure_http: self.insecure_http,
-        };
-
+        let renewed = renewable.filter(|server| server.device_id == registered.id);
         let connection = ApiClient::new(
             &url,
-            &Credentials::Token(&server.token),
-            parse_trust_anchors(server.ca.as_deref())?,
+            &Credentials::Token(&registered.token),
+            parse_trust_anchors(ca.as_deref())?,
         )?;
         let drive = match (fetch_drive(&connection), renewed) {
             // The old token no longer works, so the new one has to be saved in any case.
             (Err(_), Some(renewed)) => renewed.saved_drive(),
             (drive, _) => drive?,
         };
-        server.account = account_hash(&drive);
-
-        let continued = match renewed {
-            Some(renewed) => Some(renewed.clone()),
-            None => find_same_account(&server, &drive),
-        };
-        if continued.is_none() && server.account.is_none() {
+        if renewed.is_none() && drive.account.is_empty() {
             return Err(Error::corrupt(format!(
                 "{url} did not identify the account"
             )));
         }
+
+        let mut server = RegisteredServer {
+            url: url.clone(),
+            later_urls: Vec::new(),
+            account: account_hash(&drive),
+            user: registered.user,
+            device: registered.name,
+            device_id: registered.id,
+            token: registered.token,
+            ca,
+            insecure_http: self.insecure_http,
+        };
+        let continued = match renewed {
+            Some(renewed) => Some(renewed.clone()),
+            None => RegisteredServer::all()
+                .into_iter()
+                .find(|earlier| earlier.account == server.account),
+        };
 
         // Another account's login can stay if it has merely passed through this address.
         if let Some(other) = &existing
@@ -202,28 +195,6 @@ impl Login {
         server.save_drive(&drive)?;
         Ok(LoginOutcome { server, continued })
     }
-}
-
-/// Returns the saved login to the same account as `new`, at any address.
-fn find_same_account(new: &RegisteredServer, drive: &WireDrive) -> Option<RegisteredServer> {
-    let is_pinned = new
-        .ca
-        .as_ref()
-        .is_some_and(|ca| ca.starts_with(FINGERPRINT_PREFIX));
-    RegisteredServer::all().into_iter().find(|earlier| {
-        if new.account.is_some() && earlier.account == new.account {
-            return true;
-        }
-        match earlier.saved_drive().account.as_str() {
-            // The login is older than account identifiers, so only its certificate can tell.
-            "" => {
-                earlier.account.is_none()
-                    && is_pinned
-                    && (&earlier.ca, &earlier.user) == (&new.ca, &new.user)
-            }
-            saved => saved == drive.account,
-        }
-    })
 }
 
 impl RegisteredServer {

@@ -5,7 +5,6 @@
 //!   them in sync. `meter` applies the rate limits.
 //! - `origin_file` and `known_projects` record which server and projects a data directory mirrors,
 //!   and `project_url` finds that directory for a URL.
-//! - `takeover` moves the per-project data directories of earlier versions into it.
 //! - `discovery` resolves an address to a server, and `login` registers this machine with that
 //!   server.
 //! - `credentials` stores the device's token, and `certificates` parses the certificates that the
@@ -32,4 +31,3 @@ pub mod project_url;
 mod recent_login;
 pub(crate) mod sent_marker;
 pub mod session;
-pub(crate) mod takeover;

@@ -2,43 +2,43 @@
 //! before the store is created.
 
 use super::credentials::RegisteredServer;
-use crate::config::data_directory::ORIGIN_FILE;
+use crate::config::data_directory::{ORIGIN_FILE, contains_drive};
+use crate::notify::shell_quote;
 use larder_client::save_json;
 use larder_core::{Error, ErrorKind, Result};
 use larder_store::log::Disk;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The content of `origin.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct OriginFile {
     /// The URL that identifies the login to the server.
     pub server: String,
     /// The [account](RegisteredServer::account) that the directory belongs to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub account: Option<String>,
+    pub account: String,
     /// The ID of each project that was mounted by name. The name may later refer to a different
     /// project, which must not take the place of this one in fstab.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub names: BTreeMap<String, String>,
-    /// Only in the data directory of an earlier version, which mirrored a single project: the name
-    /// under which that project was mounted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) project: Option<String>,
-    /// The ID of `project`, if it differs from the name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) id: Option<String>,
 }
 
 impl OriginFile {
     /// Reads the file in `data`. Returns `None` if `data` is not a device's data directory.
     ///
     /// # Errors
-    /// `NotADirectory` if `data` is a file, and `Corrupt` if the file cannot be parsed.
+    /// `NotADirectory` if `data` is a file, `Corrupt` if the file is not JSON, and `Unsupported` if
+    /// it has the fields of another version.
     pub fn read(data: &Path) -> Result<Option<Self>> {
-        read_json(data, ORIGIN_FILE)
+        let Some(fields) = read_json(data, ORIGIN_FILE)? else {
+            return Ok(None);
+        };
+        serde_json::from_value(fields)
+            .map(Some)
+            .map_err(|_| unsupported_error(data))
     }
 
     pub(crate) fn save(&self, data: &Path) -> Result<()> {
@@ -47,7 +47,7 @@ impl OriginFile {
 
     /// Returns true if the directory belongs to the account of `login`.
     pub fn belongs_to(&self, login: &RegisteredServer) -> bool {
-        self.login_id() == login.id()
+        self.account == login.id()
     }
 
     /// Returns the login that the directory belongs to.
@@ -55,20 +55,51 @@ impl OriginFile {
     /// # Errors
     /// `Denied` if its account is not logged in.
     pub(super) fn login(&self) -> Result<RegisteredServer> {
-        RegisteredServer::load_by_id(self.login_id(), &self.server)
-    }
-
-    fn login_id(&self) -> &str {
-        self.account.as_deref().unwrap_or(&self.server)
+        RegisteredServer::load_by_id(&self.account, &self.server)
     }
 
     /// Returns the ID of the project that was mounted as `name`.
     pub fn id_of(&self, name: &str) -> Option<&str> {
-        match &self.project {
-            Some(project) if project == name => Some(self.id.as_deref().unwrap_or(project)),
-            _ => self.names.get(name).map(String::as_str),
+        self.names.get(name).map(String::as_str)
+    }
+}
+
+/// Checks that `data` neither is nor contains a device directory of another version, whose unsent
+/// changes a mount would overlook and a logout would delete.
+///
+/// # Errors
+/// `Unsupported`, with advice on how to save those changes.
+pub fn check_device_format(data: &Path) -> Result<()> {
+    // Development builds had a store for each project, and later set some of them aside.
+    if let Some(dir) = stores_in(&data.join("@earlier")).next() {
+        return Err(unsupported_error(&dir));
+    }
+    for dir in stores_in(data).chain([data.to_owned()]) {
+        if let Err(error) = OriginFile::read(&dir)
+            && error.kind() == ErrorKind::Unsupported
+        {
+            return Err(error);
         }
     }
+    Ok(())
+}
+
+fn stores_in(parent: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
+    entries
+        .map(|entry| entry.path())
+        .filter(|dir| contains_drive(dir))
+}
+
+fn unsupported_error(data: &Path) -> Error {
+    let data = data.display().to_string();
+    let message =
+        format!("{data} was written by another version of Larder, and may have unsent changes");
+    Error::unsupported(message).with_hint(format!(
+        "send them with that version, or save the files with `larder export {} FOLDER`; then move \
+         the directory elsewhere",
+        shell_quote(&data)
+    ))
 }
 
 /// Reads the file `name` in the folder `data`. Returns `None` if it does not exist.

@@ -177,21 +177,6 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
         }
     }
 
-    for (dir, reason) in device.left_behind() {
-        if !dir.exists() || sent_marker::exists(dir) {
-            continue;
-        }
-        let dir = dir.display().to_string();
-        problems.push(DeviceProblem::new(
-            DeviceProblemCode::ProjectUnavailable,
-            format!("the cache of an earlier version in {dir} was not taken over: {reason}"),
-            format!(
-                "Send its changes with `larder push --data {0}`, or save its files with `larder \
-                 export {0} FOLDER` and move it elsewhere.",
-                shell_quote(&dir)
-            ),
-        ));
-    }
     if known.skipped > 0 && only.is_none() {
         problems.push(DeviceProblem::new(
             DeviceProblemCode::ProjectUnavailable,

@@ -2,7 +2,7 @@
 
 use super::credentials::{RegisteredServer, directory_name, parse_server_url};
 use super::known_projects::KnownProjects;
-use super::origin_file::OriginFile;
+use super::origin_file::{OriginFile, check_device_format};
 use crate::config::data_directory::{contains_drive, create_private};
 use crate::config::paths;
 use crate::config::source::{self, MountSource, Scope};
@@ -193,6 +193,7 @@ fn find_device(server: &RegisteredServer, data: Option<PathBuf>) -> Result<(Path
         .or_else(|| device_directory(server))
         .ok_or_else(paths::no_home_error)?;
     let data = std::path::absolute(&data).map_err(|e| Error::io(data.display().to_string(), e))?;
+    check_device_format(&data)?;
 
     match OriginFile::read(&data)? {
         Some(origin) if origin.belongs_to(server) => Ok((data, origin)),
@@ -227,11 +228,15 @@ fn create_device(data: &Path, origin: &OriginFile) -> Result<()> {
 pub fn device_directory(login: &RegisteredServer) -> Option<PathBuf> {
     let parent = paths::devices_data()?;
     let name = directory_name(&login.url);
-    let Some(account) = &login.account else {
-        return Some(parent.join(name));
-    };
 
-    let preferred = parent.join(format!("{name}-{account}"));
+    // Development builds left the account out of the name. Choose such a directory, so that it is
+    // reported instead of overlooked.
+    let without_account = parent.join(&name);
+    if check_device_format(&without_account).is_err() {
+        return Some(without_account);
+    }
+
+    let preferred = parent.join(format!("{name}-{}", login.account));
     if preferred.exists() {
         return Some(preferred);
     }

@@ -1,7 +1,7 @@
 //! The file that says that a device had no unsent changes when its data directory was closed.
 //!
 //! Commands check it for the drives that are not mounted, because opening a store is too slow for a
-//! status bar. After a crash, and in the directory of an earlier version, the file is missing.
+//! status bar. After a crash, the file is missing.
 
 use larder_core::{Error, Result};
 use std::fs::{self, File};

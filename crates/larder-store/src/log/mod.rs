@@ -62,7 +62,6 @@ pub use maintenance::evict::{EvictionStats, EvictionTarget};
 pub use maintenance::gc::MarkFn;
 pub use maintenance::scrub::ScrubStart;
 pub use settings::{LogDeps, LogSettings};
-pub use slot::CHUNK_KEY_PREFIXES;
 pub use stats::{GcStats, ScrubStats, SegmentStats, StoreStats};
 
 use crate::chunks::{ChunkStore, FetchCallback, Lease, Leases, PutOutcome, check_fits};

@@ -16,9 +16,6 @@ use larder_core::{ChunkId, Error, Result};
 pub(crate) const CHUNK: u8 = b'c';
 /// The first byte of the keys of quarantined chunks.
 pub(crate) const QUARANTINED: u8 = b'q';
-/// The first bytes of the keys that a log store keeps for its chunks. A scan of its key-value index
-/// must leave them out.
-pub const CHUNK_KEY_PREFIXES: [u8; 2] = [CHUNK, QUARANTINED];
 
 const INLINE: u8 = 0;
 const POINTER: u8 = 1;
