@@ -51,7 +51,7 @@ struct VacatedName {
     author: Option<Author>,
     /// When the author made the change. On an offline device, this is long before the commit.
     changed_at: Timestamp,
-    /// Unused, but part of the layout that 0.1.0 stores.
+    /// Unused. Fields are stored by position, so removing this one would shift `successor`.
     reserved: (Timestamp, bool),
     /// The file that took the name within the save window, after the node had moved to a name that
     /// does not look like a backup. That file gets the document if the node is then deleted.

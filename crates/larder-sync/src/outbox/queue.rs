@@ -139,7 +139,7 @@ pub(super) fn dequeue(txn: &mut Txn<'_>, entry: QueuedEntry) -> Result<()> {
 
     if state.len == 0 {
         txn.set_record(RawTable::PushState, keys::SHOWN_UP_TO, None)?;
-        // Start again from zero, because entries from version 0.1.0 were never added to the total.
+        // Start again from zero, so that an error in the total cannot outlive its entries.
         txn.set_record(RawTable::PushState, keys::GROWTH, None)?;
     }
     Ok(())

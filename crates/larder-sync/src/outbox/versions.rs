@@ -43,7 +43,7 @@ pub(super) enum Fate {
     Expendable,
 }
 
-/// Returns the trailer of entry `number`. The entries of 0.1.0 have none, and count as old. A
+/// Returns the trailer of entry `number`. An entry without a readable one counts as old. A
 /// damaged entry is reported when its steps are read.
 pub(super) fn trailer(txn: &Txn<'_>, number: u64) -> Result<EntryTrailer> {
     Ok(parse_trailer(txn.read(&keys::entry(number))?))

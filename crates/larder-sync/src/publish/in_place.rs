@@ -128,14 +128,7 @@ impl PublishState {
     }
 
     fn scan_shown(&self, watcher: &FolderWatcher, changed: &ChangedFolders) -> Result<()> {
-        let PublishDeps { drive, actor, .. } = &self.deps;
-        if !self.outcome.lock().is_complete {
-            // Version 0.1.0 kept deleted files in the history.
-            drive
-                .history()
-                .purge_deleted_in(actor, &DrivePath::default())?;
-        }
-
+        let drive = &self.deps.drive;
         if last_folder(drive.catalog())?.is_some_and(|id| id.is_denied_at(&self.settings.dir)) {
             for item in items(drive.catalog(), NodeId::ROOT)?.into_values() {
                 self.withdraw(NodeId::ROOT, &item)?;
