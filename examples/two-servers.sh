@@ -113,12 +113,12 @@ start_databases() {
 
 [ -n "${LARDER_BACKUP:-}" ] || start_bucket
 start_databases
-secret 32 >"$workdir/copy-key"
+secret 32 >"$workdir/backup-key"
 export LARDER_ADMIN_PASSWORD=${LARDER_ADMIN_PASSWORD:-$(secret 8)}
 # Only the primary listens, so both servers can use the same port on one machine.
 for server in one two; do
     start $server larder up --no-mount --data "$workdir/$server" --listen "127.0.0.1:$port" \
-        --backup "$LARDER_BACKUP" --backup-key "$workdir/copy-key" \
+        --backup "$LARDER_BACKUP" --backup-key "$workdir/backup-key" \
         --cluster "postgres://larder@127.0.0.1:$((port + 1)),127.0.0.1:$((port + 2))/postgres"
     await curl --fail --max-time 5 "http://127.0.0.1:$port/healthz"
 done

@@ -634,7 +634,7 @@ mod tests {
     fn status_output() {
         let healthy = BackupResponse {
             url: "s3://family/larder".into(),
-            key_file: "/srv/larder/copy-key".into(),
+            key_file: "/srv/larder/backup-key".into(),
             role: Role::Primary,
             is_complete: true,
             interval_s: 60,
@@ -653,7 +653,7 @@ mod tests {
             Disk      200.0 GiB
             Cost      $18.61 a month for storage, plus up to $0.26 for requests
                       at Amazon's list prices: $0.023 per GiB, $0.005 per 1,000 requests
-            Key       /srv/larder/copy-key (needed to restore, so keep a copy somewhere safe)
+            Key       /srv/larder/backup-key (needed to restore, so keep a copy somewhere safe)
         "#]]
         .assert_eq(&format_status(&healthy));
         let error = Some("the store cannot be reached".into());

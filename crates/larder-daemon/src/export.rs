@@ -5,6 +5,7 @@
 //! opening a drive and its services relies on records that may be lost.
 
 use crate::config::StoreSettings;
+use crate::config::backup_record::check_file_names;
 use crate::config::data_directory::{contains_drive, create_private, is_device};
 use crate::drive::open_drive::log_deps;
 use crate::remote::known_projects::KnownProjects;
@@ -91,6 +92,7 @@ pub fn export(
             settings.data.display()
         )));
     }
+    check_file_names(&settings.data)?;
     if fs::read_dir(target).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Error::exists(format!("{} is not empty", target.display()))
             .with_hint("name a new folder"));

@@ -354,7 +354,7 @@ fn key_in_the_data_directory_restores_the_drive() {
     let server = home.start();
     put(&mut server.client(), "letter", b"under a generated key");
     server.stop();
-    let key = home.data_dir().join("copy-key");
+    let key = home.data_dir().join("backup-key");
     let replacement = env_with_credentials().with_args(&[
         "--restore-from",
         &url,

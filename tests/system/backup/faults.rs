@@ -121,14 +121,14 @@ fn backup_key_is_shown_once_and_restores_the_drive() {
         TIMEOUT_SECS,
     );
     assert!(
-        failed.code() > 0 && home.data_dir().join("copy-state").exists(),
+        failed.code() > 0 && home.data_dir().join("backup-state").exists(),
         "{failed}"
     );
     fs::remove_file(home.data_dir().join("tls-cert.pem")).expect("the file is removed");
     let (server, ready) = start(&home, &["--backup", &url]);
     let key = ready["backup_key"].as_str().expect("the key is shown");
     backup(&home, "run");
-    for name in ["copy-key", "copy.json"] {
+    for name in ["backup-key", "backup.json"] {
         assert_eq!(
             fs::metadata(home.data_dir().join(name))
                 .expect(name)
@@ -431,7 +431,7 @@ fn stopping_the_backup_downloads_offloaded_data() {
     home.json(&["backup", "stop", "--yes"], TIMEOUT_SECS);
     let names = objects.names("");
     put(&mut server.client(), "letter", b"in no copy");
-    assert!(backup_status(&home).is_null() && !home.data_dir().join("copy.json").exists());
+    assert!(backup_status(&home).is_null() && !home.data_dir().join("backup.json").exists());
     server.stop();
     assert_eq!(objects.names(""), names);
 

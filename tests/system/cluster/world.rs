@@ -178,7 +178,7 @@ fn is_healthy(server: SocketAddr) -> bool {
 /// Returns a test environment whose servers have the backup key and the bucket credentials.
 fn env_with_key(key: &str) -> TestEnv {
     let env = TestEnv::new();
-    let file = env.path("copy-key");
+    let file = env.path("backup-key");
     fs::write(&file, key).expect("the key is written");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("the mode is changed");
     let env = env.with_args(&["--backup-key", text(&file)]);

@@ -22,11 +22,10 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Name of the key file, in the format that `--backup-key` accepts. Existing drives rely on this
-/// name.
-pub const KEY_FILE: &str = "copy-key";
+/// Name of the key file, in the format that `--backup-key` accepts.
+pub const KEY_FILE: &str = "backup-key";
 /// Name of the file that stores the [`BackupRecord`].
-const RECORD_FILE: &str = "copy.json";
+const RECORD_FILE: &str = "backup.json";
 /// Files that are backed up along with the log, so that a restored server presents the same TLS
 /// identity to its clients.
 const TLS_FILES: [&str; 4] = [
@@ -118,7 +117,8 @@ impl BackupRecord {
     /// a backup, or if the record or key file is missing or damaged.
     ///
     /// # Errors
-    /// Errors from reading the files; `Invalid` if other users can read the key.
+    /// Errors from reading the files and from [`check_file_names`]; `Invalid` if other users can
+    /// read the key.
     pub fn read(data: &Path) -> Result<Option<Self>> {
         let Some(record) = Self::read_without_key(data)? else {
             return Ok(None);
@@ -128,6 +128,7 @@ impl BackupRecord {
 
     /// Like [`BackupRecord::read`], but does not read the key, which is left as zeros.
     pub fn read_without_key(data: &Path) -> Result<Option<Self>> {
+        check_file_names(data)?;
         if !has_backup(data) {
             return Ok(None);
         }
@@ -225,6 +226,30 @@ impl BackupRecord {
             primary_lease: None,
         }
     }
+}
+
+/// Checks that `data` has no backup files under the names that development builds used. They would
+/// count as lost, and a new key could take the place of the real one.
+///
+/// # Errors
+/// `Unsupported`, with the commands that rename the files.
+pub fn check_file_names(data: &Path) -> Result<()> {
+    let mut commands = Vec::new();
+    for name in ["copy-key", "copy-state", "copy.json"] {
+        if data.join(name).exists() {
+            commands.push(format!("mv -i {name} {}", name.replace("copy", "backup")));
+        }
+    }
+    if commands.is_empty() {
+        return Ok(());
+    }
+
+    let message = format!(
+        "the backup files in {} were named by another version of Larder",
+        data.display()
+    );
+    let hint = format!("in that directory, run `{}`", commands.join(" && "));
+    Err(Error::unsupported(message).with_hint(hint))
 }
 
 /// Reads the key file in `data`. Returns `None` if it is missing or holds no key.

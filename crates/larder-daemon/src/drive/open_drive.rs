@@ -6,7 +6,7 @@
 
 use crate::actor;
 use crate::config::StoreSettings;
-use crate::config::backup_record::DriveBackup;
+use crate::config::backup_record::{DriveBackup, check_file_names};
 use crate::config::data_directory::{check_owner, contains_drive, create_private, ensure_private};
 use crate::config::key_file::read_key;
 use crate::config::paths::{SERVICE_DATA, check_service_disk};
@@ -565,6 +565,7 @@ fn cache_limit_bytes(settings: &StoreSettings) -> Result<u64> {
 /// `Denied` if the directory belongs to another user, or is accessible to other users.
 pub fn prepare_directory(data: &Path) -> Result<()> {
     check_service_disk(data)?;
+    check_file_names(data)?;
     create_private(data)?;
     check_owner(data)?;
     ensure_private(data)

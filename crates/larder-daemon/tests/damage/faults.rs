@@ -63,7 +63,7 @@ impl Fault {
         let details = match self {
             Self::Segment(damage) => damage.apply_to_any(&segments, random),
             Self::SmallFile(damage) => {
-                let names = ["superblock", "segment-list", "copy-state", "copy-key"];
+                let names = ["superblock", "segment-list", "backup-state", "backup-key"];
                 let mut paths = names.map(|name| data.join(name)).to_vec();
                 paths.retain(|path| path.exists());
                 damage.apply_to_any(&paths, random)

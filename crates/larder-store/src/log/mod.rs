@@ -6,7 +6,7 @@
 //! - `index/`: the index, which is rebuilt from the log if deleted
 //! - `segment-list`: the segments that are expected to exist
 //! - `superblock` and `lock`
-//! - `copy-state`: the contents of the backup in an object store, if there is one (see [`backup`])
+//! - `backup-state`: the contents of the backup in an object store, if any (see [`backup`])
 //! - `reserve`: disk space that is released when the disk is full
 //! - `staging/`: files being written, which are cleaned up by the code that creates them
 //!

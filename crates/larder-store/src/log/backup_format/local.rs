@@ -1,5 +1,5 @@
-//! The file `copy-state`, in which a data directory records what it knows about its backup, so that
-//! startup needs no network.
+//! The file `backup-state`, in which a data directory records what it knows about its backup, so
+//! that startup needs no network.
 //!
 //! The file uses the encoding of [`super::manifest`], followed by a little-endian CRC32C.
 
@@ -9,7 +9,7 @@ use larder_core::{Error, Result};
 use serde::{Deserialize, Serialize};
 
 /// The name of the file.
-pub(crate) const FILE_NAME: &str = "copy-state";
+pub(crate) const FILE_NAME: &str = "backup-state";
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

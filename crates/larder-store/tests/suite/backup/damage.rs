@@ -437,11 +437,11 @@ fn tampered_local_state_never_panics_or_harms_the_backup() {
     let (machine, store, drive) = backed_up_drive();
     offload(&store);
     drop(store);
-    let good = std::fs::read(machine.folder.join("copy-state")).expect("the file is read");
+    let good = std::fs::read(machine.folder.join("backup-state")).expect("the file is read");
     for round in 0..rounds(10) {
         let next = machine.other_machine_with(machine.objects.snapshot());
         crate::log::fixture::copy_dir(&machine.folder, &next.folder);
-        let path = next.folder.join("copy-state");
+        let path = next.folder.join("backup-state");
         let bad = mutate(&mut random, &good, &good);
         if round == 0 {
             std::fs::remove_file(path)

@@ -77,7 +77,7 @@ END
     larder up --service --show /home/anna/photos
     refused "system disk" larder up --service --backup /mnt/typo/larder
     larder up --service --backup /mnt/usb/larder
-    cp /var/lib/larder/copy-key /root/key
+    cp /var/lib/larder/backup-key /root/key
     check_features 64
 
     mkdir /mnt/larder

@@ -116,7 +116,7 @@ pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
     }
     if options.backup.backup.is_some() {
         lines.push(format!(
-            "Key      run `sudo cat {SERVICE_DATA}/copy-key`, and store the key somewhere safe"
+            "Key      run `sudo cat {SERVICE_DATA}/backup-key`, and store the key somewhere safe"
         ));
         lines.push("         Without it, nobody can restore the backup.".to_owned());
     }
