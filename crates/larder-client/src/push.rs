@@ -217,13 +217,13 @@ fn parse_ids(bytes: &[u8]) -> Option<Vec<ChunkId>> {
 }
 
 fn decode_rejection(wire: WireRejection) -> Result<PushRejection> {
-    if wire.lacks.is_empty() {
+    if wire.missing_chunks.is_empty() {
         let kind = ErrorKind::from_name(&wire.kind).unwrap_or(ErrorKind::Invalid);
-        return Ok(PushRejection::Failed(Error::new(kind, wire.what)));
+        return Ok(PushRejection::Failed(Error::new(kind, wire.message)));
     }
     let id = |text: &String| blake3::Hash::from_hex(text).map(|hash| ChunkId(*hash.as_bytes()));
     let missing = wire
-        .lacks
+        .missing_chunks
         .iter()
         .map(id)
         .collect::<std::result::Result<_, _>>();

@@ -271,8 +271,8 @@ impl Rejection {
         let missing_chunks = self.missing_chunks.iter().map(ChunkId::to_string).collect();
         WireRejection {
             kind: kind.as_str().to_owned(),
-            what: self.error.message().to_owned(),
-            lacks: missing_chunks,
+            message: self.error.message().to_owned(),
+            missing_chunks,
         }
     }
 }

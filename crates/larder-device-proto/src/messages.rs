@@ -158,7 +158,6 @@ pub struct WirePushResponse {
     pub done: usize,
     /// Why the next entry was rejected, or `None` if all were applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "refused")]
     pub rejected: Option<WireRejection>,
     /// The current state of everything touched by the applied entries and the rejected entry.
     pub changes: Vec<WireChange>,
@@ -188,10 +187,10 @@ pub struct WireRejection {
     /// The error kind.
     pub kind: String,
     /// A human-readable message.
-    pub what: String,
+    pub message: String,
     /// The hex ids of chunks that the entry needs but the server does not have.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub lacks: Vec<String>,
+    pub missing_chunks: Vec<String>,
 }
 
 /// A range of node ids allocated to a device.

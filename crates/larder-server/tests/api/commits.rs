@@ -107,7 +107,7 @@ fn push(world: &World, device: &str, entries: &[OutboxEntry]) -> Value {
 fn push_ok(world: &World, device: &str, entries: &[OutboxEntry]) {
     let response_json = push(world, device, entries);
     assert_eq!(
-        (&response_json["done"], &response_json["refused"]),
+        (&response_json["done"], &response_json["rejected"]),
         (&json!(entries.len()), &Value::Null),
         "{response_json}"
     );
@@ -124,10 +124,10 @@ fn push_rejected(world: &World, device: &str, steps: Vec<OutboxStep>) -> String 
         "{response_json}"
     );
     assert!(
-        response_json["refused"]["what"].is_string(),
+        response_json["rejected"]["message"].is_string(),
         "{response_json}"
     );
-    response_json["refused"]["kind"]
+    response_json["rejected"]["kind"]
         .as_str()
         .expect("there is a kind")
         .to_owned()
@@ -178,7 +178,7 @@ fn entries_are_applied_in_order() {
     ];
     let response_json = push(&world, &ed, &[create_entry, entry(2, rest)]);
     assert_eq!(
-        (&response_json["done"], &response_json["refused"]),
+        (&response_json["done"], &response_json["rejected"]),
         (&json!(2), &Value::Null)
     );
     let node = world.drive.lookup(dir, &name("b")).expect("renamed to b");
@@ -238,7 +238,7 @@ fn first_rejection_stops_the_batch_and_returns_current_state() {
     ];
     let response_json = push(&world, &ed, &entries);
     assert_eq!(
-        (&response_json["done"], &response_json["refused"]["kind"]),
+        (&response_json["done"], &response_json["rejected"]["kind"]),
         (&json!(1), &json!("exists")),
         "{response_json}"
     );
@@ -323,7 +323,7 @@ fn repeating_a_request_is_idempotent() {
     ];
     let first = push(&world, &ed, &entries);
     assert_eq!(
-        (&first["done"], &first["refused"]["kind"]),
+        (&first["done"], &first["rejected"]["kind"]),
         (&json!(1), &json!("conflict"))
     );
     let before = world.feed_end();
@@ -363,10 +363,10 @@ fn missing_chunks_are_listed_and_can_be_uploaded() {
     let response_json = push(&world, &ed, &entries);
     let id = ChunkId::from_body(b"never seen").to_string();
     assert_eq!(
-        (&response_json["done"], &response_json["refused"]["kind"]),
+        (&response_json["done"], &response_json["rejected"]["kind"]),
         (&json!(0), &json!("conflict"))
     );
-    assert_eq!(response_json["refused"]["lacks"], json!([id]));
+    assert_eq!(response_json["rejected"]["missing_chunks"], json!([id]));
     assert!(world.drive.lookup(NodeId::ROOT, &name("f")).is_err());
     store_chunk(&world, b"never seen");
     push_ok(&world, &ed, &entries);
@@ -410,7 +410,7 @@ fn every_level_of_pages_must_be_uploaded() {
     )];
     let count_missing = || {
         let response_json = push(&world, &ed, &entries);
-        response_json["refused"]["lacks"]
+        response_json["rejected"]["missing_chunks"]
             .as_array()
             .map(|count_missing| count_missing.len())
     };
@@ -584,7 +584,7 @@ fn drafts_and_deleted_nodes_cannot_be_changed() {
             vec![folder(FIRST_ID, location(NodeId::ROOT, "draft"))],
         )],
     );
-    assert_eq!(response_json["refused"]["kind"], "exists");
+    assert_eq!(response_json["rejected"]["kind"], "exists");
     let named = response_json["changes"]
         .as_array()
         .expect("changes exist")
@@ -673,8 +673,8 @@ fn batch_stops_early_if_the_response_would_be_too_large() {
             "{applied}"
         );
         entries.drain(..applied);
-        assert_eq!(response_json["refused"].is_null(), entries.is_empty());
-        assert!(entries.is_empty() || response_json["refused"]["kind"] == "unavailable");
+        assert_eq!(response_json["rejected"].is_null(), entries.is_empty());
+        assert!(entries.is_empty() || response_json["rejected"]["kind"] == "unavailable");
     }
     assert!(
         nodes

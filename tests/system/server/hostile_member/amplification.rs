@@ -47,7 +47,7 @@ pub fn push_entries(target: &Target, entries: impl FnOnce(u64) -> Vec<String>) -
             &format!(r#"{{"held":true,"entries":[{}]}}"#, batch.join(",")),
         );
         applied += response["done"].as_u64().expect("the value is a number") as usize;
-        if let Some(rejected) = response.get("refused") {
+        if let Some(rejected) = response.get("rejected") {
             println!("rejected: {rejected}");
             break;
         }

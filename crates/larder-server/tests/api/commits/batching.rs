@@ -130,7 +130,7 @@ fn new_nodes_before_a_rejected_one_are_applied() {
     world.folder(NodeId(FIRST_ID), &folder_name(37));
     let response = push(&world, &ed, &entries[1..]);
     assert_eq!(
-        (&response["done"], &response["refused"]["kind"]),
+        (&response["done"], &response["rejected"]["kind"]),
         (&json!(36), &json!("exists")),
         "{response}"
     );
@@ -171,5 +171,5 @@ fn batch_stops_early_if_parent_folders_are_large() {
         (1..6).contains(&applied) && response.to_string().len() < 8 << 20,
         "{applied}"
     );
-    assert_eq!(response["refused"]["kind"], "unavailable");
+    assert_eq!(response["rejected"]["kind"], "unavailable");
 }
