@@ -337,9 +337,10 @@ fn require_index(target: &BackupManifest) -> Result<&BackedUpIndex> {
 pub(super) fn restored_superblock(target: &BackupManifest, deps: &LogDeps) -> Result<Superblock> {
     let DecodedSuperblock::Valid(found) = Superblock::decode(&require_index(target)?.superblock)
     else {
-        return Err(Error::unsupported(
-            "the backup was written by another version of Larder",
-        ));
+        return Err(
+            Error::unsupported("the backup was written by another version of Larder")
+                .with_hint("install that version"),
+        );
     };
     check_key(&found, &Codec::new(deps.key.as_ref()))?;
     Ok(Superblock {

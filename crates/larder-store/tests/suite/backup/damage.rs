@@ -3,7 +3,7 @@
 
 use super::fixture::*;
 use crate::log::fixture::{corrupt_index, flip_bit, noise};
-use larder_core::ErrorKind;
+use larder_core::{ErrorKind, PartCipher};
 use larder_store::ChunkStore;
 use larder_store::log::LogStore;
 use larder_store::log::backup::RestoreMode;
@@ -428,6 +428,36 @@ fn tampered_objects_never_cause_panics_or_wrong_data() {
             found.is_err() || found.is_ok_and(|found| found == drive),
             "an older state was silently restored"
         );
+    }
+}
+
+#[test]
+fn a_backup_of_an_unknown_format_is_rejected_and_untouched() {
+    let (machine, store, _) = backed_up_drive();
+    drop(store);
+
+    // Another version has begun an epoch. Its marker consists of the version byte 2.
+    let name = "owner/00000002";
+    let mut marker = vec![2; 1 + PartCipher::OVERHEAD_BYTES];
+    let key = blake3::derive_key("larder 2026 copy of the log", &machine.key);
+    PartCipher(key).encrypt(&format!("{name} 1 0"), &mut marker);
+    machine.objects.insert(name, marker.into());
+    let before = machine.objects.snapshot();
+
+    let next = machine.other_machine_with(machine.objects.other_client());
+    let restored = next.try_restore(RestoreMode::TakeOver).map(drop);
+    let store = machine.open();
+    fill(&store, 14..15);
+    let continued = backup(&store).flush();
+    for result in [restored, continued] {
+        let error = result.expect_err("the backup is rejected");
+        assert_eq!(error.kind(), ErrorKind::Unsupported);
+        assert!(error.message().contains("install that version"), "{error}");
+    }
+
+    assert_eq!(machine.objects.names(""), before.names(""));
+    for name in before.names("") {
+        assert!(machine.objects.body(&name) == before.body(&name), "{name}");
     }
 }
 

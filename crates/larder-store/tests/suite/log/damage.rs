@@ -135,7 +135,7 @@ fn chunks_corrupted_after_verification_are_not_returned() {
 }
 
 #[test]
-fn rejects_an_unknown_format_version() {
+fn a_drive_or_cache_of_an_unknown_format_is_rejected_and_untouched() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     drop(open(folder.path()));
     let path = folder.path().join("superblock");
@@ -144,10 +144,17 @@ fn rejects_an_unknown_format_version() {
     let crc = crc32c::crc32c(&bytes[..124]);
     bytes[124..].copy_from_slice(&crc.to_le_bytes());
     fs::write(&path, bytes).expect("the file is written");
-    let error = LogStore::open(folder.path(), SMALL, &log_deps())
-        .err()
-        .expect("the call is rejected");
-    assert_eq!(error.kind(), ErrorKind::Unsupported);
+    let before = snapshot(folder.path());
+
+    for is_cache in [false, true] {
+        let settings = LogSettings { is_cache, ..SMALL };
+        let error = LogStore::open(folder.path(), settings, &log_deps())
+            .err()
+            .expect("the call is rejected");
+        assert_eq!(error.kind(), ErrorKind::Unsupported);
+        assert_eq!(error.hint(), Some("install that version"));
+        assert!(snapshot(folder.path()) == before);
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@ use larder_core::ChunkId;
 use larder_store::ChunkStore;
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::{IoTrace, LogDeps, LogSettings, LogStore};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -79,6 +80,14 @@ pub fn files(folder: &Path) -> Vec<PathBuf> {
                 vec![path]
             }
         })
+        .collect()
+}
+
+/// Returns the content of every file below `folder`.
+pub fn snapshot(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    files(folder)
+        .into_iter()
+        .map(|path| (path.clone(), fs::read(path).expect("the file is read")))
         .collect()
 }
 

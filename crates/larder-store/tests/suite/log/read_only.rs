@@ -1,14 +1,13 @@
 //! Tests opening a store without writing to it.
 
 use super::fixture::{
-    copy_dir, files, flip_bit, log_deps, log_deps_for_boot, noise, open, put, set, value,
+    copy_dir, flip_bit, log_deps, log_deps_for_boot, noise, open, put, set, snapshot, value,
 };
 use larder_core::{ChunkId, ErrorKind};
 use larder_store::ChunkStore;
 use larder_store::log::LogStore;
-use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use tempfile::TempDir;
 
 /// Returns a closed store with several segments, and the ids of its chunks.
@@ -21,13 +20,6 @@ fn closed_store() -> (TempDir, Vec<ChunkId>) {
     set(&store, "last", Some(b"value"));
     store.close().expect("the store closes");
     (folder, ids)
-}
-
-fn snapshot(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    files(folder)
-        .into_iter()
-        .map(|path| (path.clone(), fs::read(path).expect("the file is read")))
-        .collect()
 }
 
 #[test]
