@@ -1,5 +1,5 @@
 //! Installs the desktop integration for one user, unless a package has done so for all users. The
-//! package puts the same files into system folders, as listed in the workspace's `Cargo.toml`.
+//! package puts the same files into system folders, as listed in `packaging/debian/package.toml`.
 
 use larder_core::{Error, Result};
 use larder_daemon::config::paths;
@@ -224,7 +224,8 @@ mod tests {
 
     #[test]
     fn the_binary_and_the_package_install_the_same_files() {
-        let manifest = fs::read_to_string(repository().join("Cargo.toml")).expect("it is read");
+        let manifest = fs::read_to_string(repository().join("packaging/debian/package.toml"))
+            .expect("it is read");
         let mut packaged = BTreeSet::new();
         for line in manifest
             .lines()
