@@ -15,9 +15,9 @@ use crate::table::Table;
 use crate::work_tree::make_tree;
 
 /// Files in the repository for `git status`.
-const STATUS_FILES: usize = 10_000;
+pub const STATUS_FILES: usize = 10_000;
 /// Files in each repository for `git clone`.
-const CLONE_FILES: usize = 3000;
+pub const CLONE_FILES: usize = 3000;
 /// Timeout after which the watchdog aborts a workload.
 const WORK_TIMEOUT: Duration = Duration::from_secs(300);
 

@@ -8,6 +8,7 @@ mod contender;
 mod device;
 mod git;
 mod http;
+mod labels;
 mod machine;
 mod memory;
 mod mounting;
@@ -107,7 +108,7 @@ fn measure(options: &Options) -> io::Result<()> {
     std::fs::create_dir_all(&options.scratch)?;
     let scratch = Scratch(options.scratch.canonicalize()?);
     clean_on_signal(&scratch.0)?;
-    let mut table = Table::default();
+    let mut table = Table::new(labels::placeholders(options));
     let before = machine::describe();
     for part in &options.parts {
         eprintln!("{part}: {}", machine::describe());
@@ -140,11 +141,7 @@ fn measure(options: &Options) -> io::Result<()> {
         print!("{}", table.json());
     } else {
         println!("Before: {before}\nAfter: {}\n", machine::describe());
-        println!(
-            "{} rounds, with {} MiB in place of 1 GiB.\n\n{CONTENDER_TERMS}",
-            options.rounds,
-            options.size_bytes / machine::MIB
-        );
+        println!("{} rounds.\n\n{CONTENDER_TERMS}", options.rounds);
         println!("{}", table.markdown());
     }
     Ok(())

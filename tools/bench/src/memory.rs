@@ -12,7 +12,7 @@ use crate::table::Table;
 use crate::work_webdav::{CLIENTS, start};
 
 /// The amount of data, as a multiple of `--size`.
-const SIZE_FACTOR: u64 = 10;
+pub const SIZE_FACTOR: u64 = 10;
 /// Files that each stream writes in sequence.
 const FILES_PER_STREAM: u64 = 5;
 

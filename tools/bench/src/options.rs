@@ -10,7 +10,7 @@ use std::process::Command;
 
 use crate::machine::{MIB, drop_caches, prepare};
 
-/// The nominal data size that the row labels refer to.
+/// The data size at which workloads use their nominal counts.
 const FULL_BYTES: u64 = 1024 * MIB;
 /// Memory for everything except the bulk data.
 const EXTRA_MEMORY_BYTES: u64 = 512 * MIB;
@@ -36,7 +36,7 @@ const LARGE_SIZE_FACTOR: u64 = 20;
 pub const USAGE: &str = "\
 larder-bench [all|webdav|upload|rest|mount|remote|home|tree|sync|send|memory|start|throttle|growth|large|latency|projects]…
   --rounds N      rounds of the interleaved parts (default 3)
-  --size SIZE     size to use in place of 1 GiB, e.g. 64MiB; counts shrink with it (default 1GiB)
+  --size SIZE     size of a large file, e.g. 64MiB; below 1 GiB, counts shrink with it (default 1GiB)
   --only NAME     only this contender, in webdav, mount, home, tree, sync and send; may be repeated
   --work NAME     only this work: put, get, tls, small, locks, propfind, copy, sequential, files, random,
                   crowd, read, held, line, git, push, fetch, publish, auth, watchers, schedules,
@@ -61,7 +61,7 @@ pub struct Options {
     pub parts: Vec<String>,
     /// Rounds of the interleaved parts.
     pub rounds: usize,
-    /// The size that replaces 1 GiB, in bytes.
+    /// The size of a large file, in bytes.
     pub size_bytes: u64,
     /// Print JSON lines instead of the table.
     pub json: bool,
@@ -205,7 +205,7 @@ impl Options {
         [disk, drive, self.stored_bytes.unwrap_or(drive).min(drive)]
     }
 
-    /// Scales a nominal count from the table in proportion to `--size`.
+    /// Scales a nominal count in proportion to `--size`.
     pub fn count(&self, nominal: usize) -> usize {
         let scaled = nominal as u64 * self.size_bytes.min(FULL_BYTES) / FULL_BYTES;
         (scaled as usize).max(MIN_COUNT)

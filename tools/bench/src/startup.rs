@@ -17,7 +17,7 @@ use crate::table::Table;
 use crate::work_webdav::{CLIENTS, SMALL_BYTES};
 
 /// The number of files.
-const FILES: usize = 1_000_000;
+pub const FILES: usize = 1_000_000;
 /// Files per folder.
 pub const FOLDER_FILES: usize = 1000;
 /// Number of connections that populate the store. Higher than elsewhere, because setup is not
@@ -26,7 +26,7 @@ const SETUP_CONNECTIONS: usize = 32;
 /// Files written before each kill, so that the log has records after the last checkpoint.
 const TAIL_FILES: usize = 5000;
 /// The amount of stored data, as a multiple of `--size`.
-const SIZE_FACTOR: u64 = 10;
+pub const SIZE_FACTOR: u64 = 10;
 
 /// Runs the `start` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {

@@ -1,6 +1,6 @@
 //! Collects results and prints the medians next to their targets, as Markdown or JSON.
 
-mod rows;
+pub mod rows;
 
 use rows::{Goal, ROWS, Row};
 use std::fmt::Write;
@@ -10,6 +10,7 @@ const HEADER: &str = "| Workload | Larder | Peers | Target | Met |\n|---|---:|--
 /// The measured values.
 #[derive(Default)]
 pub struct Table {
+    placeholders: Vec<(&'static str, String)>,
     values: Vec<(&'static str, &'static str, Vec<f64>)>,
     notes: Vec<String>,
     /// Rows that are already formatted, as Markdown and as JSON lines.
@@ -18,6 +19,14 @@ pub struct Table {
 }
 
 impl Table {
+    /// Creates an empty table, given the text for each placeholder in the labels of its rows.
+    pub fn new(placeholders: Vec<(&'static str, String)>) -> Table {
+        Table {
+            placeholders,
+            ..Table::default()
+        }
+    }
+
     /// Adds a value measured for `contender` to the row `id`.
     pub fn record(&mut self, id: &'static str, contender: &'static str, value: f64) {
         eprintln!("  {contender:>12}  {id:<20} {value:.1}");
@@ -80,7 +89,12 @@ impl Table {
         let checked = row.goals.iter().filter(|goal| can_check(goal, &peers));
         let verdict =
             our_median.and_then(|ours| checked.map(|goal| is_met(goal, row, ours, &peers)).min());
-        let workload = format!("{} ({})", row.workload, row.unit);
+
+        let mut workload = format!("{} ({})", row.workload, row.unit);
+        for (placeholder, text) in &self.placeholders {
+            workload = workload.replace(placeholder, text);
+        }
+
         markdown_row(
             &workload,
             &ours.map_or("–".into(), range),

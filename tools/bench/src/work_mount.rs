@@ -1,6 +1,6 @@
 //! Benchmarks mounts with plain system calls. In each round, the contenders take turns.
 
-mod cores;
+pub mod cores;
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -18,7 +18,7 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// The size of one random access, and of a small file.
 const SMALL_BYTES: usize = 4096;
 /// Small files per round.
-const FILES: usize = 10_000;
+pub const FILES: usize = 10_000;
 /// Random accesses per round.
 const ACCESSES: usize = 50_000;
 /// Time limit for a loop of small operations. A slow contender's rate is based on the operations

@@ -285,13 +285,20 @@ fn fetch(options: &Options, server: &Server, table: &mut Table, round: usize) ->
     Ok(())
 }
 
+/// Returns the number of files in the large project, whose folders are all full.
+pub fn large_project_files(options: &Options) -> usize {
+    options
+        .count(LARGE_PROJECT_FILES)
+        .next_multiple_of(FOLDER_FILES)
+}
+
 fn large_project(
     options: &Options,
     server: &Server,
     table: &mut Table,
     round: usize,
 ) -> io::Result<()> {
-    let folders = options.count(LARGE_PROJECT_FILES).div_ceil(FOLDER_FILES);
+    let folders = large_project_files(options) / FOLDER_FILES;
     if round == 0 {
         make_folder(server, "/crowd/")?;
         make_folder(server, "/crowd/0/")?;

@@ -2,7 +2,7 @@
 //! [`work_watchers`] measures event delivery, and `schedules` measures how quickly a device can
 //! claim its next scheduled sync run.
 
-mod schedules;
+pub mod schedules;
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};

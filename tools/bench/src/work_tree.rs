@@ -16,7 +16,7 @@ use crate::table::Table;
 use crate::work_webdav::start;
 
 /// Files in the tree.
-const FILES: usize = 20_000;
+pub const FILES: usize = 20_000;
 /// Files per leaf folder, and subfolders per parent folder.
 const FOLDER_ENTRIES: usize = 20;
 /// Maximum file size, excluding the last line.

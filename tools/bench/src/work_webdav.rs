@@ -28,6 +28,10 @@ const SMALL_GETS: usize = 20_000;
 const GETS_TIME_LIMIT: Duration = Duration::from_secs(10);
 /// Small uploads per round.
 const SMALL_PUTS: usize = 4000;
+/// Entries in the smaller folder that is listed.
+pub const SHORT_LISTING: usize = 10_000;
+/// Entries in the larger folder that is listed.
+pub const LONG_LISTING: usize = 100_000;
 /// Files in the folder that is copied and moved. Their sizes add up to `--size`.
 const TREE_FILES: u64 = 64;
 
@@ -107,7 +111,7 @@ pub fn start(
 
 fn prepare(options: &Options, server: &Server) -> io::Result<()> {
     if options.includes_workload("propfind") {
-        for (folder, entries) in [("/list10k/", 10_000), ("/list100k/", 100_000)] {
+        for (folder, entries) in [("/list10k/", SHORT_LISTING), ("/list100k/", LONG_LISTING)] {
             populate(server, folder, options.count(entries))?;
         }
     }
@@ -310,8 +314,8 @@ fn bench_small_files(
 fn bench_listings(options: &Options, server: &Server, table: &mut Table) -> io::Result<()> {
     let name = server.kind.name();
     for (id, folder, entries) in [
-        ("list_10k", "/list10k/", 10_000),
-        ("list_100k", "/list100k/", 100_000),
+        ("list_10k", "/list10k/", SHORT_LISTING),
+        ("list_100k", "/list100k/", LONG_LISTING),
     ] {
         let entries = options.count(entries);
         let mut response = Vec::with_capacity(entries * 1024);

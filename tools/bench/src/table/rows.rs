@@ -25,7 +25,8 @@ pub enum Goal {
 pub struct Row {
     /// The identifier used in the code and in JSON output.
     pub id: &'static str,
-    /// A description of the workload.
+    /// A description of the workload. A size or count that depends on the options is a placeholder
+    /// such as `{size}`, which the `labels` module defines.
     pub workload: &'static str,
     /// The unit of the values. Higher is better unless [`Row::lower_is_better`] returns true.
     pub unit: &'static str,
@@ -67,32 +68,32 @@ const ONE_CORE: [Goal; 1] = [Goal::Peer("one core", 0.6)];
 pub const ROWS: &[Row] = &[
     row(
         "tls_warm_1",
-        "GET 1 GiB over TLS, warm",
+        "GET {size} over TLS, warm",
         "MiB/s",
         &[Goal::Fastest(1.0)],
     ),
     row(
         "tls_warm_8",
-        "GET 1 GiB over TLS, warm, 8 clients",
+        "GET {size} over TLS, warm, 8 clients",
         "MiB/s",
         &[Goal::Fastest(1.0)],
     ),
     row(
         "tls_cold_1",
-        "GET 1 GiB over TLS, cold",
+        "GET {size} over TLS, cold",
         "MiB/s",
         &[Goal::Fastest(1.0)],
     ),
-    row("get", "GET 1 GiB without TLS, warm", "MiB/s", &[]),
+    row("get", "GET {size} without TLS, warm", "MiB/s", &[]),
     row(
         "put_synced",
-        "PUT 1 GiB new data; peers with a final sync",
+        "PUT {size} new data; peers with a final sync",
         "MiB/s",
         &[Goal::Fastest(1.0)],
     ),
     row(
         "put",
-        "PUT 1 GiB new data; peers without a sync",
+        "PUT {size} new data; peers without a sync",
         "MiB/s",
         &[],
     ),
@@ -116,19 +117,19 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "list_10k",
-        "PROPFIND of 10,000 entries",
+        "PROPFIND of {short_listing} entries",
         "entries/s",
         &[Goal::Peer("nginx", 1.0), Goal::Except("nginx", 3.0)],
     ),
     row(
         "list_100k",
-        "PROPFIND of 100,000 entries",
+        "PROPFIND of {long_listing} entries",
         "entries/s",
         &[Goal::Peer("nginx", 1.0), Goal::Except("nginx", 3.0)],
     ),
     row(
         "list_growth",
-        "growth of peak RSS by the PROPFIND of 100,000",
+        "growth of peak RSS by the PROPFIND of {long_listing}",
         "MiB",
         &[Goal::AtMost(32.0)],
     ),
@@ -140,19 +141,19 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "copy",
-        "COPY of a 1 GiB folder",
+        "COPY of a {size} folder",
         "ms",
         &[Goal::AtMost(50.0)],
     ),
     row(
         "move",
-        "MOVE of a 1 GiB folder",
+        "MOVE of a {size} folder",
         "ms",
         &[Goal::AtMost(50.0)],
     ),
     row(
         "upload_chunks",
-        "upload of 1 GiB in chunks over 4 connections",
+        "upload of {size} in chunks over 4 connections",
         "MiB/s",
         &[Goal::Peer("plain PUT", 0.9)],
     ),
@@ -182,7 +183,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "page_first_size",
-        "first page by size of 1,000,000 files",
+        "first page by size of {names} files",
         "ms",
         &[Goal::AtMost(10_000.0)],
     ),
@@ -212,13 +213,13 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "schedules_due",
-        "a device's next run, with 100,000 due, p99",
+        "a device's next run, with {schedules} due, p99",
         "ms",
         &[Goal::AtMost(100.0)],
     ),
     row(
         "sync_first",
-        "first `larder sync` of 20,000 files of 4 KiB and one of 1 GiB",
+        "first `larder sync` of {synced_files} files of 4 KiB and one of {size}",
         "s",
         &[
             Goal::Peer("rclone bisync", 2.0),
@@ -227,13 +228,13 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "sync_edits",
-        "next sync after 100 edits and 50 renames on each side",
+        "next sync after {edits} edits and {renames} renames on each side",
         "s",
         &[Goal::AtMost(2.0)],
     ),
     row(
         "sync_byte",
-        "sync after changing one byte of the 1 GiB file",
+        "sync after changing one byte of the {size} file",
         "s",
         &[Goal::Peer("rclone bisync", 10.0)],
     ),
@@ -245,7 +246,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "sync_again",
-        "`larder sync` of 100,000 files that have not changed",
+        "`larder sync` of {unchanged_files} files that have not changed",
         "s",
         &[Goal::AtMost(1.5), Goal::Peer("rclone bisync", 3.0)],
     ),
@@ -275,7 +276,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "seq_write",
-        "local mount: sequential write of 1 GiB with fsync",
+        "local mount: sequential write of {size} with fsync",
         "MiB/s",
         &[Goal::Peer("ext4", 0.7)],
     ),
@@ -288,7 +289,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "create",
-        "create 10,000 files of 4 KiB",
+        "create {mount_files} files of 4 KiB",
         "files/s",
         &SMALL_CHANGES,
     ),
@@ -311,19 +312,19 @@ pub const ROWS: &[Row] = &[
     row("delete", "delete them", "files/s", &SMALL_CHANGES),
     row(
         "random_read",
-        "random 4 KiB reads in 1 GiB, buffered",
+        "random 4 KiB reads in {size}, buffered",
         "ops/s",
         &[],
     ),
     row(
         "random_read_cold",
-        "random 4 KiB reads in 1 GiB, cold",
+        "random 4 KiB reads in {size}, cold",
         "ops/s",
         &[],
     ),
     row(
         "random_write",
-        "random 4 KiB writes in 1 GiB, buffered",
+        "random 4 KiB writes in {size}, buffered",
         "ops/s",
         &SMALL_CHANGES,
     ),
@@ -335,7 +336,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "quiet_create",
-        "quiet machine: create 5,000 files of 4 KiB",
+        "quiet machine: create {cores_files} files of 4 KiB",
         "files/s",
         &ONE_CORE,
     ),
@@ -348,7 +349,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "busy_create",
-        "all cores busy: create 5,000 files of 4 KiB",
+        "all cores busy: create {cores_files} files of 4 KiB",
         "files/s",
         &[],
     ),
@@ -357,7 +358,7 @@ pub const ROWS: &[Row] = &[
     row("idle_cpu", "CPU time of an idle mount", "ms/s", &[]),
     row(
         "tree_copy",
-        "`cp -a` of 20,000 small files into a local mount",
+        "`cp -a` of {tree_files} small files into a local mount",
         "s",
         &SMALL_CHANGES,
     ),
@@ -365,7 +366,7 @@ pub const ROWS: &[Row] = &[
     row("tree_remove", "`rm -rf` of them", "s", &SMALL_CHANGES),
     row(
         "remote_tree_copy",
-        "`cp -a` of 20,000 small files into a remote mount",
+        "`cp -a` of {tree_files} small files into a remote mount",
         "s",
         &SMALL_CHANGES,
     ),
@@ -378,7 +379,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "crowd_listed",
-        "remote mount of 1,000,000 files, to the first listing",
+        "remote mount of {crowd_files} files, to the first listing",
         "s",
         &[Goal::AtMost(1.0)],
     ),
@@ -396,13 +397,13 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "first_byte",
-        "first byte of a cold 1 GiB file, 40 ms away",
+        "first byte of a cold {size} file, 40 ms away",
         "RTT",
         &[Goal::AtMost(2.5)],
     ),
     row(
         "remote_cold",
-        "remote mount: read 1 GiB for the first time",
+        "remote mount: read {size} for the first time",
         "MiB/s",
         &[Goal::Peer("rclone mount", 1.5)],
     ),
@@ -422,13 +423,13 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "git_status",
-        "`git status` of 10,000 cached files",
+        "`git status` of {status_files} cached files",
         "ms",
         &[Goal::Peer("ext4", 0.5)],
     ),
     row(
         "git_clone",
-        "`git clone` of 3,000 files into a remote mount that sends them",
+        "`git clone` of {clone_files} files into a remote mount that sends them",
         "s",
         &[Goal::Time("server stopped", 1.3)],
     ),
@@ -441,7 +442,7 @@ pub const ROWS: &[Row] = &[
     row("push_50", "the same with 50 MB", "s", &[Goal::AtMost(1.0)]),
     row(
         "held_read",
-        "remote mount: first read of 1 GiB that only a host device has",
+        "remote mount: first read of {size} that only a host device has",
         "MiB/s",
         &[Goal::Peer("from the server", 0.5)],
     ),
@@ -453,7 +454,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "publish_start",
-        "`larder publish` of 1,000,000 known files, until all are compared",
+        "`larder publish` of {names} known files, until all are compared",
         "s",
         &[Goal::AtMost(60.0)],
     ),
@@ -471,7 +472,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "send",
-        "send 1 GiB from shell to shell through a relay",
+        "send {size} from shell to shell through a relay",
         "MiB/s",
         &[
             Goal::Peer("croc", 2.5),
@@ -483,7 +484,7 @@ pub const ROWS: &[Row] = &[
     row("send_50", "the same with 50 MB", "s", &[Goal::AtMost(1.0)]),
     row(
         "send_rss",
-        "growth of the server's peak RSS during the 1 GiB transfer",
+        "growth of the server's peak RSS during the {size} transfer",
         "MiB",
         &[Goal::AtMost(9.5)],
     ),
@@ -495,19 +496,19 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "rss_in",
-        "peak RSS, upload of 10 GiB over 8 streams",
+        "peak RSS, upload of {streamed_size} over 8 streams",
         "MiB",
         &[Goal::AtMost(400.0)],
     ),
     row(
         "rss_out",
-        "peak RSS, download of 10 GiB over 8 streams",
+        "peak RSS, download of {streamed_size} over 8 streams",
         "MiB",
         &[Goal::AtMost(400.0)],
     ),
     row(
         "rss_million",
-        "peak RSS, upload of 1,000,000 files and 10 GiB",
+        "peak RSS, upload of {stored_files} files and {stored_size}",
         "MiB",
         &[Goal::AtMost(1024.0)],
     ),
@@ -537,7 +538,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "rebuild_million",
-        "index rebuild with the 1,000,000 files too",
+        "index rebuild with the {stored_files} files too",
         "MiB/s",
         &[Goal::AtLeast(100.0)],
     ),
@@ -555,7 +556,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "copy_put",
-        "with a backup: PUT 512 MiB",
+        "with a backup: PUT {half_size}",
         "MiB/s",
         &[Goal::Peer("without a backup", 0.95)],
     ),
@@ -573,11 +574,11 @@ pub const ROWS: &[Row] = &[
         &[],
     ),
     row("tail_small", "with `--cluster`: the same", "files/s", &[]),
-    row("tail_put", "with `--cluster`: PUT 1 GiB", "MiB/s", &[]),
+    row("tail_put", "with `--cluster`: PUT {size}", "MiB/s", &[]),
     row("tail_p99", "p99 of a PUT of 4 KiB meanwhile", "ms", &[]),
     row(
         "tail_bulk",
-        "with `--cluster`: PUT 512 MiB alone",
+        "with `--cluster`: PUT {half_size} alone",
         "MiB/s",
         &[Goal::Peer("without PostgreSQL", 0.7)],
     ),
@@ -608,7 +609,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "cold_read",
-        "read an offloaded file of 512 MiB",
+        "read an offloaded file of {half_size}",
         "MiB/s",
         &[],
     ),
@@ -621,7 +622,7 @@ pub const ROWS: &[Row] = &[
     ),
     row(
         "restore",
-        "`--restore-from` with 300,000 files, until the first is read",
+        "`--restore-from` with {restored_files} files, until the first is read",
         "s",
         &[Goal::AtMost(3.0)],
     ),
@@ -643,11 +644,16 @@ pub const ROWS: &[Row] = &[
         "uploads",
         &[Goal::AtMost(0.0)],
     ),
-    row("large_browse", "slowest listing of 100 files", "ms", &[]),
+    row(
+        "large_browse",
+        "slowest listing of up to 100 files",
+        "ms",
+        &[],
+    ),
     row("large_search", "search for a name", "ms", &[]),
     row(
         "large_stream",
-        "read twice the disk's size, sampled across the drive",
+        "read a sample of files from across the drive",
         "MiB/s",
         &[],
     ),

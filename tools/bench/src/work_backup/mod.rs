@@ -25,7 +25,7 @@ const BASELINE: &str = "without a backup";
 /// Duration of the small-file write workload.
 const SMALL_WRITES_DURATION: Duration = Duration::from_secs(2);
 /// Number of files in the drive that is restored.
-const RESTORED_FILES: usize = 300_000;
+pub const RESTORED_FILES: usize = 300_000;
 
 type Workload = fn(&Environment, &mut Table) -> io::Result<()>;
 

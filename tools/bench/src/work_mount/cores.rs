@@ -15,7 +15,7 @@ use crate::options::Options;
 use crate::table::Table;
 
 /// Files per measurement.
-const FILES: usize = 5000;
+pub const FILES: usize = 5000;
 /// Time for a mount to finish its background work, and then the time for which it is watched.
 const IDLE_TIME: Duration = Duration::from_secs(3);
 const QUIET_ROWS: [&str; 3] = ["quiet_create", "quiet_stat", "quiet_read"];

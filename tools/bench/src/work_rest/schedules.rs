@@ -24,12 +24,17 @@ const RUNS: usize = 30;
 /// An `on_change` schedule is due immediately.
 const NEW_SCHEDULE: &str = "{\"device_id\":\"current\",\"schedule_type\":\"on_change\"}";
 
+/// Returns the number of due schedules.
+pub fn count(options: &Options) -> usize {
+    options.count(SCHEDULES).next_multiple_of(PER_USER)
+}
+
 /// Runs the `schedules` workload.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     let Some(server) = start(options, ServerKind::Larder, &[], table)? else {
         return Ok(());
     };
-    let users = options.count(SCHEDULES).div_ceil(PER_USER);
+    let users = count(options) / PER_USER;
     let devices = Mutex::new(Vec::new());
     let next = AtomicUsize::new(0);
     let seconds = run_concurrently(&server, CLIENTS, |_, admin| {

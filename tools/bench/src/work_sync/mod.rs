@@ -20,9 +20,9 @@ use crate::work_webdav::{SMALL_BYTES, start, verify_download};
 use client::Client;
 
 /// Small files in the tree.
-const FILES: usize = 20_000;
+pub const FILES: usize = 20_000;
 /// Number and size of the files in the unchanged tree.
-const UNCHANGED_FILES: usize = 100_000;
+pub const UNCHANGED_FILES: usize = 100_000;
 const UNCHANGED_FILE_BYTES: usize = 16;
 /// Files that `larder copy` uploads. The target is a count, so this does not shrink with `--size`.
 const COPIED_FILES: usize = 1000;
@@ -141,10 +141,14 @@ fn changed(
     Ok(())
 }
 
+/// Returns how many of `files` each side edits and renames. A small tree gets fewer changes.
+pub fn edits_and_renames(files: usize) -> [usize; 2] {
+    [EDITS, RENAMES].map(|count| count.min(files / 6))
+}
+
 /// Edits and renames some files locally and others on the server.
 fn change_both_sides(server: &Server, client: &Client, files: usize) -> io::Result<()> {
-    // Make fewer changes if the tree is small.
-    let [edits, renames] = [EDITS, RENAMES].map(|count| count.min(files / 6));
+    let [edits, renames] = edits_and_renames(files);
     let mut http = Connection::connect(server)?;
     for number in 0..edits {
         fs::write(client.folder.join(path(number)), "edited here")?;
