@@ -14,6 +14,7 @@ mod memory;
 mod mounting;
 mod no_op_fuse;
 mod options;
+mod report;
 mod slow_link;
 mod startup;
 mod table;
@@ -34,9 +35,9 @@ mod work_webdav;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
-use options::Options;
+use options::{Mode, Options};
 use table::Table;
 
 /// What each contender guarantees during the measurement.
@@ -143,6 +144,15 @@ fn measure(options: &Options) -> io::Result<()> {
         println!("Before: {before}\nAfter: {}\n", machine::describe());
         println!("{} rounds.\n\n{CONTENDER_TERMS}", options.rounds);
         println!("{}", table.markdown());
+    }
+
+    if options.mode == Mode::Report {
+        let conditions = report::Conditions {
+            date: contender::output(Command::new("date").arg("+%F"))?,
+            machine: before,
+            rounds: options.rounds,
+        };
+        report::write(report::FOLDER.as_ref(), &conditions, &table.lines())?;
     }
     Ok(())
 }

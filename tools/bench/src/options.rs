@@ -24,6 +24,8 @@ const PARTS: [&str; 16] = [
     "webdav", "upload", "rest", "mount", "remote", "home", "tree", "sync", "send", "memory",
     "start", "throttle", "growth", "large", "latency", "projects",
 ];
+/// The parts that `report` runs by default.
+const REPORT_PARTS: [&str; 6] = ["webdav", "mount", "tree", "upload", "remote", "home"];
 /// The workloads of the `growth` part. That part has no choice of contenders, so `--only` also
 /// selects these workloads.
 const GROWTH_WORKLOADS: [&str; 7] = [
@@ -35,6 +37,9 @@ const LARGE_SIZE_FACTOR: u64 = 20;
 /// The help text.
 pub const USAGE: &str = "\
 larder-bench [all|webdav|upload|rest|mount|remote|home|tree|sync|send|memory|start|throttle|growth|large|latency|projects]…
+larder-bench report
+    measures the main rows at --size 256MiB, and writes the table and the chart in tools/bench
+
   --rounds N      rounds of the interleaved parts (default 3)
   --size SIZE     size of a large file, e.g. 64MiB; below 1 GiB, counts shrink with it (default 1GiB)
   --only NAME     only this contender, in webdav, mount, home, tree, sync and send; may be repeated
@@ -55,8 +60,19 @@ larder-bench [all|webdav|upload|rest|mount|remote|home|tree|sync|send|memory|sta
   --larder FILE   use this larder program instead of building one
   --tools DIR     look for the peers' programs here first (default target/bench-tools)";
 
+/// What a run does with its results.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Mode {
+    /// Prints the results.
+    Print,
+    /// Prints the results, and writes them to the report.
+    Report,
+}
+
 /// The parsed command line.
 pub struct Options {
+    /// What to do with the results.
+    pub mode: Mode,
     /// Parts to run, in order.
     pub parts: Vec<String>,
     /// Rounds of the interleaved parts.
@@ -87,9 +103,10 @@ impl Options {
     /// # Errors
     /// `InvalidInput` for an unknown argument or a missing or malformed value; errors from the
     /// build.
-    pub fn parse(mut args: impl Iterator<Item = String>) -> io::Result<Options> {
+    pub fn parse(args: impl Iterator<Item = String>) -> io::Result<Options> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let mut options = Options {
+            mode: Mode::Print,
             parts: Vec::new(),
             rounds: 3,
             size_bytes: FULL_BYTES,
@@ -105,6 +122,14 @@ impl Options {
             drive_bytes: None,
             stored_bytes: None,
         };
+
+        // A command comes first, so that flags override its defaults.
+        let mut args = args.peekable();
+        if args.next_if_eq("report").is_some() {
+            options.mode = Mode::Report;
+            options.size_bytes = 256 * MIB;
+        }
+
         while let Some(word) = args.next() {
             let mut value = || {
                 args.next()
@@ -149,9 +174,14 @@ impl Options {
                 _ => return Err(invalid(&format!("unknown argument {word}\n{USAGE}"))),
             }
         }
+
         if options.parts.is_empty() {
-            return Err(invalid(USAGE));
+            match options.mode {
+                Mode::Print => return Err(invalid(USAGE)),
+                Mode::Report => options.parts.extend(REPORT_PARTS.map(String::from)),
+            }
         }
+
         // In `home`, Larder is also the server for rclone.
         let needs_larder =
             options.includes_contender("larder") || options.parts.contains(&"home".into());

@@ -1,11 +1,11 @@
 //! Collects results and prints the medians next to their targets, as Markdown or JSON.
 
+pub mod line;
 pub mod rows;
 
+use line::{Cell, Line};
 use rows::{Goal, ROWS, Row};
 use std::fmt::Write;
-
-const HEADER: &str = "| Workload | Larder | Peers | Target | Met |\n|---|---:|---|---|---|\n";
 
 /// The measured values.
 #[derive(Default)]
@@ -13,8 +13,8 @@ pub struct Table {
     placeholders: Vec<(&'static str, String)>,
     values: Vec<(&'static str, &'static str, Vec<f64>)>,
     notes: Vec<String>,
-    /// Rows that are already formatted, as Markdown and as JSON lines.
-    custom_markdown: String,
+    /// Rows that are already formatted, and their JSON lines.
+    custom_lines: Vec<Line>,
     custom_json: String,
 }
 
@@ -40,10 +40,10 @@ impl Table {
         }
     }
 
-    /// Adds formatted rows, in both output formats.
-    pub fn append(&mut self, markdown: &str, json: &str) {
-        eprint!("{markdown}");
-        self.custom_markdown += markdown;
+    /// Adds a formatted row, and its JSON lines.
+    pub fn append(&mut self, line: Line, json: &str) {
+        eprint!("{}", line.markdown());
+        self.custom_lines.push(line);
         self.custom_json += json;
     }
 
@@ -58,28 +58,31 @@ impl Table {
     /// Returns the table as Markdown. Each row has Larder's median with its range, and each peer's
     /// median with the factor by which Larder is better.
     pub fn markdown(&self) -> String {
-        let mut text = String::from(HEADER);
-        for row in ROWS
-            .iter()
-            .filter(|row| self.values.iter().any(|(id, ..)| *id == row.id))
-        {
-            text += &self.format_row(row);
-        }
-        text += &self.custom_markdown;
+        let mut text = line::markdown(&self.lines());
         for note in &self.notes {
             let _ = write!(text, "\n- {note}");
         }
         text
     }
 
-    fn format_row(&self, row: &Row) -> String {
+    /// Returns the rows that have results.
+    pub fn lines(&self) -> Vec<Line> {
+        ROWS.iter()
+            .filter(|row| self.values.iter().any(|(id, ..)| *id == row.id))
+            .map(|row| self.format_row(row))
+            .chain(self.custom_lines.iter().cloned())
+            .collect()
+    }
+
+    fn format_row(&self, row: &Row) -> Line {
         let ours = self.get(row.id, "larder");
         let our_median = ours.map(median);
         let peers = self.peers(row.id);
         let mut compared = Vec::new();
-        for (name, value) in &peers {
-            let ratio = our_median.map_or(String::new(), |ours| ratio(row, ours, *value));
-            compared.push(format!("{name}: {}{ratio}", format_value(*value)));
+        for &(name, value) in &peers {
+            let ratio = our_median.map_or(String::new(), |ours| ratio(row, ours, value));
+            let text = format_value(value) + &ratio;
+            compared.push((name.into(), Cell { value, text }));
         }
         let goals: Vec<String> = row
             .goals
@@ -95,13 +98,18 @@ impl Table {
             workload = workload.replace(placeholder, text);
         }
 
-        markdown_row(
-            &workload,
-            &ours.map_or("–".into(), range),
-            &compared,
-            &goals.join(", "),
-            verdict,
-        )
+        Line {
+            id: row.id.into(),
+            workload,
+            lower_is_better: row.lower_is_better(),
+            larder: ours.map(|values| Cell {
+                value: median(values),
+                text: range(values),
+            }),
+            peers: compared,
+            target: goals.join(", "),
+            is_met: verdict,
+        }
     }
 
     /// Returns one JSON object per line: row, contender, unit, values, median.
@@ -138,21 +146,6 @@ impl Table {
         rows.map(|(_, name, values)| (*name, median(values)))
             .collect()
     }
-}
-
-/// Formats one line of the Markdown table.
-pub fn markdown_row(
-    workload: &str,
-    ours: &str,
-    peers: &[String],
-    target: &str,
-    is_met: Option<bool>,
-) -> String {
-    let verdict = is_met.map_or("", |is_met| if is_met { "yes" } else { "**no**" });
-    format!(
-        "| {workload} | {ours} | {} | {target} | {verdict} |\n",
-        peers.join("; ")
-    )
 }
 
 /// Returns the median of `values`. For an even count, it is the mean of the two middle values.

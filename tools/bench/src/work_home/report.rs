@@ -2,7 +2,8 @@
 
 use super::workloads::{Target, Workload};
 use crate::slow_link::Traffic;
-use crate::table::{Table, markdown_row};
+use crate::table::Table;
+use crate::table::line::{Cell, Line};
 
 const CUTOFF_NOTE: &str = "home: ≈ and > mark runs that were cut off. ≈ is extrapolated from the files that \
     were done, and > is the figure at the cutoff.";
@@ -43,7 +44,7 @@ pub fn add(table: &mut Table, work: &Workload, bounds: &Bounds, outcomes: &[(&st
         .iter()
         .find(|(name, _)| *name == "rclone mount")
         .map(|(_, outcome)| outcome);
-    let mut ours = String::from("–");
+    let mut ours = None;
     let mut peers = Vec::new();
     let (mut target, mut is_met) = (String::new(), None);
     let mut json = String::new();
@@ -63,11 +64,19 @@ pub fn add(table: &mut Table, work: &Workload, bounds: &Bounds, outcomes: &[(&st
             [requests, down_bytes, up_bytes].map(|n| (n as f64 * scale) as u64);
         if *name == "larder" {
             let megabytes = (down + up) as f64 / 1e6;
-            ours = format!("{mark}{seconds:.2} ({requests} req., {megabytes:.2} MB)");
+            let text = format!("{mark}{seconds:.2} ({requests} req., {megabytes:.2} MB)");
+            ours = Some(Cell {
+                value: seconds,
+                text,
+            });
             (target, is_met) = judge(work.target, bounds, outcome, rclone);
             is_met = is_met.map(|is_met| is_met && outcome.cut_off_at.is_none());
         } else {
-            peers.push(format!("{name}: {mark}{seconds:.2}"));
+            let cell = Cell {
+                value: seconds,
+                text: format!("{mark}{seconds:.2}"),
+            };
+            peers.push((name.to_string(), cell));
         }
         // Only HTTP requests are counted.
         let requests = (*name != "sshfs").then_some(requests);
@@ -87,7 +96,16 @@ pub fn add(table: &mut Table, work: &Workload, bounds: &Bounds, outcomes: &[(&st
         "home connection: {} (s; limit {limit_seconds:.2})",
         work.label
     );
-    table.append(&markdown_row(&label, &ours, &peers, &target, is_met), &json);
+    let line = Line {
+        id: format!("home_{}", work.name),
+        workload: label,
+        lower_is_better: true,
+        larder: ours,
+        peers,
+        target,
+        is_met,
+    };
+    table.append(line, &json);
 }
 
 /// Describes the target, and returns whether Larder's figures meet it, if that is known.
