@@ -130,13 +130,21 @@ fn pages(options: &Options, table: &mut Table) -> io::Result<()> {
     }
     for round in 0..options.rounds {
         eprintln!("rest: pages, round {} of {}", round + 1, options.rounds);
+        let started = Instant::now();
         for (row, sort) in ORDERS {
             let mut latencies_ms = Vec::new();
             for order in ["asc", "desc"] {
                 latencies_ms.extend(read_pages(&mut http, &listing(sort, order))?);
             }
-            table.record(row, "larder", p99(&latencies_ms));
+            if latencies_ms.is_empty() {
+                table.note(format!("{row} skipped: too few files to sample a page"));
+            } else {
+                table.record(row, "larder", p99(&latencies_ms));
+            }
         }
+
+        let rate = (2 * ORDERS.len() * names) as f64 / started.elapsed().as_secs_f64();
+        table.record("page_all", "larder", rate);
     }
     Ok(())
 }

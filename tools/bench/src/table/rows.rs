@@ -211,6 +211,7 @@ pub const ROWS: &[Row] = &[
         "ms",
         &[Goal::AtMost(20.0)],
     ),
+    row("page_all", "all pages, in every order", "entries/s", &[]),
     row(
         "schedules_due",
         "a device's next run, with {schedules} due, p99",
