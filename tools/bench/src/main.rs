@@ -4,6 +4,7 @@
 //! prints a Markdown table with medians, ratios and targets. This is a development tool, and no
 //! other package depends on it.
 
+mod compare;
 mod contender;
 mod device;
 mod git;
@@ -37,6 +38,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
+use compare::Comparison;
 use options::{Mode, Options};
 use table::Table;
 
@@ -92,52 +94,44 @@ fn clean(scratch: &Path) {
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let outcome = match &args[..] {
-        [first, dir] if first == no_op_fuse::SERVE_ARGUMENT => no_op_fuse::serve(dir.as_ref()),
-        _ => Options::parse(args.into_iter()).and_then(|options| measure(&options)),
+        [first, dir] if first == no_op_fuse::SERVE_ARGUMENT => {
+            no_op_fuse::serve(dir.as_ref()).map(|()| ExitCode::SUCCESS)
+        }
+        _ => Options::parse(args.into_iter()).and_then(|options| run(&options)),
     };
 
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::FAILURE
-        }
-    }
+    outcome.unwrap_or_else(|error| {
+        eprintln!("{error}");
+        ExitCode::from(2)
+    })
 }
 
-fn measure(options: &Options) -> io::Result<()> {
+fn run(options: &Options) -> io::Result<ExitCode> {
     std::fs::create_dir_all(&options.scratch)?;
     let scratch = Scratch(options.scratch.canonicalize()?);
     clean_on_signal(&scratch.0)?;
+
+    if let Mode::Compare(old) = &options.mode {
+        let comparison = Comparison::measure(options, old, |part, options, table| {
+            run_part(part, options, &scratch, table)
+        })?;
+        println!("Old: {}\nNew: {}", old.display(), options.larder.display());
+        println!("{} rounds on {}\n", options.rounds, machine::describe());
+        print!("{}", comparison.markdown());
+        return comparison.exit_code();
+    }
+
+    measure(options, &scratch)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn measure(options: &Options, scratch: &Scratch) -> io::Result<()> {
     let mut table = Table::new(labels::placeholders(options));
     let before = machine::describe();
     for part in &options.parts {
-        eprintln!("{part}: {}", machine::describe());
-        let result = match part.as_str() {
-            "webdav" => work_webdav::run(options, &mut table),
-            "upload" => work_upload::run(options, &mut table),
-            "rest" => work_rest::run(options, &mut table),
-            "mount" => work_mount::run(options, &mut table),
-            "remote" => work_remote::run(options, &mut table),
-            "home" => work_home::run(options, &mut table),
-            "tree" => work_tree::run(options, &mut table),
-            "sync" => work_sync::run(options, &mut table),
-            "send" => work_send::run(options, &mut table),
-            "memory" => memory::run(options, &mut table),
-            "start" => startup::run(options, &mut table),
-            "growth" => work_backup::run(options, &mut table),
-            "large" => work_backup::large::run(options, &mut table),
-            "latency" => work_latency::run(options, &mut table),
-            "projects" => work_projects::run(options, &mut table),
-            _ => throttle::run(options, &mut table),
-        };
-        if let Err(error) = result {
-            table.note(format!("{part} stopped early: {error}"));
-        }
-        // Free the disk space for the next part.
-        clean(&scratch.0);
-        std::fs::create_dir_all(&scratch.0)?;
+        run_part(part, options, scratch, &mut table)?;
     }
+
     if options.json {
         print!("{}", table.json());
     } else {
@@ -155,6 +149,35 @@ fn measure(options: &Options) -> io::Result<()> {
         report::write(report::FOLDER.as_ref(), &conditions, &table.lines())?;
     }
     Ok(())
+}
+
+fn run_part(part: &str, options: &Options, scratch: &Scratch, table: &mut Table) -> io::Result<()> {
+    eprintln!("{part}: {}", machine::describe());
+    let result = match part {
+        "webdav" => work_webdav::run(options, table),
+        "upload" => work_upload::run(options, table),
+        "rest" => work_rest::run(options, table),
+        "mount" => work_mount::run(options, table),
+        "remote" => work_remote::run(options, table),
+        "home" => work_home::run(options, table),
+        "tree" => work_tree::run(options, table),
+        "sync" => work_sync::run(options, table),
+        "send" => work_send::run(options, table),
+        "memory" => memory::run(options, table),
+        "start" => startup::run(options, table),
+        "growth" => work_backup::run(options, table),
+        "large" => work_backup::large::run(options, table),
+        "latency" => work_latency::run(options, table),
+        "projects" => work_projects::run(options, table),
+        _ => throttle::run(options, table),
+    };
+    if let Err(error) = result {
+        table.fail(format!("{part} stopped early: {error}"));
+    }
+
+    // Free the disk space for the next part.
+    clean(&scratch.0);
+    std::fs::create_dir_all(&scratch.0)
 }
 
 /// On SIGINT or SIGTERM, removes the scratch folder and exits. The kernel then terminates the child

@@ -26,6 +26,9 @@ const PARTS: [&str; 16] = [
 ];
 /// The parts that `report` runs by default.
 const REPORT_PARTS: [&str; 6] = ["webdav", "mount", "tree", "upload", "remote", "home"];
+/// The parts and workloads that `compare` runs by default: the small operations.
+const COMPARED_PARTS: [&str; 4] = ["webdav", "rest", "mount", "tree"];
+const COMPARED_WORKLOADS: [&str; 4] = ["small", "locks", "auth", "files"];
 /// The workloads of the `growth` part. That part has no choice of contenders, so `--only` also
 /// selects these workloads.
 const GROWTH_WORKLOADS: [&str; 7] = [
@@ -37,6 +40,9 @@ const LARGE_SIZE_FACTOR: u64 = 20;
 /// The help text.
 pub const USAGE: &str = "\
 larder-bench [all|webdav|upload|rest|mount|remote|home|tree|sync|send|memory|start|throttle|growth|large|latency|projects]…
+larder-bench compare OLD NEW [PART]…
+    compares two larder programs at --rounds 20 --size 64MiB, in small operations unless parts are
+    given; exits with 1 if NEW is worse in any row, and with 2 if a measurement failed
 larder-bench report
     measures the main rows at --size 256MiB, and writes the table and the chart in tools/bench
 
@@ -67,9 +73,12 @@ pub enum Mode {
     Print,
     /// Prints the results, and writes them to the report.
     Report,
+    /// Compares [`Options::larder`] with this older binary.
+    Compare(PathBuf),
 }
 
 /// The parsed command line.
+#[derive(Clone)]
 pub struct Options {
     /// What to do with the results.
     pub mode: Mode,
@@ -128,6 +137,12 @@ impl Options {
         if args.next_if_eq("report").is_some() {
             options.mode = Mode::Report;
             options.size_bytes = 256 * MIB;
+        } else if args.next_if_eq("compare").is_some() {
+            options.mode = Mode::Compare(parse_binary(args.next())?);
+            options.larder = parse_binary(args.next())?;
+            options.only.push("larder".into());
+            options.rounds = 20;
+            options.size_bytes = 64 * MIB;
         }
 
         while let Some(word) = args.next() {
@@ -164,6 +179,9 @@ impl Options {
                         .parse()
                         .map_err(|_| invalid("--cutoff needs a number"))?
                 }
+                "--json" | "--larder" if matches!(options.mode, Mode::Compare(_)) => {
+                    return Err(invalid(&format!("compare does not take {word}")));
+                }
                 "--json" => options.json = true,
                 "--scratch" => {
                     options.scratch =
@@ -179,6 +197,13 @@ impl Options {
             match options.mode {
                 Mode::Print => return Err(invalid(USAGE)),
                 Mode::Report => options.parts.extend(REPORT_PARTS.map(String::from)),
+                Mode::Compare(_) if !options.work.is_empty() => {
+                    return Err(invalid("--work needs the name of a part"));
+                }
+                Mode::Compare(_) => {
+                    options.parts.extend(COMPARED_PARTS.map(String::from));
+                    options.work.extend(COMPARED_WORKLOADS.map(String::from));
+                }
             }
         }
 
@@ -256,6 +281,14 @@ fn build(root: &Path) -> io::Result<PathBuf> {
     std::env::current_exe()?
         .with_file_name("larder")
         .canonicalize()
+}
+
+fn parse_binary(path: Option<String>) -> io::Result<PathBuf> {
+    match path {
+        Some(path) if Path::new(&path).is_file() => std::path::absolute(path),
+        Some(path) => Err(invalid(&format!("{path} is not a file"))),
+        None => Err(invalid("compare needs two larder programs")),
+    }
 }
 
 fn parse_size(text: &str) -> io::Result<u64> {

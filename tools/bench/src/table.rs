@@ -13,6 +13,7 @@ pub struct Table {
     placeholders: Vec<(&'static str, String)>,
     values: Vec<(&'static str, &'static str, Vec<f64>)>,
     notes: Vec<String>,
+    failures: Vec<String>,
     /// Rows that are already formatted, and their JSON lines.
     custom_lines: Vec<Line>,
     custom_json: String,
@@ -53,6 +54,17 @@ impl Table {
             eprintln!("  note: {text}");
             self.notes.push(text);
         }
+    }
+
+    /// Adds a note about a workload that failed.
+    pub fn fail(&mut self, text: String) {
+        self.failures.push(text.clone());
+        self.note(text);
+    }
+
+    /// Returns the notes about workloads that failed.
+    pub fn failures(&self) -> &[String] {
+        &self.failures
     }
 
     /// Returns the table as Markdown. Each row has Larder's median with its range, and each peer's
@@ -168,7 +180,8 @@ pub fn p99(values: &[f64]) -> f64 {
     rank.checked_sub(1).map_or(0.0, |last| sorted[last])
 }
 
-fn format_value(value: f64) -> String {
+/// Formats a value with about three significant digits.
+pub fn format_value(value: f64) -> String {
     match value.abs() {
         v if v >= 10_000.0 => format!("{:.0}k", value / 1000.0),
         v if v >= 100.0 => format!("{value:.0}"),
@@ -194,7 +207,7 @@ fn range(values: &[f64]) -> String {
 /// Formats the factor by which Larder is better, or Larder's relative time if the row has a
 /// `Goal::Time` target.
 fn ratio(row: &Row, ours: f64, theirs: f64) -> String {
-    let factor = advantage(row, ours, theirs);
+    let factor = advantage(row.lower_is_better(), ours, theirs);
     if row.goals.iter().any(|goal| matches!(goal, Goal::Time(..))) {
         format!(" (larder takes {:.2} ×)", 1.0 / factor)
     } else {
@@ -202,13 +215,13 @@ fn ratio(row: &Row, ours: f64, theirs: f64) -> String {
     }
 }
 
-/// Returns the factor by which Larder is better.
-fn advantage(row: &Row, ours: f64, theirs: f64) -> f64 {
+/// Returns the factor by which `ours` is better than `theirs`.
+pub fn advantage(lower_is_better: bool, ours: f64, theirs: f64) -> f64 {
     // Clamp both values to at least 0.01, because smaller values are noise, and to avoid dividing
     // by zero.
     let ours = ours.max(0.01);
     let theirs = theirs.max(0.01);
-    if row.lower_is_better() {
+    if lower_is_better {
         theirs / ours
     } else {
         ours / theirs
@@ -241,7 +254,7 @@ fn is_met(goal: &Goal, row: &Row, ours: f64, peers: &[(&str, f64)]) -> bool {
         peers
             .iter()
             .filter(|(name, _)| is_selected(name))
-            .all(|(_, value)| advantage(row, ours, *value) >= factor)
+            .all(|(_, value)| advantage(row.lower_is_better(), ours, *value) >= factor)
     };
     match goal {
         Goal::Fastest(factor) => beats_all(*factor, &|_| true),

@@ -64,7 +64,7 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
             let fixture = Fixture::start(options, format!("{row}-{round}"))?;
             match workload(&fixture) {
                 Ok(time) => table.record(row, "larder", time.as_secs_f64() * 1000.0),
-                Err(error) => table.note(format!("{row} failed: {error}")),
+                Err(error) => table.fail(format!("{row} failed: {error}")),
             }
         }
     }

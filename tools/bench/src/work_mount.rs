@@ -47,7 +47,7 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
         eprintln!("mount: round {} of {}", round + 1, options.rounds);
         for mounted in &mounts {
             if let Err(error) = one_round(options, mounted, table) {
-                table.note(format!("{}: a round stopped early: {error}", mounted.name));
+                table.fail(format!("{}: a round stopped early: {error}", mounted.name));
             }
             mounted.disarm_watchdog();
         }

@@ -74,7 +74,7 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
         for round in 0..rounds {
             eprintln!("remote: {name}, round {} of {rounds}", round + 1);
             if let Err(error) = work(options, &server, table, round) {
-                table.note(format!("remote: {name}: a round stopped early: {error}"));
+                table.fail(format!("remote: {name}: a round stopped early: {error}"));
             }
         }
     }

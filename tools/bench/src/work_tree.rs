@@ -69,7 +69,7 @@ fn run_round(options: &Options, server: Option<&Server>, table: &mut Table) {
             Err(error) => Err(error),
         };
         if let Err(error) = result {
-            table.note(format!("tree: {name}: a round stopped early: {error}"));
+            table.fail(format!("tree: {name}: a round stopped early: {error}"));
         }
     }
 }

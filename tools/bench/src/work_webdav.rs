@@ -56,7 +56,7 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
         for server in &servers {
             let name = server.kind.name();
             if let Err(error) = run_round(options, server, round, table) {
-                table.note(format!("{name}: a round stopped early: {error}"));
+                table.fail(format!("{name}: a round stopped early: {error}"));
             }
         }
     }
@@ -286,7 +286,7 @@ fn bench_small_files(
             },
     );
     if rejected > 0 {
-        table.note(format!(
+        table.fail(format!(
             "{name} rejected small PUTs ({rejected} of {puts} in this round): its rate excludes them"
         ));
     }

@@ -46,7 +46,7 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     {
         let started = Instant::now();
         if let Err(error) = Environment::new(options, name).and_then(|env| work(&env, table)) {
-            table.note(format!("{name} stopped early: {error}"));
+            table.fail(format!("{name} stopped early: {error}"));
         }
         eprintln!("  {name} took {:.0} s", started.elapsed().as_secs_f64());
     }

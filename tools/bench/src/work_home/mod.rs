@@ -61,7 +61,7 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
                 .try_for_each(|work| compare(&data, work, table))
         });
         if let Err(error) = result {
-            table.note(format!(
+            table.fail(format!(
                 "home: the data set of {} stopped early: {error}",
                 first.name
             ));
@@ -257,7 +257,7 @@ fn compare(data: &DataSet, work: &Workload, table: &mut Table) -> io::Result<()>
                 {
                     Ok(outcome) => outcomes.push((name, outcome)),
                     Err(error) => {
-                        table.note(format!("home: {}: {name} failed: {error}", work.name))
+                        table.fail(format!("home: {}: {name} failed: {error}", work.name))
                     }
                 }
             }

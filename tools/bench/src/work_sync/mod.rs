@@ -71,7 +71,7 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
                     None => Err(io::Error::other("not installed")),
                 };
                 if let Err(error) = result {
-                    table.note(format!("sync: {contender}: a round stopped early: {error}"));
+                    table.fail(format!("sync: {contender}: a round stopped early: {error}"));
                 }
             }
         }
