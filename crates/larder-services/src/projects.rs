@@ -9,7 +9,7 @@ use crate::passwords::random_chars;
 use crate::records::{
     Account, AuditEvent, BY_KEY, FormerRetention, MemberRecord, PRIVATE_LABEL, Precondition,
     Prepared, ProjectRecord, RecordChanges, RecordPage, Records, Versioned, changed_names,
-    private_project_name, unknown_project,
+    private_project_name, project_range, unknown_project,
 };
 use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, ErrorKind, Name, ProjectNumber, Result, Role, Timestamp};
@@ -393,18 +393,20 @@ impl Projects {
         Ok(purge_at)
     }
 
-    /// Restores a deleted project. Does nothing if the project is not deleted.
+    /// Restores a deleted project. Does nothing if the project is not deleted. Returns the
+    /// project's ID, because the caller's label for the project may have changed.
     ///
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project, or once its purge has begun;
     /// `Denied` if the project has device-hosted content and the limit on such projects has been
     /// reached in the meantime; catalog errors.
-    pub fn restore(&self, caller: &Caller, project: &str) -> Result<()> {
+    pub fn restore(&self, caller: &Caller, project: &str) -> Result<String> {
+        let id = self.find_managed(caller, project)?.record.id;
         let number = retry(|| {
             let Versioned {
                 version,
                 record: before,
-            } = self.find_managed(caller, project)?;
+            } = self.find_managed(caller, &id)?;
             let number = before.number;
             if !before.is_deleted() {
                 // The commit that restored the project may not be durable yet.
@@ -413,6 +415,9 @@ impl Projects {
             }
             check_not_shown(&before)?;
             self.drives.check_hosting_limits_on_restore(number)?;
+            if before.members > 1 {
+                self.release_private_names(&before)?;
+            }
 
             let mut changes = RecordChanges::default();
             let event = caller.audit_event("project-restored", &before.id);
@@ -429,7 +434,39 @@ impl Projects {
             Ok(number)
         })?;
 
-        self.drives.resume_fetching(number)
+        self.drives.resume_fetching(number)?;
+        Ok(id)
+    }
+
+    /// Appends "(shared)" to each label of a deleted project that is also a top-level name in that
+    /// member's private project.
+    ///
+    /// For example, Anna calls Ben's project `Photos`. Ben deletes it, and Anna's phone starts to
+    /// upload to a private folder `Photos`. A restore must not send her next photos to Ben.
+    fn release_private_names(&self, project: &ProjectRecord) -> Result<()> {
+        let members = self
+            .records
+            .all::<MemberRecord>(BY_KEY, &project_range(project.number))?;
+        for stored in members {
+            let mut member = stored.record;
+            if !self.access.has_private_item(&member.user, &member.label)? {
+                continue;
+            }
+
+            let labeled = ProjectRecord {
+                name: member.label,
+                ..project.clone()
+            };
+            let label = self.access.shared_label(&member.user, &labeled);
+            // A member who has too many projects must not block the restore.
+            member.label = label.unwrap_or(labeled.id);
+
+            // A project can have more members than fit in one commit.
+            let mut changes = RecordChanges::default();
+            changes.put(&member, Precondition::Version(stored.version));
+            self.records.commit(changes)?;
+        }
+        Ok(())
     }
 
     /// Returns an active or restorable project, if the caller may manage it.

@@ -117,10 +117,10 @@ pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
 
 /// Restores a deleted project.
 pub(crate) fn restore(call: &ApiCall) -> HandlerResult {
-    call.services
-        .projects()
-        .restore(call.require_caller()?, call.param("project"))?;
-    get(call)
+    let caller = call.require_caller()?;
+    let projects = call.services.projects();
+    let id = projects.restore(caller, call.param("project"))?;
+    Ok(Reply::ok(&describe(projects.info(caller, &id)?)))
 }
 
 fn describe(info: ProjectInfo) -> Project {

@@ -392,7 +392,14 @@ impl Access {
     /// name, and would otherwise start uploading to this project instead.
     pub(crate) fn chosen_label(&self, user: &str, project: &ProjectRecord) -> Result<String> {
         let label = self.available_label(user, project)?;
+        if self.has_private_item(user, &label)? {
+            return self.shared_label(user, project);
+        }
+        Ok(label)
+    }
 
+    /// Returns true if `label` is a top-level name in the private project of `user`.
+    pub(crate) fn has_private_item(&self, user: &str, label: &str) -> Result<bool> {
         let private = self
             .records
             .account(user)?
@@ -402,16 +409,16 @@ impl Access {
         {
             // WebDAV also finds a project under the other Unicode normalizations of its name.
             let spellings: [String; 3] =
-                [label.clone(), label.nfc().collect(), label.nfd().collect()];
+                [label.into(), label.nfc().collect(), label.nfd().collect()];
             for spelling in spellings {
                 if let Ok(name) = Name::new(spelling)
                     && existing(drive.lookup(NodeId::ROOT, &name))?.is_some()
                 {
-                    return self.shared_label(user, project);
+                    return Ok(true);
                 }
             }
         }
-        Ok(label)
+        Ok(false)
     }
 
     /// Like [`Access::chosen_label`], for a user who did not choose the project's name. The label
@@ -439,7 +446,8 @@ impl Access {
         self.chosen_label(user, &labeled)
     }
 
-    fn shared_label(&self, user: &str, project: &ProjectRecord) -> Result<String> {
+    /// Like [`Access::available_label`], with "(shared)" after the project's name.
+    pub(crate) fn shared_label(&self, user: &str, project: &ProjectRecord) -> Result<String> {
         let name = format!("{} (shared)", project.name);
         self.available_label(
             user,

@@ -37,6 +37,16 @@ fn label(services: &Services, user: &str, project: &str) -> Result<String> {
         .name)
 }
 
+fn make_folder(services: &Services, caller: &Caller, project: &str, name: &str) -> Result<()> {
+    let access = services.access();
+    let drive = access
+        .open_project(caller, project, ProjectAction::Write)?
+        .drive;
+    let actor = Actor::new(Frontend::Dav, 0, 0, &caller.user);
+    drive.make_folder(&actor, NodeId::ROOT, Name::new(name)?, 0o755)?;
+    Ok(())
+}
+
 #[test]
 fn hostile_project_names_become_harmless_labels() -> Result<()> {
     let (services, _) = services();
@@ -214,13 +224,7 @@ fn a_restored_project_does_not_take_back_a_reused_label() -> Result<()> {
 fn renaming_a_shared_project_does_not_divert_the_uploads_of_a_phone() -> Result<()> {
     let (services, _) = services();
     let [ann, ben] = ["ann", "ben"].map(|name| colleague(&services, name, Role::Viewer));
-    let private = services
-        .access()
-        .open_project(&ann, "private", ProjectAction::Write)?;
-    let phone = Actor::new(Frontend::Dav, 0, 0, "ann");
-    private
-        .drive
-        .make_folder(&phone, NodeId::ROOT, Name::new("Photos")?, 0o755)?;
+    make_folder(&services, &ann, "private", "Photos")?;
     let id = add_project(&services, &ben, "Photos").id;
     add(&services, &ben, &id, "ann")?;
 
@@ -229,4 +233,21 @@ fn renaming_a_shared_project_does_not_divert_the_uploads_of_a_phone() -> Result<
         ErrorKind::Exists
     );
     rename(&services, &ann, &id, "Family photos")
+}
+
+#[test]
+fn restoring_a_shared_project_does_not_divert_the_uploads_of_a_phone() -> Result<()> {
+    let (services, _) = services();
+    let [ann, ben] = ["ann", "ben"].map(|name| colleague(&services, name, Role::Viewer));
+    let id = add_project(&services, &ben, "Family").id;
+    add(&services, &ben, &id, "ann")?;
+    rename(&services, &ann, &id, "Photos")?;
+
+    services.projects().delete(&ben, &id)?;
+    make_folder(&services, &ann, "private", "Photos")?;
+    assert_eq!(services.projects().restore(&ben, "Family")?, id);
+
+    assert_eq!(label(&services, "ann", &id)?, "Photos (shared)");
+    assert_eq!(label(&services, "ben", &id)?, "Family");
+    Ok(())
 }

@@ -436,7 +436,7 @@ fn hidden_and_missing_projects_return_the_same_error() {
             services.members().remove(&eve, project, "ann"),
             services.members().transfer_project(&eve, project, "eve"),
             services.projects().delete(&eve, project).map(drop),
-            services.projects().restore(&eve, project),
+            services.projects().restore(&eve, project).map(drop),
             services
                 .access()
                 .check(&eve, project, ProjectAction::Administer),
