@@ -158,13 +158,13 @@ impl RemoteSession {
             chunks: Arc::new(fetch_store.reporting_to(received.clone())),
             ..deps.clone()
         };
-        let fetcher = Fetcher::start(origin.clone(), &fetch_deps, settings.fetch)?;
+        let mode = limiter.network_mode();
+        let fetcher = Fetcher::start(origin.clone(), &fetch_deps, settings.fetch, mode)?;
         match BlockedPrograms::load() {
             Ok(blocked) => fetcher.set_blocked_programs(&blocked.names()),
             // Unsent changes must stay reachable, so the default list has to do.
             Err(error) => tracing::warn!(%error, "cannot read the list of blocked programs"),
         }
-        fetcher.set_network_mode(limiter.network_mode());
         let schedule = limiter.clone();
         fetcher.set_sending_schedule(Box::new(move || schedule.uploads_resume_at()));
         let drive = own_drive.open_remote_sibling(deps, fetcher, placements)?;

@@ -86,7 +86,7 @@ impl Replica {
         let settings = FetchSettings {
             deadline: Duration::from_secs(60),
         };
-        let fetcher = Fetcher::start(origin.clone(), &deps, settings)?;
+        let fetcher = Fetcher::start(origin.clone(), &deps, settings, NetworkMode::Online)?;
         let drive = device
             .own_drive
             .open_remote_sibling(deps, fetcher, placements)?;

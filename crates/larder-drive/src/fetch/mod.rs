@@ -65,8 +65,8 @@ use causes::Causes;
 use fetch_buffer::FetchBuffer;
 use larder_core::{Error, Result, Stop};
 use larder_device_proto::{MAX_FETCH_CHUNKS, Origin};
-use larder_policy::Tick;
 use larder_policy::plan::{MAX_IN_FLIGHT, MAX_SHARED_CALL_CHUNKS};
+use larder_policy::{NetworkMode, Tick};
 use larder_store::workers::WaitQueue;
 use larder_store::{Catalog, ChunkStore};
 use parking_lot::{Mutex, RwLock};
@@ -134,14 +134,15 @@ struct FetchState {
 
 impl Fetcher {
     /// Starts fetching from `origin` into the chunk store of `deps`, and resumes the requests that
-    /// its catalog recorded.
+    /// its catalog recorded, as far as `mode` allows.
     pub fn start(
         origin: Arc<dyn Origin>,
         deps: &DriveDeps,
         settings: FetchSettings,
+        mode: NetworkMode,
     ) -> Result<Self> {
         let source = Arc::new(ServerChunks(origin.clone()));
-        Self::spawn(source, Some(origin), deps, settings)
+        Self::spawn(source, Some(origin), deps, settings, mode)
     }
 
     /// Like [`Fetcher::start`], on a server that fetches from a project's host devices.
@@ -150,7 +151,7 @@ impl Fetcher {
         deps: &DriveDeps,
         settings: FetchSettings,
     ) -> Result<Self> {
-        Self::spawn(hosts, None, deps, settings)
+        Self::spawn(hosts, None, deps, settings, NetworkMode::Online)
     }
 
     fn spawn(
@@ -158,8 +159,9 @@ impl Fetcher {
         server: Option<Arc<dyn Origin>>,
         deps: &DriveDeps,
         settings: FetchSettings,
+        mode: NetworkMode,
     ) -> Result<Self> {
-        let scheduler = Scheduler::new(settings, records::load(&*deps.catalog)?.into());
+        let scheduler = Scheduler::new(settings, mode, records::load(&*deps.catalog)?.into());
         let shared = Arc::new(FetchState {
             source,
             server,

@@ -75,7 +75,11 @@ pub(super) struct Call {
 }
 
 impl Scheduler {
-    pub(super) fn new(settings: FetchSettings, requested: RequestedFiles) -> Self {
+    pub(super) fn new(
+        settings: FetchSettings,
+        network_mode: NetworkMode,
+        requested: RequestedFiles,
+    ) -> Self {
         let planner_settings = PlannerSettings {
             reader_timeout: settings.deadline,
             batch_size: CHUNKS_PER_CALL,
@@ -96,9 +100,13 @@ impl Scheduler {
             next_timer: None,
             sleeps_until: Tick::default(),
             is_shut_down: false,
-            network_mode: NetworkMode::default(),
+            network_mode,
             outage: ServerOutage::default(),
         };
+
+        if network_mode == NetworkMode::Paused {
+            scheduler.dispatch(Tick(0), PlannerEvent::Offline);
+        }
         scheduler.update_pause(Tick(0));
         scheduler
     }

@@ -5,6 +5,7 @@ use larder_device_proto::RulesRecord;
 use larder_drive::{
     Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Placements, fetch,
 };
+use larder_policy::NetworkMode;
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, KvCatalog, Op};
 use larder_sync::{Mirror, Pinner};
@@ -67,7 +68,8 @@ fn unlistable_folder_does_not_delay_other_pins() {
         random: |bytes| bytes.fill(7),
     };
     let settings = fetch::FetchSettings { deadline: TIMEOUT };
-    let fetch = Fetcher::start(server.clone(), &deps(), settings).expect("threads start");
+    let fetch = Fetcher::start(server.clone(), &deps(), settings, NetworkMode::Online)
+        .expect("threads start");
     let drive = Drive::open_remote(deps(), DriveSettings::default(), fetch, placements)
         .expect("drive opens");
     let pinner = Pinner::start(drive.clone())

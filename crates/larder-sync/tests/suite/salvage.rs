@@ -10,6 +10,7 @@ use larder_drive::{
     Actor, Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Frontend, Placements,
     fetch,
 };
+use larder_policy::NetworkMode;
 use larder_store::catalog::NewNode;
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, ChunkStore, Durability, KvCatalog, Op};
@@ -98,7 +99,8 @@ impl Device {
             random: |bytes| bytes.fill(7),
         };
         let settings = fetch::FetchSettings { deadline: TIMEOUT };
-        let fetch = Fetcher::start(server.clone(), &deps(), settings).expect("threads start");
+        let fetch = Fetcher::start(server.clone(), &deps(), settings, NetworkMode::Online)
+            .expect("threads start");
         let drive = Drive::open_remote(deps(), DriveSettings::default(), fetch, placements)
             .expect("drive opens");
         let actor = Actor::new(Frontend::Api, 0, 0, "larder");

@@ -103,7 +103,8 @@ impl Device {
             random: |bytes| bytes.fill(7),
         };
         let settings = fetch::FetchSettings { deadline };
-        let fetch = Fetcher::start(server.clone(), &deps(), settings).expect("threads start");
+        let fetch = Fetcher::start(server.clone(), &deps(), settings, NetworkMode::Online)
+            .expect("threads start");
         let drive = Drive::open_remote(deps(), DriveSettings::default(), fetch, placements)
             .expect("drive opens");
         let mount = drive.mount();
@@ -461,6 +462,31 @@ fn a_chunk_that_arrives_after_a_pause_is_fetched_once() {
         std::thread::yield_now();
     }
     assert_eq!(device.server.chunks.calls().len(), 1);
+}
+
+#[test]
+fn a_restart_does_not_resume_requests_on_a_paused_or_metered_device() -> Result<()> {
+    for mode in [NetworkMode::Paused, NetworkMode::Metered] {
+        let device = Device::new(1, TIMEOUT);
+        let fetcher = device.drive.fetcher().expect("the content is on a server");
+        fetcher.set_network_mode(mode);
+        let priority = Priority::new(5).expect("the priority is valid");
+        fetcher.request_files(device.file, priority, None, None)?;
+
+        let deps = DriveDeps {
+            chunks: device.chunks.clone(),
+            catalog: device.drive.shared_catalog(),
+            clock: device.drive.clock().clone(),
+            random: |bytes| bytes.fill(7),
+        };
+        let settings = fetch::FetchSettings { deadline: TIMEOUT };
+        let restarted = Fetcher::start(device.server.clone(), &deps, settings, mode)?;
+
+        let state = restarted.report(ROOT).files[0].progress.state;
+        assert_eq!(state, TransferState::Paused);
+        assert!(device.server.chunks.calls().is_empty());
+    }
+    Ok(())
 }
 
 #[test]

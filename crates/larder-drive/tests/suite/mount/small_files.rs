@@ -126,7 +126,8 @@ impl Device {
         let settings = FetchSettings {
             deadline: Duration::from_secs(60),
         };
-        let fetcher = Fetcher::start(server.clone(), &deps, settings).expect("the threads start");
+        let fetcher = Fetcher::start(server.clone(), &deps, settings, NetworkMode::Online)
+            .expect("the threads start");
         let drive = Drive::open_remote(deps, DriveSettings::default(), fetcher, placements)
             .expect("the drive opens");
         Self {
