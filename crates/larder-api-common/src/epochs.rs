@@ -352,6 +352,24 @@ mod tests {
     }
 
     #[test]
+    #[should_panic(expected = "the restart is not taken for a restore")]
+    fn known_fault_restart_before_a_full_disk_has_room_is_not_a_restore() {
+        let faults = Faults::default();
+        let drive = open_drive(&faults);
+        let begin = |start: u8, random: fn(&mut [u8])| {
+            Epochs::begin(&drive, &Cursor(vec![start]), &[], random).expect("the server starts")
+        };
+        begin(1, |bytes| bytes.fill(1));
+
+        faults.fail(StoreCall::Commit, 0, 1, ErrorKind::NoSpace);
+        let cursor = begin(5, |bytes| bytes.fill(2)).with_epoch(&Cursor(vec![5]));
+
+        begin(5, |bytes| bytes.fill(3))
+            .validate(&cursor)
+            .expect("the restart is not taken for a restore");
+    }
+
+    #[test]
     fn restore_is_detected_even_if_the_first_request_is_late() {
         let drive = open_drive(&Faults::default());
         let begin = |starts: &[u8], random: fn(&mut [u8])| {

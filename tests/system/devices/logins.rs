@@ -2,6 +2,7 @@
 
 use crate::people::team::rename_project;
 use crate::server::maintenance::flip_bit;
+use crate::support::eventually;
 use crate::support::http::{Client, JSON};
 use crate::support::process::{self, ProcessOutput};
 use crate::support::proxy::Proxy;
@@ -265,6 +266,31 @@ fn logout_keeps_a_file_that_is_damaged_on_the_server() {
     world.server_env.run(&["admin", "scrub"], TIMEOUT_SECS);
     laptop.assert_logout_keeps_diary("the server lacks, such as photo");
     assert!(fs::read(laptop.env.path("saved/home/photo")).is_ok_and(|saved| saved == photo));
+}
+
+#[test]
+#[should_panic(expected = "the published folder has another copy")]
+fn known_fault_logout_removes_a_cached_file_that_this_machine_publishes() {
+    let world = World::new().expect("this machine can mount");
+    let laptop = Laptop::of_anna(&world);
+    let film = Random::seeded().bytes(20_000);
+    fs::create_dir(laptop.env.path("films")).expect("the folder is created");
+    fs::write(laptop.env.path("films/film"), &film).expect("it is written");
+
+    let publish = ["publish", "--keep-at-server=never", "films", "home/films"];
+    let publisher = LineProcess::start(&mut laptop.command(&publish));
+    laptop.while_mounted(|home| {
+        let is_read = || fs::read(home.join("films/film")).is_ok_and(|read| read == film);
+        assert!(eventually(is_read));
+    });
+    drop(publisher);
+
+    let logout = laptop.log_out();
+    assert!(
+        !logout.stdout.contains("the server lacks, such as film"),
+        "the published folder has another copy"
+    );
+    logout.ok();
 }
 
 #[test]

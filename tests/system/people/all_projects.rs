@@ -731,6 +731,34 @@ fn unsent_change_survives_when_its_folder_becomes_a_project() {
 }
 
 #[test]
+#[should_panic(expected = "the file is in one of the projects")]
+fn known_fault_a_move_to_a_full_project_keeps_the_file_on_the_server() {
+    let team = Team::start().expect("this machine can mount");
+    team.owner().ok("PUT", "/dav/home/plan", &[], b"north");
+    let mounted = team.mount();
+    assert_eq!(read(&team.file("home/plan")).as_deref(), Some("north"));
+
+    team.run(&["pause"]).ok();
+    let [home, from, to] =
+        ["home", "home/plan", "photos"].map(|path| team.file(path).display().to_string());
+    process::ok("mv", &[&from, &to], TIMEOUT_SECS);
+    let set_quota = ["project", "change", &team.photos_id, "--quota", "1B"];
+    team.env.run(&set_quota, TIMEOUT_SECS).ok();
+    team.run(&["resume"]).ok();
+    team.run(&["push", &home, "--wait"]);
+    mounted.stop();
+
+    let has_plan = |path| {
+        let response = team.owner().send("GET", path, &[], b"");
+        response.expect("the server responds").body == b"north"
+    };
+    assert!(
+        has_plan("/dav/home/plan") || has_plan("/dav/photos/plan"),
+        "the file is in one of the projects"
+    );
+}
+
+#[test]
 fn limits_and_the_mode_also_cover_later_projects() {
     let Some(team) = Team::start() else { return };
     let mounted = team.mount();

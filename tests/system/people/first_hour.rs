@@ -129,6 +129,23 @@ fn one_command_shows_the_files_of_a_server_on_a_new_machine() {
 }
 
 #[test]
+#[should_panic(expected = "doctor reports the missing mount")]
+fn known_fault_a_missing_mount_of_a_local_drive_is_reported() {
+    let env = TestEnv::new();
+    let units = env.path("home/.config/systemd/user/default.target.wants");
+    std::fs::create_dir_all(&units).expect("the folder is created");
+    let link = units.join("larder-mount@Larder.service");
+    std::os::unix::fs::symlink("larder-mount@.service", link).expect("the unit is enabled");
+
+    let doctor = process::run(&mut user_command(&env, &["doctor"]), TIMEOUT_SECS);
+    assert!(!doctor.stdout.is_empty(), "{doctor}");
+    assert!(
+        doctor.stdout.contains("Larder is not mounted"),
+        "doctor reports the missing mount: {doctor}"
+    );
+}
+
+#[test]
 fn mount_with_swapped_arguments_creates_no_drive() {
     let env = TestEnv::new();
     let [empty, photos] = ["empty", "photos"].map(|name| env.path(name).display().to_string());

@@ -291,8 +291,8 @@ fn expire_after(f: &Fixture, days: i64) -> usize {
     history.expire_trashed().expect("the trash is checked")
 }
 
-#[test]
-fn retention_counts_from_the_commit_and_not_from_the_clock_of_a_device() {
+/// Returns a drive in which a device whose clock is 40 days behind has just trashed `thesis`.
+fn trashed_by_a_slow_clock() -> Fixture {
     let f = fixture("", &[".Trash-7/", ".Trash-7/files/", "thesis"]);
     let file = f.unfiltered.node(f.id("thesis")).expect("it exists");
     expire_after(&f, 40);
@@ -316,9 +316,29 @@ fn retention_counts_from_the_commit_and_not_from_the_clock_of_a_device() {
         .expect("it is trashed");
     let trashed = f.unfiltered.node(file.id).expect("it exists");
     assert_eq!(trashed.ctime, device_time);
+    f
+}
 
+#[test]
+fn retention_counts_from_the_commit_and_not_from_the_clock_of_a_device() {
+    let f = trashed_by_a_slow_clock();
     assert!(deleted(&f)["/thesis"].at >= Timestamp(40 * DAY_NS));
     assert_eq!([0, 29, 2].map(|days| expire_after(&f, days)), [0, 0, 1]);
+}
+
+#[test]
+#[should_panic(expected = "the entry stays for a day")]
+fn known_fault_trash_without_history_ignores_the_clock_of_a_device() {
+    let f = trashed_by_a_slow_clock();
+    let retention = f.unfiltered.retention();
+    retention.set_history_ns(0);
+    f.unfiltered.clock().advance(SECOND_NS);
+    let history = f.unfiltered.history();
+    let expire = || history.expire_trashed().expect("the trash is checked");
+    assert_eq!(expire(), 0);
+
+    retention.purge_history().expect("the history is purged");
+    assert_eq!(expire(), 0, "the entry stays for a day");
 }
 
 #[test]

@@ -145,6 +145,29 @@ fn a_split_does_not_lift_a_hidden_folder_to_the_top() -> Result<()> {
 }
 
 #[test]
+#[should_panic(expected = "the label shows that the project is shared")]
+fn known_fault_a_split_marks_a_name_that_an_editor_chose() {
+    let (services, _) = services();
+    let ann = colleague(&services, "ann", Role::Owner);
+    let ben = colleague(&services, "ben", Role::Editor);
+    make_folder(&services, &ben, HOME, "Photos").expect("the folder is created");
+
+    let request = ProjectSplit {
+        path: "Photos".to_owned(),
+        name: None,
+    };
+    let id = services
+        .split_project(&ann, HOME, &request)
+        .expect("the folder is split");
+
+    let label = label(&services, "ann", &id).expect("Ann is a member");
+    assert_ne!(
+        label, "Photos",
+        "the label shows that the project is shared"
+    );
+}
+
+#[test]
 fn only_the_owner_of_the_server_sees_a_shown_folder_under_its_own_name() -> Result<()> {
     let (services, _) = services();
     services.accounts().ensure_admin(None)?;

@@ -1,7 +1,8 @@
 //! Repository checks that the compiler does not cover: crate layering, module cycles, a comment on
-//! every dependency, dead links, tests that would never run, and the tests in the merge gate.
+//! every dependency, dead links, tests that would never run, known faults, and the merge gate.
 
 mod gate;
+mod known_faults;
 mod modules;
 mod pages;
 mod source;
@@ -145,4 +146,9 @@ fn docs_have_no_dead_links() {
 fn gate_tests_every_feature() {
     fail_on(gate::untested_features(root()));
     fail_on(gate::unknown_tests(root()));
+}
+
+#[test]
+fn every_known_fault_has_a_test_and_is_listed() {
+    fail_on(known_faults::mismatches(root()));
 }
