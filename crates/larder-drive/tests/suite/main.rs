@@ -13,3 +13,4 @@ mod search;
 mod selective_sync;
 mod sorted;
 mod space;
+mod timeline;

@@ -9,8 +9,8 @@ mod records;
 mod shared_kv;
 
 use larder_core::{
-    ChunkId, ErrorKind, Extent, MAX_FILE_BYTES, ManifestRoot, Name, NodeContent, NodeId, NodeKind,
-    ProjectNumber, RANGE_BITS, SECOND_NS, Timestamp, manifest,
+    ChunkId, DAY_NS, ErrorKind, Extent, MAX_FILE_BYTES, ManifestRoot, Name, NodeContent, NodeId,
+    NodeKind, ProjectNumber, RANGE_BITS, SECOND_NS, Timestamp, manifest,
 };
 use larder_store::catalog::{CatalogHistory, CatalogOverview, Counts, NewNode, Replace, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
@@ -711,6 +711,23 @@ fn a_restored_catalog_skips_the_ids_of_a_recent_import() {
             forgotten = new_id(&catalog);
         }
     }
+}
+
+#[test]
+#[should_panic(expected = "the forgotten id is skipped")]
+fn known_fault_a_restored_catalog_skips_ids_after_a_start_in_the_future() {
+    let backup = Arc::new(MemoryKv::default());
+    let start = |day: i64| {
+        let now = day * DAY_NS;
+        let catalog = KvCatalog::open(backup.clone(), Timestamp(now), (0, 0));
+        Fixture(catalog.expect("the catalog opens"), now.into())
+    };
+    start(0);
+    start(365).create_node(ROOT, "a", NodeKind::File);
+
+    // The id is not committed, so the next start forgets it, as a restore does.
+    let forgotten = start(2).new_id();
+    assert_ne!(start(3).new_id(), forgotten, "the forgotten id is skipped");
 }
 
 #[test]

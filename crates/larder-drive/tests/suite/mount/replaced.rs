@@ -203,6 +203,27 @@ fn an_idle_writer_of_a_replaced_file_leaves_no_copy() {
 }
 
 #[test]
+#[should_panic(expected = "the log stays with its database")]
+fn known_fault_a_database_never_gets_the_log_of_another_version() {
+    let device = Device::new();
+    let id = published(&device);
+    let database = open(&device, id, RDWR);
+    let (_, log) = device.create("file-wal", b"header");
+    device.settle(&[]);
+
+    // In WAL mode, SQLite commits by writing to the log alone.
+    replace(&device, id, NEW);
+    let pages = b"pages of the old content";
+    device.write(log, pages);
+    device.settle(&[log, database]);
+
+    // SQLite finds the log by name, and would apply its pages over the other device's rows.
+    let files = uploaded(&device);
+    let is_mixed = files.contains(&file("file", NEW)) && files.contains(&file("file-wal", pages));
+    assert!(!is_mixed, "the log stays with its database");
+}
+
+#[test]
 fn a_file_that_only_this_device_writes_is_never_replaced() {
     let device = Device::new();
     let (id, writer) = device.create("database", b"0000");

@@ -184,6 +184,25 @@ fn restore_during_a_run_stops_the_run() {
 }
 
 #[test]
+#[should_panic(expected = "the newer version stays")]
+fn known_fault_restore_that_writes_the_marker_last_reverts_nothing() {
+    let (_, [one, other]) = devices(["a"]);
+    let backup = back_up("-a", &one.local);
+    other.write("a", "newer");
+    other.sync();
+    one.sync();
+
+    // As with `--watch`, a run starts when the first file is back. That run may stop or succeed.
+    std::fs::rename(backup.path().join("a"), one.path("a")).expect("the file is restored");
+    drop(one.try_sync());
+    copy("-a", backup.path(), one.local.path());
+    assert_is_older(one.try_sync().err());
+
+    other.sync();
+    assert_eq!(other.read("a"), "newer", "the newer version stays");
+}
+
+#[test]
 fn folder_that_is_not_older_than_its_journal_keeps_syncing() {
     let (_, [mut one, other]) = devices(["a", "b"]);
 
