@@ -156,6 +156,38 @@ fn late_work_survives_if_it_revives_what_another_laptop_is_trashing() {
 }
 
 #[test]
+#[should_panic(expected = "AllSentIsTrue")]
+fn known_fault_late_work_leaves_the_trash_despite_a_stale_origin() {
+    let (file, trashed) = ("home/a/b/z.txt", "home/.Trash-1000/files/z.txt");
+    play([
+        // The restored file keeps the origin that this move records.
+        Operation::Edit(Client::Phone(Ben), Edit::Move(file.into(), trashed.into())),
+        Operation::Server(Command::Undelete(file.into())),
+        sync(Anna),
+        sync(Ben),
+        trash(Ben, file),
+        Operation::Edit(Client::Phone(Ben), Edit::Delete(file.into())),
+        write(Anna, file),
+        Operation::Laptop(Ben, LaptopEvent::PushOnce),
+        sync(Anna),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "AllSentIsTrue")]
+fn known_fault_late_work_leaves_the_trash_if_its_folder_is_deleted() {
+    let file = "home/a/b/z.txt";
+    check([
+        trash(Ben, file),
+        Operation::Edit(Client::Laptop(Ben), Edit::Delete("home/a/b".into())),
+        Operation::Edit(Client::Phone(Ben), Edit::Delete(file.into())),
+        write(Anna, file),
+        Operation::Laptop(Ben, LaptopEvent::PushOnce),
+        sync(Anna),
+    ]);
+}
+
+#[test]
 fn a_folder_with_hidden_files_cannot_be_trashed() {
     let hide = Operation::Laptop(Anna, LaptopEvent::Hide("home/a/b".into()));
     check([hide.clone(), trash(Anna, "home/a/x.txt")]);
