@@ -4,7 +4,7 @@
 //! server is alive, the backup must heal. Otherwise a restore must be complete, or must name what
 //! is missing.
 
-use crate::Random;
+use crate::{Random, sample};
 use bytes::Bytes;
 use larder_core::{ChunkId, DAY_NS, ErrorKind, Result, Timestamp};
 use larder_store::ChunkStore;
@@ -48,7 +48,7 @@ pub enum ServerState {
     Gone,
 }
 
-/// Damages each object of a backup in turn. `objects` must be empty.
+/// Damages each object of a backup in turn, or a [`sample`] of them. `objects` must be empty.
 ///
 /// # Panics
 /// If the backup does not survive.
@@ -72,7 +72,7 @@ pub fn check_each_object(objects: Arc<dyn ObjectStore>, damage: Damage, server: 
             "the backup has nothing under {kind}"
         );
     }
-    for (name, body) in &bodies {
+    for (name, body) in sample(&bodies) {
         println!("{damage:?} {name}");
         let apply_damage = || {
             let mut corrupted = body.to_vec();

@@ -7,7 +7,7 @@
 //!
 //! The coverage-guided targets in `fuzz/` search much deeper, with the same checks and [`seeds`].
 
-use crate::{Random, scaled};
+use crate::{Random, rounds};
 use std::fs;
 use std::ops::Range;
 use std::path::Path;
@@ -43,8 +43,8 @@ impl Drop for PrintOnPanic<'_> {
     }
 }
 
-/// Calls `parse` with each of `inputs` and then with thousands of mutated copies. `inputs` must not
-/// be empty.
+/// Calls `parse` with each of `inputs` and then with many mutated copies. `inputs` must not be
+/// empty.
 ///
 /// # Panics
 /// If `parse` panics. The offending input is printed.
@@ -55,7 +55,7 @@ pub fn fuzz<I: AsRef<[u8]>, T>(inputs: &[I], mut parse: impl FnMut(&[u8]) -> T) 
     };
     inputs.iter().for_each(|input| check(input.as_ref()));
     let mut random = Random::seeded();
-    for _ in 0..scaled(RUNS) {
+    for _ in 0..rounds(RUNS) {
         let input = random.choose(inputs).as_ref();
         let other = random.choose(inputs).as_ref();
         check(&mutate(&mut random, input, other));

@@ -3,8 +3,8 @@
 //! compile that crate too.
 //!
 //! - Randomized tests: [`Random`], [`fuzz()`] and [`property_config`] all follow the [`seed`] of
-//!   the test run, and [`scaled`] sizes a test for soak runs. [`tree_model`] is a reference model
-//!   of a file tree.
+//!   the test run, and [`rounds`], [`scaled`], [`reduced`] and [`sample`] size a test for its tier.
+//!   [`tree_model`] is a reference model of a file tree.
 //! - Fakes: [`Server`] is an in-process server for device tests, [`objects`] is an in-memory object
 //!   store, and [`faulty`] injects errors into a store or catalog.
 //! - Real services: [`bucket`] runs an S3 store, and [`postgres`] runs PostgreSQL. Call [`skip`] if
@@ -50,4 +50,6 @@ pub use ports::free_port;
 pub use random::Random;
 pub use served_chunks::{ChunkFault, ServedChunks};
 pub use server::{Fault, Request, Server, ServerHook};
-pub use settings::{is_scaled_up, property_config, scaled, seed, setting, skip};
+pub use settings::{
+    is_scaled_up, property_config, reduced, rounds, sample, scaled, seed, setting, skip,
+};

@@ -1,8 +1,9 @@
 //! The environment variables that configure tests: the seed, the scale, and whether tests may be
 //! skipped.
 //!
-//! Without any of them, tests are deterministic and run at their smallest size. `tests/run soak`
-//! sets a random seed and a large scale.
+//! Without any of them, tests are deterministic and the run is *quick*: expensive tests do a fifth
+//! of their work. `tests/run` sets the scale to 1, which is the full size. `tests/run soak` sets a
+//! random seed and a large scale.
 
 use proptest::test_runner::{Config, RngSeed};
 use std::fs::OpenOptions;
@@ -10,6 +11,8 @@ use std::io::Write;
 
 /// The seed of all random tests unless `LARDER_TEST_SEED` is set.
 const DEFAULT_SEED: u64 = 1;
+/// The factor by which a quick run reduces the work of expensive tests.
+const QUICK_DIVISOR: u64 = 5;
 
 /// Returns the value of an environment variable, or `None` if the variable is unset or empty.
 #[expect(
@@ -28,6 +31,15 @@ fn number(name: &str) -> Option<u64> {
     )
 }
 
+/// Returns `LARDER_TEST_SCALE`, or `None` in a quick run.
+fn scale() -> Option<u64> {
+    number("LARDER_TEST_SCALE")
+}
+
+fn divisor() -> u64 {
+    if scale().is_some() { 1 } else { QUICK_DIVISOR }
+}
+
 /// Returns `LARDER_TEST_SEED`, or a constant if it is unset. Prints the seed, so that a failed test
 /// shows it.
 ///
@@ -35,16 +47,34 @@ fn number(name: &str) -> Option<u64> {
 /// If the variable is not a number.
 pub fn seed() -> u64 {
     let seed = number("LARDER_TEST_SEED").unwrap_or(DEFAULT_SEED);
-    println!("LARDER_TEST_SEED={seed} LARDER_TEST_SCALE={}", scaled(1));
+    match scale() {
+        Some(scale) => println!("LARDER_TEST_SEED={seed} LARDER_TEST_SCALE={scale}"),
+        None => println!("LARDER_TEST_SEED={seed}"),
+    }
     seed
 }
 
-/// Multiplies a size or a number of rounds by `LARDER_TEST_SCALE`, which defaults to 1.
+/// Multiplies a size by `LARDER_TEST_SCALE`. A quick run leaves the size unchanged.
 ///
 /// # Panics
 /// If the variable is not a number.
 pub fn scaled(size: u64) -> u64 {
-    size * number("LARDER_TEST_SCALE").unwrap_or(1).max(1)
+    size * scale().unwrap_or(1).max(1)
+}
+
+/// Returns a fifth of `size`, rounded up, in a quick run, and `size` at any scale.
+pub fn reduced(size: u64) -> u64 {
+    size.div_ceil(divisor())
+}
+
+/// Returns the number of rounds of a random test: `count`, both [`reduced`] and [`scaled`].
+pub fn rounds(count: u64) -> u64 {
+    scaled(reduced(count))
+}
+
+/// Returns every fifth case of an exhaustive test in a quick run, and all cases at any scale.
+pub fn sample<I: IntoIterator>(cases: I) -> impl Iterator<Item = I::Item> {
+    cases.into_iter().step_by(divisor() as usize)
 }
 
 /// Returns true if `LARDER_TEST_SCALE` is above 1. Use this for inputs that come in only two sizes.
@@ -52,11 +82,11 @@ pub fn is_scaled_up() -> bool {
     scaled(1) > 1
 }
 
-/// Returns the configuration of a property test that follows [`seed`], with a [`scaled`] number of
-/// `cases`.
+/// Returns the configuration of a property test that follows [`seed`], and adjusts the number of
+/// `cases` like [`rounds`].
 pub fn property_config(cases: u32) -> Config {
     Config {
-        cases: u32::try_from(scaled(cases.into())).unwrap_or(u32::MAX),
+        cases: u32::try_from(rounds(cases.into())).unwrap_or(u32::MAX),
         rng_seed: RngSeed::Fixed(seed()),
         // The seed is enough to reproduce a failure. Cases worth keeping become ordinary tests.
         failure_persistence: None,
