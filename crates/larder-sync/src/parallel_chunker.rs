@@ -412,7 +412,7 @@ mod tests {
         .concat();
         let chunks = Arc::new(chunk_sequentially(&old));
         let known = KnownChunks::new(chunks.clone().into());
-        for round in 0..12 {
+        for round in 0..larder_testkit::reduced(12) {
             let mut new = old.clone();
             (0..round % 5).for_each(|_| edit(&mut new, &chunks, &mut random));
             let expected = chunk_sequentially(&new);

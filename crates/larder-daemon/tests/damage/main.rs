@@ -35,7 +35,7 @@ fn messages_about_disks_and_backups_are_true() {
     let mut counts = Counts::new();
     let mut failures = Vec::new();
 
-    for seed in first..first + larder_testkit::scaled(CASES) {
+    for seed in first..first + larder_testkit::rounds(CASES) {
         let mut random = Random::new(seed);
         let kinds = [
             BackupKind::None,

@@ -8,6 +8,7 @@ use http_body_util::Full;
 use larder_core::{AccountCheck, Name, NodeId, Role};
 use larder_dav::{DavService, DavSettings, User};
 use larder_drive::{OpenFlags, RenameFlags};
+use larder_testkit::reduced;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
@@ -70,7 +71,7 @@ fn copies_and_moves_survive_concurrent_uploads() {
     let server = server_with_tree();
     std::thread::scope(|scope| {
         let puts = scope.spawn(|| {
-            (0..500)
+            (0..reduced(500))
                 .for_each(|_| assert!(matches!(server.put("/dav/home/two", "x").status, 200..=299)))
         });
         let mut number = 0;

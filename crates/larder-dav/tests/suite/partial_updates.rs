@@ -6,6 +6,7 @@ use larder_core::{
 };
 use larder_store::catalog::NewNode;
 use larder_store::{Durability, Op};
+use larder_testkit::reduced;
 
 const UPDATE: (&str, &str) = ("Content-Type", "application/x-sabredav-partialupdate");
 
@@ -166,7 +167,7 @@ fn partial_updates_of_any_length_and_position_are_correct() {
     };
     let mut content = vec![0; 3 << 20];
     create_sparse_file(&server, "f", content.len() as u64);
-    for round in 0..60 {
+    for round in 0..reduced(60) {
         let len = [1, 70, 5000, 70_000, 300_000, 2_000_000][random_below(6) as usize];
         let start = random_below(content.len() as u64 + 1) as usize;
         let mut part = vec![0; len];

@@ -9,6 +9,7 @@ use larder_core::{
 use larder_dav::{DavService, DavSettings, RequestedArchive, ShareService, SharedNode, User};
 use larder_store::catalog::NewNode;
 use larder_store::{Durability, Op};
+use larder_testkit::sample;
 use std::ops::Range;
 
 const SECRET: &str = "secret";
@@ -409,7 +410,7 @@ fn an_archive_can_be_resumed_at_any_byte() {
     let mut starts: Vec<usize> = (1..len.min(400)).step_by(37).collect();
     starts.extend([1_000_000, 2_799_999, 2_800_200]);
     starts.extend((len - 900..len).step_by(41));
-    for start in starts {
+    for start in sample(starts) {
         // Test with and without the checksums cached by an earlier request.
         for share_server in [&share_server, &share(&server, &server.node("d"))] {
             let rest = get_range(share_server, start..len, &tag);

@@ -11,7 +11,7 @@ use larder_drive::{
 use larder_store::catalog::{Attrs, CatalogRecords, RawTable, Replace, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, Durability, Expect, KvCatalog, Op};
-use larder_testkit::scaled;
+use larder_testkit::rounds;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
@@ -623,7 +623,7 @@ fn a_lock_and_a_concurrent_commit_exclude_each_other() {
             }
         });
         let version = || f.catalog.node(id).expect("node exists").version;
-        let changed = (0..scaled(500)).any(|_| {
+        let changed = (0..rounds(500)).any(|_| {
             let lock = f
                 .drive
                 .locks()

@@ -10,6 +10,7 @@ use larder_drive::privileges::CAPABILITY;
 use larder_drive::{Actor, CopyDepth, Drive, Frontend, WriteTarget};
 use larder_store::catalog::{Attrs, NewNode, XattrMode};
 use larder_store::{Durability, Op};
+use larder_testkit::reduced;
 use std::sync::Arc;
 
 /// The tested modes: set-uid, set-gid, both, and the bit for mandatory locking, which grants
@@ -609,7 +610,7 @@ fn concurrent_changes_do_not_restore_privileges() {
     let NodeContent::File(ours) = content(&drive, b"root's program") else {
         unreachable!("a file")
     };
-    for _ in 0..500 {
+    for _ in 0..reduced(500) {
         let mtime = drive.now();
         let put = |root: &larder_core::ManifestRoot| Op::SetContent {
             node: id,

@@ -9,7 +9,7 @@ use larder_store::catalog::{NewNode, Replace, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Durability, KvCatalog, Op};
 use larder_testkit::faulty::{Faults, Faulty, StoreCall};
-use larder_testkit::{Random, scaled};
+use larder_testkit::{Random, reduced, scaled};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -209,7 +209,7 @@ fn search_matches_a_tree_walk_after_random_changes() {
     let device = f.drive.filtered_by(Arc::new(Placements::fixed(rules)));
     let mut changes = 0;
     let mut hits = 0;
-    for step in 0..STEPS {
+    for step in 0..reduced(STEPS) {
         if random.one_in(100) {
             f.clock.advance(1);
             f.drive
@@ -230,7 +230,7 @@ fn search_matches_a_tree_walk_after_random_changes() {
         }
     }
     assert!(
-        changes > STEPS / 50 && hits > 100,
+        changes > reduced(STEPS) / 50 && hits > 100,
         "{changes} changes, {hits} names found"
     );
 }

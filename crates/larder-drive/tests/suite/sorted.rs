@@ -9,8 +9,7 @@ use larder_store::catalog::{Attrs, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Durability, KvCatalog, Op};
 use larder_testkit::faulty::{Faults, Faulty, StoreCall};
-use larder_testkit::million;
-use larder_testkit::{Random, scaled};
+use larder_testkit::{Random, million, sample, scaled};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -106,7 +105,7 @@ fn unchanged_entries_appear_exactly_once_while_others_change() {
     let count = ops.len();
     server.commit(ops);
     (0..count as u64).for_each(|number| server.change(number, &mut random));
-    for by in ORDERS {
+    for by in sample(ORDERS) {
         for is_descending in [false, true] {
             let order = SortOrder { by, is_descending };
             let exists = |number: u64| {

@@ -4,7 +4,7 @@ use jiff::civil::{Date, DateTime, date};
 use jiff::tz::TimeZone;
 use larder_core::Timestamp;
 use larder_policy::schedule::{Days, ShortMonth, TimeOfDay, Timing};
-use larder_testkit::{property_config, scaled};
+use larder_testkit::{property_config, rounds};
 use proptest::prelude::*;
 
 /// Zones with different kinds of clock changes: by an hour or half an hour, at night or at
@@ -160,7 +160,7 @@ fn runs_match_brute_force_over_many_years() {
                 zone,
                 rule,
                 quarter,
-                years(FIRST_YEAR, scaled(2).min(YEARS as u64) as i16),
+                years(FIRST_YEAR, rounds(2).min(YEARS as u64) as i16),
             );
         }
     }

@@ -16,6 +16,7 @@ use larder_store::catalog::{CatalogHistory, CatalogOverview, Counts, NewNode, Re
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, ChunkStore, Commit, Committed, Durability, Expect, KvCatalog, Op};
 use larder_testkit::faulty::{Faults, Faulty, StoreCall};
+use larder_testkit::reduced;
 use shared_kv::SharedKv;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -459,8 +460,9 @@ fn trees_cannot_exceed_the_maximum_path_depth() {
 #[test]
 fn creating_folders_needs_the_same_lookups_at_any_depth() {
     const FOLDERS: usize = 100;
+    let depth = reduced(1000) as usize;
     let f = Fixture::new();
-    let deepest = create_nested_folders(&f, ROOT, "d", 1000);
+    let deepest = create_nested_folders(&f, ROOT, "d", depth);
     let (reopened, reads) = f.reopen();
     let mut ops = Vec::new();
     for text in 0..FOLDERS {
@@ -489,7 +491,7 @@ fn creating_folders_needs_the_same_lookups_at_any_depth() {
     let lookups = reads.load(Ordering::Relaxed) - before;
     // Expect one read per ancestor folder, plus one for each outer folder's name. Names inside a
     // new folder need no lookup.
-    assert!(lookups < 1000 + 2 * FOLDERS, "{lookups} lookups");
+    assert!(lookups < depth + 2 * FOLDERS, "{lookups} lookups");
 }
 
 #[test]

@@ -30,7 +30,7 @@ use larder_drive::conflict::ConflictKind;
 use larder_store::Catalog;
 use larder_store::catalog::CatalogFeed;
 use larder_sync::ConflictPolicy;
-use larder_testkit::{Random, Server, scaled};
+use larder_testkit::{Random, Server, reduced, rounds};
 use link::{Link, ServerChunks};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -463,7 +463,7 @@ impl History {
 #[test]
 fn all_trees_converge_and_no_accepted_content_is_lost() {
     let first = larder_testkit::seed();
-    let histories = scaled(HISTORIES);
+    let histories = rounds(HISTORIES);
     let mut accepted = 0;
     for seed in first..first + histories {
         let outcome = std::panic::catch_unwind(|| {
@@ -486,7 +486,7 @@ fn all_trees_converge_and_no_accepted_content_is_lost() {
 
 #[test]
 fn each_seed_gives_one_trace() {
-    for seed in 0..20 {
+    for seed in 0..reduced(20) {
         let [one, two] = [seed, seed].map(|seed| {
             let history = History::run(seed);
             (

@@ -6,7 +6,7 @@ use larder_core::{ManifestRoot, Name, NodeContent, NodeKind, Timestamp};
 use larder_store::catalog::{Attrs, Commit, Durability, NewNode, Op, Replace, Unlink, entries};
 use larder_store::memory::MemoryKv;
 use larder_store::{Committed, KvCatalog};
-use larder_testkit::{Random, million, scaled};
+use larder_testkit::{Random, million, rounds};
 
 const ROOT: NodeId = NodeId::ROOT;
 
@@ -242,7 +242,7 @@ fn list_all(index: &FolderIndex, order: SortOrder, limit: usize) -> Vec<Name> {
 #[test]
 fn index_stays_sorted_while_the_folder_changes() {
     let mut random = Random::seeded();
-    for _ in 0..scaled(6) {
+    for _ in 0..rounds(6) {
         let mut fixture = Fixture::new(Random::new(random.next()));
         // A small step size exercises the same code paths as a large folder.
         let mut index = fixture.index(fixture.folders[0], 1 + random.below(20) as usize);

@@ -13,7 +13,7 @@ use larder_drive::{ChangeFilter, Destination, RestorePoint, UndoReport};
 use larder_store::catalog::{Replace, Unlink};
 use larder_store::{Durability, Op};
 
-use larder_testkit::{Random, scaled, seed};
+use larder_testkit::{Random, rounds, seed};
 use std::collections::{BTreeMap, BTreeSet};
 
 const USERS: [&str; 2] = ["ann", "ben"];
@@ -381,7 +381,7 @@ fn histories_that_once_failed_pass() {
 #[test]
 fn the_past_is_exact_and_restores_and_undos_are_complete() {
     let first = seed() << 32;
-    for history in 0..scaled(40) {
+    for history in 0..rounds(40) {
         Model::run(first + history);
     }
 }

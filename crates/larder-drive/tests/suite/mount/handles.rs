@@ -4,7 +4,7 @@ use super::world::{Backend, RDONLY, RDWR, ROOT, World, name};
 use larder_core::ErrorKind;
 use larder_drive::{LockRequest, OpenFlags, RenameFlags};
 use larder_store::catalog::Unlink;
-use larder_testkit::scaled;
+use larder_testkit::{reduced, rounds};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
@@ -209,14 +209,14 @@ fn a_writer_and_a_lock_exclude_each_other() {
     };
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            for _ in 0..3000 {
+            for _ in 0..reduced(3000) {
                 if let Ok(handle) = world.mount.open(&world.actor, root, RDWR) {
                     assert!(is_alone());
                     world.mount.release(handle).expect("the handle is released");
                 }
             }
         });
-        for _ in 0..3000 {
+        for _ in 0..reduced(3000) {
             if let Ok(lock) = world.drive.locks().acquire(&world.dav, lock.clone()) {
                 assert!(is_alone());
                 world
@@ -324,7 +324,7 @@ fn locally_unlinked_file_can_be_reopened_while_open() {
 #[test]
 fn a_new_file_renamed_during_its_close_keeps_its_bytes() {
     let world = world();
-    for round in 0..scaled(500) {
+    for round in 0..rounds(500) {
         let (_, handle) = world.create("new");
         world
             .mount
@@ -357,7 +357,7 @@ fn a_new_file_renamed_during_its_close_keeps_its_bytes() {
 #[test]
 fn new_file_unlinked_during_create_stays_usable() {
     let world = world();
-    for _ in 0..scaled(500) {
+    for _ in 0..rounds(500) {
         thread::scope(|scope| {
             let creator = scope.spawn(|| world.create("new"));
             while world

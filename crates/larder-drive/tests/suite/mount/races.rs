@@ -5,7 +5,7 @@ use super::world::{Backend, RDWR, ROOT, World, name};
 use larder_core::{ErrorKind, NodeId, Result};
 use larder_drive::{Destination, MakeKind, RenameFlags};
 use larder_store::catalog::{Replace, Unlink};
-use larder_testkit::scaled;
+use larder_testkit::rounds;
 use parking_lot::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
@@ -19,7 +19,7 @@ struct Gate {
 
 /// Returns how many times a test replaces a file.
 fn replacements() -> u32 {
-    scaled(300) as u32
+    rounds(300) as u32
 }
 
 impl Gate {

@@ -3,6 +3,7 @@
 use super::world::{Backend, RDONLY, RDWR, ROOT, World, name, noise};
 use larder_core::Timestamp;
 use larder_store::catalog::Attrs;
+use larder_testkit::reduced;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -370,7 +371,7 @@ fn a_truncation_during_the_last_close_is_published() {
     let id = world
         .put("file", b"0123456789")
         .expect("the content is stored");
-    for round in 0..500 {
+    for round in 0..reduced(500) {
         let size = 1 + round % 9;
         let handle = world.open(id, RDWR);
         world
@@ -409,6 +410,7 @@ fn parse_record(record: &[u8]) -> (u64, u64) {
 
 #[test]
 fn concurrent_appends_are_atomic() {
+    let appends = reduced(RECORDS);
     for backend in [Backend::Memory, Backend::Log] {
         let world = World::new(backend);
         let (id, handle) = world.create("log");
@@ -419,7 +421,7 @@ fn concurrent_appends_are_atomic() {
                     let world = &world;
                     scope.spawn(move || {
                         let handle = world.open(id, RDWR);
-                        for number in 0..RECORDS {
+                        for number in 0..appends {
                             // Some appends are longer than the unused part of the stream's block.
                             let repeats = if number % 50 == 0 { 900 } else { 1 };
                             let bytes = record(writer, number).repeat(repeats);
@@ -467,7 +469,7 @@ fn concurrent_appends_are_atomic() {
             last[writer as usize] = Some(number);
             count += 1;
         }
-        assert_eq!(count, 4 * (RECORDS + RECORDS / 50 * 899));
+        assert_eq!(count, 4 * (appends + appends.div_ceil(50) * 899));
         world.mount.flush(handle).expect("the file is published");
         assert!(world.committed("log").expect("file is committed") == bytes);
     }

@@ -6,7 +6,7 @@ use crate::support::World;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
-use larder_testkit::{Random, mutate, scaled};
+use larder_testkit::{Random, mutate, rounds};
 use serde_json::json;
 
 /// How many requests are sent at scale 1.
@@ -146,7 +146,7 @@ fn mutated_requests_never_cause_an_internal_error() {
         &device_requests.map(|parts| (&device, parts)),
     ]
     .concat();
-    for round in 0..scaled(ROUNDS) {
+    for round in 0..rounds(ROUNDS) {
         let (requester, parts) = *random.choose(&seeds);
         let (_, others) = *random.choose(&seeds);
         let mut parts = parts.map(|part| part.as_bytes().to_vec());

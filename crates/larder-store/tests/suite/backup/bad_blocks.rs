@@ -5,6 +5,7 @@ use super::fixture::{Files, Machine, backup, body, files, fill, flush, id, list_
 use crate::log::fixture::flip_bit;
 use larder_store::ChunkStore;
 use larder_store::log::{IoTrace, LogStore};
+use larder_testkit::sample;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -61,7 +62,7 @@ fn drive_recovers_from_each_zeroed_block() {
     let (intact, _) = half_backed_up_drive();
     for (segment, path) in intact.segments().iter().enumerate() {
         let len = path.metadata().expect("the segment exists").len();
-        for offset in (0..len).step_by(BLOCK_BYTES as usize) {
+        for offset in sample((0..len).step_by(BLOCK_BYTES as usize)) {
             println!("segment {segment}, offset {offset}");
             let (machine, drive) = half_backed_up_drive();
             let file = File::options()

@@ -7,7 +7,7 @@ use larder_core::{ErrorKind, PartCipher};
 use larder_store::ChunkStore;
 use larder_store::log::LogStore;
 use larder_store::log::backup::RestoreMode;
-use larder_testkit::{Random, mutate};
+use larder_testkit::{Random, mutate, rounds, scaled};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -406,7 +406,7 @@ fn tampered_objects_never_cause_panics_or_wrong_data() {
     for name in names
         .iter()
         .cycle()
-        .take(rounds(names.len() as u64) as usize)
+        .take(scaled(names.len() as u64) as usize)
     {
         let next = machine.other_machine_with(machine.objects.snapshot());
         let good = next.objects.body(name).expect("the object exists");

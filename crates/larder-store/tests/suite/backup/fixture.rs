@@ -7,8 +7,8 @@ use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::backup::{BackupDeps, BackupSettings, LogBackup, RestoreMode, restore};
 use larder_store::log::{GcStats, LogDeps, LogSettings, LogStore, MarkFn};
 use larder_store::{CatalogChange, ChunkStore};
+use larder_testkit::Random;
 use larder_testkit::objects::MemoryObjects;
-use larder_testkit::{Random, scaled};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -28,12 +28,6 @@ const NAMES: u64 = 8;
 
 /// Maps each file name to the seed of its content.
 pub type Files = BTreeMap<u64, u64>;
-
-/// Returns the number of rounds for a randomized test: `usual`, or a multiple of it when the tests
-/// are scaled up for a long run.
-pub fn rounds(usual: u64) -> u64 {
-    scaled(usual)
-}
 
 /// A data directory and its object store client.
 #[derive(Clone)]

@@ -4,8 +4,8 @@ use super::fixture::*;
 use larder_core::Result;
 use larder_store::log::LogStore;
 use larder_store::log::backup::RestoreMode;
-use larder_testkit::Random;
 use larder_testkit::objects::Faults;
+use larder_testkit::{Random, rounds};
 use std::sync::Arc;
 
 /// The seed of a file of 3,000 bytes.

@@ -9,8 +9,8 @@ use larder_core::{ChunkId, ErrorKind, Result, Timestamp};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::{LogKv, LogSettings, LogStore};
 use larder_store::{ChunkStore, KvCatalog, Lease, PutOutcome, forward_kv};
-use larder_testkit::Random;
 use larder_testkit::objects::Faults;
+use larder_testkit::{Random, rounds};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 

@@ -6,8 +6,8 @@ use larder_core::{Error, ErrorKind};
 use larder_store::ChunkStore;
 use larder_store::log::backup::{RestoreMode, restore};
 use larder_store::log::{IoEvent, IoTrace};
-use larder_testkit::Random;
 use larder_testkit::objects::{MemoryObjects, Method};
+use larder_testkit::{Random, reduced, rounds, sample, scaled};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,7 +44,7 @@ fn restore_after_any_request_yields_a_past_state() {
     let mut drive = Files::new();
     // The digest of the last state known to be backed up.
     let mut backed_up = None;
-    for round in 0..rounds(6) {
+    for round in 0..scaled(6) {
         write_random_files(&store, &mut drive, 1 + random.below(3), &mut random);
         match round % 6 {
             1 => store.checkpoint().expect("the index is written"),
@@ -60,7 +60,7 @@ fn restore_after_any_request_yields_a_past_state() {
         if round % 3 == 2 {
             machine.expire(&store).expect("expired objects are deleted");
         }
-        for (_, objects) in std::mem::take(&mut *snapshots.lock()) {
+        for (_, objects) in sample(std::mem::take(&mut *snapshots.lock())) {
             match machine
                 .other_machine_with(objects)
                 .try_restore(RestoreMode::TakeOver)
@@ -128,7 +128,7 @@ fn check_power_cuts(mut machine: Machine, is_restored: bool, random: &mut Random
         let Some(acknowledged) = acknowledged else {
             continue;
         };
-        if *event != IoEvent::Mark(0) && !random.one_in(events.len() as u64 / 20) {
+        if *event != IoEvent::Mark(0) && !random.one_in(events.len() as u64 / reduced(20)) {
             continue;
         }
         let objects = snapshots
@@ -194,7 +194,7 @@ fn interrupted_restore_resumes() {
     flush(&store);
     drive.extend(fill(&store, 6..8));
     flush(&store);
-    for allowed_requests in 0.. {
+    for allowed_requests in sample(0..) {
         let machine = first.other_machine_with(first.objects.snapshot());
         let requests = AtomicU64::new(0);
         machine.objects.set_hook(move |_, _| {

@@ -6,7 +6,7 @@
 //! that starts at any time. To show that the model can find violations, it must also detect a set
 //! of injected bugs, including some that other software has had.
 
-use larder_testkit::{Random, scaled};
+use larder_testkit::{Random, rounds, scaled};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// How many times each primary replaces its object with a new one and deletes the old one.
@@ -339,7 +339,7 @@ fn latest_primary_keeps_its_objects_in_every_interleaving() {
 #[test]
 fn four_primaries_in_random_interleavings_lose_nothing() {
     let mut random = Random::seeded();
-    for _ in 0..scaled(500) {
+    for _ in 0..rounds(500) {
         let mut world = World::new(4);
         for _ in 0..40 {
             let primary_index = random.below(4) as usize;

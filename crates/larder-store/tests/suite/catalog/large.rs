@@ -6,6 +6,7 @@ use larder_core::{ErrorKind, NodeId, NodeKind, ProjectNumber, Result, Timestamp}
 use larder_store::catalog::{CatalogHistory, Replace, Unlink};
 use larder_store::kv::{KeyValue, Kv, WriteBatch};
 use larder_store::{Catalog, CatalogChange, Commit, Durability, Expect, KvCatalog, Op};
+use larder_testkit::reduced;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -183,9 +184,9 @@ fn deleted_ancestors_are_read_once_for_all_hard_links() {
     assert!(lookups < 2 * (FOLDERS + NAMES), "{lookups} lookups");
 }
 
-/// Creates and deletes 20,000 files, all named `a`.
+/// Creates and deletes thousands of files, all named `a`.
 fn delete_many(f: &Fixture) -> Vec<NodeId> {
-    let files: Vec<NodeId> = (0..20_000).map(|_| f.new_id()).collect();
+    let files: Vec<NodeId> = (0..reduced(20_000)).map(|_| f.new_id()).collect();
     for files in files.chunks(1000) {
         let deleted = |file: &NodeId| {
             let unlink = Op::Unlink {
@@ -237,7 +238,8 @@ fn undelete_is_cheap_among_many_deletions_of_a_name() {
     // Warm up with one commit, because the first commit after a restart reads more.
     lookups(first, "d");
     let baseline = lookups(deleted_once, "e");
-    for (node, to) in [(same_name[19_000], "a"), (same_name[19_001], "f")] {
+    let late = same_name.len() - 1000;
+    for (node, to) in [(same_name[late], "a"), (same_name[late + 1], "f")] {
         let many = lookups(node, to);
         assert!(many < baseline + 10, "{many} lookups instead of {baseline}");
     }

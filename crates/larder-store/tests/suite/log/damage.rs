@@ -7,6 +7,7 @@ use larder_store::catalog::{NewNode, XattrMode};
 use larder_store::kv::Kv;
 use larder_store::log::{IoOperation, LogSettings, LogStore};
 use larder_store::{Catalog, ChunkStore, Commit, Durability, KvCatalog, Op, PutOutcome};
+use larder_testkit::{reduced, sample};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -71,7 +72,7 @@ fn truncated_index_is_rebuilt() {
 
 #[test]
 fn index_with_a_flipped_bit_is_rebuilt() {
-    for key in (0..300).step_by(60) {
+    for key in sample((0..300).step_by(60)) {
         assert_rebuilt_after(|folder| {
             let value = noise(key, 200);
             let damaged = index_files(folder).into_iter().filter(|path| {
@@ -442,7 +443,7 @@ fn open_with_large_index(folder: &Path) -> Arc<LogStore> {
         ..MANUAL_CHECKPOINTS
     };
     let store = LogStore::open(folder, settings, &log_deps()).expect("the store opens");
-    for i in 0..20_000u64 {
+    for i in 0..reduced(20_000) {
         set(&store, &format!("nkey{i:05}"), Some(&noise(i, 200)));
     }
     store.checkpoint().expect("the index is written");
@@ -455,7 +456,7 @@ fn index_that_fails_while_in_use_is_rebuilt() {
     let store = open_with_large_index(folder.path());
     corrupt_index(folder.path());
     let mut failed = 0;
-    for i in 0..20_000u64 {
+    for i in 0..reduced(20_000) {
         let key = format!("nkey{i:05}");
         let mut found = store.kv().get(key.as_bytes());
         while let Err(error) = found {
@@ -486,7 +487,7 @@ fn failed_index_is_rebuilt_by_the_next_start() {
     let collected = store.collect(
         |_| {
             good = corrupt_index(folder.path());
-            (0..20_000)
+            (0..reduced(20_000))
                 .try_for_each(|i| store.kv().get(format!("nkey{i:05}").as_bytes()).map(drop))
                 .map(|()| 0)
         },
@@ -502,7 +503,9 @@ fn failed_index_is_rebuilt_by_the_next_start() {
     let files_remain = restore_index(&good);
     let store = open(folder.path());
     assert!(store.was_rebuilt() || !files_remain);
-    assert!((0..20_000).all(|i| value(&store, &format!("nkey{i:05}")) == Some(noise(i, 200))));
+    assert!(
+        (0..reduced(20_000)).all(|i| value(&store, &format!("nkey{i:05}")) == Some(noise(i, 200)))
+    );
 }
 
 #[test]

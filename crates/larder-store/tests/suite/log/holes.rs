@@ -6,6 +6,7 @@ use larder_core::{ChunkId, Error, ErrorKind};
 use larder_store::ChunkStore;
 use larder_store::kv::Kv;
 use larder_store::log::{IoOperation, IoTrace, LogDeps, LogSettings, LogStore};
+use larder_testkit::reduced;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -238,7 +239,7 @@ fn checkpoint_does_not_mark_a_failed_index_as_valid() {
         ..MANUAL_CHECKPOINTS
     };
     let store = LogStore::open(&dir, settings, &log_deps()).expect("the store opens");
-    for i in 0..20_000u64 {
+    for i in 0..reduced(20_000) {
         set(&store, &format!("nkey{i:05}"), Some(&noise(i, 200)));
     }
     store.checkpoint().expect("the index is written");
@@ -249,7 +250,10 @@ fn checkpoint_does_not_mark_a_failed_index_as_valid() {
         |_| {
             let good = corrupt_index(&dir);
             let read = |i: u64| store.kv().get(format!("nkey{i:05}").as_bytes()).map(drop);
-            assert!((0..20_000).try_for_each(read).is_err(), "the file was read");
+            assert!(
+                (0..reduced(20_000)).try_for_each(read).is_err(),
+                "the file was read"
+            );
             let index_error = store.check_index().expect_err("chunks may seem to be lost");
             assert_eq!(index_error.kind(), ErrorKind::Unavailable);
             assert!(restore_index(&good), "nothing has merged the files");

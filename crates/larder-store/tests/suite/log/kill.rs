@@ -7,7 +7,7 @@ use larder_core::ChunkId;
 use larder_store::ChunkStore;
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::LogStore;
-use larder_testkit::{Random, scaled};
+use larder_testkit::{Random, rounds};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -144,7 +144,7 @@ fn killed_process_loses_nothing_acknowledged() {
     let folder = scratch();
     let mut random = Random::seeded();
     let mut next = 0;
-    for round in 0..scaled(ROUNDS) {
+    for round in 0..rounds(ROUNDS) {
         let acknowledged = run_and_kill(folder.path(), next, 1 + random.below(120));
         let store = open(folder.path());
         assert!(

@@ -10,7 +10,7 @@ use larder_core::ChunkId;
 use larder_store::ChunkStore;
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::{IoEvent, IoOperation, IoTrace, LogDeps, LogSettings, LogStore};
-use larder_testkit::{Random, scaled};
+use larder_testkit::{Random, reduced, scaled};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -209,7 +209,7 @@ fn run(settings: LogSettings, seed: u64, cuts: u64) {
 #[test]
 fn power_cut_at_any_write_or_sync_loses_no_acknowledged_commit() {
     let first = larder_testkit::seed();
-    run(TINY, first, CUTS);
+    run(TINY, first, reduced(CUTS));
     for seed in first + 1..first + scaled(1) {
         run(
             LogSettings {

@@ -8,8 +8,7 @@ use larder_core::{ChunkId, Name, ProjectNumber};
 use larder_store::catalog::Unlink;
 use larder_store::log::{LogSettings, LogStore};
 use larder_store::{Op, ProjectStore};
-use larder_testkit::property_config;
-use larder_testkit::{Random, scaled};
+use larder_testkit::{Random, property_config, rounds};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -265,7 +264,7 @@ fn concurrent_projects_lose_no_chunk_to_gc() {
             let is_done = is_done.clone();
             scope.spawn(move || write_until(server, (project, number as u8), &is_done));
         }
-        for _ in 0..scaled(ROUNDS) {
+        for _ in 0..rounds(ROUNDS) {
             PROJECTS
                 .into_iter()
                 .for_each(|project| server.purge(project));

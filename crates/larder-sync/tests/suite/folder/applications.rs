@@ -5,7 +5,7 @@
 //! A failing history is shrunk to its relevant steps before it is printed.
 
 use super::{Device, server};
-use larder_testkit::{Random, scaled};
+use larder_testkit::{Random, rounds};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::fs::{self, File, Permissions};
 use std::io::{Result, Write};
@@ -259,7 +259,7 @@ fn check(histories: &[Vec<Step>]) {
 #[test]
 fn folders_converge_under_random_file_operations() {
     let mut random = Random::seeded();
-    let count = scaled(32);
+    let count = rounds(32);
     let histories: Vec<Vec<Step>> = (0..count).map(|_| history(&mut random)).collect();
     std::thread::scope(|scope| {
         for part in histories.chunks(histories.len().div_ceil(THREADS).max(1)) {

@@ -9,7 +9,7 @@ use larder_core::{ChunkId, Error, ErrorKind, Node, NodeId};
 use larder_store::catalog::CatalogHistory;
 use larder_store::{Catalog, Op};
 use larder_sync::folder::TRASH;
-use larder_testkit::{Random, Request, Server, scaled};
+use larder_testkit::{Random, Request, Server, rounds};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -245,7 +245,7 @@ fn nothing_is_lost_while_both_sides_fail() {
         random,
         live_contents: BTreeSet::new(),
     }));
-    for _ in 0..scaled(2) {
+    for _ in 0..rounds(2) {
         user.lock().live_contents.clear();
         // Contents that have been synced. Users may have replaced or deleted them since.
         let mut synced = BTreeSet::new();

@@ -4,7 +4,7 @@
 
 use super::{Device, devices};
 use larder_core::Error;
-use larder_testkit::{Random, Request, Server, scaled};
+use larder_testkit::{Random, Request, Server, rounds};
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::atomic::Ordering;
@@ -144,7 +144,7 @@ fn interrupted_runs_are_not_mistaken_for_remote_changes() {
         random: Random::seeded(),
         expected_contents: BTreeMap::new(),
     };
-    for _ in 0..scaled(2) {
+    for _ in 0..rounds(2) {
         user.expected_contents.clear();
         user.expected_contents
             .insert("a/first".to_owned(), "a/first".to_owned());

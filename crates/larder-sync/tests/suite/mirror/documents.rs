@@ -5,7 +5,7 @@ use larder_core::{HOUR_NS, ManifestRoot, NodeContent, NodeId, NodeKind, Result, 
 use larder_store::catalog::{Author, NewNode, RawTable, Replace, Unlink};
 use larder_store::kv_catalog::{documents, encode};
 use larder_store::{Catalog, Commit, Durability, Op};
-use larder_testkit::{Random, Server, scaled};
+use larder_testkit::{Random, Server, rounds, sample};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -172,7 +172,7 @@ fn only_a_save_passes_a_document_on() {
 
 #[test]
 fn a_deletion_between_offline_saves_ends_a_document() {
-    for before in SAVES.into_iter().chain(TIMED_SAVES) {
+    for before in sample(SAVES.into_iter().chain(TIMED_SAVES)) {
         for after in SAVES.into_iter().chain(TIMED_SAVES) {
             let (world, document) = World::new(false);
             let script = format!("{before}; wait; rm F; wait; new F; wait; {after}");
@@ -388,7 +388,7 @@ fn a_damaged_record_does_not_block_its_file() {
 #[test]
 fn random_histories_match_the_model() {
     let mut random = Random::seeded();
-    for _ in 0..scaled(100) {
+    for _ in 0..rounds(100) {
         let (mut world, document) = World::new(true);
         let mut file = "a.txt".to_owned();
         let mut is_deleted = false;

@@ -5,6 +5,7 @@ use larder_core::ChunkId;
 use larder_store::kv::WriteBatch;
 use larder_store::log::backup::ObjectStore;
 use larder_testkit::objects::Method;
+use larder_testkit::sample;
 use std::ops::Range;
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -190,7 +191,7 @@ fn upload_uses_the_database_while_the_bucket_fails_or_hangs() {
 
 #[test]
 fn upload_survives_a_bucket_outage_that_starts_at_any_request() {
-    for requests in 0.. {
+    for requests in sample(0..) {
         let cluster = Cluster::start(machine(400 << 10));
         let budget = RequestBudget(AtomicI64::new(requests));
         cluster.machine.objects.set_hook(move |_, _| budget.spend());
@@ -207,7 +208,7 @@ fn upload_survives_a_bucket_outage_that_starts_at_any_request() {
 
 #[test]
 fn failover_during_any_put_prevents_the_acknowledgment() {
-    for puts in 0.. {
+    for puts in sample(0..) {
         let cluster = Cluster::start(machine(400 << 10));
         cluster
             .upload(0..6)
