@@ -1,11 +1,9 @@
 //! The callers for the access tables in `access` (device protocol) and `rest::access` (REST API).
 
-use crate::support::World;
+use crate::support::{PASSWORD_HASH, World};
 use larder_api_common::AuthError;
 use larder_core::{Role, Timestamp};
-use larder_services::{
-    Caller, NewMember, NewProject, NewToken, NewUser, Scopes, ServerRole, TokenKind,
-};
+use larder_services::{Caller, NewMember, NewProject, NewToken, Scopes, TokenKind};
 
 /// One second in nanoseconds.
 const SECOND: i64 = 1_000_000_000;
@@ -70,23 +68,15 @@ impl People {
 }
 
 fn add_user(world: &World, name: &str) -> Caller {
-    let new = NewUser {
-        name: name.to_owned(),
-        password: Some("long enough".to_owned()),
-        server_role: Some(ServerRole::User),
-        role: None,
-        display_name: None,
-        email: None,
-        quota: None,
-    };
-    let added = world.services.accounts().add(&Caller::operator(""), new);
-    added
-        .and_then(|added| added.commit())
+    world
+        .services
+        .accounts()
+        .add_with_hash(name, None, PASSWORD_HASH)
         .expect("the user is added");
     world
         .services
         .accounts()
-        .verify(name, "long enough")
+        .verify(name, "secret")
         .expect("the record is readable")
         .expect("the password is right")
 }

@@ -194,14 +194,20 @@ impl Accounts {
         })
     }
 
-    /// Adds a user whose password is already hashed, as a member of the home project and without an
-    /// audit event. An owner also becomes an admin. Tests use this with a cheap hash, because
-    /// hashing a password is slow on purpose.
+    /// Adds a user whose password is already hashed, without an audit event. `role` is the user's
+    /// role in the home project, if any. An owner also becomes an admin. Tests use this with a
+    /// cheap hash, because hashing a password is slow on purpose.
     ///
     /// # Errors
     /// `Exists` if the name is taken; catalog errors.
-    pub fn add_with_hash(&self, name: &str, role: Role, hash: &str) -> Result<()> {
-        let server_role = if role == Role::Owner {
+    pub fn add_with_hash(
+        &self,
+        name: &str,
+        role: impl Into<Option<Role>>,
+        hash: &str,
+    ) -> Result<()> {
+        let role = role.into();
+        let server_role = if role == Some(Role::Owner) {
             ServerRole::Admin
         } else {
             ServerRole::User
@@ -210,7 +216,7 @@ impl Accounts {
         self.insert_account(
             &mut changes,
             &mut new_account(name, server_role, hash.to_owned()),
-            Some(role),
+            role,
         )?;
         self.records.commit(changes)
     }

@@ -11,6 +11,7 @@ use larder_services::{
 use larder_store::catalog::{NewRecord, RecordTable};
 use larder_store::{Durability, Op};
 use larder_testkit::faulty::StoreCall;
+use larder_testkit::reduced;
 use serde_json::{Value, json};
 
 fn names(services: &Services) -> Vec<String> {
@@ -254,7 +255,7 @@ fn last_admin_survives_concurrent_revocation_of_the_other() {
 
 #[test]
 fn last_admin_survives_any_race() {
-    for round in 0..6 {
+    for round in 0..reduced(6) as usize {
         let (services, _) = services();
         let admins = ["ann", "ben", "cat", "dan"];
         for name in admins {

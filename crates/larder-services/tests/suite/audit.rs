@@ -1,6 +1,6 @@
 //! Tests that the audit log records the actions that took effect, and no others.
 
-use crate::support::{SECOND, add_home_member, error_kind, log_in, operator, sent_by, services};
+use crate::support::{SECOND, add_as_operator, error_kind, log_in, operator, sent_by, services};
 use larder_core::{ErrorKind, ProjectNumber, Role, Timestamp};
 use larder_services::{
     AuditEntry, AuditFilter, Caller, HOME, NewToken, OPERATOR, ProjectChange, Services, UserChange,
@@ -33,7 +33,7 @@ fn names(entries: &[AuditEntry]) -> Vec<&str> {
 #[test]
 fn only_the_operators_temporary_password_is_not_logged() {
     let (services, store) = services();
-    add_home_member(&services, "ann", Role::Owner);
+    add_as_operator(&services, "ann", Role::Owner);
     let ann = log_in(&services, "ann").expect("the password is right");
     let command = Caller::operator("ann");
     let soon = Some(Timestamp(store.clock.now().0 + 60_000_000_000));
@@ -60,7 +60,7 @@ fn only_the_operators_temporary_password_is_not_logged() {
 #[test]
 fn event_is_committed_atomically_with_its_change() {
     let (services, store) = services();
-    add_home_member(&services, "ann", Role::Owner);
+    add_as_operator(&services, "ann", Role::Owner);
     store.clock.advance(SECOND);
     let ann = sent_by(
         log_in(&services, "ann").expect("the password is right"),
@@ -124,7 +124,7 @@ fn event_is_committed_atomically_with_its_change() {
 #[test]
 fn event_records_the_request_and_its_credentials() {
     let (services, store) = services();
-    add_home_member(&services, "ann", Role::Owner);
+    add_as_operator(&services, "ann", Role::Owner);
     store.clock.advance(SECOND);
     let password_caller = sent_by(
         log_in(&services, "ann").expect("the password is right"),
@@ -190,7 +190,7 @@ fn event_records_the_request_and_its_credentials() {
 #[test]
 fn failed_login_has_a_reason() {
     let (services, store) = services();
-    add_home_member(&services, "ann", Role::Editor);
+    add_as_operator(&services, "ann", Role::Editor);
     let stranger = sent_by(operator(), "curl/8")
         .client
         .expect("the client is known");
@@ -234,7 +234,7 @@ fn failed_login_has_a_reason() {
 fn events_are_filtered_by_actor_project_and_time() {
     let (services, store) = services();
     for name in ["ann", "anna", "ben"] {
-        add_home_member(&services, name, Role::Owner);
+        add_as_operator(&services, name, Role::Owner);
         store.clock.advance(SECOND);
         let caller = log_in(&services, name).expect("the password is right");
         services
@@ -279,7 +279,7 @@ fn events_are_filtered_by_actor_project_and_time() {
         ["token-made", "user-added", "token-made"]
     );
 
-    add_home_member(&services, "ed", Role::Editor);
+    add_as_operator(&services, "ed", Role::Editor);
     let ed = log_in(&services, "ed").expect("the password is right");
     for filter in [home, recent] {
         assert_eq!(
@@ -292,7 +292,7 @@ fn events_are_filtered_by_actor_project_and_time() {
 #[test]
 fn event_lists_the_changed_settings() {
     let (services, store) = services();
-    add_home_member(&services, "ann", Role::Owner);
+    add_as_operator(&services, "ann", Role::Owner);
     let ann = services.records().user("ann").expect("the user was added");
     let project = services
         .projects()
@@ -338,8 +338,8 @@ fn event_lists_the_changed_settings() {
 #[test]
 fn a_user_cannot_fill_the_disk_with_events() {
     let (services, store) = services();
-    add_home_member(&services, "ann", Role::Owner);
-    add_home_member(&services, "vi", Role::Viewer);
+    add_as_operator(&services, "ann", Role::Owner);
+    add_as_operator(&services, "vi", Role::Viewer);
     let [ann, vi] =
         ["ann", "vi"].map(|name| log_in(&services, name).expect("the password is right"));
     let rename = |caller: &Caller, times: u32| {
@@ -398,7 +398,7 @@ fn a_user_cannot_fill_the_disk_with_events() {
 #[test]
 fn out_of_order_events_share_one_aggregate() {
     let (services, store) = services();
-    add_home_member(&services, "vi", Role::Viewer);
+    add_as_operator(&services, "vi", Role::Viewer);
     let vi = log_in(&services, "vi").expect("the password is right");
     let event_ops = |event| {
         store.clock.advance(1);

@@ -1,6 +1,6 @@
 //! Tests that sweeps remove expired records, and nothing else.
 
-use crate::support::{DAY, SECOND, add_home_member, log_in, operator, services};
+use crate::support::{DAY, SECOND, add_as_operator, log_in, operator, services};
 use larder_core::{Role, Timestamp};
 use larder_services::{AuditFilter, IdempotentRequest, NewToken, RequestIdentity, retry};
 use larder_store::catalog::{RecordRange, RecordScan, RecordTable};
@@ -8,7 +8,7 @@ use larder_store::catalog::{RecordRange, RecordScan, RecordTable};
 #[test]
 fn expired_tokens_and_events_are_removed() {
     let (services, store) = services();
-    add_home_member(&services, "ann", Role::Owner);
+    add_as_operator(&services, "ann", Role::Owner);
     let ann = log_in(&services, "ann").expect("the password is right");
     let create_token = |expires| {
         let new = NewToken {
@@ -78,7 +78,7 @@ fn expired_tokens_and_events_are_removed() {
 #[test]
 fn a_clock_that_jumped_ahead_removes_nothing() {
     let (services, store) = services();
-    add_home_member(&services, "ann", Role::Owner);
+    add_as_operator(&services, "ann", Role::Owner);
     let ann = log_in(&services, "ann").expect("the password is right");
     // Get past the period shortly after boot, during which the network may still set the clock.
     store.clock.advance(DAY);

@@ -128,7 +128,7 @@ const USERS: [(&str, Role); 3] = [
 ];
 /// The hash of the users' password `secret`, with a memory cost so low that verifying it takes no
 /// time.
-const PASSWORD_HASH: &str =
+pub const PASSWORD_HASH: &str =
     "$argon2id$v=19$m=8,t=1,p=1$YSBzYWx0IG9mIHRlc3RzIQ$OxgZLOt/j8swpt0WyHZjawmnAOznncaMNjEb5rVd+qU";
 
 /// The device API and the REST API, combined as in a server.

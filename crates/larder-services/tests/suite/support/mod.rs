@@ -17,6 +17,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The password of every user.
 pub const PASSWORD: &str = "long enough";
+/// A hash of [`PASSWORD`] whose memory cost is so low that verifying it takes no time.
+const CHEAP_HASH: &str =
+    "$argon2id$v=19$m=8,t=1,p=1$YSBzYWx0IG9mIHRlc3RzIQ$67t/jZPQ/81Bm48O7fghQ/OQBu5v3qO3MbYY93JZHME";
 pub const SECOND: i64 = 1_000_000_000;
 pub const DAY: i64 = 24 * 3600 * SECOND;
 
@@ -148,6 +151,14 @@ pub fn user(name: &str, server_role: ServerRole, home_role: Option<Role>) -> New
 
 /// Adds a user who is a member of `home`. An owner also becomes an admin.
 pub fn add_home_member(services: &Services, name: &str, role: Role) {
+    services
+        .accounts()
+        .add_with_hash(name, role, CHEAP_HASH)
+        .expect("the user is added");
+}
+
+/// Like [`add_home_member`], but with an audit event and a real password hash, which is slow.
+pub fn add_as_operator(services: &Services, name: &str, role: Role) {
     let server_role = if role == Role::Owner {
         ServerRole::Admin
     } else {
@@ -186,11 +197,9 @@ pub fn sent_by(caller: Caller, name: &str) -> Caller {
 /// Adds users who are members only of their private project, and logs them in.
 pub fn users<const N: usize>(services: &Services, names: [&str; N]) -> [Caller; N] {
     names.map(|name| {
-        let added = services
+        services
             .accounts()
-            .add(&operator(), user(name, ServerRole::User, None));
-        added
-            .and_then(|added| added.commit())
+            .add_with_hash(name, None, CHEAP_HASH)
             .expect("the user is added");
         log_in(services, name).expect("the password is right")
     })
