@@ -260,6 +260,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow; tests/run runs it"]
     fn push_requests_stay_within_the_size_limit() {
         for (count, steps, bytes) in [
             (MAX_PUSH_ENTRIES, 1, 1),

@@ -281,6 +281,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow; tests/run runs it"]
     fn memory_for_inherited_namespaces_is_bounded() {
         let children = |child: &str| child.repeat(MAX_ELEMENTS - 1);
         let usual = children("<x xmlns='http://example.org/properties'/>");

@@ -163,6 +163,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow; tests/run runs it"]
     fn retired_chunks_of_many_leases_take_bounded_memory() {
         let mut leased = LeasedChunks::default();
         leased.begin_sweep();

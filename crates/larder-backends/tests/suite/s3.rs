@@ -144,6 +144,7 @@ fn check_wrong_settings(bucket: &Bucket) {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn client_recovers_after_an_outage() -> larder_core::Result<()> {
     check_outages(&in_memory())
 }
@@ -379,6 +380,7 @@ fn a_store_may_ignore_ranges() -> larder_core::Result<()> {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn invalid_responses_are_errors() {
     for (text, range) in [
         ("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n", None),

@@ -208,6 +208,7 @@ fn gc_frees_space_but_fails_if_a_project_cannot_be_purged() -> larder_core::Resu
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn a_scrub_is_due_monthly_and_resumes_after_a_restart() {
     const MIB: u64 = 1 << 20;
     let data = tempdir().expect("the folder is created");

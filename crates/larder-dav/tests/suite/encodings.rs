@@ -12,6 +12,7 @@ fn list(server: &Server, depth: &str, accepted: &str, body: &str) -> TestRespons
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn long_listings_are_compressed_on_request() {
     let server = Server::start();
     server.status("MKCOL", "/dav/home/d", &[]);

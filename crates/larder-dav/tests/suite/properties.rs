@@ -515,6 +515,7 @@ fn hostile_bodies_are_rejected() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn large_folders_are_listed_completely() {
     let server = Server::start();
     for number in 0..2500 {

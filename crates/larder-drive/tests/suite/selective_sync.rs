@@ -335,6 +335,7 @@ fn rules_apply_to_a_copied_tree_at_its_new_path() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn per_request_view_matches_the_regular_view_at_any_depth() {
     const DEPTH: usize = 200;
     let f = fixture("exclude **/d/hidden\nexclude *.iso", &[]);

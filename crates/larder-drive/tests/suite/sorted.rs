@@ -265,6 +265,7 @@ fn pages_start_at_any_offset_while_a_folder_changes() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn huge_folders_are_listed_by_time() {
     /// A prime, so that each modification time occurs exactly once.
     const STEP: u64 = 1_000_000_007;

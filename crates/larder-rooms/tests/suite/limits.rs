@@ -357,6 +357,7 @@ fn fuzzed_offers_never_panic() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn room_bounds_offers_lists_and_messages() {
     let (server, anna, mut ben) = Server::with_two_participants(RoomLimits::default());
     let offers: Vec<String> = (0..100).map(|_| anna.offer(file_offer(1))).collect();

@@ -501,6 +501,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow; tests/run runs it"]
     fn memory_is_bounded() {
         let mut attempts = LoginLimiter::default();
         for n in 0..40_000u32 {

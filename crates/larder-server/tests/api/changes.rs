@@ -164,6 +164,7 @@ fn add_large_xattrs(world: &World, node: NodeId, attributes: usize) {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn large_responses_are_split_across_requests() {
     let world = World::new();
     let ann = world.device("ann");
@@ -199,6 +200,7 @@ fn large_responses_are_split_across_requests() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn a_node_with_many_attributes_does_not_block_the_feed() {
     let world = World::new();
     let ann = world.device("ann");

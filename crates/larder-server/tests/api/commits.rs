@@ -391,6 +391,7 @@ fn long_manifest(count: u32) -> (ManifestRoot, Vec<Vec<u8>>, Vec<Vec<u8>>) {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn every_level_of_pages_must_be_uploaded() {
     let (world, ed) = world();
     let (root, pages, bodies) = long_manifest(70_000); // two levels of pages
@@ -637,6 +638,7 @@ fn a_locked_file_is_rejected_as_unavailable() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn batch_stops_early_if_the_response_would_be_too_large() {
     let (world, ed) = world();
     let set = |node: NodeId, at: u8| {

@@ -84,6 +84,7 @@ fn response_counts_against_the_budget_until_it_is_read() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn response_is_bounded_for_an_entry_that_touches_many_nodes() {
     let world = World::new();
     let ann = world.device("ann");

@@ -306,6 +306,7 @@ fn members_remove_their_own_links_and_owners_remove_any() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn expired_links_do_not_count_toward_the_limit() {
     let (services, store) = services();
     let [ann] = users(&services, ["ann"]);
@@ -916,6 +917,7 @@ fn visits_of_a_link_are_counted_once_a_minute() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn links_with_long_paths_are_listed_in_short_pages() {
     let Fixture {
         services,

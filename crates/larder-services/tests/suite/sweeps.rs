@@ -120,6 +120,7 @@ fn a_clock_that_jumped_ahead_removes_nothing() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn many_expired_records_are_removed_in_batches() {
     const REQUESTS: usize = 7000;
     let (services, store) = services();

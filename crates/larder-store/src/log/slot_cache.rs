@@ -111,6 +111,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow; tests/run runs it"]
     fn memory_is_bounded() {
         let cache = SlotCache::new();
         (0..200_000_u32).for_each(|key| _ = lookup(&cache, &key.to_be_bytes(), Some(1)));

@@ -65,14 +65,22 @@ fn memory_catalog() {
 
 #[test]
 fn log_chunks() {
-    for key in [None, Some([1; 32])] {
-        let mut folders = Vec::new();
-        conformance::chunk_store(|| {
-            folders.push(folder());
-            let folder = folders.last().expect("the folder was just pushed");
-            Arc::into_inner(open_log(folder, key)).expect("this is the only reference")
-        });
-    }
+    check_log_chunks(None);
+}
+
+#[test]
+#[ignore = "slow; tests/run runs it"]
+fn encrypted_log_chunks() {
+    check_log_chunks(Some([1; 32]));
+}
+
+fn check_log_chunks(key: Option<[u8; 32]>) {
+    let mut folders = Vec::new();
+    conformance::chunk_store(|| {
+        folders.push(folder());
+        let folder = folders.last().expect("the folder was just pushed");
+        Arc::into_inner(open_log(folder, key)).expect("this is the only reference")
+    });
 }
 
 #[test]
@@ -199,6 +207,7 @@ fn memory_project_catalog() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn log_project_catalog() {
     check_project_catalog(|| {
         let folder = folder();
@@ -253,6 +262,7 @@ fn log_project_chunks() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn faulty_wrapper_without_faults_conforms() {
     conformance::chunk_store(|| Faulty::new(MemoryChunks::default(), Faults::default()));
     conformance::catalog(|| Faulty::new(open_catalog(MemoryKv::default()), Faults::default()));

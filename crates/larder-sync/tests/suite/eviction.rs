@@ -86,6 +86,7 @@ fn wait_until_within_limit(store: &LogStore) {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn the_log_shrinks_after_the_last_fetch_has_exceeded_the_limit() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let settings = log::LogSettings {

@@ -93,6 +93,7 @@ fn push(device: &Device) {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn version_that_exceeds_the_quota_does_not_block_a_long_series_of_saves() {
     const SAVE_COUNT: u64 = 400;
     let server = Server::new();

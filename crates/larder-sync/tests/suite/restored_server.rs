@@ -345,6 +345,7 @@ fn a_listing_from_a_restored_server_reverts_nothing() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn a_file_that_moves_during_the_search_is_recovered() {
     let world = World::new();
     world.store("old same", "new same");

@@ -365,6 +365,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow; tests/run runs it"]
     fn large_projects_are_checked_over_several_passes() {
         let content_count = MAX_SEEN_DIGESTS as u64 * 5 / 2;
         let deleted_digest = content(content_count).digest();

@@ -144,6 +144,7 @@ fn canceled_copy_leaves_nothing_behind() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn retry_after_a_conflict_reuses_the_draft() {
     let f = fixture();
     let from = f.make_large_folder();

@@ -175,6 +175,7 @@ fn one_failure_does_not_block_other_restores() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn restores_thousands_of_deletions_in_one_commit() {
     let files = scaled(2000).min(10_000) as usize;
     let f = Fixture::new();

@@ -9,6 +9,7 @@ use larder_drive::RestorePoint;
 const SAVES: u64 = 7000;
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn loads_only_versions_near_the_requested_one() {
     let f = Fixture::new();
     (1..=SAVES).for_each(|save| f.put("/log", &save.to_string()));

@@ -30,6 +30,7 @@ fn remove_large_folder(f: &Fixture) -> std::collections::BTreeMap<String, Option
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn large_restore_uses_small_commits_and_appears_atomically() {
     let f = Fixture::new();
     let before = remove_large_folder(&f);
@@ -68,6 +69,7 @@ fn large_restore_uses_small_commits_and_appears_atomically() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn canceled_restore_stays_hidden_and_can_be_retried() {
     let f = Fixture::new();
     let before = remove_large_folder(&f);

@@ -142,6 +142,7 @@ fn versions_of_a_live_file_are_neither_listed_nor_purged_as_deleted() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn versions_survive_a_purge_in_a_folder_with_many_renames() {
     let mut f = Fixture::new();
     f.run_script("put /0 real; put /a.txt first");

@@ -496,6 +496,7 @@ fn an_fsync_without_changes_still_waits_for_the_disk() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn many_growing_files_share_bounded_memory() {
     let world = world();
     let handles: Vec<_> = (0..150).map(|i| world.create(&format!("f{i}")).1).collect();
@@ -524,6 +525,7 @@ fn many_growing_files_share_bounded_memory() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn scattered_writes_use_bounded_memory() {
     let world = world();
     let (_, handle) = world.create("file");

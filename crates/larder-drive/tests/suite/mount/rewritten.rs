@@ -26,6 +26,7 @@ const PAGE_BYTES: usize = 4096;
 const CHECKPOINT_INTERVAL: usize = 100;
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn few_of_two_thousand_commits_are_uploaded() {
     let device = Device::new();
     let (id, handle) = device.create("database", b"0000");

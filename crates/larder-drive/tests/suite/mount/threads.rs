@@ -476,6 +476,7 @@ fn concurrent_appends_are_atomic() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn writers_in_separate_ranges_do_not_interfere() {
     for backend in [Backend::Memory, Backend::Log] {
         let world = World::new(backend);

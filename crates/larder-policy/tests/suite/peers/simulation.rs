@@ -249,6 +249,7 @@ fn thousands_of_peers_converge() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn simulation_detects_each_injected_bug() {
     for (flaw, guarantee) in [
         (Flaw::ConstantSalt, "filters hide no slice for good"),

@@ -144,6 +144,7 @@ fn new_nodes_before_a_rejected_one_are_applied() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn batch_stops_early_if_parent_folders_are_large() {
     let (world, ed) = world();
     let folders: Vec<NodeId> = (0..8)

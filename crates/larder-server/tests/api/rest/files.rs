@@ -540,6 +540,7 @@ fn move_deep(world: &World) {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn share_links_with_long_paths_are_listed_in_short_pages() {
     let world = World::new();
     let ann = caller(&world, "ann");
@@ -559,6 +560,7 @@ fn share_links_with_long_paths_are_listed_in_short_pages() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn versions_with_long_paths_are_listed_in_short_pages() {
     let world = World::new();
     let ann = caller(&world, "ann");

@@ -154,6 +154,7 @@ fn guest_uploads_stay_within_the_limits_of_their_link() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn guests_cannot_fill_the_log_with_tiny_parts() {
     let world = World::new();
     let guest = guest(

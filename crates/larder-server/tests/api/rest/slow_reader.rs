@@ -161,6 +161,7 @@ fn slow_client_is_told_to_resync() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn client_stays_connected_during_a_slow_send() {
     // The server disconnects a client that is silent for three heartbeats. One second is long
     // enough that a busy machine is unlikely to stall the client for that long.

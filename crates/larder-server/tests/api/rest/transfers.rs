@@ -328,6 +328,7 @@ fn transfers_are_listed_by_state_newest_first() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn transfers_with_long_paths_are_listed_in_short_pages() {
     let world = World::new();
     let ed = caller(&world, "ed");

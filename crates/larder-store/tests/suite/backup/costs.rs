@@ -42,6 +42,7 @@ fn tick(machine: &Machine, store: &LogStore, ns: i64) {
 /// files are small to keep the test fast. `bulk_uploads_take_few_requests_and_chunk_reads_take_one`
 /// covers the cost of bulk data.
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn typical_household_costs_cents_per_month() {
     let mut random = Random::seeded();
     let (machine, store) = server(MINUTE, 256);
@@ -69,6 +70,7 @@ fn typical_household_costs_cents_per_month() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn constant_small_changes_cost_one_upload_per_interval() {
     // The dollar limits include the primary's checks for a takeover and for a rollback, and account
     // for a change being uploaded three seconds before the backup interval ends.

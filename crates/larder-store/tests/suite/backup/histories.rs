@@ -261,6 +261,7 @@ fn failing_bucket_never_loses_or_corrupts_data() {
 /// After a power loss, the log continues in a new segment, which is backed up even while it has no
 /// records.
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn backup_continues_after_two_restarts_without_a_write() {
     let mut failures = Vec::new();
     for methods in (0..5).flat_map(|first| (0..5).map(move |second| [first, second])) {

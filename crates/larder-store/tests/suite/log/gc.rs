@@ -411,6 +411,7 @@ fn write_and_read_back(store: &Arc<LogStore>, lease: &Lease, numbers: Range<u64>
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn maintenance_does_not_disturb_readers_and_writers() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
@@ -511,6 +512,7 @@ fn gc_does_not_wait_for_a_running_scrub() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn startup_after_gc_has_little_to_replay() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());

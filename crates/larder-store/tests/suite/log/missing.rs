@@ -265,6 +265,7 @@ fn reappearing_segment_resurrects_no_deleted_data() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn no_crash_makes_a_complete_store_look_incomplete() {
     let folder = scratch();
     let trace = Arc::new(IoTrace::recording());

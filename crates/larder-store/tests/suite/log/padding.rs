@@ -322,6 +322,7 @@ fn assert_survives_a_kill(folder: &Path, commits: u64) {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn a_kill_in_the_middle_of_a_write_leaves_no_damage() {
     let folder = scratch();
     let (store, trace) = open_recording(&folder.path().join("store"), SHORT_SEGMENTS);

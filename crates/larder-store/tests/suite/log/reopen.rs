@@ -94,6 +94,7 @@ fn killed_store_reopens_with_everything() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn an_index_stays_usable_after_many_checkpoints() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store =

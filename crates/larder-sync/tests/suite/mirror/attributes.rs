@@ -61,6 +61,7 @@ fn assert_converged(device: &Device, server: &Arc<Server>, files: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn conflict_copies_keep_all_xattrs() {
     let server = Server::new();
     let one = Device::new(&server);
@@ -112,6 +113,7 @@ fn identical_files_merge_only_if_their_xattrs_match() {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn purged_files_are_recreated_with_all_attributes() {
     let server = Server::new();
     let device = Device::new(&server);

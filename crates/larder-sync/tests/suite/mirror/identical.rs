@@ -76,6 +76,7 @@ fn count_reads(folders: usize, content: u8) -> u64 {
 }
 
 #[test]
+#[ignore = "slow; tests/run runs it"]
 fn the_cost_of_merging_equal_trees_is_linear() {
     for content in [1, 2] {
         let small = count_reads(3, content);
