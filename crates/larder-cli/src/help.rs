@@ -154,6 +154,7 @@ mod tests {
     use crate::Cli;
     use clap::CommandFactory;
     use std::path::{Path, PathBuf};
+    use std::sync::LazyLock;
 
     /// Returns all commands, such as `larder user add`, each before its subcommands.
     fn commands() -> Vec<String> {
@@ -175,17 +176,18 @@ mod tests {
         page.expect_err("the help is printed").render().to_string()
     }
 
-    /// Returns the top-level help page, followed by each command's page.
-    fn pages() -> Vec<String> {
-        commands().iter().map(|command| page(command)).collect()
+    /// Returns the page of each of the [`commands`]. Rendering is slow, so tests share the pages.
+    fn pages() -> &'static [String] {
+        static PAGES: LazyLock<Vec<String>> =
+            LazyLock::new(|| commands().iter().map(|command| page(command)).collect());
+        &PAGES
     }
 
     /// After changing help text, run this test with `UPDATE_EXPECT=1`, and review the diff.
     #[test]
     fn help_matches_its_snapshot() {
         let mut all = Vec::new();
-        for command in commands() {
-            let page = page(&command);
+        for (command, page) in commands().into_iter().zip(pages()) {
             let lines: Vec<&str> = page.lines().map(str::trim_end).collect();
             all.push(format!("$ {command} --help\n{}\n", lines.join("\n")));
         }
@@ -194,8 +196,7 @@ mod tests {
 
     #[test]
     fn each_page_ends_with_valid_examples() {
-        for command in commands() {
-            let page = page(&command);
+        for (command, page) in commands().into_iter().zip(pages()) {
             let (_, examples) = page.split_once("\nExamples:").expect(&command);
             let mut lines: Vec<&str> = examples.lines().map(str::trim).collect();
             lines.retain(|line| !line.is_empty() && !line.starts_with('#'));
