@@ -73,7 +73,15 @@ pub(super) struct Journal {
     /// An index from item id, on either side, to paths. Built on first use, and may contain stale
     /// entries.
     by_id: Option<BTreeSet<(ItemId, TreePath)>>,
-    _lock: File,
+    lock: File,
+}
+
+impl Drop for Journal {
+    fn drop(&mut self) {
+        // Closing the file is not enough, because a child process that another thread is starting
+        // shares the lock until it calls `exec`.
+        let _ = flock(&self.lock, FlockOperation::Unlock);
+    }
 }
 
 /// Returns true if a process is syncing the local folder whose data directory is `data_dir`.
@@ -138,7 +146,7 @@ impl Journal {
             pending_steps: BTreeMap::new(),
             aliases: Arc::default(),
             by_id: None,
-            _lock: lock,
+            lock,
         };
 
         let mut rest = &bytes[..];
@@ -599,5 +607,16 @@ mod tests {
             // The second iteration reads the compacted file.
             journal.rewrite().expect("the journal is written");
         }
+    }
+
+    #[test]
+    fn inherited_descriptor_does_not_keep_a_closed_journal_locked() {
+        let data = tempfile::tempdir().expect("the temporary folder is created");
+        let journal = Journal::open(data.path()).expect("the journal opens");
+        let _inherited = journal.lock.try_clone().expect("the file is duplicated");
+        assert!(is_syncing(data.path()));
+
+        drop(journal);
+        assert!(!is_syncing(data.path()));
     }
 }
