@@ -3,7 +3,8 @@
 //! Both are global, because the product takes them as function pointers and calls them on the
 //! server's threads. A process therefore runs one history at a time.
 
-use larder_core::Timestamp;
+use crate::operation::User;
+use larder_core::{MINUTE_NS, Timestamp};
 use larder_drive::Clock;
 use larder_testkit::Random;
 use parking_lot::{Mutex, MutexGuard};
@@ -14,10 +15,21 @@ use std::time::Duration;
 const START_S: i64 = 4_102_444_800;
 
 static TURN: Mutex<()> = Mutex::new(());
-static STATE: LazyLock<Mutex<(Clock, Random)>> = LazyLock::new(|| Mutex::new(initial_state()));
+static STATE: LazyLock<Mutex<State>> = LazyLock::new(|| Mutex::new(initial_state()));
 
-fn initial_state() -> (Clock, Random) {
-    (Clock::manual(Timestamp::new(START_S, 0)), Random::new(0))
+struct State {
+    server: Clock,
+    devices: [Clock; 2],
+    random: Random,
+}
+
+fn initial_state() -> State {
+    let start = Timestamp::new(START_S, 0);
+    State {
+        server: Clock::manual(start),
+        devices: User::ALL.map(|_| Clock::manual(start)),
+        random: Random::new(0),
+    }
 }
 
 /// Starts a history, which lasts until the guard is dropped.
@@ -27,20 +39,34 @@ pub fn reset() -> MutexGuard<'static, ()> {
     turn
 }
 
-pub fn shared() -> Clock {
-    STATE.lock().0.clone()
+pub fn of_server() -> Clock {
+    STATE.lock().server.clone()
+}
+
+/// Returns the clock of a user's laptop and synced folder.
+pub fn of_device(user: User) -> Clock {
+    STATE.lock().devices[user as usize].clone()
+}
+
+/// Sets the clock of a user's devices this many minutes ahead of the server's clock.
+pub fn set_device(user: User, ahead_minutes: i64) {
+    let clock = of_device(user);
+    clock.jump(now().0 + ahead_minutes * MINUTE_NS - clock.now().0);
 }
 
 pub fn now() -> Timestamp {
-    shared().now()
+    of_server().now()
 }
 
 pub fn elapsed() -> Duration {
-    shared().monotonic()
+    of_server().monotonic()
 }
 
 pub fn advance(time: Duration) {
-    shared().advance(time.as_nanos() as i64);
+    let state = STATE.lock();
+    for clock in state.devices.iter().chain([&state.server]) {
+        clock.advance(time.as_nanos() as i64);
+    }
 }
 
 /// Lets a moment pass between two calls of one step.
@@ -49,5 +75,5 @@ pub fn tick() {
 }
 
 pub fn random(bytes: &mut [u8]) {
-    bytes.copy_from_slice(&STATE.lock().1.bytes(bytes.len()));
+    bytes.copy_from_slice(&STATE.lock().random.bytes(bytes.len()));
 }

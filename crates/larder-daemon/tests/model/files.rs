@@ -1,8 +1,9 @@
 //! The file operations that all clients have, and the edits that applications build from them.
 
 use crate::operation::{Edit, SaveStyle};
-use crate::tree::{Content, Tree, is_within, parent};
+use crate::tree::{Content, Tree, is_in_trash, is_within, parent};
 use larder_core::Result;
+use std::collections::BTreeMap;
 
 pub trait Files {
     fn write(&mut self, path: &str, bytes: &[u8]) -> Result<()>;
@@ -14,6 +15,40 @@ pub trait Files {
 }
 
 impl Edit {
+    pub fn source(&self) -> &str {
+        let (Self::Save(path, _) | Self::Move(path, _) | Self::Copy(path, _) | Self::Delete(path)) =
+            self;
+        path
+    }
+
+    /// Returns the path that the edit creates, replaces or deletes.
+    pub fn target(&self) -> &str {
+        let (Self::Save(path, _) | Self::Move(_, path) | Self::Copy(_, path) | Self::Delete(path)) =
+            self;
+        path
+    }
+
+    /// Returns the files that a user who sees `view` expects after the edit.
+    pub fn expected_files(&self, view: &Tree, content: Content) -> BTreeMap<String, Content> {
+        let mut files = view.files.clone();
+        match self {
+            Self::Save(path, style) => {
+                if *style == SaveStyle::Backup {
+                    files.remove(&format!("{path}~"));
+                }
+                files.insert(path.clone(), content);
+            }
+            Self::Move(from, to) => files = view.files_after_move(from, to),
+            Self::Copy(from, to) => {
+                files.insert(to.clone(), view.files[from]);
+            }
+            Self::Delete(root) => files.retain(|path, _| !is_within(path, root)),
+        }
+
+        files.retain(|path, _| !is_in_trash(path));
+        files
+    }
+
     /// Returns true if the edit makes sense to a user who sees `view`.
     pub fn is_possible(&self, view: &Tree) -> bool {
         match self {

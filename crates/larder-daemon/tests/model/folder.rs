@@ -1,17 +1,18 @@
 //! A local folder that is synced with the project `home`.
 
 use crate::clock;
+use crate::disk::copy_directory;
 use crate::files::Files;
 use crate::operation::{Client, User};
 use crate::server::Server;
-use crate::tree::{FolderId, Tree, is_within, moved, parent};
+use crate::tree::{Content, FolderId, Tree, is_within, moved, parent};
 use larder_client::HttpOrigin;
 use larder_core::{DrivePath, Error, ErrorKind, Result};
 use larder_sync::folder::{FolderDeps, FolderSettings, FolderSync, OwnFiles, SyncSummary};
 use larder_sync::{ChangedFolders, SharedIds};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Seek, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -24,7 +25,8 @@ pub struct Folder {
     origin: Arc<HttpOrigin>,
     /// The server's folder that each local folder was last synced with.
     ids: BTreeMap<String, Option<FolderId>>,
-    was_server_restored: bool,
+    /// What `ids` was when the folder was backed up, if it has a backup.
+    backup_ids: Option<BTreeMap<String, Option<FolderId>>>,
     /// Whether keys are excluded in every folder, instead of only in `a`.
     excludes_all_keys: bool,
 }
@@ -44,7 +46,7 @@ impl Folder {
             directory,
             origin: server.connect(token, "home")?,
             ids: BTreeMap::new(),
-            was_server_restored: false,
+            backup_ids: None,
             excludes_all_keys: false,
         })
     }
@@ -74,17 +76,50 @@ impl Folder {
         Ok(())
     }
 
-    pub fn reconnect_after_restore(&mut self, server: &Server, token: &str) -> Result<()> {
-        self.was_server_restored = true;
-        self.reconnect(server, token)
+    pub fn has_backup(&self) -> bool {
+        self.backup_ids.is_some()
     }
 
-    pub fn sync(&mut self, server: &Server) -> Result<SyncSummary> {
+    pub fn back_up(&mut self) -> Result<()> {
+        self.backup_ids = Some(self.ids.clone());
+        copy_directory(&self.local("home"), &self.directory.join("backup"))
+    }
+
+    pub fn restore(&mut self) -> Result<()> {
+        self.ids = self.backup_ids.take().expect("there is a backup");
+        fs::remove_dir_all(self.local("home")).map_err(io_error)?;
+        fs::rename(self.directory.join("backup"), self.local("home")).map_err(io_error)
+    }
+
+    pub fn open_document(&self, path: &str) -> Result<File> {
+        let opened = File::options()
+            .read(true)
+            .write(true)
+            .open(self.local(path));
+        opened.map_err(io_error)
+    }
+
+    /// Overwrites and closes an open file, and returns the content that it had.
+    pub fn save_document(&self, mut file: File, new: Content) -> Result<Content> {
+        let mut old = Vec::new();
+        file.read_to_end(&mut old).map_err(io_error)?;
+        file.rewind().map_err(io_error)?;
+        self.write_to(file, &new.bytes())?;
+        Ok(Content::of_bytes(&old))
+    }
+
+    fn write_to(&self, mut file: File, bytes: &[u8]) -> Result<()> {
+        file.write_all(bytes).map_err(io_error)?;
+        let now = Duration::from_nanos(clock::of_device(self.user).now().0 as u64);
+        file.set_modified(UNIX_EPOCH + now).map_err(io_error)
+    }
+
+    /// Syncs the folder. `is_restored` says whether either side has come from a backup since the
+    /// last sync.
+    pub fn sync(&mut self, server: &Server, is_restored: bool) -> Result<SyncSummary> {
         let summary = match self.run(false) {
             // The error tells the user to start over.
-            Err(error) if self.was_server_restored && error.kind() == ErrorKind::Conflict => {
-                self.run(true)?
-            }
+            Err(error) if is_restored && error.kind() == ErrorKind::Conflict => self.run(true)?,
             // A folder has to give up its path, but only that path excludes its keys.
             Err(error) if error.kind() == ErrorKind::Exists => {
                 self.excludes_all_keys = true;
@@ -93,7 +128,6 @@ impl Folder {
             summary => summary?,
         };
 
-        self.was_server_restored = false;
         self.ids = server.tree()?.folders;
         Ok(summary)
     }
@@ -121,7 +155,7 @@ impl Folder {
             data_dir: self.directory.join("state"),
             ids: SharedIds::new(self.directory.join("ids")),
             own_files: OwnFiles::new([self.directory.join("state")]),
-            clock: clock::shared(),
+            clock: clock::of_device(self.user),
             trash_folder_name: |time| time.0.to_string(),
             random: clock::random,
         };
@@ -135,10 +169,7 @@ fn io_error(error: io::Error) -> Error {
 
 impl Files for Folder {
     fn write(&mut self, path: &str, bytes: &[u8]) -> Result<()> {
-        let mut file = File::create(self.local(path)).map_err(io_error)?;
-        file.write_all(bytes).map_err(io_error)?;
-        let now = UNIX_EPOCH + Duration::from_nanos(clock::now().0 as u64);
-        file.set_modified(now).map_err(io_error)
+        self.write_to(File::create(self.local(path)).map_err(io_error)?, bytes)
     }
 
     fn make_folder(&mut self, path: &str) -> Result<()> {

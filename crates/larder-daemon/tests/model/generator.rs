@@ -9,12 +9,13 @@ use crate::operation::{
 use crate::tree::{SLOW_NAMES, Tree, is_within, parent, project};
 use crate::world::{FIRST_FILES, World};
 use larder_testkit::Random;
+use std::collections::VecDeque;
 
 const FILE_NAMES: [&str; 3] = ["x.txt", "y.txt", "z.txt"];
 const FOLDER_NAMES: [&str; 3] = ["a", "b", "c"];
 pub const FIRST_STEP: u32 = FIRST_FILES.len() as u32 + 1;
-const MIN_STEPS: u32 = 12;
-const MAX_STEPS: u32 = 36;
+const MIN_STEPS: u32 = 16;
+const MAX_STEPS: u32 = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Feature {
@@ -35,42 +36,81 @@ enum Feature {
     /// Both laptops work on the same files, and hear of each other late.
     Races,
     Addresses,
+    /// A laptop keeps starting large uploads, and sends other changes ahead of them.
+    LargeUploads,
+    /// A laptop saves a file again after a while, without syncing in between.
+    Versions,
+    SmallCache,
+    Pins,
+    Compaction,
+    WrongClock,
+    OpenFiles,
+    FolderBackups,
+    /// Anna shares something, someone deletes it, and Anna brings it back.
+    Mishaps,
+    /// One client moves a folder that a laptop is deleting.
+    LateDeletions,
 }
 
-const SERVER_FEATURES: [Feature; 8] = [
-    Feature::Links,
-    Feature::Links,
-    Feature::Splits,
-    Feature::Undo,
-    Feature::Restore,
-    Feature::Purge,
-    Feature::Quotas,
-    Feature::Backups,
+// A history draws groups of features, because some features only matter in the company of others.
+// A feature that is listed twice is used twice as often.
+
+const SERVER_FEATURES: &[&[Feature]] = &[
+    &[Feature::Links],
+    &[Feature::Links, Feature::Mishaps],
+    &[Feature::Purge, Feature::Restore, Feature::Mishaps],
+    &[Feature::Splits],
+    &[Feature::Undo],
+    &[Feature::Restore],
+    &[Feature::Purge],
+    &[Feature::Quotas],
+    &[Feature::Backups],
+    &[Feature::Compaction],
 ];
-const LAPTOP_FEATURES: [Feature; 4] = [
-    Feature::Network,
-    Feature::Rules,
-    Feature::Crashes,
-    Feature::Revocation,
+const LAPTOP_FEATURES: &[&[Feature]] = &[
+    &[Feature::Network],
+    &[Feature::Rules],
+    &[Feature::Crashes],
+    &[Feature::Revocation],
+    &[Feature::Transfers, Feature::Transfers],
+    &[Feature::Trash, Feature::Trash],
+    &[
+        Feature::Trash,
+        Feature::Trash,
+        Feature::Races,
+        Feature::Races,
+        Feature::Races,
+    ],
+    &[Feature::Addresses],
+    &[Feature::LargeUploads],
+    &[Feature::Versions],
+    &[Feature::Versions, Feature::Quotas],
+    &[Feature::LateDeletions],
+    &[Feature::SmallCache],
+    &[Feature::SmallCache, Feature::Pins],
+    &[Feature::WrongClock],
+    &[Feature::OpenFiles],
+];
+const FOLDER_FEATURES: &[&[Feature]] = &[
+    &[Feature::Patterns, Feature::Patterns],
+    &[Feature::FolderBackups],
+    &[Feature::WrongClock],
+    &[Feature::OpenFiles],
 ];
 
-const DESKTOP_FEATURES: [Feature; 4] = [
-    Feature::Transfers,
-    Feature::Trash,
-    Feature::Trash,
-    Feature::Addresses,
-];
+/// How far a device's clock may be ahead, in minutes. Forty days is longer than the history lasts.
+const CLOCK_ERRORS: [i64; 7] = [0, 3, -3, 120, -120, 40 * 24 * 60, -40 * 24 * 60];
 
 pub struct Generator {
     random: Random,
     /// The laptops and synced folders.
     devices: Vec<Client>,
-    /// The features, each with the user to whose device it applies.
-    features: Vec<(Feature, User)>,
+    /// The features, each with the device that it applies to.
+    features: Vec<(Feature, Client)>,
     /// The client and the path of the last edit or link. People tend to keep working on one thing.
     focus: (Client, String),
-    /// The user whose laptop keeps starting large uploads.
-    uploading_user: Option<User>,
+    /// The remaining operations of a sequence that would rarely happen by chance.
+    planned: VecDeque<Operation>,
     number: u32,
     last_number: u32,
 }
@@ -79,57 +119,39 @@ impl Generator {
     pub fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let mut devices = Vec::new();
-        let mut available = SERVER_FEATURES
-            .map(|feature| (feature, User::Anna))
-            .to_vec();
+        let mut features = Vec::new();
         for _ in 0..*random.choose(&[1, 1, 2, 2, 3]) {
             let user = *random.choose(&User::ALL);
-            if random.one_in(3) {
-                devices.push(Client::Folder(user));
-                available.extend([(Feature::Patterns, user); 2]);
+            let (device, groups) = if random.one_in(3) {
+                (Client::Folder(user), FOLDER_FEATURES)
             } else {
-                devices.push(Client::Laptop(user));
-                available.extend(LAPTOP_FEATURES.map(|feature| (feature, user)));
+                (Client::Laptop(user), LAPTOP_FEATURES)
+            };
+            devices.push(device);
+            for _ in 0..1 + random.below(3) {
+                features.extend(random.choose(groups).iter().map(|one| (*one, device)));
             }
         }
+        for _ in 0..1 + random.below(4) {
+            let group = random.choose(SERVER_FEATURES);
+            features.extend(group.iter().map(|one| (*one, Client::Phone(User::Anna))));
+        }
 
-        let count = 3 + random.below(5);
         let steps = MIN_STEPS + random.below((MAX_STEPS - MIN_STEPS).into()) as u32;
         Self {
-            features: (0..count).map(|_| *random.choose(&available)).collect(),
+            features,
             focus: (devices[0], String::new()),
             devices,
             random,
-            uploading_user: None,
+            planned: VecDeque::new(),
             number: FIRST_STEP - 1,
             last_number: FIRST_STEP + steps,
         }
     }
 
-    /// Like [`Generator::new`], and adds moves between projects, the trash and changes of address.
-    pub fn with_desktops(seed: u64) -> Self {
-        let mut generator = Self::new(seed);
-        for _ in 0..2 {
-            let user = generator.random.choose(&generator.devices).user();
-            if !generator.devices.contains(&Client::Laptop(user)) {
-                generator.devices.push(Client::Laptop(user));
-            }
-            let feature = *generator.random.choose(&DESKTOP_FEATURES);
-            generator.features.extend([(feature, user); 3]);
-            if feature == Feature::Trash {
-                generator.features.extend([(Feature::Races, user); 5]);
-            }
-        }
-        generator
-    }
-
-    /// Like [`Generator::new`], and has a laptop send its changes during large uploads.
-    pub fn with_large_uploads(seed: u64) -> Self {
-        let mut generator = Self::new(seed);
-        let user = generator.devices[0].user();
-        generator.devices.push(Client::Laptop(user));
-        generator.uploading_user = Some(user);
-        generator
+    fn device_with(&self, feature: Feature) -> Option<Client> {
+        let (_, device) = self.features.iter().find(|(own, _)| *own == feature)?;
+        Some(*device)
     }
 
     /// Returns a step that suits the current state, or `None` at the end of the history.
@@ -148,8 +170,7 @@ impl Generator {
 
     /// Uses five steps out of twelve to leave an upload half done, with changes sent ahead of it.
     fn large_upload(&mut self, world: &World) -> Option<Operation> {
-        let user = self.uploading_user?;
-        let laptop = Client::Laptop(user);
+        let laptop = self.device_with(Feature::LargeUploads)?;
         let view = world.view(laptop)?;
         match self.number % 12 {
             0 | 1 => {
@@ -158,19 +179,26 @@ impl Generator {
                     .then_some(Operation::Edit(laptop, edit))
             }
             2 | 3 => self.edit(world, laptop),
-            4 => Some(Operation::Laptop(user, LaptopEvent::PushOnce)),
+            4 => Some(Operation::Laptop(laptop.user(), LaptopEvent::PushOnce)),
             _ => None,
         }
     }
 
     fn operation(&mut self, world: &World) -> Option<Operation> {
+        // Other steps sometimes come in between.
+        if !self.random.one_in(4)
+            && let Some(operation) = self.planned.pop_front()
+        {
+            return Some(operation);
+        }
+
         let device = *self.random.choose(&self.devices);
         if world.view(device).is_none() {
             return Some(Operation::Sync(device));
         }
 
         // An early link has the rest of the history to go wrong in.
-        if self.number < FIRST_STEP + 4 && self.features.contains(&(Feature::Links, User::Anna)) {
+        if self.number < FIRST_STEP + 3 && self.device_with(Feature::Links).is_some() {
             self.focus.1 = self.file_or_folder(&world.tree)?;
             return Some(Operation::Server(Command::Share(self.focus.1.clone())));
         }
@@ -270,14 +298,13 @@ impl Generator {
             return None;
         }
 
-        let (Edit::Save(path, _) | Edit::Move(path, _) | Edit::Copy(path, _) | Edit::Delete(path)) =
-            &edit;
-        self.focus = (client, path.clone());
+        self.focus = (client, edit.source().to_owned());
         Some(Operation::Edit(client, edit))
     }
 
     fn use_feature(&mut self, world: &World, phone: Client) -> Option<Operation> {
-        let (feature, user) = *self.random.choose(&self.features);
+        let (feature, device) = *self.random.choose(&self.features);
+        let user = device.user();
         let tree = &world.tree;
         let project = self.pick(tree.folders.keys().filter(|path| !path.contains('/')))?;
         let step = FIRST_STEP + self.random.below((self.number - FIRST_STEP).into()) as u32;
@@ -299,7 +326,8 @@ impl Generator {
                 }
             }
             Feature::Purge => Command::Purge(project),
-            Feature::Quotas if self.random.one_in(3) => Command::Unlimit(project),
+            Feature::Compaction => Command::Compact,
+            Feature::Quotas if world.has_quota(&project) => Command::Unlimit(project),
             Feature::Quotas => Command::Limit(project, self.random.below(2)),
             Feature::Backups if world.has_backup() => Command::RestoreServer,
             Feature::Backups => Command::BackUp,
@@ -312,6 +340,29 @@ impl Generator {
             Feature::Addresses if world.laptop(user)?.is_online() => Command::ChangeAddress,
             Feature::Addresses => return Some(Operation::Laptop(user, LaptopEvent::GoOnline)),
             Feature::Patterns => return self.use_patterns(world, user, phone),
+            Feature::Versions => return self.save_twice(world, device),
+            Feature::OpenFiles => return self.use_document(world, device),
+            Feature::WrongClock => {
+                return Some(Operation::SetClock(
+                    user,
+                    *self.random.choose(&CLOCK_ERRORS),
+                ));
+            }
+            Feature::FolderBackups if world.folder(user)?.has_backup() => {
+                return Some(Operation::RestoreFolder(user));
+            }
+            Feature::FolderBackups => {
+                let change = self.edit(world, phone)?;
+                self.planned.extend([change, Operation::Sync(device)]);
+                return Some(Operation::BackUpFolder(user));
+            }
+            Feature::Mishaps => return self.mishap(world, phone),
+            Feature::LateDeletions => return self.late_deletion(world, device, phone),
+            Feature::Revocation if !world.held.contains_key(&user) => {
+                self.planned
+                    .push_back(Operation::Laptop(user, LaptopEvent::Revoke));
+                return self.edit(world, device);
+            }
             _ => {
                 return Some(Operation::Laptop(
                     user,
@@ -320,6 +371,64 @@ impl Generator {
             }
         };
         Some(Operation::Server(command))
+    }
+
+    fn mishap(&mut self, world: &World, phone: Client) -> Option<Operation> {
+        let device = *self.random.choose(&self.devices);
+        let client = *self.random.choose(&[device, phone]);
+        let path = self.file_or_folder(&world.tree)?;
+        let remedy = match self.random.below(3) {
+            0 => Command::Undo(project(&path).to_owned(), client.user(), self.number + 1),
+            1 => Command::RestoreAt(path.clone(), self.number),
+            _ => Command::Undelete(path.clone()),
+        };
+
+        self.planned
+            .push_back(Operation::Edit(client, Edit::Delete(path.clone())));
+        if client == device {
+            self.planned.push_back(Operation::Sync(device));
+        }
+        self.planned.push_back(Operation::Server(remedy));
+        self.focus = (client, path.clone());
+        Some(Operation::Server(Command::Share(path)))
+    }
+
+    fn late_deletion(&mut self, world: &World, laptop: Client, phone: Client) -> Option<Operation> {
+        let from = self.folder(&world.tree)?;
+        let to = self.target(&world.tree, project(&from), &FOLDER_NAMES)?;
+        let deleted = if parent(&from).contains('/') {
+            parent(&from)
+        } else {
+            &from
+        };
+        self.planned.extend([
+            Operation::Edit(laptop, Edit::Delete(deleted.to_owned())),
+            Operation::Laptop(laptop.user(), LaptopEvent::PushOnce),
+        ]);
+        Some(Operation::Edit(phone, Edit::Move(from, to)))
+    }
+
+    fn save_twice(&mut self, world: &World, laptop: Client) -> Option<Operation> {
+        let save @ Operation::Edit(_, Edit::Save(..)) = self.edit(world, laptop)? else {
+            return None;
+        };
+        self.planned.extend([Operation::Wait, save.clone()]);
+        Some(save)
+    }
+
+    fn use_document(&mut self, world: &World, device: Client) -> Option<Operation> {
+        let Some(document) = world.documents.get(&device) else {
+            self.focus = (device, self.pick(world.view(device)?.files.keys())?);
+            return Some(Operation::Open(device, self.focus.1.clone()));
+        };
+        if self.random.one_in(2) {
+            return Some(Operation::SaveOpen(device));
+        }
+
+        // Someone else's change arrives while the file is open.
+        self.focus = (device, document.path.clone());
+        self.planned.push_back(Operation::Sync(device));
+        self.edit(world, Client::Phone(User::Ben))
     }
 
     fn transfer(&mut self, world: &World, user: User, to_project: &str) -> Option<Operation> {
@@ -392,7 +501,14 @@ impl Generator {
         let choices = match feature {
             Feature::Network if laptop.is_online() => vec![Pull, PushOnce, GoOffline],
             Feature::Network => vec![GoOnline],
-            Feature::Rules if laptop.has_rules => vec![ShowAll],
+            Feature::SmallCache if !laptop.has_small_cache => vec![ShrinkCache],
+            Feature::Pins if laptop.rule.is_none() => {
+                let paths = view.files.keys().chain(view.folders.keys());
+                vec![Pin(
+                    self.pick(paths.filter(|path| path.starts_with("home/")))?
+                )]
+            }
+            Feature::Rules if laptop.rule.is_some() => vec![ClearRules],
             Feature::Rules => vec![Hide(
                 self.pick(view.folders.keys().filter(|path| path.starts_with("home/")))?,
             )],
@@ -401,8 +517,8 @@ impl Generator {
             }
             Feature::Crashes if self.random.one_in(4) => vec![Crash],
             Feature::Crashes => vec![Record(self.target(view, "home", &FILE_NAMES)?)],
-            _ if world.held.contains_key(&user) => vec![SendHeld, DiscardHeld],
-            _ => vec![Revoke],
+            Feature::Revocation => vec![SendHeld, DiscardHeld],
+            _ => return None,
         };
         Some(self.random.choose(&choices).clone())
     }

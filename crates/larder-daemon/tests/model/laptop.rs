@@ -1,16 +1,17 @@
 //! A device that mounts every project.
 
 use crate::clock;
-use crate::device::{Device, Disk};
+use crate::device::Device;
 use crate::operation::User;
 use crate::replica::Replica;
 use crate::server::Server;
-use crate::tree::{Content, Tree, project};
+use crate::tree::{Content, Tree, in_project, overlap, project};
 use larder_core::{ErrorKind, NodeId, ProjectNumber, Result};
 use larder_drive::Handle;
 use larder_policy::NetworkMode;
 use larder_sync::StepOutcome;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// More upload steps than any outbox of a history needs.
@@ -28,33 +29,41 @@ pub struct Recording {
     handle: Handle,
 }
 
+/// A selective sync rule for a path in `home`.
+pub enum Rule {
+    Hide(String),
+    Pin(String),
+}
+
 pub struct Laptop {
     user: User,
     pub replicas: BTreeMap<String, Replica>,
-    device: Device,
+    pub device: Device,
     /// The server's URLs, oldest first, so that only probing finds the one that works.
     addresses: Vec<String>,
     /// True if the server has moved to an address that the laptop does not know.
     pub is_stranded: bool,
     pub recording: Option<Recording>,
     pub mode: NetworkMode,
-    pub has_rules: bool,
+    pub rule: Option<Rule>,
+    pub has_small_cache: bool,
     /// Why the last sync left changes unsent.
     pub stall: String,
 }
 
 impl Laptop {
-    pub fn new(user: User, server: &Server, token: &str) -> Result<Self> {
+    pub fn new(user: User, data: PathBuf, server: &Server, token: &str) -> Result<Self> {
         let addresses = vec![server.url()];
         Ok(Self {
             user,
             replicas: BTreeMap::new(),
-            device: Device::open(Disk::default(), &addresses, token)?,
+            device: Device::open(user, data, &addresses, token)?,
             addresses,
             is_stranded: false,
             recording: None,
             mode: NetworkMode::default(),
-            has_rules: false,
+            rule: None,
+            has_small_cache: false,
             stall: String::new(),
         })
     }
@@ -86,6 +95,26 @@ impl Laptop {
         for replica in self.replicas.values() {
             replica.set_network_mode(mode);
         }
+    }
+
+    pub fn set_rule(&mut self, rule: Option<Rule>) -> Result<()> {
+        let text = match &rule {
+            Some(Rule::Hide(path)) => format!("exclude \"{}\"\n", in_project(path)),
+            Some(Rule::Pin(path)) => format!("pin \"{}\"\n", in_project(path)),
+            None => String::new(),
+        };
+        self.rule = rule;
+        self.replicas["home"].set_rules(&text)
+    }
+
+    /// Returns true if a rule hides `path`, or something in it.
+    pub fn hides_part_of(&self, path: &str) -> bool {
+        matches!(&self.rule, Some(Rule::Hide(hidden)) if overlap(hidden, path))
+    }
+
+    pub fn evict(&self) -> Result<()> {
+        let projects = self.replicas.values().map(Replica::as_cached_project);
+        self.device.evict(projects.collect())
     }
 
     pub fn replica(&mut self, path: &str) -> &mut Replica {
@@ -124,6 +153,7 @@ impl Laptop {
 
     /// Mounts new projects, and receives all changes.
     pub fn pull(&mut self, server: &Server, token: &str) -> Result<()> {
+        server.count_files()?;
         for (name, handle) in &server.projects {
             if !self.replicas.contains_key(name) {
                 let number = ProjectNumber(self.replicas.len() as u32 + 1);
@@ -143,7 +173,9 @@ impl Laptop {
                 }
                 pulled => pulled?,
             }
-            if self.user == User::Anna {
+            if let Some(Rule::Pin(_)) = self.rule {
+                replica.fetch_pinned()?;
+            } else if self.user == User::Anna {
                 let mut view = Tree::default();
                 view.add_project(replica.deps.drive.catalog(), name)?;
                 for (path, content) in &view.files {
@@ -249,7 +281,12 @@ impl Laptop {
     /// Kills the mounts, and starts them again.
     pub fn restart(&mut self, server: &Server, token: &str) -> Result<()> {
         self.recording = None;
-        self.device = Device::open(self.device.disk.after_crash()?, &self.addresses, token)?;
+        self.device = Device::open(
+            self.user,
+            self.device.data_after_crash()?,
+            &self.addresses,
+            token,
+        )?;
         for replica in self.replicas.values_mut() {
             *replica = Replica::open(self.user, &self.device, replica.key.clone(), server, token)?;
         }

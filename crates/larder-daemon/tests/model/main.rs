@@ -6,14 +6,16 @@
 //! simulation in `larder-sync`.
 //!
 //! `LARDER_TEST_SEED` is the seed of the first history. A run continues after a failure, shrinks
-//! the first failures of each invariant, and prints them as stories. In a story, `#7` is both a
-//! step and the content that this step wrote. [`world::FIRST_FILES`] are `#1` to `#4`.
+//! the history, and prints it as a story. In a story, `#7` is both a step and the content that this
+//! step wrote. [`world::FIRST_FILES`] are `#1` to `#4`.
 
 mod clock;
 mod device;
+mod disk;
 mod files;
 mod folder;
 mod generator;
+mod known_faults;
 mod laptop;
 mod operation;
 mod oracle;
@@ -27,30 +29,32 @@ mod world;
 
 use generator::Generator;
 use operation::Step;
-use oracle::{Checked, Invariant, Violation};
+use oracle::{Checked, Excused, Invariant, Tally, Violation};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use tree::Tree;
 use world::World;
 
-const HISTORIES: u64 = 20;
+/// The number of histories in `cargo test`.
+const QUICK_HISTORIES: u64 = 20;
+/// The number of histories in each half of the full run. Two processes can run a half each.
+const HISTORIES_PER_HALF: u64 = 500;
 
-/// A run continues for up to this many histories until every kind of operation has had an effect.
+/// A run continues for up to this many histories until it has made every check.
 const MAX_EXTRA_HISTORIES: u64 = 500;
 
-/// The number of failures of each invariant that are shrunk and printed.
-const MAX_STORIES: usize = 3;
+/// A run stops after this many failures that are not known faults.
+const MAX_FAILURES: usize = 10;
 
 /// The number of different values of [`operation::Operation::kind`].
-const OPERATION_KINDS: usize = 39;
-/// The number of kinds that [`Generator::with_desktops`] adds.
-const DESKTOP_KINDS: usize = 5;
+const OPERATION_KINDS: usize = 54;
 
 #[derive(Debug, PartialEq, Eq)]
 struct History {
     /// The steps that ran, and whether each had an effect.
     steps: Vec<(Step, bool)>,
     outcome: Checked<Tree>,
+    tally: Tally,
 }
 
 impl History {
@@ -67,12 +71,22 @@ impl History {
             world.finish()
         }));
 
-        let outcome = outcome
-            .unwrap_or_else(|_| Invariant::NoUnexpectedErrors.violated("a panic".to_owned()));
-        Self { steps, outcome }
+        let outcome = outcome.unwrap_or_else(|_| {
+            Err(Violation {
+                invariant: Invariant::NoUnexpectedErrors,
+                details: "a panic".to_owned(),
+            })
+        });
+        let tally = Tally::take();
+        Self {
+            steps,
+            outcome,
+            tally,
+        }
     }
 
-    fn random(mut generator: Generator) -> Self {
+    fn random(seed: u64) -> Self {
+        let mut generator = Generator::new(seed);
         Self::run(|world| generator.next_step(world))
     }
 
@@ -106,69 +120,92 @@ impl History {
             };
             println!("  {step}{remark}");
         }
+        for Excused {
+            excuse,
+            path,
+            content,
+            ..
+        } in &self.tally.excused
+        {
+            match content {
+                Some(content) => println!("  excused as {excuse:?}: {content:?} in {path}"),
+                None => println!("  excused as {excuse:?}: {path}"),
+            }
+        }
         if let Err(Violation { details, .. }) = &self.outcome {
             println!("  => {details}");
         }
     }
 }
 
-#[test]
-fn nothing_vanishes_and_nothing_leaks() {
-    run_histories(Generator::new, Some(OPERATION_KINDS));
-}
-
-#[test]
-fn work_survives_the_trash_other_projects_and_new_addresses() {
-    run_histories(
-        Generator::with_desktops,
-        Some(OPERATION_KINDS + DESKTOP_KINDS),
-    );
-}
-
-#[test]
-fn work_survives_being_sent_ahead_of_large_uploads() {
-    run_histories(Generator::with_large_uploads, None);
-}
-
-/// Runs histories, and goes on until this many `kinds` of operations have had an effect.
-fn run_histories(generator: fn(u64) -> Generator, kinds: Option<usize>) {
-    let first = larder_testkit::seed();
+/// Runs at least `count` histories, and returns the number of kinds of operations with an effect.
+fn run_histories(first_seed: u64, count: u64) -> usize {
+    let mut tally = Tally::default();
     let mut effects: BTreeMap<String, u64> = BTreeMap::new();
-    let mut failures: BTreeMap<Invariant, Vec<u64>> = BTreeMap::new();
-    let end = first + larder_testkit::scaled(HISTORIES);
-    for seed in first..end + MAX_EXTRA_HISTORIES {
-        if seed >= end && kinds.is_none_or(|kinds| effects.len() >= kinds) {
+    let mut known: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    let mut failures = Vec::new();
+    let end = first_seed + count;
+    for seed in first_seed..end + MAX_EXTRA_HISTORIES {
+        if failures.len() == MAX_FAILURES || (seed >= end && tally.unchecked().is_empty()) {
             break;
         }
 
-        let history = History::random(generator(seed));
+        let mut history = History::random(seed);
+        tally.add(std::mem::take(&mut history.tally));
         for (step, _) in history.steps.iter().filter(|(_, had_effect)| *had_effect) {
             *effects.entry(step.operation.kind()).or_default() += 1;
         }
 
-        if let Some(invariant) = history.violated_invariant() {
-            let seeds = failures.entry(invariant).or_default();
-            seeds.push(seed);
-            if seeds.len() <= MAX_STORIES {
-                println!("LARDER_TEST_SEED={seed} violates {invariant:?}:");
-                history.shrink().print_story();
-            }
+        let Some(invariant) = history.violated_invariant() else {
+            continue;
+        };
+        let story = history.shrink();
+        if let Some(fault) = known_faults::recognize(&story) {
+            known.entry(fault).or_default().push(seed);
+        } else {
+            println!("LARDER_TEST_SEED={seed} violates {invariant:?}:");
+            story.print_story();
+            failures.push(seed);
         }
     }
 
+    tally.print();
     println!("steps that had an effect: {effects:?}");
+    println!("seeds that met a known fault: {known:?}");
     assert!(failures.is_empty(), "failing seeds: {failures:?}");
-    if let Some(kinds) = kinds {
-        assert_eq!(effects.len(), kinds, "some operations never had an effect");
-    }
+    assert_eq!(tally.unchecked(), [], "some checks never ran");
+    effects.len()
+}
+
+fn run_half(half: u64) {
+    let count = larder_testkit::scaled(HISTORIES_PER_HALF);
+    let kinds = run_histories(larder_testkit::seed() + half * count, count);
+    assert_eq!(
+        kinds, OPERATION_KINDS,
+        "some operations never had an effect"
+    );
+}
+
+#[test]
+fn nothing_vanishes_and_nothing_leaks() {
+    run_histories(larder_testkit::seed(), QUICK_HISTORIES);
+}
+
+#[test]
+#[ignore = "slow; tests/run runs it"]
+fn many_histories_first_half() {
+    run_half(0);
+}
+
+#[test]
+#[ignore = "slow; tests/run runs it"]
+fn many_histories_second_half() {
+    run_half(1);
 }
 
 #[test]
 fn each_seed_gives_one_history() {
-    for seed in 0..3 {
-        for generator in [Generator::new, Generator::with_desktops] {
-            let run = || History::random(generator(seed));
-            assert_eq!(run(), run(), "seed {seed}");
-        }
+    for seed in 0..larder_testkit::rounds(20) {
+        assert_eq!(History::random(seed), History::random(seed), "seed {seed}");
     }
 }

@@ -26,7 +26,7 @@ impl User {
 pub enum Client {
     /// Uses WebDAV, and so always sees what the server has.
     Phone(User),
-    /// Mounts every project. Anna's laptop downloads all files, and Ben's downloads none.
+    /// Mounts every project. Without a pin, Anna's laptop downloads all files, and Ben's none.
     Laptop(User),
     /// A local folder that is synced with the project `home`.
     Folder(User),
@@ -85,7 +85,11 @@ pub enum LaptopEvent {
     GoOnline,
     /// Replaces the selective sync rules with one that excludes this folder.
     Hide(String),
-    ShowAll,
+    /// Replaces the rules with one that pins this file or folder.
+    Pin(String),
+    ClearRules,
+    /// From now on, the cache is over its limit after every step.
+    ShrinkCache,
     /// Writes a new file, and keeps it open.
     Record(String),
     Close,
@@ -117,6 +121,8 @@ pub enum Command {
     Undelete(String),
     /// Purges the deleted files of a project, and collects garbage.
     Purge(String),
+    /// Collects garbage, which expires the cursors of the devices that are behind.
+    Compact,
     /// Sets a quota that leaves room for this number of new files.
     Limit(String, u64),
     Unlimit(String),
@@ -135,6 +141,15 @@ pub enum Operation {
     Ignore(Client, bool),
     /// Writes a file that the patterns of the user's synced folder exclude.
     Secret(User, String),
+    /// Opens an existing file for reading and writing, and keeps it open.
+    Open(Client, String),
+    /// Overwrites the file that [`Operation::Open`] has opened, and closes it.
+    SaveOpen(Client),
+    /// Copies a synced folder with its marker, but without its state.
+    BackUpFolder(User),
+    RestoreFolder(User),
+    /// Sets the clock of a user's devices this many minutes ahead of the server's clock.
+    SetClock(User, i64),
     Laptop(User, LaptopEvent),
     Desktop(User, DesktopAction),
     Server(Command),
@@ -152,7 +167,9 @@ impl Operation {
 
         match self {
             Self::Edit(client, edit) => format!("{} {}", client.kind(), variant(edit)),
-            Self::Sync(client) => format!("{} Sync", client.kind()),
+            Self::Sync(client) | Self::Open(client, _) | Self::SaveOpen(client) => {
+                format!("{} {}", client.kind(), variant(self))
+            }
             Self::Laptop(_, event) => variant(event),
             Self::Desktop(_, action) => variant(action),
             Self::Server(command) => variant(command),
@@ -191,6 +208,11 @@ impl fmt::Display for Step {
             Operation::Secret(user, path) => {
                 write!(f, "{user:?}'s folder gets the excluded file {path}")
             }
+            Operation::Open(client, path) => write!(f, "{client} opens {path}"),
+            Operation::SaveOpen(client) => write!(f, "{client} saves the file that it opened"),
+            Operation::BackUpFolder(user) => write!(f, "{user:?}'s folder is backed up"),
+            Operation::RestoreFolder(user) => write!(f, "{user:?}'s folder is restored"),
+            Operation::SetClock(user, ahead) => write!(f, "{user:?}'s clock is off by {ahead} min"),
             Operation::Laptop(user, event) => write!(f, "{user:?}'s laptop {event}"),
             Operation::Desktop(user, action) => write!(f, "{user:?}'s laptop {action}"),
             Operation::Server(command) => write!(f, "Anna {command}"),
@@ -220,7 +242,9 @@ impl fmt::Display for LaptopEvent {
             Self::GoOffline => write!(f, "goes offline"),
             Self::GoOnline => write!(f, "goes online"),
             Self::Hide(path) => write!(f, "gets a rule that excludes {path}"),
-            Self::ShowAll => write!(f, "loses its rules"),
+            Self::Pin(path) => write!(f, "gets a rule that pins {path}"),
+            Self::ClearRules => write!(f, "loses its rules"),
+            Self::ShrinkCache => write!(f, "gets a tiny cache"),
             Self::Record(path) => write!(f, "writes {path} and keeps it open"),
             Self::Close => write!(f, "closes its open file"),
             Self::Crash => write!(f, "crashes"),
@@ -253,6 +277,7 @@ impl fmt::Display for Command {
             Self::RestoreAt(path, step) => write!(f, "restores {path} to before #{step}"),
             Self::Undelete(path) => write!(f, "restores the deleted {path}"),
             Self::Purge(project) => write!(f, "purges the deleted files of {project}"),
+            Self::Compact => write!(f, "compacts the server's log"),
             Self::Limit(project, files) => write!(f, "limits {project} to {files} more files"),
             Self::Unlimit(project) => write!(f, "removes the quota of {project}"),
             Self::BackUp => write!(f, "backs up the server"),

@@ -2,12 +2,12 @@
 //! the history decides when changes are sent and received.
 
 use crate::clock::{self, random};
-use crate::device::Device;
+use crate::device::{Device, wait_for_workers};
 use crate::files::Files;
 use crate::operation::User;
 use crate::server::{Server, actor};
 use crate::slow_line::SlowLine;
-use crate::tree::{Content, LARGE, Tree, file_name, in_project, parent, project};
+use crate::tree::{Content, FILE_BYTES, LARGE, Tree, file_name, in_project, parent, project};
 use larder_client::{Credentials, HttpOrigin};
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, ProjectNumber, Result, existing};
 use larder_device_proto::{Cancel, Origin};
@@ -19,10 +19,11 @@ use larder_drive::{
 };
 use larder_policy::NetworkMode;
 use larder_policy::push::PushEvent;
-use larder_store::ChunkStore;
-use larder_store::memory::MemoryChunks;
+use larder_store::log::LogStore;
+use larder_store::{ChunkStore, KvCatalog};
 use larder_sync::{
-    ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncDeps, Uploader, catch_up,
+    CachedProject, ConflictPolicy, ConflictSettings, Mirror, Pinner, StepOutcome, SyncDeps,
+    Uploader, catch_up,
 };
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -49,7 +50,8 @@ pub struct Replica {
     uploader: Uploader,
     started: Instant,
     /// The cache of all projects.
-    chunks: Arc<MemoryChunks>,
+    chunks: Arc<LogStore>,
+    local: Arc<KvCatalog>,
     trash_name: Name,
 }
 
@@ -63,24 +65,23 @@ impl Replica {
     ) -> Result<Self> {
         let client = device.client.sibling(&Credentials::Token(token));
         let origin = Arc::new(HttpOrigin::new(client, &id).sharing(&device.connections));
-        let local = device.projects.other_catalog(number, clock::now())?;
+        let now = match user {
+            User::Anna => || clock::of_device(User::Anna).now(),
+            User::Ben => || clock::of_device(User::Ben).now(),
+        };
+        let local = device.cache.projects.other_catalog(number, now())?;
         let mut session = [0; 8];
         random(&mut session);
         let session = u64::from_be_bytes(session);
-        let mirror = Arc::new(Mirror::open(
-            local.clone(),
-            origin.clone(),
-            clock::now,
-            session,
-        )?);
+        let mirror = Arc::new(Mirror::open(local.clone(), origin.clone(), now, session)?);
 
         mirror.set_device(&server.device_id(token)?.expect("the device is logged in"))?;
 
         let placements = Arc::new(Placements::load(&*local)?);
         let deps = DriveDeps {
-            chunks: device.disk.chunks.clone(),
+            chunks: device.cache.store.clone(),
             catalog: Arc::new(FilteredCatalog::new(mirror.clone(), placements.clone())),
-            clock: clock::shared(),
+            clock: clock::of_device(user),
             random,
         };
         let settings = FetchSettings {
@@ -88,7 +89,8 @@ impl Replica {
         };
         let fetcher = Fetcher::start(origin.clone(), &deps, settings, NetworkMode::Online)?;
         let drive = device
-            .own_drive
+            .cache
+            .drive
             .open_remote_sibling(deps, fetcher, placements)?;
 
         let recovery_folder = Arc::new(move |_| format!("Recovered from {user:?}"));
@@ -108,14 +110,18 @@ impl Replica {
             deps,
             origin,
             started,
-            chunks: device.disk.chunks.clone(),
+            chunks: device.cache.store.clone(),
+            local,
             trash_name: device.mounts.trash_name(0)?,
         })
     }
 
+    fn fetcher(&self) -> &Fetcher {
+        self.deps.drive.fetcher().expect("the drive is remote")
+    }
+
     pub fn set_network_mode(&self, mode: NetworkMode) {
-        let fetcher = self.deps.drive.fetcher().expect("the drive is remote");
-        fetcher.set_network_mode(mode);
+        self.fetcher().set_network_mode(mode);
     }
 
     /// Uses up the connections to a server that has stopped, so that no later step fails by chance.
@@ -155,7 +161,31 @@ impl Replica {
             .apply(&record, self.deps.mirror.local())
     }
 
-    pub fn is_cached(&self, content: Content) -> bool {
+    /// Runs the pinner until it has fetched what it can.
+    pub fn fetch_pinned(&self) -> Result<()> {
+        let pinner = Pinner::start(self.deps.drive.clone())?;
+        wait_for_workers()?;
+        drop(pinner);
+
+        // A failed fetch would be retried at a moment that the history does not control.
+        self.fetcher().retain(|_, _| false)
+    }
+
+    pub fn as_cached_project(&self) -> CachedProject {
+        CachedProject {
+            catalog: self.local.clone(),
+            drive: Some(self.deps.drive.clone()),
+            is_last_copy: self.is_gone(),
+        }
+    }
+
+    /// Returns true if the server can no longer tell this replica what has changed.
+    pub fn is_cursor_expired(&self) -> Result<bool> {
+        let changes = self.origin.changes(&self.deps.mirror.cursor()?, 1);
+        Ok(changes.is_err_and(|error| error.kind() == ErrorKind::Conflict))
+    }
+
+    fn is_cached(&self, content: Content) -> bool {
         self.chunks.get(&content.chunk()).is_ok()
     }
 
@@ -244,6 +274,23 @@ impl Replica {
         let bytes = self.mount.read(handle, 0, node.size_bytes() as usize)?;
         self.close(handle)?;
         Ok(bytes.concat())
+    }
+
+    pub fn open_document(&self, path: &str) -> Result<Handle> {
+        self.read(path)?;
+        let flags = OpenFlags {
+            write: true,
+            ..READ
+        };
+        self.mount.open(&self.actor(), self.node(path)?.id, flags)
+    }
+
+    /// Overwrites and closes an open file, and returns the content that it had.
+    pub fn save_document(&self, handle: Handle, new: Content) -> Result<Content> {
+        let old = self.mount.read(handle, 0, FILE_BYTES as usize)?;
+        let written = self.mount.write(handle, 0, &new.bytes());
+        written.and(self.close(handle))?;
+        Ok(Content::of_bytes(&old.concat()))
     }
 
     /// Moves `path` to the trash.

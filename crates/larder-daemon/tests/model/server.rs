@@ -2,17 +2,18 @@
 //! It has none of the daemon's background tasks, so it only acts when it gets a request.
 
 use crate::clock::{self, random};
+use crate::disk::{SEGMENT_BYTES, copy_directory, open_store};
 use crate::operation::{Client, User};
 use crate::tree::{Content, Tree, file_name, in_project, parent, project};
 use larder_api_common::{Api, ApiSettings};
 use larder_client::{ApiClient, Credentials, HttpOrigin, TrustAnchor};
-use larder_core::{ErrorKind, Name, ProjectNumber, Result, Role, Timestamp};
+use larder_core::{ChunkId, ErrorKind, Name, Result, Role, Timestamp};
 use larder_daemon::config::Config;
 use larder_daemon::config::options::GlobalOptions;
 use larder_dav::{DavService, DavSettings};
 use larder_device_api::DeviceApi;
 use larder_drive::maintenance::Maintenance;
-use larder_drive::{Actor, Drive, DriveDeps, DriveSettings, Frontend, WriteTarget};
+use larder_drive::{Actor, Drive, Frontend, WriteTarget};
 use larder_rest_api::{Rest, RestDeps};
 use larder_server::auth::basic::Auth;
 use larder_server::auth::rate_limit::{FILES_PER_USER, RateLimiter};
@@ -26,11 +27,9 @@ use larder_services::{
     Caller, NewShare, NewToken, ProjectAction, ProjectChange, ProjectHandle, ProjectSplit,
     Services, ServicesDeps, ServicesSettings,
 };
-use larder_store::log::{LogDeps, LogSettings, LogStore};
-use larder_store::projects::Projects;
-use larder_store::{ChunkStore, KvCatalog, ProjectStore};
+use larder_store::ChunkStore;
+use larder_store::log::LogSettings;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -73,11 +72,11 @@ pub fn client(url: &str, token: &str) -> Result<ApiClient> {
 impl Server {
     /// Opens or creates the data directory `data`, and serves it on `socket`.
     pub fn start(data: PathBuf, socket: &TcpListener) -> Result<Self> {
-        let maintenance = open_store(&data)?;
+        let maintenance = open_store(&data, LogSettings::default(), clock::of_server())?;
         let deps = ServicesDeps {
             store: maintenance.projects.clone(),
             home: maintenance.drive.clone(),
-            clock: clock::shared(),
+            clock: clock::of_server(),
             random,
         };
         let services = Services::open(deps, ServicesSettings::default())?;
@@ -300,6 +299,17 @@ impl Server {
         Ok(true)
     }
 
+    /// Counts the files under each quota. The server would do that in the background, at a moment
+    /// that the history does not control.
+    pub fn count_files(&self) -> Result<()> {
+        for handle in self.projects.values() {
+            if handle.drive.quota().may_limit() {
+                handle.drive.catalog().used_bytes()?;
+            }
+        }
+        Ok(())
+    }
+
     /// Purges the deleted files of a project. Returns true if there were any.
     pub fn purge(&self, project: &str) -> Result<bool> {
         let history = self.drive(project).history();
@@ -309,11 +319,24 @@ impl Server {
         Ok(!deleted.entries.is_empty())
     }
 
+    /// Leaves the garbage of an abandoned upload, and collects it. That compacts the whole log, and
+    /// so discards the change feed.
+    pub fn compact(&self) -> Result<()> {
+        let store = &self.maintenance.store;
+        // The second chunk starts a new segment, which is never compacted.
+        let mut garbage = vec![0; SEGMENT_BYTES as usize / 2];
+        for _ in 0..2 {
+            random(&mut garbage);
+            store.put(&store.lease(), &ChunkId::from_body(&garbage), &garbage)?;
+        }
+
+        self.maintenance.collect_garbage(false, &|_| {}).map(drop)
+    }
+
     /// Copies the data directory, as a snapshot of the file system would.
     pub fn back_up(&self, target: &Path) -> Result<()> {
         self.maintenance.store.sync()?;
-        copy_directory(&self.data, target).expect("the data directory is copied");
-        Ok(())
+        copy_directory(&self.data, target)
     }
 
     /// Stops the server, and exports its data directory.
@@ -333,37 +356,6 @@ impl Server {
         }
         Ok(Tree::read(target))
     }
-}
-
-fn open_store(data: &Path) -> Result<Maintenance> {
-    let settings = LogSettings {
-        segment_bytes: 1 << 20,
-        reserve_bytes: 64 << 10,
-        ..LogSettings::default()
-    };
-    let deps = LogDeps {
-        boot_id: "model".to_owned(),
-        random,
-        key: None,
-        trace: None,
-    };
-    let store = LogStore::open(data, settings, &deps)?;
-    let catalog = Arc::new(KvCatalog::open(store.kv(), clock::now(), (0, 0))?);
-    let projects = Projects::open(catalog.clone(), store.clone(), store.leases().clone())?;
-
-    let deps = DriveDeps {
-        chunks: projects.chunks(ProjectNumber::HOME),
-        catalog: catalog.clone(),
-        clock: clock::shared(),
-        random,
-    };
-    Ok(Maintenance {
-        drive: Drive::open(deps, DriveSettings::default())?,
-        store,
-        catalog,
-        projects: Arc::new(projects),
-        lock: Arc::default(),
-    })
 }
 
 fn serve(
@@ -411,18 +403,4 @@ fn serve(
     };
     listener.spawn(stop);
     Ok(runtime)
-}
-
-fn copy_directory(from: &Path, to: &Path) -> std::io::Result<()> {
-    fs::create_dir(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy_directory(&entry.path(), &target)?;
-        } else {
-            fs::copy(entry.path(), target)?;
-        }
-    }
-    Ok(())
 }

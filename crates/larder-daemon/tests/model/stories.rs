@@ -7,8 +7,8 @@ use crate::operation::{
     Client, Command, DesktopAction, Edit, LaptopEvent, Operation, SaveStyle, Step, User,
 };
 
-/// Runs `operations` after both laptops have synced, and checks the invariants.
-fn play(operations: impl IntoIterator<Item = Operation>) -> History {
+/// Runs `operations` after both laptops have synced, and prints the story.
+pub fn tell(operations: impl IntoIterator<Item = Operation>) -> History {
     let operations = [sync(Anna), sync(Ben)].into_iter().chain(operations);
     let mut steps = (FIRST_STEP..)
         .zip(operations)
@@ -16,6 +16,12 @@ fn play(operations: impl IntoIterator<Item = Operation>) -> History {
     let history = History::run(|_| steps.next());
 
     history.print_story();
+    history
+}
+
+/// Runs `operations`, and checks the invariants.
+fn play(operations: impl IntoIterator<Item = Operation>) -> History {
+    let history = tell(operations);
     assert_eq!(history.violated_invariant(), None);
     history
 }
@@ -30,7 +36,7 @@ fn check(operations: impl IntoIterator<Item = Operation>) {
     assert!(every_step_had_effect(&history), "a step had no effect");
 }
 
-fn sync(user: User) -> Operation {
+pub fn sync(user: User) -> Operation {
     Operation::Sync(Client::Laptop(user))
 }
 
@@ -38,18 +44,18 @@ fn pull(user: User) -> Operation {
     Operation::Laptop(user, LaptopEvent::Pull)
 }
 
-fn write(user: User, path: &str) -> Operation {
+pub fn write(user: User, path: &str) -> Operation {
     Operation::Edit(
         Client::Laptop(user),
         Edit::Save(path.into(), SaveStyle::InPlace),
     )
 }
 
-fn rename(user: User, from: &str, to: &str) -> Operation {
+pub fn rename(user: User, from: &str, to: &str) -> Operation {
     Operation::Edit(Client::Laptop(user), Edit::Move(from.into(), to.into()))
 }
 
-fn trash(user: User, path: &str) -> Operation {
+pub fn trash(user: User, path: &str) -> Operation {
     Operation::Desktop(user, DesktopAction::Trash(path.into()))
 }
 
@@ -153,38 +159,6 @@ fn late_work_survives_if_it_revives_what_another_laptop_is_trashing() {
         let tree = history.outcome.expect("the invariants hold");
         assert!(tree.has_path("home/a/b/z.txt"), "{tree:?}");
     }
-}
-
-#[test]
-#[should_panic(expected = "AllSentIsTrue")]
-fn known_fault_late_work_leaves_the_trash_despite_a_stale_origin() {
-    let (file, trashed) = ("home/a/b/z.txt", "home/.Trash-1000/files/z.txt");
-    play([
-        // The restored file keeps the origin that this move records.
-        Operation::Edit(Client::Phone(Ben), Edit::Move(file.into(), trashed.into())),
-        Operation::Server(Command::Undelete(file.into())),
-        sync(Anna),
-        sync(Ben),
-        trash(Ben, file),
-        Operation::Edit(Client::Phone(Ben), Edit::Delete(file.into())),
-        write(Anna, file),
-        Operation::Laptop(Ben, LaptopEvent::PushOnce),
-        sync(Anna),
-    ]);
-}
-
-#[test]
-#[should_panic(expected = "AllSentIsTrue")]
-fn known_fault_late_work_leaves_the_trash_if_its_folder_is_deleted() {
-    let file = "home/a/b/z.txt";
-    check([
-        trash(Ben, file),
-        Operation::Edit(Client::Laptop(Ben), Edit::Delete("home/a/b".into())),
-        Operation::Edit(Client::Phone(Ben), Edit::Delete(file.into())),
-        write(Anna, file),
-        Operation::Laptop(Ben, LaptopEvent::PushOnce),
-        sync(Anna),
-    ]);
 }
 
 #[test]
@@ -388,5 +362,34 @@ fn videos_arrive_in_a_folder_that_was_moved_after_a_save_overtook_them() {
         rename(Ben, "home/a", "home/c"),
         sync(Ben),
         push_once,
+    ]);
+}
+
+#[test]
+fn a_tiny_cache_keeps_pinned_open_and_unsent_files() {
+    let laptop = Client::Laptop(Anna);
+    check([
+        Operation::Laptop(Anna, LaptopEvent::Pin("home/a/b".into())),
+        Operation::Open(laptop, "home/x.txt".into()),
+        Operation::Laptop(Anna, LaptopEvent::GoOffline),
+        write(Anna, "home/y.txt"),
+        Operation::Laptop(Anna, LaptopEvent::ShrinkCache),
+        Operation::SaveOpen(laptop),
+    ]);
+}
+
+#[test]
+fn devices_with_unsent_changes_catch_up_after_their_cursors_expire() {
+    let folder = Client::Folder(Ben);
+    check([
+        Operation::Sync(folder),
+        rename(Anna, "home/a", "home/c"),
+        sync(Anna),
+        write(Ben, "home/a/x.txt"),
+        Operation::Edit(
+            folder,
+            Edit::Save("home/a/z.txt".into(), SaveStyle::InPlace),
+        ),
+        Operation::Server(Command::Compact),
     ]);
 }

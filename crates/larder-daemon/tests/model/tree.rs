@@ -51,6 +51,13 @@ impl Content {
         bytes
     }
 
+    pub fn size_bytes(self) -> u64 {
+        match self {
+            Self::Empty => 0,
+            _ => self.bytes().len() as u64,
+        }
+    }
+
     pub fn chunk(self) -> ChunkId {
         ChunkId::from_body(&self.bytes())
     }
@@ -64,7 +71,7 @@ impl Content {
         }
     }
 
-    fn of_bytes(bytes: &[u8]) -> Self {
+    pub fn of_bytes(bytes: &[u8]) -> Self {
         match bytes {
             [] => Self::Empty,
             _ => Self::of_chunk(&ChunkId::from_body(bytes)),
@@ -97,6 +104,8 @@ pub struct Tree {
     pub trash: BTreeMap<String, Content>,
     /// A folder on a local disk has no id until it is synced.
     pub folders: BTreeMap<String, Option<FolderId>>,
+    /// The folders in the desktops' trashes, which are not among `folders`.
+    pub trashed_folders: BTreeMap<String, Option<FolderId>>,
     /// The folders that could not be listed without the server.
     pub unavailable: BTreeSet<FolderId>,
 }
@@ -111,7 +120,9 @@ impl Tree {
     }
 
     fn add_folder(&mut self, path: String, id: Option<FolderId>) {
-        if !is_in_trash(&path) {
+        if is_in_trash(&path) {
+            self.trashed_folders.insert(path, id);
+        } else {
             self.folders.insert(path, id);
         }
     }
@@ -181,6 +192,37 @@ impl Tree {
         self.folders.values().flatten().any(|own| own == id)
     }
 
+    /// Returns the folders at or above `path`.
+    pub fn folders_above(&self, path: &str) -> impl Iterator<Item = &FolderId> {
+        let above = self
+            .folders
+            .iter()
+            .filter(move |(own, _)| is_within(path, own));
+        above.flat_map(|(_, id)| id)
+    }
+
+    /// Returns true if a folder above or below `path` could not be listed.
+    pub fn lacks_part_of(&self, path: &str) -> bool {
+        let related = self.folders.iter().filter(|(own, _)| overlap(path, own));
+        related
+            .flat_map(|(_, id)| id)
+            .any(|id| self.unavailable.contains(id))
+    }
+
+    /// Returns the size of the files in a project and in its trashes.
+    pub fn used_bytes(&self, project: &str) -> u64 {
+        let files = self.files.iter().chain(&self.trash);
+        let own = files.filter(|(path, _)| is_within(path, project));
+        own.map(|(_, content)| content.size_bytes()).sum()
+    }
+
+    /// Returns the files as they would be after moving `from` to `to`.
+    pub fn files_after_move(&self, from: &str, to: &str) -> BTreeMap<String, Content> {
+        let kept = self.files.iter().filter(|(path, _)| *path != to);
+        kept.map(|(path, content)| (moved(path, from, to), *content))
+            .collect()
+    }
+
     /// Returns the files at or below `root`.
     pub fn files_in(&self, root: &str) -> impl Iterator<Item = (&str, Content)> {
         let files = self.files.iter().map(|(path, content)| (&**path, *content));
@@ -203,7 +245,7 @@ fn is_bookkeeping(path: &str) -> bool {
     name.starts_with(".larder-") || name == ".larderignore"
 }
 
-fn is_in_trash(path: &str) -> bool {
+pub fn is_in_trash(path: &str) -> bool {
     path[project(path).len()..].starts_with("/.Trash-")
 }
 
@@ -219,6 +261,11 @@ pub fn trash_entry(path: &str) -> &str {
 pub fn is_within(path: &str, root: &str) -> bool {
     path.strip_prefix(root)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Returns true if one path is within the other.
+pub fn overlap(one: &str, other: &str) -> bool {
+    is_within(one, other) || is_within(other, one)
 }
 
 /// Returns what `path` becomes when `from` is moved to `to`.

@@ -275,6 +275,22 @@ fn deleted_files_make_room_in_a_quota() {
 }
 
 #[test]
+#[should_panic(expected = "the space is free")]
+fn known_fault_devices_hear_of_freed_quota_at_once() {
+    let server = Server::new();
+    let photos = &server.photos;
+    photos.quota().set_limit(10);
+    server
+        .put(photos, (ROOT, "a"), &[1; 10])
+        .expect("the content is stored");
+    server.remove(photos, "a");
+
+    // A device rejects the writes that exceed this figure.
+    let usage = photos.quota().usage().expect("the usage is known");
+    assert_eq!(usage.available_bytes, 10, "the space is free");
+}
+
+#[test]
 fn used_space_includes_deleted_files_without_a_quota() {
     let server = Server::new();
     let photos = &server.photos;

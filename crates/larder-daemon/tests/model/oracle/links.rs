@@ -3,11 +3,12 @@
 //! A link to a file may serve the versions of its *document*: the contents that users have saved
 //! over each other. A link to a folder may serve the documents that a user has seen in that folder
 //! before the link served them, including those that a laptop has put there but not sent yet.
+//! An undo or a restore may add only what users have seen in that folder earlier.
 
-use super::{Checked, Invariant};
+use super::{Checked, Excuse, Invariant};
 use crate::clock;
 use crate::operation::{Client, Edit};
-use crate::tree::{Content, FolderId, Tree, file_name, is_within, moved};
+use crate::tree::{Content, FolderId, Tree, file_name, is_within, moved, parent};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -23,6 +24,24 @@ struct Link {
     folders: BTreeSet<FolderId>,
     /// The files that the link has served.
     served: BTreeSet<(String, Content)>,
+    /// The folder that the link served when it was last alive, with its path.
+    root: Option<(String, FolderId)>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Item {
+    File(Content),
+    Folder(FolderId),
+}
+
+/// What the step that is being checked may have brought back.
+#[derive(Clone, Copy)]
+pub enum Comeback<'a> {
+    Nothing,
+    /// An undo returns the items of this project to their earlier folders.
+    Undo(&'a str),
+    /// A restore returns the earlier items of a path to that path in this tree.
+    Restore(&'a str, &'a Tree),
 }
 
 /// A name that a client has recently taken away from a file.
@@ -50,8 +69,8 @@ pub struct Links {
     /// The files that each laptop has put into or below a folder, and may not have sent yet. They
     /// arrive there even if the laptop no longer shows them.
     unsent: BTreeSet<(Client, FolderId, Content)>,
-    /// The clients that have sent everything since the server was restored, if it was.
-    synced_since_restore: Option<BTreeSet<Client>>,
+    /// Everything that any client has shown, with its folder and its path.
+    seen: BTreeSet<(Option<FolderId>, String, Item)>,
     /// Contents that have been in two files, and so do not identify a file.
     copied: BTreeSet<Content>,
 }
@@ -72,7 +91,7 @@ impl Links {
                 .flatten()
                 .cloned()
                 .collect(),
-            served: BTreeSet::new(),
+            ..Link::default()
         };
 
         for (_, folder, content) in &self.unsent {
@@ -85,10 +104,10 @@ impl Links {
 
     /// Records a restore of the server from a backup that has the links with these secrets.
     pub fn server_restored(&mut self, secrets: &[String]) {
-        self.synced_since_restore = Some(BTreeSet::new());
         self.links.retain(|secret, _| secrets.contains(secret));
         for link in self.links.values_mut() {
             link.served.clear();
+            link.root = None;
         }
     }
 
@@ -149,9 +168,8 @@ impl Links {
             && let Edit::Save(to, _) | Edit::Move(_, to) | Edit::Copy(_, to) = edit
             && let Some(content) = after.files.get(to)
         {
-            let above = after.folders.iter().filter(|(path, _)| is_within(to, path));
-            for folder in above.filter_map(|(_, id)| id.clone()) {
-                self.unsent.insert((client, folder, *content));
+            for folder in after.folders_above(to) {
+                self.unsent.insert((client, folder.clone(), *content));
             }
         }
 
@@ -167,6 +185,18 @@ impl Links {
         }
     }
 
+    /// Records a sync that took the server from `before` to `after`.
+    pub fn synced(&mut self, before: &Tree, after: &Tree) {
+        for link in self.links.values_mut() {
+            let revived = link
+                .root
+                .take_if(|(_, id)| !before.has_folder(id) && after.has_folder(id));
+            if let Some((path, _)) = revived {
+                Invariant::FolderLinksComeBack.excuse(Excuse::Revived, &path, None);
+            }
+        }
+    }
+
     /// Returns true if `client` may still send a file into or below `folder`.
     pub fn has_unsent_file(&self, client: Client, folder: &FolderId) -> bool {
         self.unsent
@@ -178,9 +208,6 @@ impl Links {
     pub fn all_sent(&mut self, client: Client, open: Option<Content>) {
         self.unsent
             .retain(|(owner, _, content)| *owner != client || Some(*content) == open);
-        if let Some(synced) = &mut self.synced_since_restore {
-            synced.insert(client);
-        }
         self.moved_folders.retain(|(mover, _)| *mover != client);
         for old in self.vacated.iter_mut().filter(|old| old.client == client) {
             old.at.get_or_insert(clock::elapsed());
@@ -188,12 +215,17 @@ impl Links {
     }
 
     /// Shares what `client` shows inside shared folders.
-    pub fn observe(&mut self, client: Client, view: &Tree, server: &Tree) {
-        let starts_over = matches!(client, Client::Folder(_))
-            && self
-                .synced_since_restore
-                .as_ref()
-                .is_some_and(|synced| !synced.contains(&client));
+    pub fn observe(&mut self, client: Client, view: &Tree, server: &Tree, starts_over: bool) {
+        let files = view
+            .files
+            .iter()
+            .map(|(path, own)| (path, Item::File(*own)));
+        let folders = view.folders.iter();
+        let folders = folders.filter_map(|(path, id)| Some((path, Item::Folder(id.clone()?))));
+        for (path, item) in files.chain(folders) {
+            let folder = view.folders_above(parent(path)).last();
+            self.seen.insert((folder.cloned(), path.clone(), item));
+        }
 
         for link in self.links.values_mut() {
             for (path, id) in &view.folders {
@@ -241,25 +273,68 @@ impl Links {
         }
     }
 
-    /// Checks what a visitor of a link gets.
-    pub fn check_visit(&mut self, secret: &str, served: &Tree, server: &Tree) -> Checked {
-        let link = &self.links[secret];
-        if let Some(path) = served.trash.keys().next() {
-            return Invariant::TrashedFilesHaveNoLinks
-                .violated(format!("the link to {} serves {path}", link.path));
+    /// Returns the contents that `comeback` may put into the folder of `link`.
+    fn returning(&self, link: &Link, comeback: Comeback<'_>) -> Vec<Content> {
+        let mut pending = Vec::new();
+        for (folder, path, item) in &self.seen {
+            let was_inside = folder.as_ref().is_some_and(|id| link.folders.contains(id));
+            let may_return = match comeback {
+                Comeback::Nothing => false,
+                Comeback::Undo(project) => was_inside && is_within(path, project),
+                Comeback::Restore(root, tree) => {
+                    let is_inside = tree.folders_above(path).any(|id| link.folders.contains(id));
+                    is_within(path, root) && (was_inside || is_inside)
+                }
+            };
+            if may_return {
+                pending.push(item);
+            }
         }
 
+        // A folder brings its own items along.
+        let mut contents = Vec::new();
+        let mut visited = BTreeSet::new();
+        while let Some(item) = pending.pop() {
+            match item {
+                Item::File(content) => contents.push(*content),
+                Item::Folder(id) if !visited.contains(id) => {
+                    visited.insert(id);
+                    let inside = self
+                        .seen
+                        .iter()
+                        .filter(|(own, ..)| own.as_ref() == Some(id));
+                    pending.extend(inside.map(|(_, _, item)| item));
+                }
+                Item::Folder(_) => {}
+            }
+        }
+        contents
+    }
+
+    /// Checks what a visitor of a link gets.
+    pub fn check_visit(
+        &mut self,
+        secret: &str,
+        served: &Tree,
+        server: &Tree,
+        comeback: Comeback<'_>,
+    ) -> Checked {
+        let link = &self.links[secret];
+        if !server.trash.is_empty() {
+            Invariant::TrashedFilesHaveNoLinks.check(served.trash.is_empty(), || {
+                format!("the link to {} serves {:?}", link.path, served.trash)
+            })?;
+        }
+
+        let mut shared = self.returning(link, comeback);
+        shared.extend(&link.contents);
         for (path, content) in &served.files {
             let document = self.document(*content);
-            let is_shared = link
-                .contents
-                .iter()
-                .any(|shared| self.document(*shared) == document);
-            if !is_shared && matches!(content, Content::Written(_)) {
-                return Invariant::LinksServeOnlyWhatWasShared.violated(format!(
-                    "the link to {} serves {content:?} at {path}",
-                    link.path
-                ));
+            let is_shared = shared.iter().any(|own| self.document(*own) == document);
+            if let Content::Written(_) = content {
+                Invariant::LinksServeOnlyWhatWasShared.check(is_shared, || {
+                    format!("the link to {} serves {content:?} at {path}", link.path)
+                })?;
             }
         }
 
@@ -271,21 +346,54 @@ impl Links {
         );
         let link = self.links.get_mut(secret).expect("the link exists");
         link.served.extend(served.files.clone());
+        if let Some((path, Some(id))) = served.folders.first_key_value() {
+            link.root = Some((path.clone(), id.clone()));
+        }
         Ok(())
     }
 
-    /// Checks a link that is dead after an undo or a restore took the server from `before` to
-    /// `after`.
-    pub fn check_dead(&self, secret: &str, before: &Tree, after: &Tree) -> Checked {
+    /// Checks a link after an undo or a restore took the server from `before` to `after`.
+    pub fn check_return(
+        &self,
+        secret: &str,
+        is_alive: bool,
+        before: &Tree,
+        after: &Tree,
+    ) -> Checked {
         let link = &self.links[secret];
+        if let Some((path, id)) = &link.root
+            && !before.has_folder(id)
+            && (after.has_folder(id) || (!before.has_path(path) && after.has_path(path)))
+        {
+            let invariant = Invariant::FolderLinksComeBack;
+            let folder = Item::Folder(id.clone());
+            let has_namesake = self
+                .seen
+                .iter()
+                .any(|(_, own, item)| own == path && *item != folder);
+            if !is_alive && has_namesake && !after.has_folder(id) {
+                invariant.excuse(Excuse::Ambiguous, path, None);
+            } else {
+                invariant.check(is_alive, || format!("{path} is back, but its link is dead"))?;
+            }
+        }
+        if !link.folders.is_empty() {
+            return Ok(());
+        }
+
         for (path, content) in &link.served {
-            let is_back = !before.has_path(path) && after.files.get(path) == Some(content);
+            if before.has_path(path) || after.files.get(path) != Some(content) {
+                continue;
+            }
+
             let is_unique =
                 matches!(content, Content::Written(_)) && !self.copied.contains(content);
-            if is_back && is_unique && link.folders.is_empty() {
-                return Invariant::LinksComeBack.violated(format!(
-                    "{path} is back with {content:?}, but its link is dead"
-                ));
+            if !is_alive && !is_unique {
+                Invariant::LinksComeBack.excuse(Excuse::Ambiguous, path, *content);
+            } else {
+                Invariant::LinksComeBack.check(is_alive, || {
+                    format!("{path} is back with {content:?}, but its link is dead")
+                })?;
             }
         }
         Ok(())

@@ -1,30 +1,55 @@
 //! Decides what must and must not happen, from what the users saw and did.
 //!
-//! The oracle does not predict how a conflict is resolved, and never calls the product.
+//! The oracle does not predict how a conflict is resolved, and never calls the product. It
+//! builds on the server's files only after it has checked the step that changed them.
 
 mod links;
+mod quotas;
+mod tally;
 mod work;
 
-pub use links::Links;
+pub use links::{Comeback, Links};
+pub use quotas::Quotas;
+pub use tally::{Excuse, Excused, Tally};
 pub use work::Work;
 
 use crate::tree::{Content, Tree};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// A promise that a history can break.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Invariant {
+/// Defines the enum together with its list, so that a run cannot overlook a new invariant.
+macro_rules! invariants {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// A promise that a history can break.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Invariant {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Invariant {
+            const ALL: &[Self] = &[$(Self::$name,)*];
+        }
+    };
+}
+
+invariants! {
     /// Content is gone only if someone who could see it deleted or replaced it.
     NothingVanishes,
     /// A sync adds only the files that its user has changed, and revives no others.
     NothingReappears,
+    /// A WebDAV request or a command changes the files that it names, and no others.
+    RequestsDoWhatTheySay,
+    /// If nobody else has changed anything, a sync gives the server exactly the device's files.
+    UncontestedChangesArrive,
     LinksServeOnlyWhatWasShared,
     /// A file that an undo or a restore brings back has its link.
     LinksComeBack,
+    FolderLinksComeBack,
     TrashedFilesHaveNoLinks,
     ExcludedFilesStayLocal,
     UndoKeepsOthersWork,
     RestoreReturnsThePast,
+    /// An undo or a restore right after a change brings back every file.
+    ReversalsAreComplete,
     /// No undo or restore brings back a folder that has become a project.
     SplitsAreFinal,
     /// If a device says that all changes were sent, the server has them.
@@ -32,6 +57,9 @@ pub enum Invariant {
     /// A state that lasted a minute on a laptop reaches the server's history.
     OfflineVersionsArrive,
     RevokedChangesAreHeld,
+    /// A laptop that is in sync has its pinned files, and never evicts them.
+    PinnedFilesAreLocal,
+    OpenFilesKeepTheirContent,
     /// In the end, the server, all clients and the export have the same files.
     ReplicasAgree,
     /// Nothing panics, or fails without a reason.
@@ -47,11 +75,26 @@ pub struct Violation {
 pub type Checked<T = ()> = Result<T, Violation>;
 
 impl Invariant {
-    pub fn violated<T>(self, details: String) -> Checked<T> {
+    /// Counts a check, which fails with `details` unless the promise `holds`.
+    pub fn check(self, holds: bool, details: impl FnOnce() -> String) -> Checked {
+        Tally::count_check(self);
+        if holds {
+            return Ok(());
+        }
         Err(Violation {
             invariant: self,
-            details,
+            details: details(),
         })
+    }
+
+    /// Counts a check that is not made for `content` at `path`, which starts with a project.
+    pub fn excuse(self, excuse: Excuse, path: &str, content: impl Into<Option<Content>>) {
+        Tally::count_excuse(Excused {
+            invariant: self,
+            excuse,
+            path: path.to_owned(),
+            content: content.into(),
+        });
     }
 }
 
@@ -83,12 +126,18 @@ pub fn check_agreement(name: &str, replica: &Tree, server: &Tree) -> Checked {
     }
 
     let (ours, theirs) = (entries(replica), entries(server));
-    if ours == theirs {
-        return Ok(());
-    }
-    Invariant::ReplicasAgree.violated(format!(
-        "only {name} has {:?}, and only the server has {:?}",
-        &ours - &theirs,
-        &theirs - &ours
-    ))
+    Invariant::ReplicasAgree.check(ours == theirs, || {
+        format!(
+            "only {name} has {:?}, and only the server has {:?}",
+            &ours - &theirs,
+            &theirs - &ours
+        )
+    })
+}
+
+/// Checks the server's files after a request whose result is known in advance.
+pub fn check_files(server: &Tree, expected: &BTreeMap<String, Content>) -> Checked {
+    Invariant::RequestsDoWhatTheySay.check(server.files == *expected, || {
+        format!("the server has {:?} instead of {expected:?}", server.files)
+    })
 }

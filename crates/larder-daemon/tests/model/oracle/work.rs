@@ -5,10 +5,10 @@
 //! a copy, or a move out of the deleted folder. Content with a claim must end up in a current
 //! file. The history and the trash do not count, because nobody would know to look there.
 
-use super::{Checked, Invariant, Links};
+use super::{Checked, Excuse, Invariant, Links};
 use crate::clock;
 use crate::operation::{Client, Edit, User};
-use crate::tree::{Content, FolderId, Tree, is_within, project, trash_entry};
+use crate::tree::{Content, FolderId, LARGE, Tree, file_name, is_within, project, trash_entry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -20,37 +20,65 @@ enum Reason {
     Copied,
     Moved {
         from: String,
-        to: String,
     },
     /// Moved here from another project.
-    Transferred {
-        project: String,
-    },
+    Transferred,
     /// A restored server has lost the content, but the client still has it.
     Cached,
 }
 
-impl Reason {
-    /// Returns true if this work outlasts a concurrent removal of `path`.
-    fn survives(&self, path: &str) -> bool {
-        match self {
-            Self::Wrote | Self::Cached => false,
-            Self::Copied => true,
-            Self::Transferred { project: to } => project(path) != to,
-            Self::Moved { from, to } => {
-                from != path && is_within(from, path) && !is_within(to, path)
-            }
-        }
-    }
-}
-
 struct Claim {
     content: Content,
+    /// Where the client has put the content.
+    path: String,
     client: Client,
     reason: Reason,
     made_at: Duration,
     /// The clients that may have heard of the claim. Empty until its client contacts the server.
     known_to: BTreeSet<Client>,
+}
+
+impl Claim {
+    fn new(client: Client, path: &str, content: Content, reason: Reason) -> Self {
+        Self {
+            content,
+            path: path.to_owned(),
+            client,
+            reason,
+            made_at: clock::elapsed(),
+            known_to: BTreeSet::new(),
+        }
+    }
+
+    /// Returns true if this work outlasts a concurrent removal of `path`.
+    fn survives(&self, path: &str) -> bool {
+        match &self.reason {
+            Reason::Wrote | Reason::Cached => false,
+            Reason::Copied => true,
+            Reason::Transferred => project(path) != project(&self.path),
+            Reason::Moved { from } => {
+                from != path && is_within(from, path) && !is_within(&self.path, path)
+            }
+        }
+    }
+
+    fn is_move(&self) -> bool {
+        matches!(self.reason, Reason::Moved { .. })
+    }
+
+    fn stored(&self) -> Stored {
+        (project(&self.path).to_owned(), self.content)
+    }
+}
+
+/// A project, and a content in that project.
+type Stored = (String, Content);
+
+/// Cancels the claims that `excuse` covers.
+fn excuse_claims(claims: &mut Vec<Claim>, excuse: Excuse, covers: impl Fn(&Claim) -> bool) {
+    for claim in claims.extract_if(.., |claim| covers(claim)) {
+        Invariant::NothingVanishes.excuse(excuse, &claim.path, claim.content);
+    }
 }
 
 #[derive(Default)]
@@ -65,36 +93,40 @@ pub struct Work {
     /// The folders that each client has moved or deleted since then. If one side moves a folder and
     /// the other side deletes it, the whole folder survives.
     contested: BTreeSet<(Client, FolderId)>,
+    /// The folders into or below which each client has put something since then.
+    worked_in: BTreeSet<(Client, FolderId)>,
     /// Contents for which the server may have had no space, which are not kept as versions.
-    skippable: BTreeSet<Content>,
+    over_quota: BTreeSet<Stored>,
     /// The replaced states that a laptop has yet to send.
-    versions: BTreeMap<Content, Client>,
+    versions: BTreeMap<Stored, Client>,
     /// Everything that has been in a current file on the server.
-    arrived: BTreeSet<Content>,
-    /// Contents that the server had, and may have lost in a purge or a restore.
-    erased: BTreeSet<Content>,
+    arrived: BTreeSet<Stored>,
+    /// Contents that the server had, and why it may have lost them.
+    erased: BTreeMap<Stored, Excuse>,
 }
 
 impl Work {
-    fn claim(&mut self, client: Client, content: Content, reason: Reason) {
-        if matches!(content, Content::Written(_)) {
-            self.claims.push(Claim {
-                content,
-                client,
-                reason,
-                made_at: clock::elapsed(),
-                known_to: BTreeSet::new(),
-            });
+    fn claim(&mut self, claim: Claim) {
+        self.may_send(claim.client, claim.content);
+        if matches!(claim.content, Content::Written(_)) {
+            self.claims.push(claim);
         }
+    }
+
+    fn excuse_versions(&mut self, excuse: Excuse, covers: impl Fn(Client, &str) -> bool) {
+        let versions = &mut self.versions;
+        for ((project, content), _) in versions.extract_if(.., |key, owner| covers(*owner, &key.0))
+        {
+            Invariant::OfflineVersionsArrive.excuse(excuse, &project, content);
+        }
+    }
+
+    fn arrived_contents(&self) -> BTreeSet<Content> {
+        self.arrived.iter().map(|(_, content)| *content).collect()
     }
 
     pub fn may_send(&mut self, client: Client, content: Content) {
         self.unsent.entry(client).or_default().insert(content);
-    }
-
-    /// Allows `client` to send whatever a restored server may have lost.
-    pub fn may_send_anything(&mut self, client: Client) {
-        self.unsent.entry(client).or_default().extend(&self.arrived);
     }
 
     /// Records that an undo or a restore may have taken back a move or a copy of `content`.
@@ -108,40 +140,52 @@ impl Work {
     /// that file now moves this content, instead of the version that its client saw.
     pub fn returned(&mut self, path: &str, content: Content) {
         self.claims.retain(|claim| {
-            let is_moved = matches!(&claim.reason, Reason::Moved { from, .. } if from == path);
+            let is_moved = matches!(&claim.reason, Reason::Moved { from } if from == path);
             !is_moved || !claim.known_to.is_empty() || claim.content == content
         });
     }
 
-    fn moved(&mut self, client: Client, content: Content, reason: Reason) {
+    fn moved(&mut self, client: Client, content: Content, from: &str, to: &str) {
         // Only a file's last move counts. If two clients move a file, either move may win.
-        self.claims.retain(|claim| {
-            claim.content != content || !matches!(claim.reason, Reason::Moved { .. })
-        });
+        self.claims
+            .retain(|claim| claim.content != content || !claim.is_move());
+        for claim in &mut self.claims {
+            if claim.client == client && claim.path == from {
+                claim.path = to.to_owned();
+            }
+        }
         let movers = self.movers.entry(content).or_default();
         movers.insert(client);
 
+        let from = from.to_owned();
+        let claim = Claim::new(client, to, content, Reason::Moved { from });
         let mut removals = self.removals.iter().filter(|(old, _)| *old == content);
-        if movers.len() == 1 && removals.all(|(_, path)| reason.survives(path)) {
-            self.claim(client, content, reason);
+        if movers.len() == 1 && removals.all(|(_, path)| claim.survives(path)) {
+            self.claim(claim);
         }
         self.may_send(client, content);
     }
 
-    pub fn wrote(&mut self, client: Client, content: Content) {
-        self.claim(client, content, Reason::Wrote);
-        self.may_send(client, content);
+    /// Records that `client`, which shows `view`, has put something at `path`.
+    pub fn worked_at(&mut self, client: Client, view: &Tree, path: &str) {
+        let folders = view.folders_above(path);
+        self.worked_in
+            .extend(folders.map(|id| (client, id.clone())));
     }
 
-    pub fn transferred(&mut self, client: Client, content: Content, project: &str) {
-        let project = project.to_owned();
-        self.claim(client, content, Reason::Transferred { project });
-        self.may_send(client, content);
+    pub fn wrote(&mut self, client: Client, view: &Tree, path: &str, content: Content) {
+        self.worked_at(client, view, path);
+        self.claim(Claim::new(client, path, content, Reason::Wrote));
+    }
+
+    pub fn transferred(&mut self, client: Client, path: &str, content: Content) {
+        self.claim(Claim::new(client, path, content, Reason::Transferred));
     }
 
     /// Records that `client` has moved `entry` from its trash to `path`, and shows `view` now.
     pub fn put_back(&mut self, client: Client, view: &Tree, entry: &str, path: &str) {
         self.contest(client, view, path);
+        self.worked_at(client, view, path);
         for (_, content) in view.files_in(path) {
             // This takes back one removal. Any other removal of the content still counts.
             let is_undone = |(old, root): &(Content, String)| *old == content && root == path;
@@ -149,8 +193,7 @@ impl Work {
                 self.removals.remove(index);
             }
 
-            let (from, to) = (entry.to_owned(), path.to_owned());
-            self.moved(client, content, Reason::Moved { from, to });
+            self.moved(client, content, entry, path);
         }
     }
 
@@ -166,21 +209,17 @@ impl Work {
     pub fn removed(&mut self, client: Client, content: Content, path: &str) {
         self.claims.retain(|claim| {
             let is_known = claim.client == client || claim.known_to.contains(&client);
-            claim.content != content || (!is_known && claim.reason.survives(path))
+            claim.content != content || (!is_known && claim.survives(path))
         });
         self.removals.push((content, path.to_owned()));
     }
 
     /// Records a successful edit by a client that showed `view` before.
     pub fn edited(&mut self, client: Client, view: &Tree, edit: &Edit, new: Content) {
-        let (Edit::Save(target, _)
-        | Edit::Move(_, target)
-        | Edit::Copy(_, target)
-        | Edit::Delete(target)) = edit;
+        let target = edit.target();
         for (_, old) in view.files_in(target) {
-            if matches!((client, edit), (Client::Laptop(_), Edit::Save(..))) && self.has_lasted(old)
-            {
-                self.versions.insert(old, client);
+            if let (Client::Laptop(_), Edit::Save(..)) = (client, edit) {
+                self.expect_version(client, project(target), old);
             }
             self.removed(client, old, target);
         }
@@ -190,34 +229,35 @@ impl Work {
         }
 
         match edit {
-            Edit::Save(..) => self.wrote(client, new),
-            Edit::Copy(from, _) => {
-                self.claim(client, view.files[from], Reason::Copied);
-                self.may_send(client, view.files[from]);
+            Edit::Save(..) => self.wrote(client, view, target, new),
+            Edit::Copy(from, to) => {
+                self.worked_at(client, view, to);
+                self.claim(Claim::new(client, to, view.files[from], Reason::Copied));
             }
             Edit::Move(from, to) => {
+                self.worked_at(client, view, to);
                 for (_, content) in view.files_in(from) {
-                    self.moved(
-                        client,
-                        content,
-                        Reason::Moved {
-                            from: from.clone(),
-                            to: to.clone(),
-                        },
-                    );
+                    self.moved(client, content, from, to);
                 }
             }
             Edit::Delete(_) => {}
         }
     }
 
-    /// Returns true if `content` has waited a minute to be sent.
-    fn has_lasted(&self, content: Content) -> bool {
+    /// Expects replaced `content` in the server's history, if it has waited a minute to be sent.
+    fn expect_version(&mut self, client: Client, project: &str, content: Content) {
+        let stored = (project.to_owned(), content);
         let is_old =
-            |claim: &Claim| claim.content == content && clock::elapsed() > claim.made_at + MINUTE;
-        !self.arrived.contains(&content)
-            && !self.skippable.contains(&content)
-            && self.claims.iter().any(is_old)
+            |claim: &Claim| claim.stored() == stored && clock::elapsed() > claim.made_at + MINUTE;
+        if self.arrived_contents().contains(&content) || !self.claims.iter().any(is_old) {
+            return;
+        }
+
+        if self.over_quota.contains(&stored) {
+            Invariant::OfflineVersionsArrive.excuse(Excuse::OverQuota, project, content);
+        } else {
+            self.versions.insert(stored, client);
+        }
     }
 
     /// Records that `client` may have sent and received changes.
@@ -229,113 +269,127 @@ impl Work {
         }
     }
 
-    /// Cancels the copies that a push has merged with an identical file of the same name.
-    pub fn merge_copies(&mut self, client: Client, before: &Tree, after: &Tree) {
-        self.claims.retain(|claim| {
-            let is_new_copy = claim.client == client
+    /// Cancels the copies that a push to `server` may merge with an identical file of that name.
+    pub fn merge_copies(&mut self, client: Client, server: &Tree) {
+        excuse_claims(&mut self.claims, Excuse::SameCopy, |claim| {
+            let mut files = server.files_in(project(&claim.path));
+            let twin = (file_name(&claim.path), claim.content);
+            claim.client == client
                 && claim.reason == Reason::Copied
-                && claim.known_to.is_empty();
-            let count = after.count(claim.content);
-            !is_new_copy || count == 0 || count > before.count(claim.content)
+                && claim.known_to.is_empty()
+                && files.any(|(path, content)| (file_name(path), content) == twin)
         });
     }
 
     pub fn observe_server(&mut self, server: &Tree) {
-        self.arrived.extend(server.files.values());
-        self.arrived.extend(server.trash.values());
+        for (path, content) in server.files.iter().chain(&server.trash) {
+            self.arrived.insert((project(path).to_owned(), *content));
+        }
     }
 
     /// Gives up content that was never promised to survive.
-    pub fn forget(&mut self, content: Content) {
-        self.claims.retain(|claim| claim.content != content);
+    pub fn forget(&mut self, content: Content, excuse: Excuse) {
+        excuse_claims(&mut self.claims, excuse, |claim| claim.content == content);
         self.removals.push((content, String::new()));
     }
 
-    /// Records that `client` keeps `contents` of a project that is gone, and has told its user.
-    pub fn kept_on_device(&mut self, client: Client, contents: &[Content]) {
-        self.claims.retain(|claim| {
-            let is_kept =
-                contents.contains(&claim.content) || matches!(claim.reason, Reason::Moved { .. });
-            claim.client != client || !is_kept
+    /// Records that `client` keeps `contents` of a project that a restored server does not have,
+    /// and has told its user.
+    pub fn kept_on_device(&mut self, client: Client, gone: &str, contents: &[Content]) {
+        excuse_claims(&mut self.claims, Excuse::NewerThanBackup, |claim| {
+            let is_moved_there = claim.is_move() && project(&claim.path) == gone;
+            claim.client == client && (contents.contains(&claim.content) || is_moved_there)
         });
-        self.versions.retain(|_, owner| *owner != client);
+        self.excuse_versions(Excuse::NewerThanBackup, |owner, project| {
+            owner == client && project == gone
+        });
     }
 
     /// Records that a user has discarded the unsent changes that `client` made up to `until`.
-    pub fn discarded(&mut self, client: Client, until: Duration, server: &Tree) {
-        self.claims.retain(|claim| {
+    pub fn discarded(&mut self, client: Client, until: Duration) {
+        let arrived = self.arrived_contents();
+        let unsent = self.unsent.entry(client).or_default();
+        excuse_claims(&mut self.claims, Excuse::Discarded, |claim| {
             let is_kept = match claim.reason {
-                Reason::Wrote => claim.made_at > until || server.count(claim.content) > 0,
-                Reason::Copied | Reason::Transferred { .. } => claim.made_at > until,
+                Reason::Wrote => claim.made_at > until || arrived.contains(&claim.content),
+                Reason::Copied | Reason::Transferred => claim.made_at > until,
                 Reason::Moved { .. } | Reason::Cached => false,
             };
-            claim.client != client || is_kept
+            claim.client == client && unsent.contains(&claim.content) && !is_kept
         });
-        self.versions.retain(|_, owner| *owner != client);
+        self.excuse_versions(Excuse::Discarded, |owner, _| owner == client);
     }
 
-    /// Records that the server may have lost everything but its current files.
-    pub fn purged(&mut self, server: &Tree) {
-        self.erased.extend(&self.arrived - &server.contents());
+    /// Records that a project may have lost everything but its current files.
+    pub fn erased(&mut self, project: &str, server: &Tree, excuse: Excuse) {
+        for stored in self.arrived.iter().filter(|(own, _)| own == project) {
+            if server.files_in(project).all(|(_, own)| own != stored.1) {
+                self.erased.insert(stored.clone(), excuse);
+            }
+        }
+    }
 
-        // A laptop's late `rm -r` leaves the files of a moved folder among the deleted files until
-        // its next requests. Whoever purges them in between has chosen to delete them forever.
-        let mut clients = self.contested.iter().map(|(client, _)| client);
-        if clients.any(|client| matches!(client, Client::Laptop(_))) {
-            self.claims.retain(|claim| {
-                let is_sent_move =
-                    matches!(claim.reason, Reason::Moved { .. }) && !claim.known_to.is_empty();
-                !is_sent_move || server.count(claim.content) > 0
+    pub fn is_erased(&self, project: &str, content: Content) -> bool {
+        self.erased.contains_key(&(project.to_owned(), content))
+    }
+
+    /// Cancels the unsent copies and moves of erased content that their client does not have.
+    pub fn drop_dangling(&mut self, has_bytes: impl Fn(Client, Content) -> bool) {
+        for (stored, excuse) in &self.erased {
+            excuse_claims(&mut self.claims, *excuse, |claim| {
+                // The evictor has to keep the bytes that an unsent change has written.
+                let may_lack_bytes = match claim.reason {
+                    Reason::Wrote | Reason::Transferred => false,
+                    Reason::Copied => claim.content == LARGE,
+                    Reason::Moved { .. } | Reason::Cached => true,
+                };
+                let unsent = self.unsent.get(&claim.client);
+                claim.stored() == *stored
+                    && may_lack_bytes
+                    && unsent.is_some_and(|unsent| unsent.contains(&claim.content))
+                    && !has_bytes(claim.client, claim.content)
             });
         }
     }
 
-    /// Cancels the copies and moves that refer to erased content which their client never had.
-    pub fn drop_dangling(&mut self, has_bytes: impl Fn(Client, Content) -> bool) {
-        self.claims.retain(|claim| {
-            !self.erased.contains(&claim.content) || has_bytes(claim.client, claim.content)
-        });
-    }
-
     /// Records a restore of the server. Lost content has to come back if a client has it `cached`.
-    pub fn server_restored(&mut self, server: &Tree, cached: &[(Client, Content)]) {
-        self.purged(server);
-        self.versions.clear();
+    pub fn server_restored(&mut self, server: &Tree, cached: &[(Client, &str, Content)]) {
+        let excuse = Excuse::NewerThanBackup;
+        let projects: BTreeSet<String> = self.arrived.iter().map(|(own, _)| own.clone()).collect();
+        for project in projects {
+            self.erased(&project, server, excuse);
+        }
         // The backup may be older than the moves and copies that were sent.
-        self.claims.retain(|claim| {
-            claim.known_to.is_empty() || matches!(claim.reason, Reason::Wrote | Reason::Cached)
+        excuse_claims(&mut self.claims, excuse, |claim| {
+            !claim.known_to.is_empty() && !matches!(claim.reason, Reason::Wrote | Reason::Cached)
         });
 
         let claimed: BTreeSet<Content> = self.claims.iter().map(|claim| claim.content).collect();
-        for content in claimed {
+        for content in &claimed & &self.arrived_contents() {
             let was_removed = self.removals.iter().any(|(old, _)| *old == content);
-            if !self.arrived.contains(&content) || (server.count(content) > 0 && !was_removed) {
+            if server.count(content) > 0 && !was_removed {
                 continue;
             }
 
-            self.forget(content);
-            for (client, _) in cached
-                .iter()
-                .filter(|(_, own)| *own == content && !was_removed)
-            {
-                self.claim(*client, content, Reason::Cached);
+            self.forget(content, excuse);
+            for (client, path, own) in cached {
+                if *own == content && !was_removed {
+                    self.claim(Claim::new(*client, path, content, Reason::Cached));
+                }
             }
         }
     }
 
     /// Checks an undo of the changes of `user`, which took the server from `before` to `after`.
     pub fn check_undo(&self, user: User, before: &Tree, after: &Tree) -> Checked {
-        for Claim {
-            content,
-            client,
-            reason,
-            ..
-        } in &self.claims
-        {
-            let is_removed = before.count(*content) > 0 && after.count(*content) == 0;
-            if is_removed && *reason == Reason::Wrote && client.user() != user {
-                return Invariant::UndoKeepsOthersWork
-                    .violated(format!("the undo removed {content:?} of {client}"));
+        for claim in &self.claims {
+            let Claim {
+                content, client, ..
+            } = *claim;
+            if before.count(content) > 0 && claim.reason == Reason::Wrote && client.user() != user {
+                Invariant::UndoKeepsOthersWork.check(after.count(content) > 0, || {
+                    format!("the undo removed {content:?} of {client}")
+                })?;
             }
         }
         Ok(())
@@ -355,50 +409,76 @@ impl Work {
         let is_contested = |id: &FolderId| self.contested.contains(&(client, id.clone()));
 
         // A late change takes its whole entry out of the trash.
-        let mut untrashed = BTreeSet::new();
+        let mut changed_entries = BTreeSet::new();
         for (path, content) in &before.trash {
-            let entry = trash_entry(path);
-            if !changed.is_empty() && !after.trash.keys().any(|file| is_within(file, entry)) {
-                untrashed.insert(*content);
+            if changed.contains(&links.document(*content)) {
+                changed_entries.insert(trash_entry(path));
             }
         }
+        for (path, id) in &before.trashed_folders {
+            if id
+                .clone()
+                .is_some_and(|id| self.worked_in.contains(&(client, id)))
+            {
+                changed_entries.insert(trash_entry(path));
+            }
+        }
+        let mut untrashed = before.trash.clone();
+        untrashed.retain(|path, _| changed_entries.contains(trash_entry(path)));
 
+        let invariant = Invariant::NothingReappears;
         for (path, content) in &after.files {
-            let mut ancestors = after
-                .folders
-                .iter()
-                .filter(|(folder, _)| is_within(path, folder));
-            let is_expected = changed.contains(&links.document(*content))
-                || ancestors.any(|(_, id)| id.as_ref().is_some_and(is_contested))
-                || untrashed.contains(content)
-                || *content == Content::Empty
-                || (*content == Content::Garbage && path.contains("incomplete"));
             let is_new = before.files.get(path) != Some(content)
                 && after.count(*content) > before.count(*content);
-            if is_new && !is_expected {
-                return Invariant::NothingReappears.violated(format!(
-                    "{client} added {path} with {content:?}, which it had not changed"
-                ));
+            if !is_new {
+                continue;
+            }
+
+            let is_own = changed.contains(&links.document(*content))
+                || (*content == Content::Garbage && path.contains("incomplete"));
+            if !is_own && after.folders_above(path).any(is_contested) {
+                invariant.excuse(Excuse::ContestedFolder, path, *content);
+            } else if !is_own && untrashed.values().any(|own| own == content) {
+                invariant.excuse(Excuse::WorkInTrash, path, *content);
+            } else {
+                invariant.check(is_own, || {
+                    format!("{client} added {path} with {content:?}, which it had not changed")
+                })?;
             }
         }
         Ok(())
     }
 
-    /// Records that a quota may have rejected the unsent changes of `client`.
-    pub fn may_skip_versions(&mut self, client: Client) {
-        self.versions.retain(|_, owner| *owner != client);
-        self.skippable
-            .extend(self.unsent.get(&client).into_iter().flatten());
+    /// Records that the quota of `project` may have rejected the unsent changes of `client`.
+    pub fn met_quota(&mut self, client: Client, project: &str) {
+        self.excuse_versions(Excuse::OverQuota, |owner, own| {
+            owner == client && own == project
+        });
+        for content in self.unsent.get(&client).into_iter().flatten() {
+            self.over_quota.insert((project.to_owned(), *content));
+        }
     }
 
     pub fn expects_versions(&self) -> bool {
         !self.versions.is_empty()
     }
 
-    /// Records the contents that are in the server's history.
-    pub fn observe_history(&mut self, history: &BTreeSet<Content>) {
-        self.versions
-            .retain(|content, _| !history.contains(content));
+    /// Checks the versions that have reached the server's `history`, and all versions of a client
+    /// that has `finished` sending.
+    pub fn check_versions(
+        &mut self,
+        history: &BTreeSet<Content>,
+        finished: Option<Client>,
+    ) -> Checked {
+        let due = self.versions.extract_if(.., |(_, content), owner| {
+            history.contains(content) || Some(*owner) == finished
+        });
+        for ((project, content), _) in due {
+            Invariant::OfflineVersionsArrive.check(history.contains(&content), || {
+                format!("the history of {project} lacks {content:?}")
+            })?;
+        }
+        Ok(())
     }
 
     /// Checks a client's report that it has sent everything but the file that it has `open`.
@@ -408,50 +488,38 @@ impl Work {
         server: &Tree,
         open: Option<Content>,
     ) -> Checked {
-        // Another laptop's late `rm -r` empties a moved folder until that laptop's next requests.
-        // The claim stays, and is checked again later.
-        let mut clients = self.contested.iter().map(|(other, _)| *other);
-        let may_be_restored =
-            clients.any(|other| other != client && matches!(other, Client::Laptop(_)));
-
-        for Claim {
-            content, reason, ..
-        } in self.claims.iter().filter(|claim| claim.client == client)
-        {
-            if may_be_restored && matches!(reason, Reason::Moved { .. }) {
-                continue;
+        for claim in &self.claims {
+            let Claim {
+                content, reason, ..
+            } = claim;
+            if claim.client == client && Some(*content) != open {
+                Invariant::AllSentIsTrue.check(server.count(*content) > 0, || {
+                    format!("{client} is done, but the server lacks {content:?} ({reason:?})")
+                })?;
             }
-            if server.count(*content) == 0 && Some(*content) != open {
-                return Invariant::AllSentIsTrue.violated(format!(
-                    "{client} has sent everything, but the server lacks {content:?} ({reason:?})"
-                ));
-            }
-        }
-        if let Some((content, _)) = self.versions.iter().find(|(_, owner)| **owner == client) {
-            return Invariant::OfflineVersionsArrive
-                .violated(format!("the server's history lacks {content:?}"));
         }
 
         self.unsent.insert(client, open.into_iter().collect());
         self.contested.retain(|(owner, _)| *owner != client);
+        if open.is_some() {
+            // A crash may leave the file empty.
+            self.may_send(client, Content::Empty);
+        } else {
+            self.worked_in.retain(|(owner, _)| *owner != client);
+        }
         Ok(())
     }
 
-    /// Checks that all claimed content is among `existing`.
-    pub fn check_exists(&self, existing: &BTreeSet<Content>) -> Checked {
-        match self
-            .claims
-            .iter()
-            .find(|claim| !existing.contains(&claim.content))
-        {
-            Some(Claim {
-                content,
-                client,
-                reason,
-                ..
-            }) => Invariant::NothingVanishes
-                .violated(format!("{content:?} is gone ({client}: {reason:?})")),
-            None => Ok(()),
+    /// Checks that the server has all claimed content.
+    pub fn check_exists(&self, server: &Tree) -> Checked {
+        for claim in &self.claims {
+            let Claim {
+                content, client, ..
+            } = claim;
+            Invariant::NothingVanishes.check(server.count(*content) > 0, || {
+                format!("{content:?} is gone ({client}: {:?})", claim.reason)
+            })?;
         }
+        Ok(())
     }
 }

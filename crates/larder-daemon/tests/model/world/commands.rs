@@ -1,10 +1,11 @@
 //! Runs Anna's commands on the server.
 
-use super::{ADMIN, Backup, World};
+use super::errors::Attempt;
+use super::{ADMIN, World};
 use crate::operation::{Client, Command, User};
-use crate::oracle::{Checked, Invariant};
-use crate::server::{Server, actor, listen};
-use crate::tree::{Content, FILE_BYTES, Tree, in_project, is_within, project};
+use crate::oracle::{Checked, Comeback, Excuse, Invariant, check_files};
+use crate::server::{actor, listen};
+use crate::tree::{Content, FILE_BYTES, Tree, in_project, is_within, parent, project};
 use larder_core::{ErrorCode, ErrorKind, Timestamp};
 use larder_drive::{ChangeFilter, RestorePoint};
 use std::collections::BTreeSet;
@@ -12,83 +13,101 @@ use std::collections::BTreeSet;
 impl World {
     pub(super) fn command(&mut self, command: &Command, number: u32) -> Checked<bool> {
         let before = self.tree.clone();
+        let mut comeback = Comeback::Nothing;
         let had_effect = match command {
-            Command::Share(path) if before.has_path(path) => {
-                self.links.created(self.server.share(path)?, path, &before);
-                // A laptop's rules may hide a file that its user has already put into the folder.
-                for (user, laptop) in self.laptops.iter().filter(|(_, laptop)| laptop.has_rules) {
-                    let mut view = Tree::default();
-                    view.add_project(laptop.replicas["home"].deps.mirror.local(), "home")?;
-                    self.links.observe(Client::Laptop(*user), &view, &before);
-                }
-                true
-            }
             Command::Split(path) if before.has_path(path) => {
                 let name = format!("project{number}");
                 self.server.split(path, &name)?;
                 self.look_at(ADMIN)?;
+                check_files(&self.tree, &before.files_after_move(path, &name))?;
+
                 let moved = self.versions_in(&before, path);
                 self.split_folders
                     .insert(before.folders[path].clone(), moved);
+                if let Some(&limit) = self.quotas.limits.get(project(path)) {
+                    self.quotas.limits.insert(name.clone(), limit);
+                }
+                self.splits.insert(number, path.clone());
                 self.links.split(path, &name, &before, &self.tree);
                 true
             }
             Command::Undo(project, user, since) if before.has_path(project) => {
+                comeback = Comeback::Undo(project);
                 self.undo(project, *user, *since)?;
                 self.work.check_undo(*user, &before, &self.tree)?;
                 self.check_reverted(&before)?
             }
             Command::RestoreAt(path, step) if before.has_path(project(path)) => {
+                comeback = Comeback::Restore(path, &before);
                 self.restore_at(path, *step)?;
                 self.check_reverted(&before)?
             }
             Command::Undelete(path) if before.has_path(project(path)) && !before.has_path(path) => {
-                self.restore(path, RestorePoint::Latest)?;
+                comeback = Comeback::Restore(path, &before);
+                self.undelete(path)?;
                 self.check_reverted(&before)?
-            }
-            Command::Purge(project) if before.has_path(project) => {
-                self.work.purged(&before);
-                self.has_purged = true;
-                let had_deleted_files = self.server.purge(project)?;
-                self.look_at(ADMIN)?;
-                had_deleted_files || before.trash != self.tree.trash
-            }
-            Command::Limit(project, files) if before.has_path(project) => {
-                self.has_had_quota = true;
-                let used: usize = before
-                    .files_in(project)
-                    .map(|(_, content)| content.bytes().len())
-                    .sum();
-                self.server
-                    .set_quota(project, Some(used as u64 + files * FILE_BYTES + 1))?
-            }
-            Command::Unlimit(project) if before.has_path(project) => {
-                self.server.set_quota(project, None)?
-            }
-            Command::BackUp => {
-                let data = self.directory.path().join(format!("backup{number}"));
-                self.server.back_up(&data)?;
-                self.backup = Some(Backup {
-                    data,
-                    step: number,
-                    links: self.links.secrets(),
-                });
-                true
             }
             Command::RestoreServer if self.has_backup() => {
                 self.restore_server()?;
                 before != self.tree
             }
-            Command::ChangeAddress => {
-                self.change_address()?;
-                true
+            _ => {
+                let had_effect = self.administer(command, number)?;
+                self.look_at(ADMIN)?;
+                check_files(&self.tree, &before.files)?;
+                had_effect || before.trash != self.tree.trash
             }
-            _ => false,
         };
 
+        // The check comes first, so that a command cannot make its own result look shared.
+        self.check_leaks(comeback)?;
         self.observe_shared_folders();
-        self.check_leaks()?;
         Ok(had_effect)
+    }
+
+    /// Runs a command that changes no files.
+    fn administer(&mut self, command: &Command, number: u32) -> Checked<bool> {
+        let tree = &self.tree;
+        match command {
+            Command::Share(path) if tree.has_path(path) => {
+                self.links.created(self.server.share(path)?, path, tree);
+                // A laptop's rules may hide a file that its user has already put into the folder.
+                for (user, laptop) in &self.laptops {
+                    if laptop.hides_part_of("home") {
+                        let mut view = Tree::default();
+                        view.add_project(laptop.replicas["home"].deps.mirror.local(), "home")?;
+                        self.links
+                            .observe(Client::Laptop(*user), &view, tree, false);
+                    }
+                }
+                Ok(true)
+            }
+            Command::Purge(project) if tree.has_path(project) => {
+                self.work.erased(project, tree, Excuse::Purged);
+                self.purges.insert(number, project.clone());
+                Ok(self.server.purge(project)?)
+            }
+            Command::Compact => {
+                self.server.compact()?;
+                let mut has_expired = false;
+                for laptop in self.laptops.values().filter(|laptop| laptop.is_online()) {
+                    has_expired |= laptop.replicas["home"].is_cursor_expired()?;
+                }
+                Ok(has_expired)
+            }
+            Command::Limit(project, files) if tree.has_path(project) => {
+                let limit = tree.used_bytes(project) + files * FILE_BYTES + 1;
+                self.quotas.limits.insert(project.clone(), limit);
+                Ok(self.server.set_quota(project, Some(limit))?)
+            }
+            Command::Unlimit(project) if tree.has_path(project) => {
+                self.quotas.limits.remove(project);
+                Ok(self.server.set_quota(project, None)?)
+            }
+            Command::BackUp => self.back_up_server(number).map(|()| true),
+            Command::ChangeAddress => self.change_address().map(|()| true),
+            _ => Ok(false),
+        }
     }
 
     /// Returns the contents that the files in `folder` have had since their paths were last vacant.
@@ -120,6 +139,7 @@ impl World {
     }
 
     fn undo(&mut self, project: &str, user: User, since: u32) -> Checked {
+        let before = self.tree.clone();
         let filter = ChangeFilter {
             user: Some(user.name().to_owned()),
             since: Some(self.before_step(since).0),
@@ -130,28 +150,82 @@ impl World {
             .drive(project)
             .history()
             .undo(&actor(User::Anna), &filter);
-        match undone {
-            Err(error) if !self.is_expected(ADMIN, &error) => Err(error.into()),
-            _ => Ok(self.look_at(ADMIN)?),
+        let attempt = Attempt::at(project, &self.earlier_contents(project));
+        self.check_change(ADMIN, &attempt, undone.map(drop))?;
+
+        for (path, content) in &before.files {
+            let mut trees = self.past.range(since..).map(|(_, (_, tree))| tree);
+            let is_older = trees.all(|tree| tree.files.get(path) == Some(content));
+            if is_older || !is_within(path, project) {
+                Invariant::RequestsDoWhatTheySay.check(self.tree.count(*content) > 0, || {
+                    format!("the undo removed {path}, which had not changed")
+                })?;
+            }
         }
+        Ok(())
     }
 
-    /// Restores a path, and returns true if the server reports complete success.
-    fn restore(&mut self, path: &str, point: RestorePoint) -> Checked<bool> {
-        let history = self.server.drive(path).history();
-        let restored = history.restore(&actor(User::Anna), &in_project(path), point, None);
-        self.look_at(ADMIN)?;
+    /// Returns the contents that an undo or a restore of `root` may need room for.
+    fn earlier_contents(&self, root: &str) -> Vec<Content> {
+        let files = self.past.values().flat_map(|(_, tree)| tree.files_in(root));
+        let files: BTreeSet<_> = files.collect();
+        files.into_iter().map(|(_, content)| content).collect()
+    }
 
-        match restored {
-            Ok(restored) => Ok(restored.problems.count == 0),
-            // The path was purged, or was not deleted but moved.
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Exists) => {
-                Ok(false)
-            }
-            Err(error) if error.code() == ErrorCode::MovedToProject => Ok(false),
-            Err(error) if self.is_expected(ADMIN, &error) => Ok(false),
-            Err(error) => Err(error.into()),
+    /// Restores a path. The caller decides what has to be back, whatever the server reports.
+    fn restore(&mut self, path: &str, point: RestorePoint) -> Checked {
+        let history = self.server.drive(path).history();
+        let outcome = match history.restore(&actor(User::Anna), &in_project(path), point, None) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Exists) => Ok(()),
+            Err(error) if error.code() == ErrorCode::MovedToProject => Ok(()),
+            restored => restored.map(drop),
+        };
+
+        let attempt = Attempt::at(path, &self.earlier_contents(path));
+        self.check_change(ADMIN, &attempt, outcome).map(drop)
+    }
+
+    /// Returns why a restore of `root` need not give `path` the state that it had before `step`.
+    fn restore_excuse(&self, root: &str, path: &str, step: u32) -> Option<Excuse> {
+        let (_, past) = self.before_step(step);
+        let (_, (_, before)) = self.past.last_key_value()?;
+        if root != project(root) && !before.has_path(parent(root)) {
+            return Some(Excuse::Displaced);
         }
+
+        // Purges and splits can only take what has left its place.
+        let folders: Vec<_> = past.folders_above(path).collect();
+        let departure = self.past.range(step..).find(|(_, (_, tree))| {
+            tree.files.get(path) != past.files.get(path)
+                || tree.folders_above(path).ne(folders.iter().copied())
+        });
+        let (left_before, _) = departure?;
+        if self
+            .purges
+            .range(left_before..)
+            .any(|(_, own)| own == project(path))
+        {
+            return Some(Excuse::Purged);
+        }
+        for (number, split) in self.splits.range(step..) {
+            let (_, tree) = &self.past[number];
+            let document = past.files.get(path).map(|own| self.links.document(*own));
+            let has_file = tree
+                .files_in(split)
+                .any(|(_, own)| Some(self.links.document(own)) == document);
+            let inside = tree.folders.iter().filter(|(own, _)| is_within(own, split));
+            if has_file
+                || inside
+                    .flat_map(|(_, id)| id)
+                    .any(|id| folders.contains(&id))
+            {
+                return Some(Excuse::Split);
+            }
+        }
+
+        let bytes = past.files_in(root).map(|(_, own)| own.size_bytes()).sum();
+        let is_full = self.quotas.may_reject(ADMIN, project(path), bytes, before);
+        is_full.then_some(Excuse::OverQuota)
     }
 
     fn restore_at(&mut self, path: &str, step: u32) -> Checked {
@@ -160,27 +234,58 @@ impl World {
             return Ok(());
         }
         let before = self.tree.clone();
-        let is_complete = self.restore(path, RestorePoint::At(time))?;
+        self.restore(path, RestorePoint::At(time))?;
 
+        let invariant = Invariant::RestoreReturnsThePast;
         for (file, content) in past.files_in(path) {
             let found = self.tree.files.get(file);
-            if is_complete && found != Some(&content) && !self.has_purged {
-                return Invariant::RestoreReturnsThePast
-                    .violated(format!("{file} had {content:?}, but has {found:?} now"));
+            let is_back = found == Some(&content);
+            match self.restore_excuse(path, file, step) {
+                Some(excuse) if !is_back => invariant.excuse(excuse, file, content),
+                _ => invariant.check(is_back, || {
+                    format!("{file} had {content:?}, but has {found:?} now")
+                })?,
             }
         }
+
         for (file, old) in &before.files {
-            match self.tree.files.get(file) {
-                Some(new) if new == old => {}
-                Some(new) if is_within(file, path) && past.files.get(file) == Some(new) => {
-                    self.links.replaced(*old, *new)
+            let found = self.tree.files.get(file);
+            match found {
+                Some(new) if is_within(file, path) && past.files.get(file) == found => {
+                    self.links.replaced(*old, *new);
                 }
-                found => {
-                    return Invariant::RestoreReturnsThePast.violated(format!(
-                        "the restore replaced {old:?} at {file} with {found:?}"
-                    ));
-                }
+                _ => Invariant::RequestsDoWhatTheySay.check(found == Some(old), || {
+                    format!("the restore replaced {old:?} at {file} with {found:?}")
+                })?,
             }
+        }
+        Ok(())
+    }
+
+    fn undelete(&mut self, path: &str) -> Checked {
+        let last = self.past.iter().rfind(|(_, (_, tree))| tree.has_path(path));
+        let Some((&step, (_, past))) = last else {
+            return Ok(());
+        };
+        let (past, before) = (past.clone(), self.tree.clone());
+        self.restore(path, RestorePoint::Latest)?;
+
+        let mut rest = self.tree.clone();
+        rest.files.retain(|file, _| !is_within(file, path));
+        check_files(&rest, &before.files)?;
+
+        let mut excuse = self.restore_excuse(path, path, step);
+        let has_moved = matches!(past.folders.get(path), Some(Some(id)) if before.has_folder(id));
+        if has_moved || past.folders.get(parent(path)) != before.folders.get(parent(path)) {
+            excuse = Some(Excuse::Displaced);
+        }
+        let invariant = Invariant::RestoreReturnsThePast;
+        let is_back = self.tree.has_path(path);
+        match excuse {
+            Some(excuse) if !is_back => {
+                invariant.excuse(excuse, path, past.files.get(path).copied())
+            }
+            _ => invariant.check(is_back, || format!("{path} is still deleted"))?,
         }
         Ok(())
     }
@@ -188,21 +293,19 @@ impl World {
     /// Checks the links after an undo or a restore, and records what Anna has replaced with it.
     /// Returns true if the server has changed.
     fn check_reverted(&mut self, before: &Tree) -> Checked<bool> {
-        for (path, id) in &self.tree.folders {
-            let Some(moved) = self.split_folders.get(id) else {
-                continue;
-            };
-            let has_moved_file = self
-                .tree
-                .files_in(path)
-                .any(|(_, content)| moved.contains(&content));
-
+        for (id, moved) in &self.split_folders {
+            let found = self.tree.folders.iter().find(|(_, own)| *own == id);
             // The path to a late change is an ordinary folder, without the project's files.
-            if has_moved_file || !self.revived_folders.contains(id) {
-                let files: Vec<_> = self.tree.files_in(path).collect();
-                return Invariant::SplitsAreFinal
-                    .violated(format!("{path} is back with {files:?}"));
-            }
+            let is_final = found.is_none_or(|(path, _)| {
+                self.revived_folders.contains(id)
+                    && self
+                        .tree
+                        .files_in(path)
+                        .all(|(_, own)| !moved.contains(&own))
+            });
+            Invariant::SplitsAreFinal.check(is_final, || format!("{found:?} is back"))?;
+        }
+        for id in self.tree.folders.values() {
             self.split_folders.remove(id);
         }
 
@@ -222,9 +325,9 @@ impl World {
         }
 
         for secret in self.links.secrets() {
-            if self.server.visit(&secret)? == Tree::default() {
-                self.links.check_dead(&secret, before, &self.tree)?;
-            }
+            let is_alive = self.server.visit(&secret)? != Tree::default();
+            self.links
+                .check_return(&secret, is_alive, before, &self.tree)?;
         }
         Ok(*before != self.tree)
     }
@@ -239,60 +342,6 @@ impl World {
         for (user, folder) in &mut self.folders {
             folder.reconnect(&self.server, &self.tokens[&Client::Folder(*user)])?;
         }
-        Ok(())
-    }
-
-    fn restore_server(&mut self) -> Checked {
-        let backup = self.backup.take().expect("there is a backup");
-        self.was_restored = true;
-        self.split_folders.clear();
-        self.revived_folders.clear();
-        self.server.stop()?;
-        self.server = Server::start(backup.data, &self.socket)?;
-        self.look_at(ADMIN)?;
-        self.links.server_restored(&backup.links);
-        for (_, (_, tree)) in self.past.range_mut(backup.step..) {
-            tree.clone_from(&self.tree);
-        }
-
-        // A device that is newer than the backup has to log in again.
-        for (client, token) in self.tokens.clone() {
-            let is_known = self.server.device_id(&token)?.is_some();
-            if !is_known {
-                self.tokens.remove(&client);
-            }
-            match client {
-                Client::Phone(_) => {}
-                Client::Laptop(user) if !is_known => self.log_in_again(user)?,
-                Client::Laptop(user) => {
-                    for replica in self.laptops[&user].replicas.values() {
-                        replica.reconnect();
-                    }
-                }
-                Client::Folder(user) => {
-                    let token = self.token(client)?;
-                    let folder = self.folders.get_mut(&user).expect("the folder exists");
-                    folder.reconnect_after_restore(&self.server, &token)?;
-                }
-            }
-        }
-
-        let mut cached = Vec::new();
-        for (client, view) in &self.views {
-            for (path, content) in &view.files {
-                let is_cached = match client {
-                    Client::Laptop(user) => {
-                        self.laptops[user].replicas[project(path)].is_cached(*content)
-                    }
-                    _ => true,
-                };
-                if is_cached {
-                    cached.push((*client, *content));
-                }
-            }
-            self.work.may_send_anything(*client);
-        }
-        self.work.server_restored(&self.tree, &cached);
         Ok(())
     }
 }

@@ -4,9 +4,10 @@
 //! deleter has not seen therefore has to end up outside the trash.
 
 use super::World;
+use super::errors::Attempt;
 use crate::files::{Files, make_folders};
 use crate::operation::{Client, DesktopAction, Edit, User};
-use crate::oracle::{Checked, Invariant};
+use crate::oracle::{Checked, Excuse, Invariant};
 use crate::tree::{Content, Tree, is_within, moved, parent, project};
 use larder_core::Result;
 
@@ -34,8 +35,10 @@ impl World {
                 self.put_back(user, path, &before)?
             }
             DesktopAction::EmptyTrash => {
-                let outcome = self.laptop_mut(user).empty_trash();
-                self.check_change(client, outcome)? && before != self.views[&client]
+                self.laptop_mut(user).empty_trash()?;
+                self.note_change(client);
+                self.look_at(client)?;
+                before != self.views[&client]
             }
             _ => false,
         };
@@ -53,7 +56,13 @@ impl World {
         }
 
         let outcome = self.copy_tree(user, from, to, before);
-        let is_copied = self.check_change(client, outcome)?;
+        let attempt = Attempt {
+            source: from,
+            target: to,
+            contents: before.files_in(from).map(|(_, own)| own).collect(),
+        };
+        let is_copied = self.check_change(client, &attempt, outcome)?;
+        self.work.worked_at(client, before, to);
         let copied = self.views[&client].clone();
         if is_copied {
             self.edit(client, &Edit::Delete(from.to_owned()), Content::Empty)?;
@@ -62,7 +71,7 @@ impl World {
         for (source, content) in before.files_in(from) {
             let target = moved(source, from, to);
             if is_copied || copied.files.get(&target) == Some(&content) {
-                self.work.transferred(client, content, project(to));
+                self.work.transferred(client, &target, content);
                 let edit = Edit::Copy(source.to_owned(), target);
                 self.links.edited(client, &edit, before, &copied);
             }
@@ -86,12 +95,13 @@ impl World {
 
     fn trash(&mut self, user: User, path: &str, before: &Tree) -> Checked<bool> {
         let client = Client::Laptop(user);
+        let edit = Edit::Delete(path.to_owned());
+        self.prepare_document(client, &edit)?;
         let outcome = self.laptop_mut(user).replica(path).trash(path);
-        if !self.check_change(client, outcome)? {
+        if !self.check_change(client, &Attempt::at(path, &[]), outcome)? {
             return Ok(false);
         }
 
-        let edit = Edit::Delete(path.to_owned());
         self.work.edited(client, before, &edit, Content::Empty);
         self.links
             .edited(client, &edit, before, &self.views[&client]);
@@ -105,7 +115,7 @@ impl World {
         };
         let edit = Edit::Move(entry.clone(), path.to_owned());
         let outcome = edit.apply(self.laptop_mut(user).replica(path), before, Content::Empty);
-        if !self.check_change(client, outcome)? {
+        if !self.check_change(client, &Attempt::at(path, &[]), outcome)? {
             return Ok(false);
         }
 
@@ -116,9 +126,13 @@ impl World {
             .filter(|(file, _)| is_within(file, &entry))
         {
             let target = moved(file, &entry, path);
-            if after.files.get(&target) != Some(content) && !self.laptops[&user].has_rules {
-                return Invariant::NothingVanishes
-                    .violated(format!("{target} did not come back from the trash"));
+            if self.laptops[&user].hides_part_of(&target) {
+                Invariant::NothingVanishes.excuse(Excuse::Hidden, &target, *content);
+            } else {
+                let is_back = after.files.get(&target) == Some(content);
+                Invariant::NothingVanishes.check(is_back, || {
+                    format!("{target} did not come back from the trash")
+                })?;
             }
             self.work.may_send(client, *content);
         }

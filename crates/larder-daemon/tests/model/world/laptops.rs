@@ -1,11 +1,12 @@
 //! Runs the events that happen to a laptop.
 
+use super::errors::Attempt;
 use super::{Held, World};
 use crate::clock;
-use crate::laptop::Laptop;
+use crate::laptop::{Laptop, Rule};
 use crate::operation::{Client, Edit, LaptopEvent, SaveStyle, User};
-use crate::oracle::Checked;
-use crate::tree::{Content, in_project, parent};
+use crate::oracle::{Checked, Excuse, Invariant};
+use crate::tree::{Content, parent};
 use larder_policy::NetworkMode;
 use larder_sync::StepOutcome;
 use std::time::Duration;
@@ -55,17 +56,21 @@ impl World {
             LaptopEvent::GoOffline if is_online => laptop.set_network_mode(NetworkMode::Paused),
             LaptopEvent::GoOnline if !is_online => laptop.go_online(&self.server),
             LaptopEvent::Hide(path) if is_online => {
-                laptop
-                    .replica("home")
-                    .set_rules(&format!("exclude \"{}\"\n", in_project(path)))?;
-                laptop.has_rules = true;
+                laptop.set_rule(Some(Rule::Hide(path.clone())))?;
                 self.check_exchange(client)?;
                 return Ok(before != self.views[&client]);
             }
-            LaptopEvent::ShowAll if is_online && laptop.has_rules => {
-                laptop.replica("home").set_rules("")?;
-                laptop.has_rules = false;
+            LaptopEvent::Pin(path) if is_online => {
+                laptop.set_rule(Some(Rule::Pin(path.clone())))?;
                 self.check_exchange(client)?;
+            }
+            LaptopEvent::ClearRules if is_online && laptop.rule.is_some() => {
+                laptop.set_rule(None)?;
+                self.check_exchange(client)?;
+            }
+            LaptopEvent::ShrinkCache => {
+                laptop.has_small_cache = true;
+                return self.evict(user);
             }
             LaptopEvent::Record(path)
                 if laptop.recording.is_none()
@@ -73,15 +78,14 @@ impl World {
                     && !before.has_path(path) =>
             {
                 let recorded = laptop.record(path, content);
-                self.look_at(client)?;
-                match recorded {
-                    Err(error) if self.is_expected(client, &error) => return Ok(false),
-                    recorded => recorded?,
+                self.work.may_send(client, Content::Empty);
+                self.work.worked_at(client, &before, path);
+                if !self.check_change(client, &Attempt::at(path, &[content]), recorded)? {
+                    return Ok(false);
                 }
 
                 let edit = Edit::Save(path.clone(), SaveStyle::InPlace);
-                self.note_change(client);
-                self.work.wrote(client, content);
+                self.work.wrote(client, &before, path, content);
                 self.links
                     .edited(client, &edit, &before, &self.views[&client]);
             }
@@ -90,13 +94,19 @@ impl World {
                 if let Some(recording) = &laptop.recording
                     && clock::elapsed() < recording.started + CRASH_WINDOW
                 {
-                    self.work.forget(recording.content);
+                    self.work.forget(recording.content, Excuse::Crashed);
                 }
+                self.documents.remove(&client);
                 laptop.restart(&self.server, token)?;
             }
             LaptopEvent::Revoke if is_online => {
+                let stored = self.server.tree()?;
                 self.server.revoke(token)?;
                 laptop.push();
+                let is_unchanged = self.server.tree()? == stored;
+                Invariant::RevokedChangesAreHeld.check(is_unchanged, || {
+                    format!("{client} has used a revoked token")
+                })?;
                 self.log_in_again(user)?;
             }
             LaptopEvent::SendHeld if self.held.contains_key(&user) => {
@@ -107,9 +117,9 @@ impl World {
                 laptop.close()?;
                 laptop.release(true)?;
                 let held = &self.held[&user];
-                self.work.discarded(client, held.since, &self.tree);
+                self.work.discarded(client, held.since);
                 // While the laptop counts as held, its sync must not change the server.
-                if held.has_later_changes || self.was_restored {
+                if held.has_later_changes || self.restored.contains(&client) {
                     self.held.remove(&user);
                 }
                 self.sync(client)?;
@@ -133,6 +143,7 @@ impl World {
 
     /// Mounts a laptop's projects again as a new device.
     pub(super) fn log_in_again(&mut self, user: User) -> Checked {
+        self.close_document(Client::Laptop(user))?;
         self.tokens.remove(&Client::Laptop(user));
         let token = self.token(Client::Laptop(user))?;
 

@@ -1,24 +1,33 @@
 //! Runs steps against the product, and tells the oracle what the users saw and did.
 
+mod backups;
+mod cache;
 mod commands;
 mod desktop;
+mod documents;
+mod errors;
 mod laptops;
+mod uncontested;
 
 use crate::clock;
 use crate::files::Files;
 use crate::folder::{Folder, IGNORE_FILE, is_secret};
 use crate::laptop::Laptop;
 use crate::operation::{Client, Edit, LaptopEvent, Operation, SaveStyle, Step, User};
-use crate::oracle::{Checked, Invariant, Links, Work, check_agreement};
+use crate::oracle::{
+    Checked, Comeback, Excuse, Invariant, Links, Quotas, Work, check_agreement, check_files,
+};
 use crate::phone::Phone;
 use crate::server::{Server, listen};
-use crate::tree::{Content, FolderId, Tree, is_within, parent, project};
+use crate::tree::{Content, FolderId, Tree, is_within, moved, parent, project};
+use backups::Backup;
+use documents::Document;
+use errors::Attempt;
 use larder_core::{Error, ErrorKind, Result, Timestamp};
 use parking_lot::MutexGuard;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
-use std::path::PathBuf;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -36,13 +45,6 @@ const MAX_FINAL_ROUNDS: usize = 30;
 /// The client that stands for Anna's commands on the server.
 const ADMIN: Client = Client::Phone(User::Anna);
 
-/// A copy of the server's data directory.
-struct Backup {
-    data: PathBuf,
-    step: u32,
-    links: Vec<String>,
-}
-
 /// The changes that a laptop had not sent when it logged in again.
 pub struct Held {
     projects: Vec<String>,
@@ -58,6 +60,7 @@ pub struct World {
     socket: TcpListener,
     tokens: BTreeMap<Client, String>,
     backup: Option<Backup>,
+    pub documents: BTreeMap<Client, Document>,
 
     /// The server's current files.
     pub tree: Tree,
@@ -68,6 +71,7 @@ pub struct World {
 
     work: Work,
     links: Links,
+    quotas: Quotas,
     /// The excluded files that their owners have done nothing to publish.
     secrets: BTreeMap<Content, User>,
     /// The laptops that had unsent changes when they were revoked.
@@ -77,9 +81,15 @@ pub struct World {
     split_folders: BTreeMap<Option<FolderId>, BTreeSet<Content>>,
     /// The split folders that a single sync may have brought back and deleted again.
     revived_folders: BTreeSet<Option<FolderId>>,
-    has_had_quota: bool,
-    was_restored: bool,
-    has_purged: bool,
+    /// The devices that have not finished a sync since they or the server came from a backup.
+    restored: BTreeSet<Client>,
+    /// The devices whose changes since their last sync cannot conflict with anything.
+    uncontested: BTreeSet<Client>,
+    previous_step: Option<Step>,
+    /// The project that each step has purged.
+    purges: BTreeMap<u32, String>,
+    /// The folder that each step has turned into a project.
+    splits: BTreeMap<u32, String>,
 
     directory: TempDir,
     _turn: MutexGuard<'static, ()>,
@@ -98,10 +108,17 @@ impl World {
         for ((user, path), number) in FIRST_FILES.into_iter().zip(1..) {
             clock::tick();
             server.add_file(user, path, Content::Written(number))?;
-            work.wrote(Client::Phone(user), Content::Written(number));
+            work.wrote(
+                Client::Phone(user),
+                &Tree::default(),
+                path,
+                Content::Written(number),
+            );
         }
         let tree = server.tree()?;
         work.observe_server(&tree);
+        let mut links = Links::default();
+        links.observe(ADMIN, &tree, &tree, false);
         clock::advance(Duration::from_secs(3600));
 
         Ok(Self {
@@ -111,18 +128,22 @@ impl World {
             socket,
             tokens: BTreeMap::new(),
             backup: None,
+            documents: BTreeMap::new(),
             tree,
             past: BTreeMap::new(),
             views: BTreeMap::new(),
             work,
-            links: Links::default(),
+            links,
+            quotas: Quotas::default(),
             secrets: BTreeMap::new(),
             held: BTreeMap::new(),
             split_folders: BTreeMap::new(),
             revived_folders: BTreeSet::new(),
-            has_had_quota: false,
-            was_restored: false,
-            has_purged: false,
+            restored: BTreeSet::new(),
+            uncontested: BTreeSet::new(),
+            previous_step: None,
+            purges: BTreeMap::new(),
+            splits: BTreeMap::new(),
             directory,
             _turn: turn,
         })
@@ -140,6 +161,14 @@ impl World {
         self.laptops.get(&user)
     }
 
+    pub fn folder(&self, user: User) -> Option<&Folder> {
+        self.folders.get(&user)
+    }
+
+    pub fn has_quota(&self, project: &str) -> bool {
+        self.quotas.limits.contains_key(project)
+    }
+
     pub fn has_backup(&self) -> bool {
         self.backup.is_some()
     }
@@ -152,6 +181,21 @@ impl World {
             .insert(step.number, (clock::now(), self.tree.clone()));
         clock::advance(Duration::from_millis(500));
 
+        self.server.count_files()?;
+        self.note_interference(&step.operation);
+        let had_effect = self.perform(step)?;
+        self.check_immediate_reversal(step)?;
+        self.previous_step = Some(step.clone());
+
+        for (user, laptop) in &self.laptops {
+            if laptop.has_small_cache {
+                self.evict(*user)?;
+            }
+        }
+        Ok(had_effect)
+    }
+
+    fn perform(&mut self, step: &Step) -> Checked<bool> {
         match &step.operation {
             Operation::Edit(client, edit) => self.edit(*client, edit, step.content()),
             Operation::Sync(client) => {
@@ -161,6 +205,14 @@ impl World {
             }
             Operation::Ignore(client, is_listed) => self.write_ignore_file(*client, *is_listed),
             Operation::Secret(user, path) => self.write_secret(*user, path, step.content()),
+            Operation::Open(client, path) => self.open_document(*client, path),
+            Operation::SaveOpen(client) => self.save_document(*client, step.content()),
+            Operation::BackUpFolder(user) => self.back_up_folder(*user),
+            Operation::RestoreFolder(user) => self.restore_folder(*user),
+            Operation::SetClock(user, ahead_minutes) => {
+                clock::set_device(*user, *ahead_minutes);
+                Ok(true)
+            }
             Operation::Laptop(user, event) => self.laptop_event(*user, event, step.content()),
             Operation::Desktop(user, action) => self.desktop_action(*user, action),
             Operation::Server(command) => self.command(command, step.number),
@@ -184,12 +236,11 @@ impl World {
         Ok(self.tokens[&client].clone())
     }
 
-    /// Changes files in the project of `path`. Returns false if the change is rejected for a good
-    /// reason.
+    /// Changes files in one project. Returns false if the change is rejected for a good reason.
     fn change_files(
         &mut self,
         client: Client,
-        path: &str,
+        attempt: &Attempt<'_>,
         change: impl FnOnce(&mut dyn Files) -> Result<()>,
     ) -> Checked<bool> {
         let outcome = match client {
@@ -197,37 +248,10 @@ impl World {
                 token: self.token(client)?,
                 server: self.server.address,
             }),
-            Client::Laptop(user) => change(self.laptop_mut(user).replica(path)),
+            Client::Laptop(user) => change(self.laptop_mut(user).replica(attempt.target)),
             Client::Folder(user) => change(self.folders.get_mut(&user).expect("the folder exists")),
         };
-        self.check_change(client, outcome)
-    }
-
-    /// Looks at a client that has tried to change files, and returns true if it succeeded.
-    fn check_change(&mut self, client: Client, outcome: Result<()>) -> Checked<bool> {
-        self.note_change(client);
-        self.look_at(client)?;
-
-        match outcome {
-            Ok(()) => Ok(true),
-            Err(error) if self.is_expected(client, &error) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    fn is_expected(&self, client: Client, error: &Error) -> bool {
-        match (client, error.kind()) {
-            (_, kind) if kind.is_full() => self.has_had_quota,
-            (Client::Laptop(user), ErrorKind::Denied | ErrorKind::Exists) => {
-                self.laptops[&user].has_rules
-            }
-            (Client::Laptop(user), ErrorKind::Unavailable) => !self.laptops[&user].is_online(),
-            // The folder has a file that the laptop did not show.
-            (Client::Laptop(_), ErrorKind::NotEmpty) => true,
-            // The source of a copy is not in the cache, and the server cannot stand in for it.
-            (Client::Laptop(_), ErrorKind::Unsupported) => true,
-            _ => false,
-        }
+        self.check_change(client, attempt, outcome)
     }
 
     /// Reads what a client shows now.
@@ -248,6 +272,7 @@ impl World {
                 let message = format!("{client} cannot list the folder {id:?}");
                 return Err(Error::new(ErrorKind::Unavailable, message));
             }
+            Invariant::NoUnexpectedErrors.excuse(Excuse::Hidden, &id.0, None);
         }
 
         if let Client::Phone(_) = client {
@@ -266,7 +291,7 @@ impl World {
         };
         let laptop = &self.laptops[&user];
         let was_listed = view.has_folder(folder) && !view.unavailable.contains(folder);
-        laptop.has_rules && !laptop.is_online() && !was_listed
+        laptop.hides_part_of(&folder.0) && !laptop.is_online() && !was_listed
     }
 
     /// Returns true if a laptop deletes a folder that the server has deleted already.
@@ -284,8 +309,7 @@ impl World {
         let Some(before) = self.view(client).cloned() else {
             return Ok(false);
         };
-        let (Edit::Save(path, _) | Edit::Move(path, _) | Edit::Copy(path, _) | Edit::Delete(path)) =
-            edit;
+        let path = edit.source();
         let is_open = self
             .open_content(client)
             .is_some_and(|open| before.files.get(path) == Some(&open));
@@ -297,23 +321,49 @@ impl World {
 
         if let Client::Folder(user) = client {
             // The owner may delete excluded files, or move them to where no pattern applies.
-            for (_, content) in self.folders[&user].tree().files_in(path) {
-                self.secrets.remove(&content);
+            let folder = &self.folders[&user];
+            for (file, content) in folder.tree().files_in(path) {
+                if !matches!(edit, Edit::Move(from, to) if folder.excludes(&moved(file, from, to)))
+                {
+                    self.secrets.remove(&content);
+                }
             }
         }
+        self.prepare_document(client, edit)?;
+
+        let attempt = Attempt {
+            source: path,
+            target: edit.target(),
+            contents: match edit {
+                Edit::Save(..) => vec![content],
+                Edit::Copy(..) => vec![before.files[path]],
+                Edit::Move(..) | Edit::Delete(_) => Vec::new(),
+            },
+        };
         let may_be_gone = self.is_second_deletion(client, edit);
-        let is_done = self.change_files(client, path, |files| {
+        let is_done = self.change_files(client, &attempt, |files| {
             match edit.apply(files, &before, content) {
                 Err(error) if may_be_gone && error.kind() == ErrorKind::NotFound => Ok(()),
                 outcome => outcome,
             }
         })?;
+        match client {
+            Client::Phone(_) if is_done => {
+                check_files(&self.tree, &edit.expected_files(&before, content))?
+            }
+            Client::Phone(_) => check_files(&self.tree, &before.files)?,
+            _ => {}
+        }
 
         self.inform_phones();
         // A deletion that fails may have removed a part of the folder.
         if is_done || matches!(edit, Edit::Delete(_)) {
             self.work.edited(client, &before, edit, content);
-        } else if let Edit::Save(_, SaveStyle::Backup) = edit {
+        } else {
+            // The edit may have left new folders or an empty file.
+            self.work.worked_at(client, &before, edit.target());
+        }
+        if !is_done && let Edit::Save(_, SaveStyle::Backup) = edit {
             // The editor has moved the file aside and back, and a move wins over a deletion.
             self.work.may_send(client, before.files[path]);
         }
@@ -323,7 +373,7 @@ impl World {
         self.links.edited(client, edit, &before, &after);
         self.observe_shared_folders();
         if let Client::Phone(_) = client {
-            self.check_leaks()?;
+            self.check_leaks(Comeback::Nothing)?;
         }
         Ok(is_done)
     }
@@ -350,9 +400,11 @@ impl World {
         }
 
         let text = if is_listed { "*.env\n" } else { "\n" };
-        self.change_files(client, IGNORE_FILE, |files| {
-            files.write(IGNORE_FILE, text.as_bytes())
-        })
+        self.change_files(
+            client,
+            &Attempt::at(IGNORE_FILE, &[Content::Garbage]),
+            |files| files.write(IGNORE_FILE, text.as_bytes()),
+        )
     }
 
     fn write_secret(&mut self, user: User, path: &str, content: Content) -> Checked<bool> {
@@ -371,18 +423,22 @@ impl World {
     /// Syncs a client. Returns why it has not sent everything, if it has not.
     fn sync(&mut self, client: Client) -> Checked<Option<String>> {
         let token = self.token(client)?;
+        let shown = self.view(client).cloned().unwrap_or_default();
         let stall = match client {
             Client::Phone(_) => None,
             Client::Laptop(user) => {
+                let data = self.directory.path().join(client.to_string());
                 let laptop = match self.laptops.entry(user) {
                     Entry::Occupied(entry) => entry.into_mut(),
-                    Entry::Vacant(entry) => entry.insert(Laptop::new(user, &self.server, &token)?),
+                    Entry::Vacant(entry) => {
+                        entry.insert(Laptop::new(user, data, &self.server, &token)?)
+                    }
                 };
                 laptop.push();
                 if !laptop.is_online() {
                     // Without its server, a laptop cannot know what a restore has lost.
                     if laptop.is_stranded
-                        && !self.was_restored
+                        && !self.restored.contains(&client)
                         && laptop.unsent_projects()?.is_empty()
                     {
                         self.check_all_sent(client)?;
@@ -390,9 +446,11 @@ impl World {
                     return Ok(Some("offline".to_owned()));
                 }
                 laptop.pull(&self.server, &token)?;
-                for replica in laptop.replicas.values().filter(|replica| replica.is_gone()) {
-                    self.work
-                        .kept_on_device(client, &replica.cached_contents()?);
+                for (name, replica) in &laptop.replicas {
+                    if replica.is_gone() && !self.tree.has_path(name) {
+                        self.work
+                            .kept_on_device(client, name, &replica.cached_contents()?);
+                    }
                 }
                 if laptop.unsent_projects()?.is_empty() {
                     None
@@ -407,7 +465,7 @@ impl World {
                         .insert(user, Folder::new(user, directory, &self.server, &token)?);
                 }
                 let folder = self.folders.get_mut(&user).expect("the folder exists");
-                let summary = folder.sync(&self.server)?;
+                let summary = folder.sync(&self.server, self.restored.contains(&client))?;
                 let is_complete = summary.failed.is_empty() && summary.waiting.is_empty();
                 if is_complete {
                     None
@@ -420,6 +478,14 @@ impl World {
 
         if stall.is_none() {
             self.check_all_sent(client)?;
+            self.check_uncontested_sync(client, &shown)?;
+            self.restored.remove(&client);
+            if self.open_content(client).is_none() {
+                self.quotas.all_sent(client, &self.tree);
+            }
+            if let Client::Laptop(user) = client {
+                self.check_pins(user)?;
+            }
         }
         Ok(stall)
     }
@@ -429,7 +495,14 @@ impl World {
         self.drop_dangling_claims();
         self.work.check_all_sent(client, &self.tree, open)?;
         self.links.all_sent(client, open);
-        Ok(())
+        self.check_versions(Some(client))
+    }
+
+    fn check_versions(&mut self, finished: Option<Client>) -> Checked {
+        if !self.work.expects_versions() {
+            return Ok(());
+        }
+        self.work.check_versions(&self.server.history()?, finished)
     }
 
     /// Checks the server after `client` has talked to it.
@@ -437,8 +510,12 @@ impl World {
         let before = self.tree.clone();
         self.look_at(ADMIN)?;
         self.look_at(client)?;
-        self.work.merge_copies(client, &before, &self.tree);
+        if before != self.tree {
+            self.uncontested.retain(|own| *own == client);
+        }
+        self.work.merge_copies(client, &before);
         self.work.contacted_server(client);
+        self.links.synced(&before, &self.tree);
         for id in self.tree.folders.values() {
             self.split_folders.remove(id);
         }
@@ -447,26 +524,28 @@ impl World {
                 self.revived_folders.insert(Some(id.clone()));
             }
         }
-        if self.has_had_quota {
-            self.work.may_skip_versions(client);
+
+        self.check_versions(None)?;
+        for project in self.quotas.limits.keys() {
+            if self.quotas.may_reject(client, project, 0, &before) {
+                self.work.met_quota(client, project);
+            }
         }
-        if self.work.expects_versions() {
-            self.work.observe_history(&self.server.history()?);
-        }
+        self.quotas.contacted_server(client, &self.tree);
 
         if let Client::Laptop(user) = client
             && let Some(held) = self.held.get(&user)
-            && held
-                .projects
-                .iter()
-                .any(|project| before.files_in(project).ne(self.tree.files_in(project)))
         {
-            return Invariant::RevokedChangesAreHeld
-                .violated(format!("{client} sent its old changes unasked"));
+            for project in &held.projects {
+                let is_unchanged = before.files_in(project).eq(self.tree.files_in(project));
+                Invariant::RevokedChangesAreHeld.check(is_unchanged, || {
+                    format!("{client} sent its old changes unasked")
+                })?;
+            }
         }
         self.work
             .check_push(client, &before, &self.tree, &self.links)?;
-        self.check_leaks()?;
+        self.check_leaks(Comeback::Nothing)?;
 
         // This comes after the check, so that a sync cannot make its own result look shared.
         self.observe_shared_folders();
@@ -476,36 +555,34 @@ impl World {
     fn observe_shared_folders(&mut self) {
         // One client may have moved a folder into which another client has put a file.
         for _ in 0..2 {
-            self.links.observe(ADMIN, &self.tree, &self.tree);
+            self.links.observe(ADMIN, &self.tree, &self.tree, false);
             for (client, view) in &self.views {
-                self.links.observe(*client, view, &self.tree);
+                let starts_over =
+                    matches!(client, Client::Folder(_)) && self.restored.contains(client);
+                self.links.observe(*client, view, &self.tree, starts_over);
             }
         }
     }
 
-    fn check_leaks(&mut self) -> Checked {
+    fn check_leaks(&mut self, comeback: Comeback<'_>) -> Checked {
         for (content, user) in &self.secrets {
-            if self.server.has_received(*content) {
-                return Invariant::ExcludedFilesStayLocal.violated(format!(
-                    "the server has {user:?}'s excluded file {content:?}"
-                ));
-            }
+            Invariant::ExcludedFilesStayLocal.check(!self.server.has_received(*content), || {
+                format!("the server has {user:?}'s excluded file {content:?}")
+            })?;
         }
 
         for secret in self.links.secrets() {
             let mut served = self.server.visit(&secret)?;
             served.files.retain(|path, _| !is_secret(path));
-            self.links.check_visit(&secret, &served, &self.tree)?;
+            self.links
+                .check_visit(&secret, &served, &self.tree, comeback)?;
         }
         Ok(())
     }
 
     fn drop_dangling_claims(&mut self) {
         self.work.drop_dangling(|client, content| match client {
-            Client::Laptop(user) => self.laptops[&user]
-                .replicas
-                .values()
-                .any(|replica| replica.is_cached(content)),
+            Client::Laptop(user) => self.laptops[&user].device.is_cached(content),
             _ => true,
         });
     }
@@ -515,9 +592,12 @@ impl World {
         for project in self.server.projects.keys() {
             self.server.set_quota(project, None)?;
         }
+        self.quotas = Quotas::default();
         for user in User::ALL {
-            use LaptopEvent::{Close, GoOnline, SendHeld, ShowAll};
-            for event in [GoOnline, ShowAll, Close, SendHeld] {
+            self.close_document(Client::Laptop(user))?;
+            self.close_document(Client::Folder(user))?;
+            use LaptopEvent::{ClearRules, Close, GoOnline, SendHeld};
+            for event in [GoOnline, ClearRules, Close, SendHeld] {
                 self.laptop_event(user, &event, Content::Empty)?;
             }
         }
@@ -547,10 +627,7 @@ impl World {
             }
         }
 
-        if at_rest.len() < clients.len() {
-            return Invariant::ReplicasAgree.violated(problem);
-        }
-        Ok(())
+        Invariant::ReplicasAgree.check(at_rest.len() == clients.len(), || problem)
     }
 
     /// Ends the history, checks the final state, and returns the exported files.
@@ -558,12 +635,12 @@ impl World {
         self.settle()?;
 
         self.drop_dangling_claims();
-        self.work.check_exists(&self.tree.contents())?;
+        self.work.check_exists(&self.tree)?;
         for (content, user) in &self.secrets {
-            if self.folders[user].tree().count(*content) == 0 {
-                return Invariant::NothingVanishes
-                    .violated(format!("{user:?}'s excluded file {content:?} is gone"));
-            }
+            let exists = self.folders[user].tree().count(*content) > 0;
+            Invariant::NothingVanishes.check(exists, || {
+                format!("{user:?}'s excluded file {content:?} is gone")
+            })?;
         }
 
         for (client, view) in &self.views {

@@ -1,0 +1,326 @@
+//! Stories that are expected to fail, because the product has a fault. `tests/README.md` says what
+//! each fault means for users. Once a fault is fixed, move its story to [`crate::stories`], and
+//! delete its signature.
+
+use crate::History;
+use crate::generator::FIRST_STEP;
+use crate::operation::User::{Anna, Ben};
+use crate::operation::{
+    Client, Command, DesktopAction, Edit, LaptopEvent, Operation, SaveStyle, Step,
+};
+use crate::oracle::Invariant::{self, *};
+use crate::stories::{rename, sync, tell, trash, write};
+use crate::world::World;
+
+/// How to tell a known fault from a new fault in a random history.
+struct Signature {
+    name: &'static str,
+    invariants: &'static [Invariant],
+    /// The endings of [`Operation::kind`] that the fault needs, in order. A shrunk history has only
+    /// necessary steps, so a history does not match merely because it used these operations.
+    kinds: &'static [&'static str],
+}
+
+const SIGNATURES: &[Signature] = &[
+    Signature {
+        name: "late deletion",
+        invariants: &[NothingVanishes, AllSentIsTrue, LinksServeOnlyWhatWasShared],
+        kinds: &["Move", "laptop Delete", "PushOnce"],
+    },
+    Signature {
+        name: "revived while being trashed",
+        invariants: &[AllSentIsTrue],
+        kinds: &["Trash", "Delete", "PushOnce", "Sync"],
+    },
+    Signature {
+        name: "replaced while open",
+        invariants: &[AllSentIsTrue],
+        kinds: &["folder Open", "folder Sync", "folder SaveOpen"],
+    },
+    Signature {
+        name: "undo of a restored copy",
+        invariants: &[LinksComeBack],
+        kinds: &["Move", "RestoreAt", "Delete", "Undo"],
+    },
+    Signature {
+        name: "late move of a new file",
+        invariants: &[LinksServeOnlyWhatWasShared],
+        kinds: &["laptop Save", "laptop Delete", "Wait", "laptop Move"],
+    },
+    Signature {
+        name: "evicted history",
+        invariants: &[LinksServeOnlyWhatWasShared],
+        kinds: &["ShrinkCache", "Wait"],
+    },
+    Signature {
+        name: "move of a revived folder",
+        invariants: &[AllSentIsTrue],
+        kinds: &["Delete", "PushOnce", "laptop Move", "Purge"],
+    },
+    Signature {
+        name: "expired cursor in the trash",
+        invariants: &[NothingReappears],
+        kinds: &["Trash", "Compact", "EmptyTrash"],
+    },
+    Signature {
+        name: "revived version",
+        invariants: &[LinksServeOnlyWhatWasShared],
+        kinds: &["laptop Delete", "Move", "Save", "Move", "Share"],
+    },
+    Signature {
+        name: "move sent as an edit",
+        invariants: &[UndoKeepsOthersWork],
+        kinds: &["folder Move", "folder Sync", "Purge", "Undo"],
+    },
+];
+
+/// Returns the name of the known fault that a shrunk history shows.
+pub fn recognize(story: &History) -> Option<&'static str> {
+    let invariant = story.violated_invariant()?;
+    for signature in SIGNATURES {
+        let mut kinds = story.steps.iter().map(|(step, _)| step.operation.kind());
+        let mut needed = signature.kinds.iter();
+        let has_steps = needed.all(|ending| kinds.any(|kind| kind.ends_with(ending)));
+        if !has_steps || !signature.invariants.contains(&invariant) {
+            continue;
+        }
+
+        // A fault that needs a half-finished upload must not explain a failure without one.
+        if !signature.kinds.contains(&"PushOnce") || passes_with_whole_syncs(story) {
+            return Some(signature.name);
+        }
+    }
+    None
+}
+
+fn passes_with_whole_syncs(story: &History) -> bool {
+    let mut steps = story.steps.iter().map(|(step, _)| match step.operation {
+        Operation::Laptop(user, LaptopEvent::PushOnce) => Step {
+            number: step.number,
+            operation: sync(user),
+        },
+        _ => step.clone(),
+    });
+    History::run(|_| steps.next()).outcome.is_ok()
+}
+
+/// Runs a story, and panics with the name of its fault and the violated invariant.
+fn play(operations: impl IntoIterator<Item = Operation>) {
+    let story = tell(operations);
+    if let Some(invariant) = story.violated_invariant() {
+        panic!(
+            "{}: {invariant:?}",
+            recognize(&story).unwrap_or("no signature")
+        );
+    }
+}
+
+fn save(client: Client, path: &str, style: SaveStyle) -> Operation {
+    Operation::Edit(client, Edit::Save(path.into(), style))
+}
+
+fn move_to(client: Client, from: &str, to: &str) -> Operation {
+    Operation::Edit(client, Edit::Move(from.into(), to.into()))
+}
+
+fn delete(client: Client, path: &str) -> Operation {
+    Operation::Edit(client, Edit::Delete(path.into()))
+}
+
+#[test]
+#[should_panic(expected = "late deletion: NothingVanishes")]
+fn known_fault_a_late_deletion_never_empties_a_moved_folder() {
+    play([
+        move_to(Client::Phone(Anna), "home/a/b", "home/c"),
+        delete(Client::Laptop(Ben), "home/a"),
+        Operation::Laptop(Ben, LaptopEvent::PushOnce),
+        Operation::Server(Command::Purge("home".into())),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "replaced while open: AllSentIsTrue")]
+fn known_fault_folder_sync_keeps_the_writes_to_an_open_file() {
+    let folder = Client::Folder(Ben);
+    play([
+        Operation::Sync(folder),
+        Operation::Open(folder, "home/x.txt".into()),
+        save(Client::Phone(Anna), "home/x.txt", SaveStyle::InPlace),
+        Operation::Sync(folder),
+        Operation::SaveOpen(folder),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "undo of a restored copy: LinksComeBack")]
+fn known_fault_an_undo_brings_back_the_link_of_a_restored_file() {
+    // First found with seed 1919353646 of an earlier generator.
+    let (phone, file) = (Client::Phone(Ben), "home/a/x.txt");
+    play([
+        Operation::Server(Command::Share(file.into())),
+        save(Client::Phone(Anna), file, SaveStyle::InPlace),
+        save(phone, file, SaveStyle::Backup),
+        move_to(phone, file, "home/a/y.txt"),
+        Operation::Server(Command::RestoreAt(file.into(), FIRST_STEP)),
+        delete(phone, file),
+        Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP)),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "move sent as an edit: UndoKeepsOthersWork")]
+fn known_fault_an_undo_keeps_a_file_whose_move_looked_like_a_save() {
+    let folder = Client::Folder(Ben);
+    play([
+        Operation::Sync(folder),
+        move_to(folder, "home/x.txt", "home/x.txt~"),
+        move_to(folder, "home/a/x.txt", "home/x.txt"),
+        Operation::Sync(folder),
+        Operation::Server(Command::Purge("home".into())),
+        Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP)),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "revived while being trashed: AllSentIsTrue")]
+fn known_fault_late_work_leaves_the_trash_despite_a_stale_origin() {
+    let (phone, file) = (Client::Phone(Ben), "home/a/b/z.txt");
+    play([
+        // The restored file keeps the origin that this move records.
+        move_to(phone, file, "home/.Trash-1000/files/z.txt"),
+        Operation::Server(Command::Undelete(file.into())),
+        sync(Anna),
+        sync(Ben),
+        trash(Ben, file),
+        delete(phone, file),
+        write(Anna, file),
+        Operation::Laptop(Ben, LaptopEvent::PushOnce),
+        sync(Anna),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "revived while being trashed: AllSentIsTrue")]
+fn known_fault_late_work_leaves_the_trash_if_its_folder_is_deleted() {
+    let file = "home/a/b/z.txt";
+    play([
+        trash(Ben, file),
+        delete(Client::Laptop(Ben), "home/a/b"),
+        delete(Client::Phone(Ben), file),
+        write(Anna, file),
+        Operation::Laptop(Ben, LaptopEvent::PushOnce),
+        sync(Anna),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "late move of a new file: LinksServeOnlyWhatWasShared")]
+fn known_fault_a_link_does_not_pass_to_a_file_that_takes_the_name_much_later() {
+    play([
+        Operation::Server(Command::Share("home/x.txt".into())),
+        write(Anna, "home/v.mp4"),
+        delete(Client::Laptop(Anna), "home/x.txt"),
+        Operation::Wait,
+        rename(Anna, "home/v.mp4", "home/x.txt"),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "evicted history: LinksServeOnlyWhatWasShared")]
+fn known_fault_a_full_cache_does_not_make_a_new_file_look_like_a_save() {
+    play([
+        Operation::Server(Command::Share("home/a/x.txt".into())),
+        rename(Ben, "home/a/x.txt", "home/z.txt"),
+        rename(Ben, "home/z.txt", "home/x.txt"),
+        Operation::Laptop(Ben, LaptopEvent::ShrinkCache),
+        Operation::Wait,
+        delete(Client::Laptop(Ben), "home/x.txt"),
+        write(Ben, "home/z.txt"),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "move of a revived folder: AllSentIsTrue")]
+fn known_fault_a_moved_folder_gets_its_purged_files_from_the_cache() {
+    let push_once = Operation::Laptop(Anna, LaptopEvent::PushOnce);
+    play([
+        delete(Client::Phone(Ben), "home/a"),
+        write(Anna, "home/a/b/u.mp4"),
+        write(Anna, "home/a/c/v.mp4"),
+        push_once.clone(),
+        push_once,
+        rename(Anna, "home/a/b", "home/b"),
+        Operation::Server(Command::Purge("home".into())),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "expired cursor in the trash: NothingReappears")]
+fn known_fault_emptying_the_trash_after_a_compaction_brings_nothing_back() {
+    play([
+        trash(Ben, "home/x.txt"),
+        sync(Ben),
+        Operation::Server(Command::Compact),
+        write(Ben, "home/x.txt"),
+        sync(Ben),
+        save(Client::Phone(Ben), "home/x.txt", SaveStyle::InPlace),
+        trash(Ben, "home/x.txt"),
+        Operation::Desktop(Ben, DesktopAction::EmptyTrash),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "revived version: LinksServeOnlyWhatWasShared")]
+fn known_fault_a_late_deletion_does_not_revive_what_others_have_deleted() {
+    let phone = Client::Phone(Anna);
+    play([
+        delete(Client::Laptop(Ben), "home/a"),
+        move_to(phone, "home/a/b", "home/b"),
+        delete(phone, "home/a"),
+        save(phone, "home/b/z.txt", SaveStyle::Backup),
+        move_to(phone, "home/b", "home/a"),
+        move_to(phone, "home/a/z.txt", "home/x.txt"),
+        sync(Anna),
+        Operation::Server(Command::Share("home/a".into())),
+    ]);
+}
+
+/// This fault has no signature, because its operations are so common that a signature would hide
+/// other faults.
+#[test]
+#[should_panic(expected = "no signature: NothingVanishes")]
+fn known_fault_a_concurrent_edit_survives_a_save_that_takes_two_syncs() {
+    let (phone, file) = (Client::Phone(Ben), "home/x.txt");
+    play([
+        save(phone, file, SaveStyle::InPlace),
+        rename(Anna, file, "home/x.txt~"),
+        sync(Anna),
+        write(Anna, file),
+        sync(Anna),
+        save(phone, file, SaveStyle::Backup),
+    ]);
+}
+
+/// The oracle still lets a pin stay with its path, so this story looks at the cache itself.
+#[test]
+#[should_panic(expected = "the pinned file was evicted")]
+fn known_fault_a_pin_follows_its_folder() {
+    let mut world = World::new().expect("the world starts");
+    let operations = [
+        sync(Ben),
+        Operation::Laptop(Ben, LaptopEvent::Pin("home/a".into())),
+        sync(Ben),
+        move_to(Client::Phone(Anna), "home/a", "home/c"),
+        sync(Ben),
+        Operation::Laptop(Ben, LaptopEvent::ShrinkCache),
+    ];
+    for (number, operation) in (FIRST_STEP..).zip(operations) {
+        world
+            .run(&Step { number, operation })
+            .expect("the invariants hold");
+    }
+
+    let laptop = world.laptop(Ben).expect("the laptop exists");
+    let is_cached = laptop.device.is_cached(world.tree.files["home/c/x.txt"]);
+    assert!(is_cached, "the pinned file was evicted");
+}
