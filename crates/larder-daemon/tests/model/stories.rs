@@ -393,3 +393,13 @@ fn devices_with_unsent_changes_catch_up_after_their_cursors_expire() {
         Operation::Server(Command::Compact),
     ]);
 }
+
+#[test]
+fn an_offline_version_survives_setting_the_clock_back() {
+    check([
+        write(Anna, "home/x.txt"),
+        Operation::Wait,
+        Operation::SetClock(Anna, -120),
+        write(Anna, "home/x.txt"),
+    ]);
+}

@@ -128,7 +128,11 @@ fn cost_if_deserving(
         }
         _ => trailer.queued_at,
     };
-    let lifetime_ns = ended_at.0.saturating_sub(written_at.0);
+    let mut lifetime_ns = ended_at.0.saturating_sub(written_at.0);
+    if lifetime_ns < -SECOND_NS {
+        // The clock was set back, so the content may have lasted for any length of time.
+        lifetime_ns = i64::MAX;
+    }
     if lifetime_ns < MIN_SMALL_LIFETIME_NS || matches!(trailer.fate, Fate::Expendable) {
         return Ok(None);
     }
