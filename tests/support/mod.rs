@@ -31,9 +31,19 @@ use std::time::Duration;
 /// Checks that all `programs` are installed and, if `mount` is set, that FUSE is available. Returns
 /// a message about the first missing requirement, or `None`.
 pub fn missing_requirement(mount: bool, programs: &[&str]) -> Option<String> {
-    if mount && !Path::new("/dev/fuse").exists() {
-        return Some("there is no /dev/fuse".into());
+    if mount {
+        let device = std::fs::File::options()
+            .read(true)
+            .write(true)
+            .open("/dev/fuse");
+        if let Err(error) = device {
+            return Some(format!("cannot open /dev/fuse: {error}"));
+        }
+        if !is_root() && find_program("fusermount3").is_none() {
+            return Some("fusermount3 is not installed".into());
+        }
     }
+
     let missing = programs
         .iter()
         .find(|program| find_program(program).is_none())?;
