@@ -18,9 +18,9 @@ use larder_daemon::control::backup::{
 };
 use larder_daemon::control::client::decode;
 use larder_daemon::control::protocol::{BackupRequest, ControlRequest};
-use larder_daemon::time::{self, rfc3339, to_local};
 use larder_drive::Clock;
 use larder_store::log::backup::RestoreReport;
+use larder_system::time::{self, rfc3339, to_local};
 use std::process::ExitCode;
 
 /// Subcommands of `larder backup`.

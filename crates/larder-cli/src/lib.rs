@@ -192,7 +192,7 @@ enum AdminCommand {
 /// Runs the command given on the command line, and returns its exit status.
 pub fn main() -> ExitCode {
     // A mount re-executes this binary as its supervisor.
-    if let Some(code) = larder_fuse::supervise(larder_daemon::random::jitter) {
+    if let Some(code) = larder_fuse::supervise(larder_system::random::jitter) {
         return code;
     }
     // A server re-executes this binary to decode each image.

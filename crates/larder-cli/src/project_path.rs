@@ -2,9 +2,9 @@
 
 use super::target::DriveTarget;
 use larder_core::{Error, Result};
-use larder_daemon::config::source::{MountSource, Scope};
-use larder_daemon::remote::project_url::ProjectUrl;
+use larder_device::project_url::ProjectUrl;
 use larder_services::HOME;
+use larder_system::source::{MountSource, Scope};
 use std::path::{Path, PathBuf};
 
 /// A file or folder of a project.

@@ -3,9 +3,9 @@
 use crate::context::CliContext;
 use larder_core::{ChunkId, Result};
 use larder_daemon::config::options::ServerOptions;
-use larder_daemon::config::{data_directory, paths};
 use larder_sync::SharedIds;
 use larder_sync::folder::OwnFiles;
+use larder_system::{data_directory, paths};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 

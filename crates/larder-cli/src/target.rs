@@ -5,17 +5,17 @@
 //! local drive.
 
 use larder_core::{DrivePath, Error, Result};
-use larder_daemon::actor::user_name;
-use larder_daemon::config::data_directory::is_device;
-use larder_daemon::config::source::{self, MountSource, Scope};
 use larder_daemon::control::fetches::not_remote_error;
 use larder_daemon::control::publication;
 use larder_daemon::drive::mount_table::{self, MountEntry};
-use larder_daemon::remote::credentials::{RegisteredServer, parse_server_url};
-use larder_daemon::remote::known_projects::KnownProjects;
-use larder_daemon::remote::origin_file::OriginFile;
-use larder_server::tls::FINGERPRINT_PREFIX;
+use larder_device::credentials::{RegisteredServer, parse_server_url};
+use larder_device::known_projects::KnownProjects;
+use larder_device::origin_file::OriginFile;
 use larder_services::HOME;
+use larder_system::actor::user_name;
+use larder_system::data_directory::is_device;
+use larder_system::source::{self, MountSource, Scope};
+use larder_system::tls::FINGERPRINT_PREFIX;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};

@@ -2,8 +2,8 @@
 //! file by that time, but had not uploaded it yet.
 
 use larder_core::{Result, Timestamp};
-use larder_daemon::time::{rfc3339, to_local};
 use larder_rest_proto::{FileType, FileVersion, time};
+use larder_system::time::{rfc3339, to_local};
 use std::fmt;
 
 /// The longest time between two versions in one commit, which takes up to a nanosecond per entry.

@@ -1,5 +1,5 @@
 //! Rate limiting for calls to a server. The owner of the connection supplies the limiter, which the
-//! application implements in `larder-daemon/src/remote/meter.rs`. This module waits as the limiter
+//! application implements in `larder-device/src/meter.rs`. This module waits as the limiter
 //! requires, and reports the bytes transferred.
 
 use bytes::Bytes;

@@ -2,9 +2,9 @@
 //!
 //! See `docs/decisions/0715-links-use-the-ip-address.md`.
 
-use crate::actor::host_name;
 use larder_server::tls::CertificateSource;
-use larder_server::tls::self_signed::{EXTERNAL_ADDRESSES, source_address};
+use larder_system::actor::host_name;
+use larder_system::tls::self_signed::{EXTERNAL_ADDRESSES, source_address};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// The address that a server listens on.

@@ -6,13 +6,12 @@
 
 use crate::config::StoreSettings;
 use crate::config::backup_record::check_file_names;
-use crate::config::data_directory::{contains_drive, create_private, is_device};
 use crate::drive::open_drive::log_deps;
-use crate::remote::known_projects::KnownProjects;
 use larder_core::{
     ChunkId, Error, ManifestCursor, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind,
     ProjectNumber, Result, SECOND_NS, Timestamp, existing,
 };
+use larder_device::known_projects::KnownProjects;
 use larder_drive::maintenance::TaskProgress;
 use larder_drive::mount::autosaved_files;
 use larder_services::{HOME, ProjectRecord, is_split_committed};
@@ -22,6 +21,7 @@ use larder_store::catalog::{
 };
 use larder_store::log::LogStore;
 use larder_store::{Catalog, ChunkStore, KvCatalog, ProjectKv, Projects};
+use larder_system::data_directory::{contains_drive, create_private, is_device};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use serde::Serialize;
 use std::collections::{BTreeMap, HashMap, HashSet};

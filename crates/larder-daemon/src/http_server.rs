@@ -1,9 +1,7 @@
 //! The HTTP server: binds its address and assembles the services that handle requests.
 
 use super::sd_notify;
-use crate::actor;
 use crate::address::{ServerAddress, network_ip};
-use crate::config::paths::SERVICE_DATA;
 use crate::config::server::ServerSettings;
 use crate::drive::open_drive::OpenDrive;
 use crate::health::{self, Health};
@@ -11,6 +9,8 @@ use crate::metrics::{HttpMetrics, Metrics};
 use crate::notify::Notifier;
 use axum::Router;
 use larder_api_common::{Api, ApiSettings};
+use larder_bandwidth::limit_table::LimitTable;
+use larder_bandwidth::limiter::Limiter;
 use larder_core::{Error, ErrorKind, Result};
 use larder_dav::DavService;
 use larder_device_api::{AddressSource, DeviceApi};
@@ -19,12 +19,11 @@ use larder_http::MemoryBudget;
 use larder_rest_api::{HealthSource, NetworkUrlSource, Rest, RestDeps};
 use larder_server::auth::basic::Auth;
 use larder_server::auth::rate_limit::RateLimiter;
-use larder_server::bandwidth::limit_table::LimitTable;
-use larder_server::bandwidth::limiter::Limiter;
-use larder_server::bandwidth::user_limits::user_limiter;
 use larder_server::counters::HttpCounters;
 use larder_server::dav_projects::DavProjects;
 use larder_server::invite_page::{self, InvitePages};
+use larder_server::limits::user_limiter;
+use larder_server::limits::{AnnouncedLimits, account_exists};
 use larder_server::nextcloud::{self, NextcloudPages};
 use larder_server::openid;
 use larder_server::openid::provider::Provider;
@@ -32,9 +31,12 @@ use larder_server::pages::{self, PagesState};
 use larder_server::request_guard::{AllowedHosts, RequestGuard};
 use larder_server::router::HttpService;
 use larder_server::shares::Shares;
+use larder_server::tls::CertificateSource;
 use larder_server::tls::acme::{self, Renewal};
-use larder_server::tls::{CertificateSource, Tls, self_signed};
 use larder_services::{Services, ServicesSettings};
+use larder_system::actor;
+use larder_system::paths::SERVICE_DATA;
+use larder_system::tls::{Tls, self_signed};
 use larder_thumbnails::{ThumbnailCipher, Thumbnails};
 use std::io;
 use std::net::SocketAddr;
@@ -143,7 +145,7 @@ impl HttpServer {
         let limiter = limiter(http, drive, &services)?;
         let counters = Arc::<HttpCounters>::default();
         let (uid, gid) = actor::ids();
-        let random = crate::random::fill;
+        let random = larder_system::random::fill;
         let auth = Arc::new(Auth::new(services.clone(), random));
 
         // WebDAV and the API share one budget, because their request bodies use the same memory.
@@ -209,7 +211,7 @@ impl HttpServer {
             rate_limiter: RateLimiter::new(http.requests_per_user, counters.clone()),
             dav: DavProjects::new(services, api.clone(), home, metrics.opened.restore_token()),
             devices: DeviceApi::new(api.clone())
-                .with_limits(limiter.clone())
+                .with_limits(Arc::new(AnnouncedLimits(limiter.clone())))
                 .with_addresses(device_addresses(http, address)),
             rest,
             api,
@@ -242,7 +244,7 @@ impl HttpServer {
 fn limiter(http: &ServerSettings, drive: &Drive, services: &Services) -> Result<Arc<Limiter>> {
     let loaded = LimitTable::load(drive.catalog())?;
     // Remove the limits of deleted users and devices, in the catalog as well.
-    let saved = loaded.without_deleted(services)?;
+    let saved = loaded.without_deleted(|account| account_exists(services, account))?;
     saved.save(drive, &loaded, Vec::new())?;
     Ok(Limiter::new(LimitTable {
         global: http.limits.clone().or(saved.global.clone()),
@@ -343,7 +345,7 @@ fn renewal(http: &ServerSettings, tls: Option<&Arc<Tls>>, data: &Path) -> Option
     let Some(CertificateSource::Acme(settings)) = &http.certificate else {
         return None;
     };
-    let jitter = crate::random::jitter;
+    let jitter = larder_system::random::jitter;
     Some(Renewal {
         settings: settings.clone(),
         tls: tls?.clone(),

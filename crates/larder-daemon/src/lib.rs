@@ -1,9 +1,8 @@
 //! Assembles the other Larder crates into a running server or device.
 //!
 //! This crate covers configuration, startup and shutdown, and the control socket through which
-//! commands reach a running process. `larder-cli` builds the `larder` binary on top of it. These
-//! two are the only crates that read the environment or get randomness from the operating system;
-//! the others receive such things as parameters. See `docs/design/application.md`.
+//! commands reach a running process. `larder-cli` builds the `larder` binary on top of it. See
+//! `docs/design/application.md`.
 //!
 //! [`config::Config`] merges flags, environment variables and the configuration file into settings.
 //! A [`run::DaemonPlan`] combines those settings into a description of what the process should do:
@@ -19,8 +18,7 @@
 //! - [`address`] finds the URL at which other machines reach the server, and [`qr`] shows it to
 //!   phones.
 //! - [`control`] is the control socket, including its client.
-//! - [`remote`] is the device side: logins, and keeping a mirror in sync with its server.
-//!   [`logout`] ends a login, and removes its caches.
+//! - [`logout`] ends a login, and removes its caches. The rest of a device is [`larder_device`].
 //! - [`backup`] sets up backups and restores from them, and [`cluster`] runs a server in a
 //!   high-availability cluster.
 //! - [`export`] writes the files of a data directory out as plain files.
@@ -54,13 +52,11 @@
 //! # Ok::<(), larder_core::Error>(())
 //! ```
 
-pub mod actor;
 pub mod address;
 #[cfg(target_env = "gnu")]
 mod allocator;
 pub mod background;
 pub mod backup;
-pub mod clock;
 pub mod cluster;
 pub mod config;
 pub mod control;
@@ -76,9 +72,7 @@ pub mod notify;
 pub mod process;
 mod project_changes;
 pub mod qr;
-pub mod random;
 pub mod ready;
-pub mod remote;
 mod reports;
 pub mod run;
 mod scheduler;
@@ -87,8 +81,6 @@ pub mod signals;
 mod space;
 mod standby;
 pub mod startup;
-pub mod time;
-mod wanted_files;
 
 use larder_core::Result;
 use run::DaemonPlan;

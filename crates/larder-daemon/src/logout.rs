@@ -4,17 +4,18 @@
 //! that the server has lost. It is therefore removed only right after the server has confirmed
 //! every project in it.
 
-use crate::config::data_directory::ORIGIN_FILE;
-use crate::config::{StoreSettings, paths};
+use crate::config::StoreSettings;
 use crate::control::client;
-use crate::remote::credentials::RegisteredServer;
-use crate::remote::desktop_thumbnails::{self, MOUNT_POINTS_FILE};
-use crate::remote::device::{Device, DeviceProject, PEERS_FOLDER};
-use crate::remote::known_projects::MIRRORS_FILE;
-use crate::remote::login::remove_device;
-use crate::remote::project_url::device_directory;
-use crate::remote::sent_marker;
 use larder_core::{Error, ErrorKind, Result};
+use larder_device::credentials::RegisteredServer;
+use larder_device::desktop_thumbnails::{self, MOUNT_POINTS_FILE};
+use larder_device::device::{Device, DeviceProject, PEERS_FOLDER};
+use larder_device::known_projects::MIRRORS_FILE;
+use larder_device::login::remove_device;
+use larder_device::project_url::device_directory;
+use larder_device::sent_marker;
+use larder_system::data_directory::ORIGIN_FILE;
+use larder_system::paths;
 use serde::Serialize;
 use std::path::Path;
 use std::time::Duration;

@@ -2,9 +2,9 @@
 //! and on a device, their status reports.
 
 use crate::control::handlers::RequestHandler;
-use crate::remote::device::Device;
 use crate::reports;
 use larder_core::ProjectNumber;
+use larder_device::device::Device;
 use larder_store::workers::Activity;
 use std::collections::BTreeMap;
 use std::sync::Arc;

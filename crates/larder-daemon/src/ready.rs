@@ -6,9 +6,9 @@
 
 use super::{background, qr, sd_notify};
 use crate::config::backup_record::{DriveBackup, KEY_FILE};
-use crate::time::to_local;
 use larder_core::{Result, hex};
-use larder_server::proxy::public_url::{is_loopback_url, unqualified_name_warning};
+use larder_system::public_url::{is_loopback_url, unqualified_name_warning};
+use larder_system::time::to_local;
 use serde_json::json;
 use std::io::{IsTerminal, Write};
 use std::os::unix::process::CommandExt;

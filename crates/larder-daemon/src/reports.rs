@@ -7,10 +7,10 @@
 use crate::control::handlers::RequestHandler;
 use crate::control::{conflicts, fetches, residency};
 use crate::drive::projects::OpenProject;
-use crate::remote::problems::{self, DeviceProblem};
-use crate::remote::session::RemoteSession;
-use crate::wanted_files::WantedFiles;
 use larder_core::{DrivePath, NodeId, Result};
+use larder_device::problems::{self, DeviceProblem};
+use larder_device::session::RemoteSession;
+use larder_device::wanted_files::WantedFiles;
 use larder_drive::fetch::{FetchCommand, FileFetch};
 use larder_drive::{Drive, Fetcher};
 use larder_policy::NetworkMode;

@@ -5,7 +5,6 @@
 //! because the bucket is unreachable or its keys do not match.
 
 use super::sd_notify;
-use crate::actor;
 use crate::backup::start;
 use crate::config::StoreSettings;
 use crate::config::backup::BackupConfig;
@@ -18,6 +17,7 @@ use larder_drive::Worker;
 use larder_store::log::LogDeps;
 use larder_store::log::backup::Standby;
 use larder_store::workers;
+use larder_system::actor;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -176,7 +176,10 @@ impl<'a> PrimaryWatch<'a> {
             )));
         }
 
-        let Some(primary_lease) = self.candidate.take_over(epoch, crate::random::array())? else {
+        let Some(primary_lease) = self
+            .candidate
+            .take_over(epoch, larder_system::random::array())?
+        else {
             return Ok(Step::NoPrimary);
         };
         self.follower.shut_down();

@@ -4,6 +4,7 @@ use crate::Rest;
 use http::{HeaderMap, StatusCode, Uri, request};
 use larder_api_common::{Failure, Query, SessionCookie};
 use larder_core::{ErrorCode, ErrorKind};
+use larder_rest_proto::REPLACES_HEADER;
 use larder_services::{
     Caller, IdempotentRequest, RequestClient, RequestIdentity, Services, ShareLink,
 };
@@ -16,10 +17,6 @@ use std::sync::Arc;
 pub(crate) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 /// Maximum length of an idempotency key, in bytes.
 pub(crate) const MAX_KEY_BYTES: usize = 255;
-
-/// The header in which a device that logs in again sends its current token. Source:
-/// `crates/larder-device-proto/PROTOCOL.md`.
-pub const REPLACES_HEADER: &str = "larder-replaces";
 
 /// The header with which a login requests a session that expires after 10 minutes.
 const BRIEF_SESSION_HEADER: &str = "larder-brief";

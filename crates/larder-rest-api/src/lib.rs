@@ -77,7 +77,7 @@ mod transfers;
 mod uploads;
 mod values;
 
-pub use call::{REPLACES_HEADER, RoomToken};
+pub use call::RoomToken;
 pub use files::archives::ArchiveSelection;
 pub use files::drive_call::MountUser;
 pub use files::past::requested_state;

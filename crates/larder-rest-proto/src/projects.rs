@@ -243,3 +243,6 @@ pub struct Membership {
     #[schema(schema_with = words::role)]
     pub role: Role,
 }
+
+/// The name and URL ID of the first project.
+pub const HOME: &str = "home";

@@ -128,3 +128,7 @@ pub struct RegisteredDevice {
     /// The token that the device authenticates with. It is only returned in this response.
     pub token: String,
 }
+
+/// The header in which a device that logs in again sends its current token. Source:
+/// `crates/larder-device-proto/PROTOCOL.md`.
+pub const REPLACES_HEADER: &str = "larder-replaces";

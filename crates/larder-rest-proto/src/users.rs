@@ -5,6 +5,7 @@ use crate::words;
 use larder_core::Role;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
+use std::time::Duration;
 use utoipa::ToSchema;
 use utoipa::openapi::schema::ObjectBuilder;
 
@@ -245,4 +246,19 @@ pub const OUTCOMES: [&str; 2] = ["success", "failure"];
 
 fn outcome() -> ObjectBuilder {
     words::one_of(&OUTCOMES)
+}
+
+/// How long a login counts as proof that the user is present.
+pub const RECENT_LOGIN_WINDOW: Duration = Duration::from_secs(10 * 60);
+
+/// A request to change a user's password.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewPassword {
+    /// The new password.
+    pub password: String,
+    /// If true, also removes the user's devices, app passwords, passkeys and linked identities, all
+    /// of which give access to the account without the password.
+    #[serde(default)]
+    pub revoke_devices: bool,
 }

@@ -15,9 +15,9 @@
 //! address. WebSockets stay open for days, so they have their own slots.
 
 use super::auth::login_limiter::{network, site};
-use crate::system::clock::tick;
 use larder_http::USER_SHARE_DIVISOR;
 use larder_policy::Tick;
+use larder_system::clock::tick;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;

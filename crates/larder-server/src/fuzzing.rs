@@ -25,5 +25,5 @@ pub fn logins(input: &[u8]) {
     crate::openid::fuzz_jws(input);
     crate::openid::fuzz_claims(input);
     crate::openid::fuzz_metadata(input);
-    crate::tls::validity::fuzz_check(input);
+    larder_system::tls::validity::fuzz_check(input);
 }

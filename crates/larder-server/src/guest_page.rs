@@ -4,11 +4,11 @@
 //! the app in its place, and the app's HTML sends browsers without scripts back to the plain page.
 
 use crate::file_content::{PROBLEM_JSON, accepts, error_as_problem};
-use crate::proxy::base_path::BasePath;
 use crate::web_app;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
 use larder_http::pages::PageKind;
+use larder_system::base_path::BasePath;
 
 /// Replaces the app's `noscript` text. The link is for browsers that ignore the refresh.
 const FALLBACK: &str = "<meta http-equiv=\"refresh\" content=\"0; url=?plain\">\

@@ -54,7 +54,6 @@
 
 mod archives;
 pub mod auth;
-pub mod bandwidth;
 mod connection;
 mod connection_access;
 mod connection_account;
@@ -69,6 +68,7 @@ mod guest_page;
 mod html;
 pub mod invite_page;
 pub mod lease_gate;
+pub mod limits;
 pub mod listener;
 pub mod nextcloud;
 pub mod openid;

@@ -6,8 +6,6 @@
 //! domain at this machine so that their page appears to be same-origin, which the Host check
 //! prevents.
 
-use super::proxy::base_path::BasePath;
-use super::proxy::public_url::{PublicUrl, origin_matches_host};
 use super::proxy::{Client, TrustedProxies, forwarded, rewrite};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -15,6 +13,8 @@ use http::header::{self, HeaderValue};
 use http::uri::Authority;
 use http::{HeaderMap, Method, Request, StatusCode};
 use larder_core::ErrorKind;
+use larder_system::base_path::BasePath;
+use larder_system::public_url::{PublicUrl, origin_matches_host};
 use std::net::{IpAddr, SocketAddrV4};
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -4,10 +4,10 @@
 use crate::auth::rooms;
 use crate::nextcloud::urls::{FilesRoot, UploadUrl, UrlTarget};
 use crate::nextcloud::{direct, previews, tus};
-use crate::proxy::base_path::is_under;
 use crate::{archives, file_content, shares};
 use http::{Method, Request, Uri};
 use larder_rest_api::ArchiveSelection;
+use larder_system::base_path::is_under;
 
 /// The endpoint that takes credentials in its body.
 const LOGIN_PATH: &str = "/api/auth/login";

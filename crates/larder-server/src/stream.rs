@@ -9,7 +9,7 @@ use super::connection_account::ConnectionAccount;
 use super::connection_pool::{ConnectionSlot, Pause};
 use super::counters::HttpCounters;
 use super::framing::Framing;
-use crate::bandwidth::shaper::StreamShare;
+use larder_bandwidth::shaper::StreamShare;
 use larder_policy::StreamClass;
 use std::future::Future;
 use std::io;

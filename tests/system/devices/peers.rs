@@ -9,7 +9,7 @@ use crate::support::server::TestEnv;
 use crate::support::world::{Device, MIB, World};
 use crate::support::{eventually, within};
 use larder_core::{ChunkId, hex};
-use larder_daemon::remote::known_projects::KnownProjects;
+use larder_device::known_projects::KnownProjects;
 use larder_device_proto::{FrameHeader, listener_name};
 use larder_http::client::{TrustAnchor, tls_config};
 use larder_policy::peers::BloomFilter;

@@ -8,7 +8,7 @@ use crate::support::remote::{errno, names};
 use crate::support::server::{LineProcess, Server, TestEnv, binary};
 use crate::support::watchdog::{Watchdog, is_mounted};
 use crate::support::{eventually, missing_requirement, skip};
-use larder_daemon::remote::known_projects::KnownProjects;
+use larder_device::known_projects::KnownProjects;
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::{LogDeps, LogSettings, LogStore};
 use larder_store::{KvCatalog, ProjectKv};
@@ -597,7 +597,7 @@ fn damage_catalog(data: &Path, id: &str) {
     let project = known.find(id).expect("the project is known");
     let deps = LogDeps {
         boot_id: String::new(),
-        random: larder_daemon::random::fill,
+        random: larder_system::random::fill,
         key: None,
         trace: None,
     };

@@ -12,17 +12,17 @@ use larder_client::is_private_url;
 use larder_core::percent::encoded;
 use larder_core::{Error, ErrorCode, ErrorKind, Result, Stop};
 use larder_daemon::config::StoreSettings;
-use larder_daemon::config::paths::is_set_up;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::StatusResponse;
-use larder_daemon::remote::credentials::RegisteredServer;
 use larder_daemon::signals::{BlockingSignals, WakeReason};
+use larder_device::credentials::RegisteredServer;
 use larder_drive::maintenance::TaskProgress;
-use larder_rest_api::{Login, RestCall};
+use larder_rest_api::RestCall;
 use larder_rest_proto::{ListPage, Project};
-use larder_server::proxy::public_url::{is_loopback_url, unqualified_name_warning};
 use larder_services::ADMIN;
+use larder_system::paths::is_set_up;
+use larder_system::public_url::{is_loopback_url, unqualified_name_warning};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
@@ -410,8 +410,9 @@ impl ApiServer {
             ServerLocation::Remote(server) => server,
         };
 
+        let (method, body) = method_and_body(&call);
         if !self.always_use_session && !call.needs_password() {
-            return server.call(&call, None);
+            return server.call(method, &call.path, body, None);
         }
         let session = match self.session.get() {
             Some(session) => session,
@@ -420,7 +421,7 @@ impl ApiServer {
                 self.session.get_or_init(|| session)
             }
         };
-        server.call(&call, Some(session))
+        server.call(method, &call.path, body, Some(session))
     }
 
     /// Like [`ApiServer::request`], for a slow request that needs no password. Passes its phases to
@@ -453,7 +454,9 @@ impl ApiServer {
         } else {
             None
         };
-        server.call_as_job(&call, &mut |progress| {
+        let (method, body) = method_and_body(&call);
+        let client = server.connection()?;
+        client.json_as_job(method, &call.path, body, &mut |progress| {
             report(progress);
             // Wait until the next poll. A signal makes this return `false`, which cancels the job.
             match &mut signals {
@@ -473,11 +476,7 @@ impl ApiServer {
                     .map_err(|error| error.with_code(ErrorCode::RecentLoginRequired))?,
             },
         };
-        server.start_session(&Login {
-            user: server.user.clone(),
-            password,
-            code: self.code.take(),
-        })
+        server.start_session(&password, self.code.take().as_deref())
     }
 
     /// Returns all entries of a list. `path` may have a query.
@@ -596,6 +595,16 @@ impl ApiServer {
 }
 
 /// Parses an API object the same way commands do.
+fn method_and_body(call: &RestCall) -> (http::Method, Vec<u8>) {
+    let method =
+        http::Method::from_bytes(call.method.as_bytes()).expect("commands use valid HTTP methods");
+    let body = match &call.body {
+        Some(body) => body.to_string().into_bytes(),
+        None => Vec::new(),
+    };
+    (method, body)
+}
+
 #[cfg(test)]
 pub fn entry<T: Default + Serialize + DeserializeOwned>(response: Value) -> T {
     client::decode::<ApiObject<T>>(&response)

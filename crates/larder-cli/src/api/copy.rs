@@ -15,11 +15,11 @@ use larder_client::transfer::{
     DownloadOptions, DownloadedFile, RemoteFile, TransferDeps, download, upload,
 };
 use larder_core::{DrivePath, Error, ErrorKind, Result};
-use larder_daemon::clock::tick;
-use larder_daemon::random::{self, jitter};
 use larder_drive::Clock;
 use larder_services::{HOME, Scopes};
 use larder_sync::folder::{Upload, UploadDeps, UploadEvent};
+use larder_system::clock::tick;
+use larder_system::random::{self, jitter};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -7,8 +7,8 @@ use crate::output::{Fields, Table, number};
 use clap::{Args, Subcommand};
 use larder_core::Result;
 use larder_core::percent::encoded;
-use larder_daemon::time::to_local;
 use larder_rest_proto::{CreatedInvite, Invite, Membership, NewInvite};
+use larder_system::time::to_local;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 

@@ -7,8 +7,8 @@ use crate::output::Table;
 use clap::Subcommand;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result, Role};
-use larder_daemon::time::to_local;
 use larder_rest_proto::{Member, MemberChange, NewMember};
+use larder_system::time::to_local;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 

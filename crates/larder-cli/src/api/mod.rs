@@ -26,8 +26,8 @@ pub mod user;
 use crate::output::{number, size};
 use clap::ValueEnum;
 use larder_core::{Result, Role};
-use larder_daemon::time;
 use larder_policy::parse_size;
+use larder_system::time;
 
 /// Role of a user in a project.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -2,10 +2,10 @@
 //! damage a drive or delete files on a server.
 
 use larder_core::{Error, Result};
-use larder_daemon::config::paths;
 use larder_daemon::control::publication;
 use larder_daemon::drive::mount_table;
 use larder_sync::folder::MARKER_FILE;
+use larder_system::paths;
 use std::fs::{self, DirEntry};
 use std::path::{Path, PathBuf};
 

@@ -5,9 +5,9 @@ use crate::output::{Table, count};
 use crate::{prompt, target};
 use clap::Args;
 use larder_core::Result;
-use larder_daemon::time::to_local;
 use larder_rest_proto::{ChangedPassword, CredentialKind};
 use larder_services::NewPassword;
+use larder_system::time::to_local;
 use serde_json::json;
 use std::process::ExitCode;
 
@@ -32,7 +32,7 @@ impl PasswordArgs {
     /// # Errors
     /// `Denied` if this machine is not a device of the server; errors from
     /// [`prompt::password_change`] and
-    /// [`change_password`](larder_daemon::remote::credentials::RegisteredServer::change_password).
+    /// [`change_password`](larder_device::credentials::RegisteredServer::change_password).
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let server = target::server(self.url.as_deref())?;
         let (current, password) = prompt::password_change()?;

@@ -7,8 +7,8 @@ use crate::context::CliContext;
 use crate::output::{self, Table};
 use clap::{Args, Subcommand};
 use larder_core::{Error, Result};
-use larder_daemon::time::to_local;
 use larder_rest_proto::{DeletedProject, NewOwner, NewProject, Project, ProjectChange};
+use larder_system::time::to_local;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 

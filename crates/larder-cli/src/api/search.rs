@@ -7,8 +7,8 @@ use crate::project_path::ProjectPath;
 use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
-use larder_daemon::time::to_local;
 use larder_rest_proto::{FileEntry, FileType};
+use larder_system::time::to_local;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 

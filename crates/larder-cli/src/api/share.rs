@@ -165,7 +165,7 @@ impl CreateArgs {
         };
 
         let generated =
-            wants_generated_password.then(|| generate_password(larder_daemon::random::fill));
+            wants_generated_password.then(|| generate_password(larder_system::random::fill));
         let password = if password_stdin {
             Some(server.new_password()?)
         } else {

@@ -8,12 +8,12 @@ use crate::output::{Fields, Table};
 use clap::{Args, Subcommand, ValueEnum};
 use larder_core::Result;
 use larder_core::percent::encoded;
-use larder_daemon::time::to_local;
 use larder_rest_proto::words::json_name;
 use larder_rest_proto::{
     CreatedAppPassword, NewAppPassword, Scopes, TokenChange, TokenEntry, TokenUse,
 };
 use larder_services::TokenKind;
+use larder_system::time::to_local;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 

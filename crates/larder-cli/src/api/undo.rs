@@ -8,12 +8,12 @@ use crate::{escape, progress, prompt};
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::control::client;
-use larder_daemon::notify::shell_quote;
-use larder_daemon::time;
 use larder_drive::Clock;
 use larder_drive::maintenance::TaskProgress;
 use larder_rest_api::RestCall;
 use larder_rest_proto::{ChangesToUndo, RestoreProblem, UndoAction, UndoResult};
+use larder_system::shell::shell_quote;
+use larder_system::time;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 

@@ -6,8 +6,8 @@ use crate::output::{Table, size};
 use clap::Args;
 use larder_core::Result;
 use larder_core::percent::encoded;
-use larder_daemon::time::to_local;
 use larder_rest_proto::OpenUpload;
+use larder_system::time::to_local;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 

@@ -194,7 +194,7 @@ impl UserArgs {
                 let generated = if password_stdin {
                     None
                 } else {
-                    Some(generate_password(larder_daemon::random::fill))
+                    Some(generate_password(larder_system::random::fill))
                 };
                 let password = match &generated {
                     Some(password) => password.clone(),

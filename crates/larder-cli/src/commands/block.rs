@@ -6,7 +6,7 @@ use clap::Args;
 use larder_core::{Error, Result, existing};
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
-use larder_daemon::remote::blocked_programs::BlockedPrograms;
+use larder_device::blocked_programs::BlockedPrograms;
 use serde_json::json;
 use std::process::ExitCode;
 

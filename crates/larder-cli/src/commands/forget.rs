@@ -4,8 +4,8 @@ use crate::context::CliContext;
 use crate::{escape, progress, prompt};
 use clap::Args;
 use larder_core::{Error, Result};
-use larder_daemon::config::source::{MountSource, Scope};
 use larder_daemon::control::protocol::ControlRequest;
+use larder_system::source::{MountSource, Scope};
 use std::path::PathBuf;
 use std::process::ExitCode;
 

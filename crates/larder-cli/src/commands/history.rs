@@ -16,16 +16,16 @@ use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{DrivePath, Error, ErrorKind, Result, Timestamp, existing};
 use larder_daemon::config::StoreSettings;
-use larder_daemon::config::data_directory::is_device;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::{ControlRequest, StoreRequest};
-use larder_daemon::remote::project_url::ProjectUrl;
-use larder_daemon::time::{self, to_local};
+use larder_device::project_url::ProjectUrl;
 use larder_drive::Clock;
 use larder_rest_proto::{
     DeletedFile, FileType, FileVersion, PurgedVersions, RestoredFile, VersionToRestore,
 };
 use larder_services::HOME;
+use larder_system::data_directory::is_device;
+use larder_system::time::{self, to_local};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -5,12 +5,12 @@ use crate::context::CliContext;
 use crate::output::{self, Fields};
 use crate::{escape, progress, target};
 use clap::Args;
+use larder_bandwidth::accounts::LimitTarget;
+use larder_bandwidth::limit_table::{LimitTexts, ModeChoice};
 use larder_core::{Result, existing};
 use larder_daemon::control::limits::LimitsResponse;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_policy::NetworkMode;
-use larder_server::bandwidth::accounts::LimitTarget;
-use larder_server::bandwidth::limit_table::{LimitTexts, ModeChoice};
 use std::path::PathBuf;
 use std::process::ExitCode;
 

@@ -6,15 +6,15 @@ use crate::{escape, prompt};
 use larder_core::{Error, Result};
 use larder_daemon::backup::start;
 use larder_daemon::config::options::{GlobalOptions, ServerOptions};
-use larder_daemon::config::paths::{self, SERVICE_DATA};
 use larder_daemon::config::{Config, StoreSettings};
 use larder_daemon::control::client;
 use larder_daemon::control::status::StatusResponse;
 use larder_daemon::drive::instance_lock;
 use larder_daemon::http_server;
-use larder_daemon::notify::shell_quote;
-use larder_daemon::remote::origin_file::OriginFile;
 use larder_daemon::run::{DaemonPlan, MountPlan, run};
+use larder_device::origin_file::OriginFile;
+use larder_system::paths::{self, SERVICE_DATA};
+use larder_system::shell::shell_quote;
 use std::path::Path;
 use std::process::ExitCode;
 

@@ -14,8 +14,8 @@ use larder_daemon::control::store::{
     GcResponse, RebuildResponse, ScrubResponse, StatsResponse, UsageCorrection,
 };
 use larder_daemon::drive::mount_table::describe_disk;
-use larder_daemon::time::to_local;
 use larder_drive::maintenance::PURGE_WORKING_BYTES;
+use larder_system::time::to_local;
 use std::path::PathBuf;
 use std::process::ExitCode;
 

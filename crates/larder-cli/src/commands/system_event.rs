@@ -7,7 +7,7 @@ use clap::Args;
 use larder_core::{Result, existing};
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
-use larder_daemon::remote::device::SystemEvent;
+use larder_device::device::SystemEvent;
 use serde_json::json;
 use std::process::ExitCode;
 

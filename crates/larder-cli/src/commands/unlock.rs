@@ -6,12 +6,12 @@ use crate::progress;
 use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{DrivePath, Error, Result};
-use larder_daemon::config::data_directory::is_device;
 use larder_daemon::control::protocol::ControlRequest;
-use larder_daemon::time::to_local;
 use larder_rest_api::RestCall;
 use larder_rest_proto::ReleasedLock;
 use larder_services::HOME;
+use larder_system::data_directory::is_device;
+use larder_system::time::to_local;
 use std::path::PathBuf;
 use std::process::ExitCode;
 

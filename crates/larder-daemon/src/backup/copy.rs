@@ -3,10 +3,10 @@
 use super::start::record_for;
 use crate::config::backup::Destination;
 use crate::config::backup_record::{DriveBackup, as_directory};
-use crate::time::rfc3339;
 use larder_core::{Error, ErrorKind, Result};
 use larder_store::log::backup::LogBackup;
 use larder_store::log::{Disk, Throttle};
+use larder_system::time::rfc3339;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 

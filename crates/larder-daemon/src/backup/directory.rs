@@ -41,7 +41,7 @@ pub(super) fn attach(
         check_mounted(path)?;
     }
 
-    let marker = Directory::create(path, crate::random::array())?;
+    let marker = Directory::create(path, larder_system::random::array())?;
     // The data directory may not exist yet, so use its nearest ancestor that does.
     let data_device = data.ancestors().find_map(device);
     if device(path) == data_device {

@@ -7,11 +7,11 @@
 use crate::config::StoreSettings;
 use crate::config::backup_record::DriveBackup;
 use crate::drive::open_drive::{OpenDrive, log_deps};
-use crate::time::rfc3339;
 use larder_core::{Error, Node, NodeId, Result, name, stop};
 use larder_drive::maintenance::TaskProgress;
 use larder_drive::{Drive, LocalState};
 use larder_store::log::backup::{RestoreMode, restore};
+use larder_system::time::rfc3339;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
@@ -183,7 +183,7 @@ fn pick_random_file(drive: &Drive) -> Result<Option<Node>> {
         if entries.is_empty() {
             break;
         }
-        let index = crate::random::jitter() as usize % entries.len();
+        let index = larder_system::random::jitter() as usize % entries.len();
         let node = entries.swap_remove(index).node;
         if node.is_file() {
             let (state, _) = drive.local_state(&node)?;

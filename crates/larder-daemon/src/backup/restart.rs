@@ -154,7 +154,7 @@ fn next_backup(
     record.former_urls.retain(|url| *url != record.url);
     record.has_new_key = !current.has_key;
     if record.has_new_key {
-        record.key = crate::random::array();
+        record.key = larder_system::random::array();
     }
     record.connect()
 }

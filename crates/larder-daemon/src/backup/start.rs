@@ -11,13 +11,14 @@ use crate::config::backup_record::{
     read_saved_key,
 };
 use crate::drive::open_drive::{log_deps, prepare_directory};
-use crate::{startup, time};
+use crate::startup;
 use larder_core::{Error, ErrorKind, Result, hex};
 use larder_drive::Clock;
 use larder_store::log::LogDeps;
 use larder_store::log::backup::{
     self, BackupDeps, ObjectStore, RestoreMode, RestoreReport, Standby, has_backup,
 };
+use larder_system::time;
 use std::path::Path;
 
 /// Returns the drive's backup, if it already has one or `config` adds one, and saves its settings
@@ -44,7 +45,7 @@ pub fn prepare(store: &StoreSettings, config: &BackupConfig) -> Result<Option<Dr
         return Err(Error::invalid("the backup key for this drive is missing")
             .with_hint("provide it with --backup-key"));
     }
-    let key = existing_key.unwrap_or_else(crate::random::array);
+    let key = existing_key.unwrap_or_else(larder_system::random::array);
 
     let may_create = !has_backup(data);
     let mut record = build_record(url, data, config, saved_settings.as_ref(), may_create)?;
@@ -371,7 +372,10 @@ fn check_location(store: &StoreSettings, backup: &DriveBackup, is_shared: bool) 
 
 /// Checks that an object can be stored, read and deleted.
 pub(super) fn probe(objects: &dyn ObjectStore) -> Result<()> {
-    let name = format!("probe-{}", hex::encode(&crate::random::array::<8>()));
+    let name = format!(
+        "probe-{}",
+        hex::encode(&larder_system::random::array::<8>())
+    );
     objects.put(&name, name.clone().into())?;
     let read_back = objects.get(&name, None)?;
     objects.delete(&name)?;

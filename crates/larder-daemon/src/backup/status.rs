@@ -4,9 +4,9 @@
 use super::copy::BackupCopy;
 use crate::config::backup_record::{DriveBackup, KEY_FILE};
 use crate::drive::open_drive::OpenDrive;
-use crate::time::rfc3339;
 use larder_core::SECOND_NS;
 use larder_store::log::backup::BackupRole;
+use larder_system::time::rfc3339;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 

@@ -5,17 +5,18 @@
 //! the backup or in a message.
 
 use super::key_file::{parse_key, read_key};
-use crate::actor::host_name;
 use larder_backends::directory::Directory;
 use larder_backends::postgres::PrimaryLease;
 use larder_backends::s3::{S3, S3Credentials, S3Url};
 use larder_core::{Error, Result, hex};
 use larder_drive::Clock;
-use larder_server::tls::{acme, self_signed};
+use larder_server::tls::acme;
 use larder_store::log::Disk;
 use larder_store::log::backup::{
     BackupDeps, BackupSettings, ObjectStore, UnusableStore, has_backup,
 };
+use larder_system::actor::host_name;
+use larder_system::tls::self_signed;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::ErrorKind;

@@ -7,8 +7,9 @@ use super::options::ServerOptions;
 use http::Uri;
 use larder_client::TrustAnchor;
 use larder_core::{Error, Result};
+use larder_server::tls::CertificateSource;
 use larder_server::tls::acme::AcmeSettings;
-use larder_server::tls::{CertificateSource, TlsFiles, certificates};
+use larder_system::tls::{TlsFiles, certificates};
 use rustls::pki_types::DnsName;
 
 /// Default of `--tls-acme-directory`.

@@ -8,34 +8,32 @@
 //!   login settings, `backup` the backup settings and `database` the cluster setting.
 //! - `key_file` reads encryption keys, and `own_files` lists the files that stay on this machine.
 //! - `backup_record` is the backup configuration saved in a data directory.
-//! - `paths` locates the current user's directories, and `data_directory` creates and checks a
-//!   drive's directory.
 //! - `logging` sets up logging, and `audited` lists the settings tracked by the audit log.
 
 pub mod audited;
 pub mod backup;
 pub mod backup_record;
 mod certificate;
-pub mod data_directory;
 mod database;
 pub mod key_file;
 pub mod listen_record;
 pub mod logging;
 pub mod options;
 mod own_files;
-pub mod paths;
 mod provider;
 pub mod server;
-pub mod source;
 
 use backup_record::DriveBackup;
 use larder_core::{DAY_NS, Error, Result};
 use larder_drive::fetch;
 use larder_policy::parse_size;
 use larder_sync::ConflictPolicy;
+use larder_system::paths;
+use larder_system::source::{
+    self, {MountSource, Scope},
+};
 use options::GlobalOptions;
 use serde::{Deserialize, Deserializer};
-use source::{MountSource, Scope};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;

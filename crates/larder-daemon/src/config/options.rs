@@ -9,14 +9,12 @@
 use clap::builder::BoolishValueParser;
 use clap::{Args, ValueEnum};
 use larder_server::proxy::Network;
-use larder_server::proxy::public_url::PublicUrl;
 use larder_sync::ConflictPolicy;
+use larder_system::public_url::DEFAULT_PORT;
+use larder_system::public_url::PublicUrl;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
-
-/// The default port. The number comes from RFC 4918, which specifies WebDAV.
-pub const DEFAULT_PORT: u16 = 4918;
 
 /// Options that every command accepts.
 #[derive(Args, Debug, Clone, Default)]

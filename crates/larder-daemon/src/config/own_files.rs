@@ -2,8 +2,9 @@
 
 use super::backup_record::{BackupRecord, as_directory};
 use super::options::{GlobalOptions, ServerOptions};
-use super::{Config, ConfigFile, SYSTEM_CONFIG_FILE, paths};
+use super::{Config, ConfigFile, SYSTEM_CONFIG_FILE};
 use larder_sync::folder::OwnFiles;
+use larder_system::paths;
 use std::path::PathBuf;
 
 impl Config {

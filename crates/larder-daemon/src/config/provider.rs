@@ -6,7 +6,7 @@ use http::Uri;
 use larder_core::{Error, Result};
 use larder_server::openid::pages::CALLBACK_PATH;
 use larder_server::openid::provider::{ClientSecret, ProviderSettings};
-use larder_server::proxy::public_url::{PublicUrl, is_this_machine};
+use larder_system::public_url::{PublicUrl, is_this_machine};
 
 impl Config {
     /// Returns the OpenID login settings, or `None` if no provider is configured.

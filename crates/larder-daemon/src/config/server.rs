@@ -1,21 +1,21 @@
 //! Server settings: listen address, certificate, proxies, limits, uploads and rooms.
 
-use super::options::{
-    DEFAULT_PORT, GlobalOptions, ListenAddress, ServerOptions, parse_listen_address,
-};
-use super::{Config, check_range, paths};
+use super::options::{GlobalOptions, ListenAddress, ServerOptions, parse_listen_address};
+use super::{Config, check_range};
 use crate::notify::NotifyTarget;
+use larder_bandwidth::limit_table::RateLimits;
 use larder_core::{Error, Result};
 use larder_policy::{Direction, Rate, Timetable, parse_size};
 use larder_rooms::{RoomLimits, RoomTimeouts};
 use larder_server::auth::rate_limit::FILES_PER_USER;
-use larder_server::bandwidth::limit_table::RateLimits;
 use larder_server::openid::provider::ProviderSettings;
 use larder_server::proxy::TrustedProxies;
-use larder_server::proxy::public_url::PublicUrl;
 use larder_server::tls::CertificateSource;
 use larder_services::UploadSettings;
 use larder_sync::folder::OwnFiles;
+use larder_system::paths;
+use larder_system::public_url::DEFAULT_PORT;
+use larder_system::public_url::PublicUrl;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};

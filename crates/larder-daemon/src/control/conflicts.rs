@@ -2,12 +2,12 @@
 //! server, and for which both versions were kept.
 
 use crate::drive::projects::OpenProject;
-use crate::remote::session::RemoteSession;
-use crate::{actor, time};
 use larder_core::{DrivePath, Error, Result};
+use larder_device::session::RemoteSession;
 use larder_device_proto::SplitProject;
 use larder_drive::conflict::{ConflictKind, ConflictSubject};
 use larder_sync::conflict::{ConflictPaths, Keep};
+use larder_system::{actor, time};
 use serde::{Deserialize, Serialize};
 
 /// One conflict, as reported by `larder conflicts`.

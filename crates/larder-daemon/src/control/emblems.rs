@@ -3,9 +3,9 @@
 
 use crate::drive::open_drive::OpenDrive;
 use crate::drive::projects::OpenProject;
-use crate::remote::device::Device;
-use crate::remote::session::RemoteSession;
 use larder_core::{DrivePath, NodeId, Result, percent};
+use larder_device::device::Device;
+use larder_device::session::RemoteSession;
 use larder_drive::desktop_trash::is_device_trash;
 use larder_policy::NetworkMode;
 use larder_store::DirEntry;

@@ -6,16 +6,16 @@
 //! changes it missed.
 
 use super::fetches::{self, TransferResponse};
-use crate::clock::tick;
 use crate::drive::open_drive::OpenDrive;
 use crate::drive::projects::OpenProject;
-use crate::remote::device::Device;
-use crate::remote::problems::{self, DeviceProblem};
 use larder_core::{DrivePath, Name, NodeId, ProjectNumber, Result};
+use larder_device::device::Device;
+use larder_device::problems::{self, DeviceProblem};
 use larder_drive::fetch::FileFetch;
 use larder_drive::{CommitEvent, Frontend, Subscription};
 use larder_policy::NetworkMode;
 use larder_store::CatalogChange;
+use larder_system::clock::tick;
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};

@@ -1,17 +1,17 @@
 //! Implements `fetch`, `pause`, `resume` and `cancel`, and the fetch section of `status`. The work
 //! is done by `larder_drive::Fetcher`, which only exists for mirrored drives.
 
-use crate::remote::blocked_programs::BlockedPrograms;
-use crate::remote::device::Device;
-use crate::remote::session::RemoteSession;
+use larder_bandwidth::limit_table::ModeChoice;
 use larder_core::{DrivePath, Error, NodeId, Result, existing};
+use larder_device::blocked_programs::BlockedPrograms;
+use larder_device::device::Device;
+use larder_device::session::RemoteSession;
 use larder_drive::fetch::{Download, FetchCommand, FetchReason, FetchSummary, FileFetch};
 use larder_drive::{Drive, Fetcher};
 use larder_policy::plan::Priority;
 use larder_policy::transfer::percent_of;
 use larder_policy::{NetworkMode, TransferProgress, TransferState};
 use larder_rest_proto::FileProgress;
-use larder_server::bandwidth::limit_table::ModeChoice;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::HashSet;
@@ -377,7 +377,7 @@ pub fn causes(drive: &Drive, root: &DrivePath) -> Result<Vec<FetchCauseResponse>
             pid: process.map(|process| process.pid),
             bytes: cause.bytes,
             chunks: cause.chunks,
-            at: crate::time::rfc3339(cause.at),
+            at: larder_system::time::rfc3339(cause.at),
         })
     });
     Ok(causes.collect())

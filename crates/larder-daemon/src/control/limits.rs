@@ -3,18 +3,17 @@
 //! next start.
 
 use super::handlers::RequestHandler;
-use crate::actor;
-use crate::remote::device::Device;
+use larder_bandwidth::accounts::LimitTarget;
+use larder_bandwidth::limit_table::{LimitTable, LimitTexts, LimitUpdate, ModeChoice, RateLimits};
+use larder_bandwidth::limiter::Limiter;
 use larder_core::{Error, Result};
+use larder_device::device::Device;
 use larder_policy::{NetworkMode, Timetable, timetable};
-use larder_server::bandwidth::accounts::LimitTarget;
-use larder_server::bandwidth::limit_table::{
-    self, LimitTable, LimitTexts, LimitUpdate, ModeChoice, RateLimits,
-};
-use larder_server::bandwidth::limiter::Limiter;
-use larder_server::system::clock;
+use larder_server::limits::{account_exists, prune_deleted};
+use larder_services::Caller;
 use larder_services::SERVER;
 use larder_store::Op;
+use larder_system::clock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -198,7 +197,7 @@ impl RequestHandler {
             Some(LimitTarget::File(_) | LimitTarget::Fetch(_)) | None => SERVER,
         };
         Ok(self.opened().services()?.audit().event_ops(
-            &actor::operator(),
+            &Caller::operator(""),
             "limits-changed",
             object,
         ))
@@ -213,7 +212,7 @@ impl RequestHandler {
             return Err(Error::invalid(message));
         }
         let services = self.opened().services()?;
-        if limit_table::account_exists(&services, account)? {
+        if account_exists(&services, account)? {
             return Ok(());
         }
         match account {
@@ -232,7 +231,7 @@ impl RequestHandler {
             return Ok(());
         }
         let services = self.opened().services()?;
-        self.limiter_or_temporary()?.prune_deleted(&services)
+        prune_deleted(&*self.limiter_or_temporary()?, &services)
     }
 }
 

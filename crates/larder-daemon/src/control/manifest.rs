@@ -3,10 +3,10 @@
 
 use super::handlers::RequestHandler;
 use crate::drive::projects::OpenProject;
-use crate::time::rfc3339;
 use larder_core::{DrivePath, ErrorKind, Name, Node, NodeId, Result, Timestamp};
 use larder_drive::{Drive, LocalState};
 use larder_store::DirEntry;
+use larder_system::time::rfc3339;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

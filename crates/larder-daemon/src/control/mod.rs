@@ -2,7 +2,6 @@
 //! that has the drive open.
 //!
 //! - `protocol` defines the requests and replies. `client` sends requests and `server` serves them.
-//! - `json_path` serializes local paths in requests and replies.
 //! - `rest` forwards calls about the drive, its projects and its users to the REST API's handlers.
 //! - `handlers` executes requests that concern the process itself. Each subject has its own module
 //!   with its response types: `status`, `conflicts`, `backup`, `fetches`, `limits`, `manifest`,
@@ -20,7 +19,6 @@ pub mod events;
 pub mod fetches;
 pub mod handlers;
 pub mod handover;
-pub mod json_path;
 pub mod limits;
 pub mod manifest;
 mod phases;

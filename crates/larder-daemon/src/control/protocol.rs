@@ -4,19 +4,19 @@
 //! responds with any number of [`ControlReply::Progress`] lines, followed by one final reply. For
 //! [`ControlRequest::Events`], it sends [`ControlReply::Event`] lines before the final reply.
 
-use super::json_path;
 use crate::config::backup::Destination;
 use crate::config::options::MountPolicy;
-use crate::remote::device::SystemEvent;
+use larder_bandwidth::accounts::LimitTarget;
+use larder_bandwidth::limit_table::{LimitTexts, ModeChoice};
 use larder_core::{Error, ErrorCode, ErrorKind, Result};
+use larder_device::device::SystemEvent;
 use larder_drive::fetch::FetchCommand;
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::selective_sync::RulesChange;
 use larder_rest_api::{ProblemCode, RestCall};
-use larder_server::bandwidth::accounts::LimitTarget;
-use larder_server::bandwidth::limit_table::{LimitTexts, ModeChoice};
 use larder_sync::UnsentFiles;
 use larder_sync::conflict::Keep;
+use larder_system::json_path;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::path::PathBuf;

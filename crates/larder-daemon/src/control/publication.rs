@@ -5,12 +5,13 @@
 //! |---|---|
 //! | `publication.json` | the path of the local folder |
 
-use super::{json_path, server};
-use crate::config::paths;
-use crate::remote::credentials::directory_name;
+use super::server;
 use larder_client::save_json;
 use larder_core::{ChunkId, Result, hex};
+use larder_device::credentials::directory_name;
 use larder_store::log::Disk;
+use larder_system::json_path;
+use larder_system::paths;
 use serde::{Deserialize, Serialize};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};

@@ -5,12 +5,12 @@
 use super::handlers::RequestHandler;
 use super::phases::report_phases;
 use super::protocol::{ControlReply, ControlRequest, parse_request};
-use crate::actor;
 use larder_core::{Error, Node, NodeId, Result};
 use larder_drive::Drive;
 use larder_drive::maintenance::TaskProgress;
 use larder_rest_api::{MountUser, RestCall};
 use larder_services::Caller;
+use larder_system::actor;
 use serde_json::Value;
 
 impl RequestHandler {

@@ -2,14 +2,14 @@
 //! selective sync rules. The rules are stored on the server, so a device sends its changes there.
 
 use super::fetches::not_remote_error;
-use crate::actor;
 use crate::drive::projects::OpenProject;
-use crate::remote::session::RemoteSession;
 use larder_api_common::rules::{self, RuleAuthor};
 use larder_core::{DrivePath, Error, ErrorKind, Result, Timestamp};
+use larder_device::session::RemoteSession;
 use larder_device_proto::{RulesRecord, WireRulesUpdate};
 use larder_drive::Drive;
 use larder_policy::selective_sync::{Placement, Rule, Rules, RulesChange};
+use larder_services::Caller;
 use larder_services::{Services, Token};
 use serde::{Deserialize, Serialize};
 
@@ -248,7 +248,7 @@ fn require_session<'a>(
 
 /// Finds a device by its ID or, failing that, by its name.
 fn find_device(services: &Services, device: &str) -> Result<Token> {
-    match services.tokens().find(&actor::operator(), device) {
+    match services.tokens().find(&Caller::operator(""), device) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let mut matches = services.tokens().devices_named(device)?;
             if matches.len() > 1 {
@@ -281,7 +281,7 @@ fn to_response(record: &RulesRecord) -> RulesResponse {
             .changed
             .parse()
             .ok()
-            .map(|ns| crate::time::rfc3339(Timestamp(ns))),
+            .map(|ns| larder_system::time::rfc3339(Timestamp(ns))),
         missing_bytes: None,
         unmatched: Vec::new(),
     }

@@ -14,7 +14,7 @@ use larder_core::{DrivePath, Error, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_fuse::PassedMount;
 use larder_server::lease_gate::LeaseGate;
-use larder_server::system::accept::{self, next_connection};
+use larder_system::accept::{self, next_connection};
 use rustix::fs::{Mode, OFlags};
 use serde::Deserialize;
 use serde_json::{Value, json};

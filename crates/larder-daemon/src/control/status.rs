@@ -3,22 +3,19 @@
 
 use super::fetches::{self, Transfers};
 use super::handlers::RequestHandler;
-use super::json_path;
 use super::limits::LimitsResponse;
 use super::store::project_name;
 use crate::backup::status::BackupResponse;
-use crate::clock::tick;
 use crate::drive::mounts::Mounts;
 use crate::drive::projects::OpenProject;
 use crate::health;
-use crate::remote::device::DeviceProject;
-use crate::remote::problems::{self, DeviceProblem, MissingMount};
-use crate::remote::session::RemoteSession;
-use crate::time::rfc3339;
 use larder_client::{PeerStatus, PeersStatus};
 use larder_core::{
     DrivePath, Error, ErrorKind, Node, NodeId, NodeKind, ProjectNumber, Result, Timestamp,
 };
+use larder_device::device::DeviceProject;
+use larder_device::problems::{self, DeviceProblem, MissingMount};
+use larder_device::session::RemoteSession;
 use larder_drive::{Audience, Drive, LocalState, is_in_tree};
 use larder_policy::Tick;
 use larder_policy::transfer::percent_of;
@@ -26,6 +23,9 @@ use larder_rest_api::{ServerProblem, describe_space};
 use larder_rest_proto::SpaceUsage;
 use larder_services::HOME;
 use larder_sync::{HeldChanges, PublishStatus};
+use larder_system::clock::tick;
+use larder_system::json_path;
+use larder_system::time::rfc3339;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,14 +1,15 @@
 //! Response types for `gc`, `scrub`, `rebuild`, `stats` and `deleted --purge`. `handlers` starts
 //! these jobs, and `larder_drive::maintenance` runs them.
 
-use crate::actor;
 use crate::drive::open_drive::OpenDrive;
-use crate::time::rfc3339;
 use larder_core::{DrivePath, Error, ProjectNumber, Result};
 use larder_drive::maintenance::{
     Correction, DamagedFile, GcReport, Maintenance, RebuildReport, SCRUB_RATE, ScrubReport,
 };
 use larder_policy::Rate;
+use larder_services::Caller;
+use larder_system::actor;
+use larder_system::time::rfc3339;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -266,7 +267,7 @@ pub(super) fn project_name(opened: &OpenDrive, project: ProjectNumber) -> String
     let name = || {
         let services = opened.services()?;
         let id = services.projects().project_id(project)?.unwrap_or_default();
-        Ok::<_, Error>(services.projects().info(&actor::operator(), &id)?.name)
+        Ok::<_, Error>(services.projects().info(&Caller::operator(""), &id)?.name)
     };
     name().unwrap_or_else(|_| format!("project {project}"))
 }
@@ -305,7 +306,7 @@ pub fn purge(opened: &OpenDrive, project: Option<&str>, path: Option<&DrivePath>
 
     let services = opened.services()?;
     let audit = services.audit();
-    let record = |number, id: &str| audit.record_purge_in(&actor::operator(), number, id);
+    let record = |number, id: &str| audit.record_purge_in(&Caller::operator(""), number, id);
     let Some(path) = path else {
         return services.drives().purge_deleted(&actor::server(), record);
     };

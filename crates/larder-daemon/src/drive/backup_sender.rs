@@ -155,8 +155,11 @@ impl SenderState {
                         tracing::warn!(%error, hint = error.hint(), "backup failed");
                     }
                     failures += 1;
-                    let delay =
-                        retry::delay(failures, retry::MAX_SYNC_DELAY, crate::random::jitter());
+                    let delay = retry::delay(
+                        failures,
+                        retry::MAX_SYNC_DELAY,
+                        larder_system::random::jitter(),
+                    );
                     workers::idle(|| self.finishing.pause(POLL_INTERVAL.max(delay)));
                 }
             }

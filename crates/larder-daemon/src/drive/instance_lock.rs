@@ -50,7 +50,7 @@ impl InstanceLock {
         // The name is unique: a copy of the directory has a different inode, and another machine
         // has a different boot ID. If the boot ID is unknown, only a random name is unique.
         let name = if boot_id.is_empty() {
-            format!("{:x}", u128::from_be_bytes(crate::random::array()))
+            format!("{:x}", u128::from_be_bytes(larder_system::random::array()))
         } else {
             format!("{boot_id} {} {}", metadata.dev(), metadata.ino())
         };

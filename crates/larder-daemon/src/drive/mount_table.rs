@@ -4,9 +4,9 @@
 //! fusermount3 does not check the name. The kernel only vouches for the user who created the mount.
 //! The source is therefore trusted only for mounts created by root or by the current user.
 
-use crate::config::source::{MountSource, Scope};
 use larder_core::{Error, Result};
 use larder_fuse::{FS_TYPE, unescape_path};
+use larder_system::source::{MountSource, Scope};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use std::collections::HashSet;
@@ -21,7 +21,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A Larder mount, as listed in the kernel's mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountEntry {
-    /// The [source](crate::config::source), as it was given.
+    /// The [source](larder_system::source), as it was given.
     pub source: PathBuf,
     /// Mount point.
     pub dir: PathBuf,

@@ -6,12 +6,12 @@
 
 use super::mount_table;
 use super::open_drive::OpenDrive;
-use crate::config::source::{MountSource, Scope};
-use crate::remote::origin_file::OriginFile;
 use larder_core::{Error, Result};
+use larder_device::origin_file::OriginFile;
 use larder_fuse::{
     FolderCommand, FuseMount, FuseOptions, MountContent, PassedMount, RequestMetrics,
 };
+use larder_system::source::{MountSource, Scope};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -4,12 +4,9 @@
 //! `control::client`, which handles the case where another process already has it open. All mounts
 //! must be shut down before `close` is called.
 
-use crate::actor;
 use crate::config::StoreSettings;
 use crate::config::backup_record::{DriveBackup, check_file_names};
-use crate::config::data_directory::{check_owner, contains_drive, create_private, ensure_private};
 use crate::config::key_file::read_key;
-use crate::config::paths::{SERVICE_DATA, check_service_disk};
 use crate::drive::backup_sender::BackupSender;
 use crate::drive::damaged_files::DamagedFiles;
 use crate::drive::health_record::HealthRecord;
@@ -17,11 +14,11 @@ use crate::drive::instance_lock;
 use crate::drive::lease::PrimaryStore;
 use crate::drive::shown_folders::ShownFolders;
 use crate::drive::startup_mount::StartupMount;
-use crate::remote::device::Device;
-use crate::remote::origin_file::{OriginFile, check_device_format};
 use crate::space::SpaceMeter;
 use larder_backends::postgres::PrimaryLease;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
+use larder_device::device::{Device, DeviceSettings};
+use larder_device::origin_file::{OriginFile, check_device_format};
 use larder_drive::actor::OwnerAccount;
 use larder_drive::maintenance::{DamagedFile, GcReport, Maintenance, SpaceReport, TaskProgress};
 use larder_drive::{Clock, Drive, DriveDeps, DriveSettings, is_purged};
@@ -32,6 +29,9 @@ use larder_store::log::backup::{LogBackup, TailStore, TrustedTime};
 use larder_store::log::{self, LogStore};
 use larder_store::{ChunkStore, KvCatalog, ProjectStore, Projects};
 use larder_sync::evictor;
+use larder_system::actor;
+use larder_system::data_directory::{check_owner, contains_drive, create_private, ensure_private};
+use larder_system::paths::{SERVICE_DATA, check_service_disk};
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -147,7 +147,7 @@ impl OpenDrive {
             chunks,
             catalog: catalog.clone(),
             clock,
-            random: crate::random::fill,
+            random: larder_system::random::fill,
         };
         let drive_settings = DriveSettings {
             history_ns: settings.history_ns,
@@ -167,12 +167,17 @@ impl OpenDrive {
             lock: Arc::default(),
         };
         let device = match mirror {
-            Some((origin, cache_bytes)) => Some(Device::open(
-                origin,
-                &settings,
-                maintenance.clone(),
-                cache_bytes,
-            )?),
+            Some((origin, cache_bytes)) => {
+                let settings = DeviceSettings {
+                    data: settings.data.clone(),
+                    cache_bytes,
+                    history_ns: settings.history_ns,
+                    fetching: settings.fetching,
+                    conflicts: settings.conflicts,
+                    fetch_pinned: settings.fetch_pinned,
+                };
+                Some(Device::open(origin, &settings, maintenance.clone())?)
+            }
             None => None,
         };
 
@@ -279,7 +284,7 @@ impl OpenDrive {
             store: self.maintenance.projects.clone(),
             home: self.drive.clone(),
             clock: self.drive.clock().clone(),
-            random: crate::random::fill,
+            random: larder_system::random::fill,
         };
         let settings = ServicesSettings {
             audit_retention_ns: self.settings.audit_ns,
@@ -587,7 +592,7 @@ pub fn log_deps(settings: &StoreSettings) -> Result<log::LogDeps> {
         .to_string();
     Ok(log::LogDeps {
         boot_id,
-        random: crate::random::fill,
+        random: larder_system::random::fill,
         key,
         trace: None,
     })

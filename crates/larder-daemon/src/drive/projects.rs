@@ -2,15 +2,15 @@
 //! shows. On a device, these are its mirrors. On a server, they are the projects of its owner.
 
 use super::open_drive::OpenDrive;
-use crate::actor;
-use crate::config::source::Scope;
-use crate::remote::desktop_thumbnails::{DesktopThumbnails, record_mount_point};
-use crate::remote::device::Device;
-use crate::remote::session::RemoteSession;
 use larder_core::{ErrorKind, Name, ProjectNumber, Result, Role};
+use larder_device::desktop_thumbnails::{DesktopThumbnails, record_mount_point};
+use larder_device::device::Device;
+use larder_device::session::RemoteSession;
 use larder_drive::Drive;
 use larder_fuse::{FuseOptions, MountContent, ProjectFolder};
 use larder_services::{Caller, HOME, ProjectAction};
+use larder_system::actor;
+use larder_system::source::Scope;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,6 @@
 //! The existing folders that a server shows in place, each as a read-only project.
 
 use super::mount_table;
-use crate::actor;
 use crate::config::StoreSettings;
 use crate::config::server::ServerSettings;
 use larder_core::{Error, Result};
@@ -9,6 +8,7 @@ use larder_drive::Actor;
 use larder_services::{Services, ShownProject};
 use larder_sync::folder::OwnFiles;
 use larder_sync::{Publication, PublishStatus};
+use larder_system::actor;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

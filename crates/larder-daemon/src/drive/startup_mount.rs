@@ -1,8 +1,8 @@
 //! Remembers the mount that `larder up` was started with, so that its absence is a problem.
 
 use super::mount_table;
-use crate::remote::problems::MissingMount;
 use larder_core::{Error, ErrorKind};
+use larder_device::problems::MissingMount;
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 

@@ -16,7 +16,7 @@ use crate::notify::Notifier;
 use larder_core::{Result, Timestamp};
 use larder_rest_api::{ActivitySample, HealthReport, ProblemCode, ServerProblem};
 use larder_server::counters::HttpCounters;
-use larder_server::tls::Tls;
+use larder_system::tls::Tls;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;

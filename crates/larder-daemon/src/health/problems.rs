@@ -5,16 +5,16 @@
 //! texts, by code.
 
 use crate::backup::status::{BackupResponse, Role, is_disk_full};
-use crate::config::paths::SERVICE_DATA;
 use crate::drive::health_record::{DiskErrors, HealthState};
 use crate::drive::mount_table::describe_disk;
 use crate::drive::open_drive::OpenDrive;
 use crate::notify::Notifier;
-use crate::time::rfc3339;
 use larder_core::{ByteSize, Error, Result};
 use larder_drive::maintenance::SpaceReport;
 use larder_rest_api::{ProblemCode, ServerProblem};
-use larder_server::tls::Tls;
+use larder_system::paths::SERVICE_DATA;
+use larder_system::time::rfc3339;
+use larder_system::tls::Tls;
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -1,7 +1,6 @@
 //! Tests the list of problems and the resumable scrub on a real data directory, and the samples.
 
 use super::{Samples, dismiss, problems};
-use crate::actor;
 use crate::config::Config;
 use crate::config::options::GlobalOptions;
 use crate::drive::open_drive::OpenDrive;
@@ -11,6 +10,7 @@ use larder_drive::maintenance::TaskProgress;
 use larder_rest_api::{ActivitySample, ProblemCode, ServerProblem};
 use larder_store::catalog::{NewRecord, RecordTable, Unlink};
 use larder_store::{Durability, Op};
+use larder_system::actor;
 use larder_testkit::Random;
 use std::cell::Cell;
 use std::fs;

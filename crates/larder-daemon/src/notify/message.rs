@@ -4,8 +4,6 @@
 //! message contains file names, because messages pass through third parties, and admins may not see
 //! every project's files.
 
-use crate::actor::host_name;
-use crate::time::rfc3339;
 use larder_core::Timestamp;
 use larder_core::name_text::sanitize_for_display;
 use larder_policy::bursts::{BURST_FILES, OLD_AFTER_DAYS};
@@ -13,6 +11,9 @@ use larder_policy::debounce::Transition;
 use larder_rest_api::ServerProblem;
 use larder_services::ADMIN;
 use larder_store::catalog::Author;
+use larder_system::actor::host_name;
+use larder_system::shell::shell_quote;
+use larder_system::time::rfc3339;
 
 /// A notification.
 #[derive(Clone, Debug)]
@@ -123,24 +124,6 @@ impl Message {
 /// Keeps a name on one line, so that it cannot forge a command or end an email early.
 fn display(name: &str) -> String {
     sanitize_for_display(name).replace(char::is_control, "?")
-}
-
-/// Quotes `word` so that a shell passes it on unchanged.
-pub fn shell_quote(word: &str) -> String {
-    let is_plain =
-        |character: char| character.is_ascii_alphanumeric() || "._-@/".contains(character);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    // A quote becomes `'\''`. A backslash becomes `'\\'`, because fish interprets backslashes even
-    // in single quotes. Both escapes contain both characters, so backslashes are first replaced
-    // with NUL to keep anything from being escaped twice.
-    format!(
-        "'{}'",
-        word.replace('\\', "\0")
-            .replace('\'', r"'\''")
-            .replace('\0', r"'\\'")
-    )
 }
 
 #[cfg(test)]

@@ -8,12 +8,11 @@ mod message;
 mod target;
 pub(crate) mod watch;
 
-pub use message::shell_quote;
 pub use target::NotifyTarget;
 
-use crate::random;
 use larder_core::Result;
 use larder_policy::Retry;
+use larder_system::random;
 use message::Message;
 use parking_lot::Mutex;
 use std::sync::Arc;

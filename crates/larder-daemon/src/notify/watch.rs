@@ -3,7 +3,6 @@
 
 use super::message::{BurstProject, Message};
 use super::{MAX_QUEUED, Notifier};
-use crate::clock::tick;
 use larder_core::{Error, ProjectNumber, Result, Timestamp};
 use larder_drive::Losses;
 use larder_policy::Tick;
@@ -12,6 +11,7 @@ use larder_policy::debounce::Debouncer;
 use larder_rest_api::{ProblemCode, ServerProblem};
 use larder_services::{ADMIN, Caller, ProjectAction, Services};
 use larder_store::catalog::Author;
+use larder_system::clock::tick;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,10 +6,10 @@
 
 use super::buckets::{BucketKey, Buckets};
 use super::login_limiter::{name_key, network};
-use crate::system::clock::tick;
 use larder_policy::Tick;
 use larder_policy::token_bucket::Allowance;
 use larder_services::{Caller, Credentials, RequestClient, Services, ShareLink, WRONG_PASSWORD};
+use larder_system::clock::tick;
 use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::Arc;

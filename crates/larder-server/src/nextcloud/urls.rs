@@ -1,11 +1,11 @@
 //! Parses the WebDAV URLs used by Nextcloud clients. Source: the "Basic APIs" page of Nextcloud's
 //! WebDAV documentation.
 
-use crate::proxy::base_path::is_under;
 use crate::proxy::rewrite::split_origin;
 use http::{HeaderMap, HeaderValue, Uri};
 use larder_dav::HistoryTarget;
 use larder_device_proto::unescape_bytes;
+use larder_system::base_path::is_under;
 
 /// The legacy path for the logged-in user's files, used by older clients.
 const LEGACY_FILES_PREFIX: &str = "/remote.php/webdav";

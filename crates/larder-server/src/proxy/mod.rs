@@ -5,13 +5,10 @@
 //! Everything before it may have been forged by the client.
 //!
 //! - `forwarded` parses the proxies' headers.
-//! - `public_url` is the URL under which users reach the server, and `base_path` is its path.
-//! - `rewrite` strips that path from the URLs in requests.
+//! - `rewrite` strips the base path from the URLs in requests.
 //! - `request_client` identifies requests and their clients for the audit log.
 
-pub(crate) mod base_path;
 pub(crate) mod forwarded;
-pub mod public_url;
 pub(crate) mod request_client;
 pub(crate) mod rewrite;
 

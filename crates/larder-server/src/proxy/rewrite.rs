@@ -1,10 +1,10 @@
 //! Strips the base path from the URLs in a request, because the server's routes do not include it.
 //! WebDAV also has URLs in the Destination and If headers. See RFC 4918 § 10.3 and § 10.4.
 
-use super::base_path::BasePath;
-use super::public_url::{PublicUrl, origin_matches_host};
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Request, Uri};
+use larder_system::base_path::BasePath;
+use larder_system::public_url::{PublicUrl, origin_matches_host};
 
 /// Strips `base` from a request's URLs, unless the proxy already has, and stores it for
 /// [`BasePath::from_request`]. The public host is also removed from URLs in headers, because they

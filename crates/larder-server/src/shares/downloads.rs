@@ -7,7 +7,6 @@
 //! and content, because a file's bytes are also available in the archive of each folder above it.
 
 use crate::auth::login_limiter::network;
-use crate::system::clock::tick;
 use axum::BoxError;
 use axum::body::Body;
 use futures_util::stream::try_unfold;
@@ -17,6 +16,7 @@ use larder_core::Result;
 use larder_drive::KeyedLocks;
 use larder_policy::Tick;
 use larder_services::ShareLink;
+use larder_system::clock::tick;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;

@@ -9,7 +9,6 @@ use crate::auth::cookie;
 use crate::auth::rejection::{Rejection, rejection_response};
 use crate::html::{SubmittedForm, page};
 use crate::proxy::Client;
-use crate::proxy::base_path::BasePath;
 use crate::proxy::request_client::describe_client;
 use crate::request_body::RequestBody;
 use crate::request_guard::RequestGuard;
@@ -21,6 +20,7 @@ use http::{Method, Request, StatusCode};
 use larder_core::Timestamp;
 use larder_drive::Clock;
 use larder_services::{Services, ShareLink};
+use larder_system::base_path::BasePath;
 use std::net::IpAddr;
 use std::sync::Arc;
 

@@ -1,7 +1,5 @@
-//! Operating system facilities that the server uses: sockets, clocks and random bytes.
+//! Operating system facilities that the server uses: sockets and random bytes.
 
-pub mod accept;
-pub mod clock;
 pub(crate) mod send_queue;
 
 /// A source of unpredictable bytes, supplied by the binary.

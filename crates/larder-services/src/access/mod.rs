@@ -17,12 +17,10 @@ use crate::records::{Records, Scopes, ServerRole, unknown_project};
 use larder_core::{Error, ErrorCode, ErrorKind, Name, ProjectNumber, Result, Role};
 use larder_drive::{Audience, Drive};
 use larder_policy::point_in_time;
+pub use larder_rest_proto::HOME;
 use larder_rest_proto::ProjectChange;
 use std::sync::Arc;
 use visible_projects::OwnProjects;
-
-/// The name and URL ID of the first project.
-pub const HOME: &str = "home";
 
 /// Once a user is in this many projects, non-admins can only add them to more by invitation.
 const MAX_PROJECTS_WITHOUT_INVITE: usize = 100;

@@ -9,9 +9,9 @@ use crate::records::{
 };
 use crate::retry;
 use larder_core::Result;
+pub use larder_rest_proto::NewPassword;
 use larder_rest_proto::{Credential, CredentialKind, TokenKind, time};
 use larder_store::Durability;
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The audit log reason for a login with a wrong password.
@@ -21,18 +21,6 @@ pub const WRONG_CODE: &str = "wrong-code";
 /// A dummy hash with the default parameters. If the user does not exist, the password is checked
 /// against this hash, so that the check takes the usual time.
 const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$bm9ib2R5IGhhcyB0aGlz$NxhC5Po2Np5DoK8MW8Y2pLFBVjbHAAAf5p6TKHJNWuE";
-
-/// A request to change a user's password.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct NewPassword {
-    /// The new password.
-    pub password: String,
-    /// If true, also removes the user's devices, app passwords, passkeys and linked identities, all
-    /// of which give access to the account without the password.
-    #[serde(default)]
-    pub revoke_devices: bool,
-}
 
 impl Accounts {
     /// Returns the caller if the password is correct and the user can log in. Ignores the case of

@@ -14,9 +14,9 @@ use crate::{ServicesDeps, ServicesSettings};
 use larder_core::{Error, ErrorCode, ProjectNumber, Result, Timestamp};
 use larder_drive::Clock;
 use larder_drive::actor::SERVER_MACHINE;
+pub use larder_rest_proto::RECENT_LOGIN_WINDOW;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The name of the operator in the audit log. No user can have it.
 pub const OPERATOR: &str = "(operator)";
@@ -24,8 +24,6 @@ pub const OPERATOR: &str = "(operator)";
 pub const SERVER: &str = "(server)";
 /// The name of unauthenticated clients in the audit log. No user can have it.
 pub const ANONYMOUS: &str = "(stranger)";
-/// How long a login counts as proof that the user is present.
-pub const RECENT_LOGIN_WINDOW: Duration = Duration::from_secs(10 * 60);
 /// The message for a caller who [must enroll](Callers::must_enroll).
 pub const ENROLLMENT_MESSAGE: &str =
     "this server requires two-factor authentication: log in to the web app to set it up";

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The layer of each crate. A crate may only depend on crates with a lower rank.
-const RANKS: [(&str, u8); 22] = [
+const RANKS: [(&str, u8); 25] = [
     ("larder-core", 0),
     ("larder-http", 1),
     ("larder-policy", 1),
@@ -25,10 +25,13 @@ const RANKS: [(&str, u8); 22] = [
     ("larder-rooms", 3),
     ("larder-sync", 3),
     ("larder-services", 3),
+    ("larder-system", 3),
+    ("larder-bandwidth", 4),
     ("larder-fuse", 4),
     ("larder-dav", 4),
     ("larder-api-common", 4),
     ("larder-client", 4),
+    ("larder-device", 5),
     ("larder-device-api", 5),
     ("larder-rest-api", 5),
     ("larder-server", 6),

@@ -8,9 +8,9 @@ use super::super::api_server::{ApiServer, RunningServer};
 use larder_client::room::RoomCode;
 use larder_client::{ApiClient, Credentials, UntrustedCertificate};
 use larder_core::{Error, Result, hex};
-use larder_daemon::remote::certificates::parse_trust_anchors;
-use larder_daemon::remote::credentials::{RegisteredServer, parse_server_url};
-use larder_server::tls::FINGERPRINT_PREFIX;
+use larder_device::certificates::parse_trust_anchors;
+use larder_device::credentials::{RegisteredServer, parse_server_url};
+use larder_system::tls::FINGERPRINT_PREFIX;
 
 /// The query parameter that carries the certificate fingerprint.
 const CERTIFICATE_PARAM: &str = "certificate=";

@@ -12,11 +12,11 @@ use clap::{Args, Subcommand};
 use create::CreateArgs;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
-use larder_daemon::remote::credentials::RegisteredServer;
-use larder_daemon::time::to_local;
+use larder_device::credentials::RegisteredServer;
 use larder_rest_proto::words::json_name;
 use larder_rest_proto::{RunResult, ScheduleEntry};
 use larder_services::TokenKind;
+use larder_system::time::to_local;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 

@@ -2,8 +2,8 @@
 //! package puts the same files into system folders, as listed in `packaging/debian/package.toml`.
 
 use larder_core::{Error, Result};
-use larder_daemon::config::paths;
 use larder_drive::Clock;
+use larder_system::paths;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};

@@ -9,7 +9,7 @@ use crate::output::Fields;
 use clap::{Args, Subcommand};
 use installation::Installation;
 use larder_core::{Error, Result};
-use larder_daemon::config::paths::is_desktop_session;
+use larder_system::paths::is_desktop_session;
 use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;

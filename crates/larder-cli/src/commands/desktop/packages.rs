@@ -1,6 +1,6 @@
 //! Finds out which of the packages that the desktop integration needs are missing.
 
-use larder_daemon::config::paths::{is_in_path, system_data};
+use larder_system::paths::{is_in_path, system_data};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 

@@ -4,12 +4,12 @@
 use crate::context::CliContext;
 use crate::systemd::{Unit, has_user_manager};
 use larder_core::{Error, Result, hex};
-use larder_daemon::config::paths;
 use larder_daemon::drive::mount_table;
-use larder_daemon::notify::shell_quote;
-use larder_daemon::remote::credentials::RegisteredServer;
-use larder_daemon::remote::problems::{self, DeviceProblem, MissingMount};
-use larder_daemon::remote::project_url::{ProjectUrl, server_root_url};
+use larder_device::credentials::RegisteredServer;
+use larder_device::problems::{self, DeviceProblem, MissingMount};
+use larder_device::project_url::{ProjectUrl, server_root_url};
+use larder_system::paths;
+use larder_system::shell::shell_quote;
 use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;

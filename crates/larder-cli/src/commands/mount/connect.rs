@@ -4,9 +4,9 @@ use crate::commands::login::{TerminalPrompts, announce_changes};
 use crate::prompt;
 use clap::Args;
 use larder_core::{Error, Result};
-use larder_daemon::remote::credentials::RegisteredServer;
-use larder_daemon::remote::discovery::{expand_known_url, url_on_server};
-use larder_daemon::remote::login::Login;
+use larder_device::credentials::RegisteredServer;
+use larder_device::discovery::{expand_known_url, url_on_server};
+use larder_device::login::Login;
 use std::path::Path;
 
 /// Options for the first mount of a server.

@@ -18,21 +18,21 @@ use autostart::Autostart;
 use clap::Args;
 use connect::FirstLogin;
 use larder_core::{Error, ErrorKind, Result};
-use larder_daemon::config::data_directory::{has_unrelated_files, is_device};
 use larder_daemon::config::options::{MountOptions, MountPolicy};
-use larder_daemon::config::paths;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::drive::mount_table;
 use larder_daemon::drive::mounts::{
     REMOUNT_OPTION, REPLACE_DEAD_OPTION, create_mount_point, protect_mount_point,
 };
-use larder_daemon::remote::project_url::{ProjectUrl, prepare_all, server_root_url};
 use larder_daemon::run::{DaemonPlan, MountPlan};
 use larder_daemon::{background, sd_notify};
+use larder_device::project_url::{ProjectUrl, prepare_all, server_root_url};
 use larder_drive::Clock;
 use larder_policy::point_in_time::split_project;
 use larder_sync::ConflictPolicy;
+use larder_system::data_directory::{has_unrelated_files, is_device};
+use larder_system::paths;
 use serde_json::json;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};

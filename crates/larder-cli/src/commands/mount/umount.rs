@@ -12,7 +12,7 @@ use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::{ControlRequest, Unmounted};
 use larder_daemon::drive::mount_table::{self, MountEntry};
-use larder_daemon::remote::origin_file::OriginFile;
+use larder_device::origin_file::OriginFile;
 use larder_sync::UnsentFiles;
 use serde_json::json;
 use std::path::{Path, PathBuf};

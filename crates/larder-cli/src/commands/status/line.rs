@@ -3,7 +3,7 @@
 use crate::output::{count, size};
 use larder_daemon::control::fetches::{TransferResponse, Transfers};
 use larder_daemon::control::status::StatusResponse;
-use larder_daemon::remote::problems::DeviceProblemCode;
+use larder_device::problems::DeviceProblemCode;
 use larder_policy::{NetworkMode, TransferState};
 use std::collections::BTreeSet;
 

@@ -9,9 +9,9 @@ use larder_core::Error;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::StatusResponse;
-use larder_daemon::remote::credentials::RegisteredServer;
-use larder_daemon::remote::problems::{self, DeviceProblem};
-use larder_daemon::remote::project_url::device_directory;
+use larder_device::credentials::RegisteredServer;
+use larder_device::problems::{self, DeviceProblem};
+use larder_device::project_url::device_directory;
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -161,7 +161,7 @@ impl ServerState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_daemon::remote::problems::MissingMount;
+    use larder_device::problems::MissingMount;
 
     #[test]
     fn shows_the_server_and_next_step_when_nothing_is_mounted() {

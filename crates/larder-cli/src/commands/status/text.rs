@@ -13,11 +13,11 @@ use larder_daemon::control::limits::LimitsResponse;
 use larder_daemon::control::status::{
     LockResponse, PathStatus, ServerResponse, StatusResponse, StoredPath,
 };
-use larder_daemon::time::to_local;
 use larder_policy::{NetworkMode, TransferState};
 use larder_rest_api::ServerProblem;
 use larder_rest_proto::{LargeHistory, SpaceUsage};
 use larder_sync::PublishStatus;
+use larder_system::time::to_local;
 
 /// The amount of detail that is shown.
 #[derive(Clone, Copy, Debug)]

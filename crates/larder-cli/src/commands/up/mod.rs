@@ -11,10 +11,10 @@ use crate::target::absolute;
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::config::options::{MountOptions, ServerOptions};
-use larder_daemon::config::{paths, source};
 use larder_daemon::drive::mounts::parse_options;
 use larder_daemon::run::MountPlan;
 use larder_daemon::{background, sd_notify};
+use larder_system::{paths, source};
 use std::path::PathBuf;
 use std::process::ExitCode;
 

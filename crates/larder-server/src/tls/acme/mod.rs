@@ -9,12 +9,12 @@
 
 mod order;
 
-use super::{Tls, TlsFiles, self_signed};
 use larder_core::{Error, Result};
 use larder_drive::Clock;
 use larder_http::client::{HttpClient, TrustAnchor};
 use larder_policy::retry;
 use larder_store::log::Disk;
+use larder_system::tls::{Tls, TlsFiles, self_signed};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -187,10 +187,10 @@ impl Renewal {
             client,
             record.account.clone(),
             domains,
-            &self.tls.challenges,
+            self.tls.challenges(),
         )
         .await;
-        self.tls.challenges.lock().clear();
+        self.tls.challenges().lock().clear();
         if ordered.as_ref().is_err_and(is_unknown_account) {
             // A private CA may have lost its data, so make the next attempt register again.
             let unregistered = Record {

@@ -2,7 +2,6 @@
 //! connecting to this server with the TLS-ALPN-01 challenge (RFC 8737).
 
 use super::AcmeSettings;
-use crate::tls::challenges::Challenges;
 use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Bytes;
@@ -11,6 +10,7 @@ use instant_acme::{
     NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use larder_http::client::HttpClient;
+use larder_system::tls::challenges::Challenges;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::crypto::ring::sign::any_ecdsa_type;
 use rustls::sign::CertifiedKey;

@@ -13,13 +13,13 @@ use super::system::{
     mount_point, run, run_as_service,
 };
 use larder_core::{Error, Result};
-use larder_daemon::actor::user_name;
-use larder_daemon::config::data_directory::create_private;
-use larder_daemon::config::paths::{SERVICE_DATA, SERVICE_DISK_DROP_IN, contains_drive};
 use larder_daemon::control::client;
 use larder_daemon::control::status::StatusResponse;
 use larder_rest_proto::Project;
 use larder_services::HOME;
+use larder_system::actor::user_name;
+use larder_system::data_directory::create_private;
+use larder_system::paths::{SERVICE_DATA, SERVICE_DISK_DROP_IN, contains_drive};
 use serde_json::Value;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};

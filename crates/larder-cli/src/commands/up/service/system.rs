@@ -1,7 +1,7 @@
 //! Runs system programs, as root or as the service's user.
 
 use larder_core::{Error, Result};
-use larder_daemon::notify::shell_quote;
+use larder_system::shell::shell_quote;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;

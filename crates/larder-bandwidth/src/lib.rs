@@ -1,0 +1,13 @@
+//! Bandwidth limits for servers and devices.
+//!
+//! - `limit_table` stores the limits, and `limiter` enforces them, including time-of-day schedules.
+//! - `accounts` is the tree of users, devices and files that have limits.
+//! - `shaper` grants bytes to streams.
+//!
+//! [`larder_policy::Throttle`] decides how streams share a limit. This module connects it to the
+//! clock and to real streams.
+
+pub mod accounts;
+pub mod limit_table;
+pub mod limiter;
+pub mod shaper;

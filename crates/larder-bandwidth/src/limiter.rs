@@ -1,0 +1,400 @@
+//! Enforces bandwidth limits, and updates them when they are changed or when a time window starts
+//! or ends. A change is saved before it takes effect, so a failed save changes nothing. The streams
+//! themselves are delayed by `shaper`.
+
+use crate::accounts::{AccountTree, LimitPair, LimitTarget, RatePair};
+use crate::limit_table::{LimitTable, LimitUpdate, ModeChoice};
+use crate::shaper::{LimitNode, Shaper};
+use larder_core::{Error, NodeId, ProjectNumber, Result, Timestamp};
+use larder_device_proto::WireLimits;
+use larder_drive::{Drive, Stoppable, Worker};
+use larder_policy::auto_rate::{AutoRate, LineSample};
+use larder_policy::{NetworkMode, Rate, Timetable};
+use larder_store::Op;
+use larder_store::workers;
+use larder_system::clock;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// The maximum interval between wall clock checks. The clock can be adjusted, or jump after the
+/// machine has been suspended.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Enforces bandwidth limits.
+pub struct Limiter {
+    shaper: Arc<Shaper>,
+    /// The limit for both directions together.
+    total: Arc<LimitNode>,
+    root: Arc<LimitPair>,
+    /// On a device, the limit for uploads that nobody is waiting for.
+    background_up: Arc<LimitNode>,
+    /// Steers `background_up`, unless the user has set the upload limit to `off`.
+    auto_rate: Mutex<Option<AutoRate>>,
+    accounts: Arc<AccountTree>,
+    table: Arc<Mutex<LimitTable>>,
+    /// On a device, the limits that its server has set for it. They cap the device's own limits.
+    server_limits: Mutex<WireLimits>,
+    /// On a device, true if the system has said that its network is metered.
+    is_system_metered: AtomicBool,
+    changed: Notify,
+    /// Notified after the current rates have been applied.
+    applied: watch::Sender<()>,
+    /// Serializes changes to the limits.
+    update_lock: Mutex<()>,
+    /// Serializes reading and applying the limits, so that older limits never overwrite newer ones.
+    apply_lock: Mutex<()>,
+}
+
+impl Limiter {
+    /// Creates a limiter that enforces `table`. [`Limiter::run`] must run for as long as it is
+    /// used.
+    pub fn new(table: LimitTable) -> Arc<Self> {
+        Self::with_fetch_limits(table, |_, _| None)
+    }
+
+    /// Creates a limiter for a device, like [`Limiter::new`]. `fetch_limit` returns the rate limit
+    /// for a user-requested fetch of the given file.
+    pub fn with_fetch_limits(
+        table: LimitTable,
+        fetch_limit: impl Fn(ProjectNumber, NodeId) -> Option<Rate> + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        let (shaper, total) = Shaper::start();
+        let root = Arc::new(LimitPair {
+            up: total.child(),
+            down: total.child(),
+        });
+
+        let table = Arc::new(Mutex::new(table));
+        let shared_table = table.clone();
+        let rates = move |account: &LimitTarget| {
+            if let LimitTarget::Fetch((project, file)) = account {
+                return RatePair {
+                    up: None,
+                    down: fetch_limit(ProjectNumber(*project), NodeId(*file)),
+                };
+            }
+            current_rates(&shared_table.lock(), account)
+        };
+        let accounts = AccountTree::new(root.clone(), Box::new(rates));
+
+        let limiter = Self {
+            shaper,
+            total,
+            background_up: root.up.child(),
+            auto_rate: Mutex::default(),
+            root,
+            accounts,
+            table,
+            server_limits: Mutex::default(),
+            is_system_metered: AtomicBool::new(false),
+            changed: Notify::new(),
+            applied: watch::Sender::default(),
+            update_lock: Mutex::default(),
+            apply_lock: Mutex::default(),
+        };
+        limiter.apply();
+        Arc::new(limiter)
+    }
+
+    /// Returns the top-level limits for each direction.
+    pub fn root(&self) -> &Arc<LimitPair> {
+        &self.root
+    }
+
+    /// Returns the limit for a device's background uploads, which is below its upload limit.
+    pub fn background_up(&self) -> &Arc<LimitNode> {
+        &self.background_up
+    }
+
+    /// Adapts [`Limiter::background_up`] to a sample from such an upload, and returns its rate.
+    pub fn steer_background_up(&self, sample: LineSample) -> Option<Rate> {
+        let mut auto_rate = self.auto_rate.lock();
+        let rate = auto_rate.as_mut()?.update(clock::tick(), sample);
+        if rate != self.background_up.limit() {
+            self.background_up.set_limit(rate);
+        }
+        rate
+    }
+
+    /// Returns the limits of users, devices and files.
+    pub fn accounts(&self) -> &Arc<AccountTree> {
+        &self.accounts
+    }
+
+    /// Saves `change`, together with the audit log operations in `audit_ops`, and applies it
+    /// immediately.
+    ///
+    /// # Errors
+    /// Errors from validating or saving the change, in which case nothing changes.
+    pub fn change(&self, drive: &Drive, change: LimitUpdate, audit_ops: Vec<Op>) -> Result<()> {
+        let _guard = self.update_lock.lock();
+        let before = self.table.lock().clone();
+        let table = before.with_update(change)?;
+        table.save(drive, &before, audit_ops)?;
+        self.replace_table(table);
+        Ok(())
+    }
+
+    /// Removes the limits of users and devices for which `exists` returns false.
+    pub fn prune_deleted(
+        &self,
+        drive: &Drive,
+        exists: impl Fn(&LimitTarget) -> Result<bool>,
+    ) -> Result<()> {
+        let _guard = self.update_lock.lock();
+        let before = self.table.lock().clone();
+        let table = before.without_deleted(exists)?;
+        if table != before {
+            table.save(drive, &before, Vec::new())?;
+            self.replace_table(table);
+        }
+        Ok(())
+    }
+
+    /// Sets the limits that a device's server has set for it, with immediate effect.
+    pub fn set_server_limits(&self, limits: WireLimits) {
+        *self.server_limits.lock() = limits;
+        self.apply();
+    }
+
+    fn replace_table(&self, table: LimitTable) {
+        *self.table.lock() = table;
+        self.apply();
+        self.changed.notify_one();
+    }
+
+    /// Returns the configured limits.
+    pub fn table(&self) -> LimitTable {
+        self.table.lock().clone()
+    }
+
+    /// Grants bandwidth to waiting streams and applies time-of-day schedules. Never returns.
+    pub async fn run(self: Arc<Self>) {
+        let granting = self.shaper.clone().run();
+        let scheduling = async {
+            loop {
+                let is_scheduled = {
+                    let table = self.table.lock();
+                    table
+                        .per_account
+                        .values()
+                        .chain([&table.global])
+                        .any(|limits| limits.is_scheduled())
+                };
+                let until_next_check = clock::until_next_minute().min(CLOCK_CHECK_INTERVAL);
+                tokio::select! {
+                    () = tokio::time::sleep(until_next_check), if is_scheduled => self.apply(),
+                    // The change is already applied, but may affect `is_scheduled`.
+                    () = self.changed.notified() => {}
+                }
+            }
+        };
+        tokio::join!(granting, scheduling);
+    }
+
+    /// Returns the time at which a device may resume sending, or `None` if its upload limit is not
+    /// currently 0.
+    pub fn uploads_resume_at(&self) -> Option<Timestamp> {
+        let minutes_left = self
+            .table
+            .lock()
+            .global
+            .up
+            .as_ref()?
+            .pause_minutes_left(clock::week_minute())?;
+        Some(clock::minutes_later(minutes_left))
+    }
+
+    /// Returns how much a device may use its network.
+    pub fn network_mode(&self) -> NetworkMode {
+        match self.table.lock().network_mode {
+            ModeChoice::Auto if self.is_system_metered.load(Ordering::SeqCst) => {
+                NetworkMode::Metered
+            }
+            ModeChoice::Auto | ModeChoice::Online => NetworkMode::Online,
+            ModeChoice::Metered => NetworkMode::Metered,
+            ModeChoice::Paused => NetworkMode::Paused,
+        }
+    }
+
+    /// Records whether the system's network is metered, which [`ModeChoice::Auto`] follows.
+    pub fn set_system_metered(&self, is_metered: bool) {
+        self.is_system_metered.store(is_metered, Ordering::SeqCst);
+    }
+
+    /// Runs the limiter on a dedicated thread, for callers that may not have an async runtime.
+    pub fn spawn(self: &Arc<Self>) -> Result<Worker<LimiterStop>> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build();
+        let runtime = runtime.map_err(|e| Error::io("starting a thread", e))?;
+        let stop = Arc::new(LimiterStop(watch::Sender::new(false)));
+        let mut is_stopped = stop.0.subscribe();
+        let limiter = self.clone();
+        let run = move |_: &LimiterStop| {
+            runtime.block_on(async {
+                tokio::select! {
+                    () = limiter.run() => {}
+                    // An error means that the sender was dropped, which also stops the thread.
+                    _ = is_stopped.wait_for(|stopped| *stopped) => {}
+                }
+            });
+        };
+        Worker::spawn("larder-pace", &stop, |stop| workers::idle(|| run(stop)))
+    }
+
+    fn apply(&self) {
+        let _guard = self.apply_lock.lock();
+        let global = self.table.lock().global.clone();
+
+        let mut auto_rate = self.auto_rate.lock();
+        if global.up == Some(Timetable::always(None)) {
+            *auto_rate = None;
+            self.background_up.set_limit(None);
+        } else {
+            auto_rate.get_or_insert_default();
+        }
+        drop(auto_rate);
+
+        let now = clock::week_minute();
+        let [up, down, total] = [global.up, global.down, global.total]
+            .map(|limit| limit.and_then(|limit| limit.rate_at(now)));
+        self.total.set_limit(total);
+        let server = *self.server_limits.lock();
+        let up = lower(up, server.up.map(Rate::new));
+        let down = lower(down, server.down.map(Rate::new));
+        self.root.set_rates(RatePair { up, down });
+        self.accounts.refresh_rates();
+        self.applied.send_replace(());
+    }
+
+    /// Returns the limits that a device must apply itself, for example to transfers with its peers.
+    /// The server-wide limits are left out, because they protect only the server's own connection.
+    pub fn device_limits(&self, user: &str, device: &str) -> WireLimits {
+        let table = self.table.lock();
+        let user = current_rates(&table, &LimitTarget::User(user.to_owned()));
+        let device = current_rates(&table, &LimitTarget::Device(device.to_owned()));
+        WireLimits {
+            up: lower(user.up, device.up).map(Rate::bytes_per_s),
+            down: lower(user.down, device.down).map(Rate::bytes_per_s),
+        }
+    }
+
+    /// Returns a receiver that is notified after the rates may have changed.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.applied.subscribe()
+    }
+}
+
+/// Returns the rates of an account at the current time of day.
+fn current_rates(table: &LimitTable, account: &LimitTarget) -> RatePair {
+    let now = clock::week_minute();
+    let limits = table.per_account.get(account);
+    RatePair {
+        up: limits.and_then(|limits| limits.up.as_ref()?.rate_at(now)),
+        down: limits.and_then(|limits| limits.down.as_ref()?.rate_at(now)),
+    }
+}
+
+/// Returns the lower of two limits, where `None` is unlimited.
+fn lower(one: Option<Rate>, other: Option<Rate>) -> Option<Rate> {
+    one.into_iter().chain(other).min()
+}
+
+/// Stops the thread that runs a limiter.
+pub struct LimiterStop(watch::Sender<bool>);
+
+impl Stoppable for LimiterStop {
+    fn stop(&self) {
+        self.0.send_replace(true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limit_table::RateLimits;
+    use larder_policy::Timetable;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    fn limits(up_mib: Option<u32>, down_mib: Option<u32>) -> RateLimits {
+        let [up, down] =
+            [up_mib, down_mib].map(|mib| Some(Timetable::always(mib.map(Rate::mib_per_s))));
+        RateLimits {
+            up,
+            down,
+            ..RateLimits::default()
+        }
+    }
+
+    #[test]
+    fn a_device_is_told_the_lower_of_its_own_and_its_users_limits() {
+        let limiter = Limiter::new(LimitTable::default());
+        let changes = limiter.changes();
+        let per_account = [
+            (LimitTarget::User("ann".into()), limits(Some(2), Some(3))),
+            (LimitTarget::Device("laptop".into()), limits(None, Some(2))),
+        ];
+        let global = limits(Some(1), Some(1));
+        limiter.replace_table(LimitTable {
+            global,
+            per_account: per_account.into(),
+            ..LimitTable::default()
+        });
+        assert!(changes.has_changed().expect("the limiter exists"));
+        assert_eq!(
+            limiter.device_limits("ann", "laptop"),
+            WireLimits {
+                up: Some(2 << 20),
+                down: Some(2 << 20)
+            }
+        );
+        assert_eq!(limiter.device_limits("ben", "desk"), WireLimits::default());
+    }
+
+    #[test]
+    fn limits_from_the_server_cap_those_of_a_device() {
+        let limiter = Limiter::new(LimitTable {
+            global: limits(Some(1), None),
+            ..LimitTable::default()
+        });
+        let rates = || [limiter.root.up.limit(), limiter.root.down.limit()];
+        limiter.set_server_limits(WireLimits {
+            up: Some(2 << 20),
+            down: Some(2 << 20),
+        });
+        assert_eq!(rates(), [1, 2].map(|mib| Some(Rate::mib_per_s(mib))));
+        limiter.set_server_limits(WireLimits::default());
+        assert_eq!(rates(), [Some(Rate::mib_per_s(1)), None]);
+    }
+
+    #[test]
+    fn clock_check_never_overwrites_a_newer_limit() {
+        let limiter = Limiter::new(LimitTable::default());
+        let is_done = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_done.load(Ordering::Relaxed) {
+                    limiter.apply();
+                }
+            });
+            let is_always_current = (0..2000).all(|number| {
+                let rate = Some(Rate::mib_per_s(1 + number % 2));
+                let global = RateLimits {
+                    down: Some(Timetable::always(rate)),
+                    ..RateLimits::default()
+                };
+                limiter.replace_table(LimitTable {
+                    global,
+                    ..LimitTable::default()
+                });
+                limiter.root.down.limit() == rate
+            });
+            is_done.store(true, Ordering::Relaxed);
+            assert!(is_always_current, "an outdated limit was applied");
+        });
+    }
+}

@@ -1,0 +1,715 @@
+//! A device: the projects of one drive that this machine mirrors, and everything that they share.
+//!
+//! | per device | per project |
+//! |---|---|
+//! | store, cache limit, bandwidth limits, network mode, connections, peer port | catalog, outbox, rules, fetch queue, peer list |
+//!
+//! Every known project is open for as long as the device is, whether or not it is mounted. Unsent
+//! changes therefore never wait for a particular mount. A project that cannot be opened is listed
+//! as a problem, and the others keep working.
+
+use crate::credentials::fetch_drive;
+use crate::known_projects::{KnownProject, KnownProjects, ProjectState};
+use crate::meter::BandwidthMeter;
+use crate::origin_file::OriginFile;
+use crate::peer_server::PeerServer;
+use crate::sent_marker;
+use crate::session::{DeviceDeps, MirrorSettings, RemoteSession};
+use larder_bandwidth::limit_table::{LimitTable, LimitUpdate, ModeChoice, RateLimits};
+use larder_bandwidth::limiter::{Limiter, LimiterStop};
+use larder_client::{CallMetrics, SharedConnections};
+use larder_core::{DrivePath, Error, ErrorKind, ProjectNumber, Result};
+use larder_drive::fetch::FetchSettings;
+use larder_drive::maintenance::Maintenance;
+use larder_drive::{Worker, has_autosaves};
+use larder_policy::{NetworkMode, Rate};
+use larder_store::{Capacity, ProjectStore};
+use larder_sync::evictor::FreeReport;
+use larder_sync::{CachedProject, ConflictPolicy, Evictor, FeedFailure};
+use larder_system::data_directory::create_private;
+use parking_lot::{Mutex, RwLock};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// The folder in the data directory that holds a peer list for each project, by number.
+pub const PEERS_FOLDER: &str = "peers";
+/// The number of keys that are deleted at a time when a project is forgotten.
+const PURGE_BATCH: usize = 4096;
+
+/// The settings with which a device is opened.
+pub struct DeviceSettings {
+    /// The data directory.
+    pub data: PathBuf,
+    /// The size limit of the cache.
+    pub cache_bytes: u64,
+    /// How long local history is kept, in nanoseconds.
+    pub history_ns: i64,
+    /// Settings for fetching chunks from the server.
+    pub fetching: FetchSettings,
+    /// How to resolve files that changed both locally and on the server.
+    pub conflicts: ConflictPolicy,
+    /// Whether to fetch files that are pinned by rules.
+    pub fetch_pinned: bool,
+}
+
+/// The projects of one drive on this machine.
+pub struct Device {
+    data: PathBuf,
+    deps: DeviceDeps,
+    state: Arc<RwLock<DeviceState>>,
+    /// Held while the list of projects is changed or projects are opened, which may wait for the
+    /// server. `state` is never locked for long.
+    settings: Mutex<MirrorSettings>,
+    /// Held while the server's list is fetched and applied, so that an older list cannot replace a
+    /// newer one.
+    listing: Mutex<()>,
+    evictor: Evictor,
+    /// Set once peer-to-peer transfers are enabled. `None` if no port could be opened.
+    peer_listener: OnceLock<Option<PeerServer>>,
+    changes: watch::Sender<()>,
+    list_requests: Notify,
+    is_stopped: AtomicBool,
+    _limiter_worker: Worker<LimiterStop>,
+}
+
+#[derive(Default)]
+struct DeviceState {
+    known: KnownProjects,
+    /// Each project that opening was tried for, or why it failed.
+    sessions: BTreeMap<ProjectNumber, Result<Arc<RemoteSession>, Arc<Error>>>,
+}
+
+/// A project of a device.
+pub struct DeviceProject {
+    /// The project's entry in the device's list.
+    pub known: KnownProject,
+    /// The project's mirror, or why it cannot be opened.
+    pub session: Result<Arc<RemoteSession>, Arc<Error>>,
+}
+
+/// An event of the machine that a device runs on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum SystemEvent {
+    /// The network is metered.
+    Metered,
+    /// The network is not metered.
+    Unmetered,
+    /// The network has changed, so an unreachable server may be back.
+    NetworkChanged,
+    /// The network is gone, and so are its connections.
+    NetworkLost,
+    /// The machine is about to sleep, which a waiting read would prevent.
+    Sleep,
+    /// The machine has woken up.
+    Wake,
+}
+
+impl DeviceState {
+    fn session(&self, number: ProjectNumber) -> Option<&Arc<RemoteSession>> {
+        self.sessions.get(&number)?.as_ref().ok()
+    }
+}
+
+impl Device {
+    /// Opens all projects in the store of `maintenance`.
+    ///
+    /// # Errors
+    /// `Denied` if the account in `origin` is not logged in; `Corrupt` if the list of projects
+    /// cannot be read; errors from starting threads.
+    pub fn open(
+        mut origin: OriginFile,
+        settings: &DeviceSettings,
+        maintenance: Maintenance,
+    ) -> Result<Self> {
+        let data = settings.data.clone();
+        let login = origin.login()?;
+        if origin.server != login.url {
+            origin.server.clone_from(&login.url);
+            origin.save(&data)?;
+        }
+        let client = login.connection()?;
+        sent_marker::remove(&data)?;
+
+        let mut known = KnownProjects::read(&data)?;
+        known.add_orphans(&maintenance.projects.numbers()?);
+        let state = Arc::new(RwLock::new(DeviceState {
+            known,
+            ..DeviceState::default()
+        }));
+
+        let limiter = new_limiter(&maintenance, &state)?;
+        client.set_network_mode(limiter.network_mode());
+        let capacity = Arc::new(Capacity::new(settings.cache_bytes));
+        let evictor_state = Arc::downgrade(&state);
+        let jobs = maintenance.clone();
+        let cached = Box::new(move || match evictor_state.upgrade() {
+            Some(state) => cached_projects(&state.read(), &jobs),
+            None => Err(shutting_down_error()),
+        });
+
+        let device = Self {
+            data,
+            state,
+            settings: Mutex::new(MirrorSettings {
+                fetch: settings.fetching,
+                policy: settings.conflicts,
+                fetch_pinned: settings.fetch_pinned,
+            }),
+            listing: Mutex::default(),
+            evictor: Evictor::start(capacity.clone(), &maintenance, cached, settings.history_ns)?,
+            peer_listener: OnceLock::new(),
+            changes: watch::Sender::default(),
+            list_requests: Notify::new(),
+            is_stopped: AtomicBool::new(false),
+            _limiter_worker: limiter.spawn()?,
+            deps: DeviceDeps {
+                login,
+                maintenance,
+                capacity,
+                limiter,
+                client,
+                connections: SharedConnections::default(),
+                calls: Arc::default(),
+            },
+        };
+        device.forget_past(&[]);
+        device.retry_opening();
+        Ok(device)
+    }
+
+    /// Returns the address at which the server is reached.
+    pub fn address(&self) -> String {
+        self.deps.client.address()
+    }
+
+    /// Reads the server's addresses from the login, which the user may have renewed elsewhere.
+    pub fn reload_addresses(&self) {
+        if let Ok(login) = self.deps.login.reload() {
+            self.deps.client.set_addresses(&login.addresses());
+        }
+    }
+
+    /// Switches to the best address that answers. With `should_ask`, also asks the server for its
+    /// addresses.
+    pub fn update_addresses(&self, should_ask: bool) {
+        self.reload_addresses();
+        if should_ask {
+            let learned = fetch_drive(&self.deps.client)
+                .and_then(|drive| self.deps.login.reload()?.save_drive(&drive));
+            if let Err(error) = learned {
+                tracing::debug!(%error, "failed to learn the server's addresses");
+            }
+            self.reload_addresses();
+        }
+        self.deps.client.reconsider_address();
+    }
+
+    /// Returns the data directory.
+    pub fn data(&self) -> &Path {
+        &self.data
+    }
+
+    /// Returns the limiter that all projects and peers share.
+    pub fn limiter(&self) -> &Arc<Limiter> {
+        &self.deps.limiter
+    }
+
+    /// Returns the counters of all projects' calls to the server.
+    pub fn call_metrics(&self) -> &CallMetrics {
+        &self.deps.calls
+    }
+
+    /// Returns a receiver that is notified when the list of projects may have changed.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Returns the list of projects.
+    pub fn known(&self) -> KnownProjects {
+        self.state.read().known.clone()
+    }
+
+    /// Returns the projects, except those that are still being opened.
+    pub fn projects(&self) -> Vec<DeviceProject> {
+        let state = self.state.read();
+        let mut projects = Vec::new();
+        for known in &state.known.projects {
+            if let Some(session) = state.sessions.get(&known.number) {
+                projects.push(DeviceProject {
+                    known: known.clone(),
+                    session: session.clone(),
+                });
+            }
+        }
+        projects
+    }
+
+    /// Returns the open projects.
+    pub fn sessions(&self) -> Vec<Arc<RemoteSession>> {
+        let projects = self.projects().into_iter();
+        projects
+            .filter_map(|project| project.session.ok())
+            .collect()
+    }
+
+    /// Returns the project with this ID or name, or the only project for `None`.
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown project, `Invalid` if there is no single project, and the error
+    /// that kept the project from being opened.
+    pub fn session(&self, project: Option<&str>) -> Result<Arc<RemoteSession>> {
+        let state = self.state.read();
+        let known = match project {
+            Some(project) => state
+                .known
+                .find(project)
+                .ok_or_else(|| unknown_error(project))?,
+            None => state.known.only().ok_or_else(|| {
+                Error::invalid("this device has several projects")
+                    .with_hint("give a path inside one of them")
+            })?,
+        };
+
+        match state.sessions.get(&known.number) {
+            Some(Ok(session)) => Ok(session.clone()),
+            Some(Err(error)) => {
+                let copy = Error::new(error.kind(), format!("{}: {error}", known.name));
+                Err(match error.hint() {
+                    Some(hint) => copy.with_hint(hint.to_owned()),
+                    None => copy,
+                })
+            }
+            None => Err(Error::unavailable(format!(
+                "{} is still being opened",
+                known.name
+            ))),
+        }
+    }
+
+    /// Like [`Device::session`], but starts mirroring the project with this ID if it is unknown.
+    pub fn add(&self, id: &str) -> Result<Arc<RemoteSession>> {
+        let settings = self.settings.lock();
+        let mut known = self.known();
+        if known.find(id).is_none() {
+            let names = OriginFile::read(&self.data)?.unwrap_or_default().names;
+            let name = names.iter().find(|(_, named)| *named == id);
+            known.add(id, name.map_or(id, |(name, _)| name));
+            self.store_list(known)?;
+        }
+
+        self.open_missing(&settings);
+        self.session(Some(id))
+    }
+
+    /// Asks the server for the user's projects, and mirrors all of them. `deadline` shortens how
+    /// long this waits for an unresponsive server.
+    ///
+    /// # Errors
+    /// Errors from the server, and from storing the list.
+    pub fn refresh_list(&self, deadline: Option<Duration>) -> Result<()> {
+        let _one_at_a_time = self.listing.lock();
+        let listed = self.deps.client.own_projects(deadline)?;
+
+        let settings = self.settings.lock();
+        let mut known = self.known();
+        known.update(&listed, |number| self.has_work(number));
+        self.store_list(known)?;
+        self.open_missing(&settings);
+        drop(settings);
+
+        for DeviceProject { known, session } in self.projects() {
+            let Ok(session) = session else { continue };
+            // A project that has come back need not wait for its next attempt.
+            if session.is_project_gone() && !known.is_gone() {
+                session.reconnect_now();
+            }
+            if known.state == ProjectState::Writable && !known.is_past() {
+                session.regain_write_access();
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks for [`Device::refresh_list`] to be called soon.
+    pub fn request_list(&self) {
+        self.list_requests.notify_one();
+    }
+
+    /// Waits for a call of [`Device::request_list`], or for the server to announce a change.
+    pub async fn list_requested(&self) {
+        tokio::select! {
+            () = self.list_requests.notified() => {}
+            () = self.deps.connections.projects_changed() => {}
+        }
+    }
+
+    /// Tries again to open the projects that could not be opened.
+    pub fn retry_opening(&self) {
+        self.open_missing(&self.settings.lock());
+    }
+
+    /// Returns true unless all changes of a project are known to have been sent.
+    fn has_work(&self, number: ProjectNumber) -> bool {
+        let Some(session) = self.state.read().session(number).cloned() else {
+            return true;
+        };
+        let drive = &session.drive;
+        let has_open_files =
+            !drive.files_in_use().writers().is_empty() || has_autosaves(drive.catalog());
+        let is_sent = session
+            .pusher
+            .status()
+            .is_ok_and(|status| status.entries == 0);
+        has_open_files || !is_sent
+    }
+
+    /// Records on disk if all changes have been sent. Call this after the last change, and before
+    /// the store is closed.
+    pub fn mark_if_all_sent(&self) {
+        let projects = self.known().projects;
+        let has_work = projects.iter().any(|known| self.has_work(known.number));
+        if !has_work {
+            sent_marker::create(&self.data);
+        }
+    }
+
+    /// Replaces the list of projects. The caller must hold the `settings` lock.
+    fn store_list(&self, known: KnownProjects) -> Result<()> {
+        if self.state.read().known == known {
+            return Ok(());
+        }
+        known.save(&self.data)?;
+        self.state.write().known = known;
+        self.changes.send_replace(());
+        Ok(())
+    }
+
+    /// Opens the projects that are not open. They are opened in parallel, because each may wait for
+    /// the server and the disk.
+    fn open_missing(&self, settings: &MirrorSettings) {
+        let mut missing = self.known().projects;
+        missing.retain(|known| self.state.read().session(known.number).is_none());
+        if missing.is_empty() {
+            return;
+        }
+
+        std::thread::scope(|scope| {
+            for known in &missing {
+                let open = move || self.open_project(known, *settings);
+                let thread = std::thread::Builder::new().name("larder-open".into());
+                if thread.spawn_scoped(scope, open).is_err() {
+                    open();
+                }
+            }
+        });
+        self.changes.send_replace(());
+    }
+
+    fn open_project(&self, known: &KnownProject, settings: MirrorSettings) {
+        let session = RemoteSession::open(known, &self.deps, settings).map(Arc::new);
+        if let Err(error) = &session {
+            tracing::warn!(%error, project = known.name, "cannot open a project");
+        }
+        let session = session.map_err(Arc::new);
+        self.state
+            .write()
+            .sessions
+            .insert(known.number, session.clone());
+
+        // These checks follow the insertion, so that a concurrent change cannot miss the project.
+        let Ok(session) = session else { return };
+        if self.is_stopped.load(Ordering::SeqCst) {
+            return session.stop();
+        }
+        if let Some(fetcher) = session.drive.fetcher() {
+            fetcher.set_network_mode(self.network_mode());
+        }
+        self.exchange_with_peers(&session);
+    }
+
+    /// Deletes a project's catalog and unsent changes. Its chunks leave the cache over time.
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown project, and `Conflict` if the project is available and in sync.
+    pub fn forget(&self, project: &str) -> Result<KnownProject> {
+        let _settings = self.settings.lock();
+        let known = self.known().find(project).cloned();
+        let known = known.ok_or_else(|| unknown_error(project))?;
+        let session = self.state.read().session(known.number).cloned();
+        if !known.is_gone() && session.is_some_and(|session| !session.is_project_gone()) {
+            let message = format!("{} is still available on the server", known.name);
+            return Err(Error::conflict(message).with_hint("to drop its cache, run `larder free`"));
+        }
+
+        self.delete(&known)?;
+        let mut origin = OriginFile::read(&self.data)?.unwrap_or_default();
+        origin.names.retain(|_, id| *id != known.id);
+        origin.save(&self.data)?;
+        Ok(known)
+    }
+
+    /// Deletes the views of the past, except for those with an ID in `mounted`.
+    pub fn forget_past(&self, mounted: &[String]) {
+        let is_unused = |known: &KnownProject| known.is_past() && !mounted.contains(&known.id);
+        for known in self
+            .known()
+            .projects
+            .iter()
+            .filter(|known| is_unused(known))
+        {
+            let _settings = self.settings.lock();
+            if let Err(error) = self.delete(known) {
+                tracing::warn!(%error, "failed to delete a view of the past");
+            }
+        }
+    }
+
+    /// Closes a project, and deletes its catalog. The caller must hold the `settings` lock.
+    fn delete(&self, project: &KnownProject) -> Result<()> {
+        if let Some(Some(listener)) = self.peer_listener.get() {
+            listener.remove(&project.id);
+        }
+        let session = self.state.write().sessions.remove(&project.number);
+        if let Some(Ok(session)) = session {
+            session.stop();
+        }
+
+        // The entry goes first, so that a half-deleted catalog is never opened again.
+        let mut known = self.known();
+        known
+            .projects
+            .retain(|other| other.number != project.number);
+        self.store_list(known)?;
+
+        let _ = std::fs::remove_dir_all(self.peers_folder(project.number));
+        let Maintenance { projects, lock, .. } = &self.deps.maintenance;
+        let _no_other_job = lock.acquire();
+        while projects.purge_project(project.number, PURGE_BATCH)? > 0 {}
+        Ok(())
+    }
+
+    /// Drops the cached content at or below `path`. See [`Evictor::free`].
+    pub fn free(&self, session: &RemoteSession, path: &DrivePath) -> Result<FreeReport> {
+        session.drive.opened_files().forget_below(path)?;
+        self.evictor
+            .free(&session.drive, session.unfiltered_catalog(), path)
+    }
+
+    /// Purges the expired local history of all projects, and returns the number of versions.
+    pub fn purge_history(&self) -> Result<usize> {
+        let _no_other_job = self.deps.maintenance.lock.acquire();
+        let mut count = 0;
+        for session in self.sessions() {
+            if !session.is_project_gone() {
+                count += session.drive.retention().purge_history()?.count;
+            }
+        }
+        Ok(count)
+    }
+
+    /// Sets how all projects resolve conflicts.
+    pub fn set_conflict_policy(&self, policy: ConflictPolicy) {
+        self.settings.lock().policy = policy;
+        for session in self.sessions() {
+            session.pusher.set_policy(policy);
+        }
+    }
+
+    /// Returns how the network may be used.
+    pub fn network_mode(&self) -> NetworkMode {
+        self.deps.limiter.network_mode()
+    }
+
+    /// Returns why attempts to reach the server are failing, if they are. A project that is gone
+    /// counts only if there is no other.
+    pub fn connection_failure(&self) -> Option<FeedFailure> {
+        let mut sessions = self.sessions();
+        if sessions.iter().any(|session| !session.is_project_gone()) {
+            sessions.retain(|session| !session.is_project_gone());
+        }
+        sessions
+            .iter()
+            .find_map(|session| session.connection_failure())
+    }
+
+    /// Stores and applies a network mode.
+    pub fn set_network_mode(&self, mode: ModeChoice) -> Result<()> {
+        let update = LimitUpdate {
+            account: None,
+            limits: RateLimits::default(),
+            network_mode: Some(mode),
+        };
+        let own_drive = &self.deps.maintenance.drive;
+        self.deps.limiter.change(own_drive, update, Vec::new())?;
+        self.apply_network_mode();
+        Ok(())
+    }
+
+    /// Applies the network mode that the limiter has just stored.
+    pub fn apply_network_mode(&self) {
+        // Switch the connection first, so that it allows the calls that the projects then retry.
+        let mode = self.network_mode();
+        self.deps.client.set_network_mode(mode);
+        for session in self.sessions() {
+            session.set_network_mode(mode);
+        }
+    }
+
+    /// Adapts to an event of the machine.
+    pub fn handle_system_event(&self, event: SystemEvent) {
+        match event {
+            SystemEvent::Metered | SystemEvent::Unmetered => {
+                self.deps
+                    .limiter
+                    .set_system_metered(event == SystemEvent::Metered);
+                self.apply_network_mode();
+            }
+            // Routes change all the time, which is no reason to interrupt working connections.
+            SystemEvent::NetworkChanged if self.connection_failure().is_none() => {}
+            SystemEvent::NetworkChanged | SystemEvent::NetworkLost => self.reconnect(),
+            SystemEvent::Sleep | SystemEvent::Wake => {
+                for session in self.sessions() {
+                    if let Some(fetcher) = session.drive.fetcher() {
+                        fetcher.set_sleeping(event == SystemEvent::Sleep);
+                    }
+                }
+
+                // Waiting lookups end with their connections, and must not start again.
+                if event == SystemEvent::Sleep {
+                    self.deps.client.record_silence();
+                }
+                self.reconnect();
+            }
+        }
+    }
+
+    /// Abandons all connections to the server, and opens new ones without delay.
+    fn reconnect(&self) {
+        self.deps.connections.drop_idle();
+        self.deps.client.abandon_connections();
+        for session in self.sessions() {
+            session.reconnect_now();
+        }
+    }
+
+    /// Starts exchanging chunks with peers, listening on the first free port starting at `port`.
+    /// Must be called on a tokio runtime.
+    pub fn start_peer_exchange(&self, port: u16) {
+        let meter = Arc::new(BandwidthMeter {
+            limiter: self.deps.limiter.clone(),
+            project: ProjectNumber::HOME,
+        });
+        let listener = PeerServer::start(&self.data, port, meter)
+            .inspect_err(|error| tracing::warn!(%error, "cannot listen for peers"));
+
+        let _settings = self.settings.lock();
+        self.peer_listener.get_or_init(|| listener.ok());
+        for session in self.sessions() {
+            self.exchange_with_peers(&session);
+        }
+    }
+
+    fn exchange_with_peers(&self, session: &RemoteSession) {
+        let Some(listener) = self.peer_listener.get() else {
+            return;
+        };
+        // The server introduces peers only for the current files.
+        if session.is_past() {
+            return;
+        }
+
+        let folder = self.peers_folder(session.number);
+        let started = create_private(&folder).and_then(|()| {
+            session.start_peer_exchange(&self.deps.maintenance, &folder, listener.as_ref())
+        });
+        if let Err(error) = started {
+            tracing::warn!(%error, "cannot exchange chunks with peers");
+        }
+    }
+
+    fn peers_folder(&self, project: ProjectNumber) -> PathBuf {
+        self.data.join(PEERS_FOLDER).join(project.to_string())
+    }
+
+    /// Stops syncing, and cancels every wait for the server.
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Ordering::SeqCst);
+        // The evictor stops first, because fetches may be waiting for free space.
+        self.evictor.stop();
+        if let Some(Some(listener)) = self.peer_listener.get() {
+            listener.stop();
+        }
+        self.deps.client.shut_down();
+        for session in self.sessions() {
+            session.stop();
+        }
+    }
+}
+
+impl Drop for Device {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+/// Creates the limiter from the limits in the device's own catalog.
+fn new_limiter(
+    maintenance: &Maintenance,
+    state: &Arc<RwLock<DeviceState>>,
+) -> Result<Arc<Limiter>> {
+    let limits = LimitTable::load(&*maintenance.catalog)?;
+    // The sessions own the limiter, so a strong reference would be a cycle.
+    let state = Arc::downgrade(state);
+    Ok(Limiter::with_fetch_limits(limits, move |project, file| {
+        let drive = state.upgrade()?.read().session(project)?.drive.clone();
+        drive.fetcher()?.rate_limit(file).map(Rate::new)
+    }))
+}
+
+/// Returns all projects for the evictor, including those that cannot be opened.
+fn cached_projects(state: &DeviceState, jobs: &Maintenance) -> Result<Vec<CachedProject>> {
+    let mut cached = Vec::new();
+    for known in &state.known.projects {
+        let session = state.session(known.number);
+        cached.push(CachedProject {
+            catalog: jobs
+                .projects
+                .other_catalog(known.number, jobs.drive.now())?,
+            drive: session.map(|session| session.drive.clone()),
+            is_last_copy: !known.is_past()
+                && (known.is_gone() || session.is_some_and(|session| session.is_project_gone())),
+        });
+    }
+    Ok(cached)
+}
+
+impl DeviceProject {
+    /// Returns true if the server no longer has the project, or no longer shows it to this user.
+    pub fn is_gone(&self) -> bool {
+        let is_rejected = match &self.session {
+            Ok(session) => session.is_project_gone(),
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        };
+        is_rejected || self.known.is_gone()
+    }
+
+    /// Returns true if changes in the project's folder should fail, because the server would not
+    /// accept them.
+    pub fn is_read_only(&self) -> bool {
+        self.known.state != ProjectState::Writable
+    }
+}
+
+fn unknown_error(project: &str) -> Error {
+    Error::not_found(format!("this device has no project {project}"))
+}
+
+fn shutting_down_error() -> Error {
+    Error::unavailable("the device is shutting down")
+}

@@ -1,0 +1,248 @@
+//! The list of the projects that a device mirrors, in `mirrors.json`.
+//!
+//! Only the process that has the data directory open writes the list. Commands read it to find the
+//! project that a path in a mount belongs to.
+
+use crate::origin_file::read_json;
+use larder_client::{OwnProject, save_json};
+use larder_core::{ProjectNumber, Result, Role};
+use larder_store::log::Disk;
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+/// The file in the data directory that lists the projects.
+pub const MIRRORS_FILE: &str = "mirrors.json";
+/// The maximum number of the user's projects that a device mirrors unasked. Each costs threads and
+/// disk space, and the user does not control their number, because others can add the user to
+/// theirs.
+pub const MAX_PROJECTS: usize = 100;
+
+/// A project that a device mirrors.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownProject {
+    /// The number of the project's catalog in the device's store. Numbers are never reused.
+    pub number: ProjectNumber,
+    /// The project's ID on the server. For a view of the past, it ends with `@TIME`.
+    pub id: String,
+    /// The name of the project's folder, which is unique in the list.
+    pub name: String,
+    /// What the server last said about the project.
+    pub state: ProjectState,
+}
+
+/// What the server last said about a project.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ProjectState {
+    /// The user may change the project, or the server has not been asked yet.
+    Writable,
+    /// The user is a viewer.
+    ReadOnly,
+    /// The server no longer lists the project. It keeps its folder, so that the user can copy out
+    /// unsent work.
+    GoneWithWork,
+    /// The server no longer lists the project, and all changes had been sent.
+    Gone,
+}
+
+impl KnownProject {
+    /// Returns true if this is a view of a project's past.
+    pub fn is_past(&self) -> bool {
+        self.id.contains('@')
+    }
+
+    /// Returns true if the server no longer lists the project.
+    pub fn is_gone(&self) -> bool {
+        matches!(self.state, ProjectState::Gone | ProjectState::GoneWithWork)
+    }
+
+    /// Returns true if a mount of all projects has a folder for this one.
+    pub fn is_shown(&self) -> bool {
+        !self.is_past() && self.state != ProjectState::Gone
+    }
+}
+
+/// The projects that a device mirrors.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownProjects {
+    /// The projects, with those in the server's list first and in its order.
+    pub projects: Vec<KnownProject>,
+    /// The number of the user's projects that exceed [`MAX_PROJECTS`].
+    pub skipped: usize,
+    /// The highest project number so far.
+    last_number: u32,
+}
+
+impl KnownProjects {
+    /// Reads the list in the data directory `data`.
+    ///
+    /// # Errors
+    /// `Corrupt` if the file cannot be parsed; I/O errors.
+    pub fn read(data: &Path) -> Result<Self> {
+        read_json(data, MIRRORS_FILE).map(Option::unwrap_or_default)
+    }
+
+    pub(crate) fn save(&self, data: &Path) -> Result<()> {
+        save_json(&Disk::new(data.to_owned(), None), MIRRORS_FILE, self)
+    }
+
+    /// Returns the project with this ID or, failing that, with this name.
+    pub fn find(&self, project: &str) -> Option<&KnownProject> {
+        let by_name = || self.projects.iter().find(|known| known.name == project);
+        self.with_id(project).or_else(by_name)
+    }
+
+    fn with_id(&self, id: &str) -> Option<&KnownProject> {
+        self.projects.iter().find(|known| known.id == id)
+    }
+
+    /// Returns the device's project if it has exactly one, not counting views of the past.
+    pub fn only(&self) -> Option<&KnownProject> {
+        let mut present = self.projects.iter().filter(|known| !known.is_past());
+        match (present.next(), present.next()) {
+            (Some(only), None) => Some(only),
+            _ => None,
+        }
+    }
+
+    /// Returns a number that no project has had.
+    fn allocate_number(&mut self) -> ProjectNumber {
+        self.last_number += 1;
+        ProjectNumber(self.last_number)
+    }
+
+    /// Adds a project that the server has not listed yet.
+    pub(crate) fn add(&mut self, id: &str, name: &str) {
+        let number = self.allocate_number();
+        self.push(KnownProject {
+            number,
+            id: id.to_owned(),
+            name: name.to_owned(),
+            state: ProjectState::Writable,
+        });
+    }
+
+    /// Adds an entry for each catalog among `numbers` that has none, which happens only if the list
+    /// was lost. Such a catalog may hold unsent work, so the user has to learn about it.
+    pub fn add_orphans(&mut self, numbers: &[ProjectNumber]) {
+        for &number in numbers {
+            self.last_number = self.last_number.max(number.0);
+            if self.projects.iter().all(|known| known.number != number) {
+                let name = format!("unknown-{number}");
+                self.push(KnownProject {
+                    number,
+                    id: name.clone(),
+                    name,
+                    state: ProjectState::GoneWithWork,
+                });
+            }
+        }
+    }
+
+    /// Applies the server's list. `has_work` returns whether a project has unsent changes.
+    pub(crate) fn update(
+        &mut self,
+        listed: &[OwnProject],
+        has_work: impl Fn(ProjectNumber) -> bool,
+    ) {
+        let mut unlisted = std::mem::take(&mut self.projects);
+        self.skipped = 0;
+        for project in listed {
+            let number = match unlisted.iter().position(|known| known.id == project.id) {
+                Some(index) => unlisted.remove(index).number,
+                None if self.projects.len() < MAX_PROJECTS => self.allocate_number(),
+                None => {
+                    self.skipped += 1;
+                    continue;
+                }
+            };
+            self.push(KnownProject {
+                number,
+                id: project.id.clone(),
+                name: project.name.clone(),
+                state: match project.role {
+                    Role::Viewer => ProjectState::ReadOnly,
+                    Role::Owner | Role::Editor => ProjectState::Writable,
+                },
+            });
+        }
+
+        for mut known in unlisted {
+            if !known.is_past() {
+                known.state = if has_work(known.number) {
+                    ProjectState::GoneWithWork
+                } else {
+                    ProjectState::Gone
+                };
+            }
+            self.push(known);
+        }
+    }
+
+    /// Appends a project, under another name if its name is taken.
+    fn push(&mut self, mut project: KnownProject) {
+        let mut suffix = 1;
+        while self.projects.iter().any(|other| other.name == project.name) {
+            project.name = format!("project {}-{suffix}", project.number);
+            suffix += 1;
+        }
+        self.projects.push(project);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn own(id: &str, name: &str) -> OwnProject {
+        OwnProject {
+            id: id.to_owned(),
+            name: name.to_owned(),
+            role: Role::Editor,
+        }
+    }
+
+    fn shown(known: &KnownProjects) -> Vec<(u32, &str)> {
+        let shown = known.projects.iter().filter(|project| project.is_shown());
+        shown
+            .map(|project| (project.number.0, project.name.as_str()))
+            .collect()
+    }
+
+    #[test]
+    fn a_project_keeps_its_catalog_when_it_is_renamed_or_comes_back() {
+        let mut known = KnownProjects::default();
+        known.update(&[own("a", "Taxes"), own("b", "Trip")], |_| false);
+        known.update(&[own("b", "Holiday")], |_| false);
+        assert_eq!(shown(&known), [(2, "Holiday")]);
+
+        known.update(&[own("a", "Taxes"), own("b", "Holiday")], |_| false);
+        assert_eq!(shown(&known), [(1, "Taxes"), (2, "Holiday")]);
+    }
+
+    #[test]
+    fn unsent_work_stays_visible_beside_a_new_project_of_the_same_name() {
+        let mut known = KnownProjects::default();
+        known.update(&[own("old", "Taxes")], |_| false);
+        known.update(&[own("new", "Taxes")], |_| true);
+        assert_eq!(shown(&known), [(2, "Taxes"), (1, "project 1-1")]);
+    }
+
+    #[test]
+    fn other_people_cannot_make_a_device_mirror_any_number_of_projects() {
+        let listed: Vec<OwnProject> = (0..MAX_PROJECTS + 5)
+            .map(|index| own(&index.to_string(), &index.to_string()))
+            .collect();
+        let mut known = KnownProjects::default();
+        known.update(&listed, |_| false);
+        assert_eq!((known.projects.len(), known.skipped), (MAX_PROJECTS, 5));
+    }
+
+    #[test]
+    fn a_catalog_that_lost_its_entry_is_listed_and_its_number_is_not_reused() {
+        let mut known = KnownProjects::default();
+        known.add_orphans(&[ProjectNumber(7)]);
+        known.update(&[own("a", "Taxes")], |_| true);
+        assert_eq!(shown(&known), [(8, "Taxes"), (7, "unknown-7")]);
+    }
+}

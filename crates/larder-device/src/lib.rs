@@ -1,0 +1,34 @@
+//! The device side: logins, and the components that keep a server's projects in sync.
+//! `larder-sync` does the syncing, and `larder-client` talks to the server.
+//!
+//! - `device` holds everything that the projects of one drive share, and `session` keeps one of
+//!   them in sync. `meter` applies the rate limits.
+//! - `origin_file` and `known_projects` record which server and projects a data directory mirrors,
+//!   and `project_url` finds that directory for a URL.
+//! - `discovery` resolves an address to a server, and `login` registers this machine with that
+//!   server.
+//! - `credentials` stores the device's token, and `certificates` parses the certificates that the
+//!   user trusts.
+//! - `recent_login` caches a password login for a few minutes, for commands that require one.
+//! - `problems` lists what needs the user's attention, with `sent_marker` for unmounted drives.
+//! - `blocked_programs` lists the programs that may not download.
+//! - `desktop_thumbnails` shows the server's thumbnails in file managers.
+//! - `peer_server` serves chunks to peers on the same network.
+
+pub mod blocked_programs;
+pub mod certificates;
+pub mod credentials;
+pub mod desktop_thumbnails;
+pub mod device;
+pub mod discovery;
+pub mod known_projects;
+pub mod login;
+pub mod meter;
+pub mod origin_file;
+mod peer_server;
+pub mod problems;
+pub mod project_url;
+mod recent_login;
+pub mod sent_marker;
+pub mod session;
+pub mod wanted_files;

@@ -1,0 +1,475 @@
+//! The list of problems on a device: everything about its projects that needs a person.
+//!
+//! `status`, `push`, `doctor` and the event stream show this list, and decide nothing themselves.
+//! A problem's text has no times or rates in it, so that an unchanged problem causes no new event.
+
+use crate::credentials::RegisteredServer;
+use crate::device::{Device, DeviceProject};
+use crate::known_projects::MAX_PROJECTS;
+use crate::project_url::device_directory;
+use crate::sent_marker;
+use crate::session::RemoteSession;
+use larder_core::{DrivePath, ErrorKind, NodeId, ProjectNumber, Result};
+use larder_drive::fetch::Download;
+use larder_sync::conflict::conflicts_below;
+use larder_sync::{FeedFailure, PushStatus};
+use larder_system::shell::shell_quote;
+use larder_system::source;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// How long the server may be unreachable, or a change unsent, before that is a problem.
+const PATIENCE: Duration = Duration::from_secs(3600);
+/// A program is downloading everything once it has received this many bytes in at least
+/// [`BULK_DOWNLOAD_FILES`] files.
+const BULK_DOWNLOAD_BYTES: u64 = 1 << 30;
+/// A media player downloads more than [`BULK_DOWNLOAD_BYTES`], but from few files.
+const BULK_DOWNLOAD_FILES: usize = 100;
+
+/// Something on a device that needs the user's attention.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceProblem {
+    /// The kind of problem.
+    pub code: DeviceProblemCode,
+    /// What is wrong, in English.
+    pub summary: String,
+    /// What to do, in English. Commands are enclosed in backticks.
+    pub next_step: String,
+    /// The name of the project, unless the problem is the whole device's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// What the problem is about, depending on the code: the server's URL, a mount point, a
+    /// program's name, or the path of the first file in conflict.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
+    /// The number of conflicts or rejected changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub count: Option<usize>,
+    /// For `NotMounted`, the automatic mount that is missing, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mount: Option<MissingMount>,
+    /// For `NotMounted`, true unless the server is known to have all changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_have_unsent: bool,
+}
+
+/// A mount that should exist, but does not.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissingMount {
+    /// The mount point.
+    pub dir: String,
+    /// The arguments with which `larder mount` brings the mount back.
+    pub arguments: Vec<String>,
+    /// Why mounting has failed, if that is known.
+    pub failure: Option<String>,
+}
+
+/// The kinds of problem, most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DeviceProblemCode {
+    /// The server rejects this device's token.
+    LoginNeeded,
+    /// The server no longer has the project, or no longer shows it to this user.
+    ProjectGone,
+    /// A project cannot be opened on this device.
+    ProjectUnavailable,
+    /// The disk of this device or of the server is full.
+    DiskFull,
+    /// The unsent changes exceed a quota.
+    QuotaFull,
+    /// Changes from before a new login wait for the user's decision.
+    Held,
+    /// The server did not accept a change, which is now in a recovery folder.
+    Rejected,
+    /// A file was changed in two places.
+    Conflict,
+    /// The server has been unreachable for an hour.
+    Unreachable,
+    /// A change has not been sent for an hour.
+    Unsent,
+    /// An automatic mount is missing, or a drive that is not mounted may have unsent changes.
+    NotMounted,
+    /// A program is downloading a large part of the project.
+    BulkDownload,
+    /// An error kept the device from checking for one of the other problems.
+    CheckFailed,
+}
+
+impl DeviceProblemCode {
+    /// Returns one or two words for a status bar.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::LoginNeeded => "login needed",
+            Self::ProjectGone => "project gone",
+            Self::ProjectUnavailable => "project unavailable",
+            Self::DiskFull => "disk full",
+            Self::QuotaFull => "quota full",
+            Self::Held => "changes held",
+            Self::Rejected => "change rejected",
+            Self::Conflict => "conflict",
+            Self::Unreachable => "no server",
+            Self::Unsent => "uploads stuck",
+            Self::NotMounted => "not mounted",
+            Self::BulkDownload => "bulk download",
+            Self::CheckFailed => "not checked",
+        }
+    }
+}
+
+impl DeviceProblem {
+    fn new(
+        code: DeviceProblemCode,
+        summary: impl Into<String>,
+        next_step: impl Into<String>,
+    ) -> Self {
+        Self {
+            code,
+            summary: summary.into(),
+            next_step: next_step.into(),
+            project: None,
+            subject: None,
+            count: None,
+            mount: None,
+            may_have_unsent: false,
+        }
+    }
+
+    fn about(self, subject: &str) -> Self {
+        Self {
+            subject: Some(subject.to_owned()),
+            ..self
+        }
+    }
+
+    fn in_project(self, name: &str) -> Self {
+        Self {
+            project: Some(name.to_owned()),
+            ..self
+        }
+    }
+}
+
+/// Returns the problems of a device, most urgent first. With `only`, leaves out the problems of the
+/// other projects. Sends no request to the server.
+pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> {
+    let known = device.known();
+    let names_projects = only.is_none() && known.only().is_none();
+
+    let mut problems = Vec::new();
+    for project in device.projects() {
+        if only.is_some_and(|only| only != project.known.number) {
+            continue;
+        }
+        let connection = availability_problem(device, &project);
+        if let Some(problem) = connection.filter(|problem| !problems.contains(problem)) {
+            problems.push(problem);
+        }
+
+        let Ok(session) = &project.session else {
+            continue;
+        };
+        for mut problem in mirror_problems(session) {
+            if names_projects {
+                problem.summary = format!("{}: {}", project.known.name, problem.summary);
+            }
+            problems.push(problem.in_project(&project.known.name));
+        }
+    }
+
+    if known.skipped > 0 && only.is_none() {
+        problems.push(DeviceProblem::new(
+            DeviceProblemCode::ProjectUnavailable,
+            format!("only {MAX_PROJECTS} of your projects are on this device"),
+            "Leave the projects that you do not need, or mount the missing ones one by one.",
+        ));
+    }
+
+    problems.sort_by_key(|problem| problem.code);
+    problems
+}
+
+/// Returns the problem of a drive that is not mounted, unless all its changes are known to have
+/// been sent. `server` is the URL that identifies its login.
+pub fn of_unmounted(server: &str) -> Option<DeviceProblem> {
+    let login = RegisteredServer::load(server).ok()?;
+    let data = device_directory(&login)?;
+    if !data.exists() || sent_marker::exists(&data) {
+        return None;
+    }
+
+    let address = login.address();
+    let problem = DeviceProblem::new(
+        DeviceProblemCode::NotMounted,
+        format!("{address} is not mounted, and may have unsent changes"),
+        format!("Run `larder mount {address}`."),
+    );
+    Some(DeviceProblem {
+        may_have_unsent: true,
+        ..problem.about(address)
+    })
+}
+
+/// Returns the problem of an automatic mount that is missing. `opt_out` is the command that makes
+/// the mount no longer automatic.
+pub fn of_missing_mount(
+    mount: MissingMount,
+    may_have_unsent: bool,
+    opt_out: Option<&str>,
+) -> DeviceProblem {
+    let mut summary = format!("{} is not mounted", mount.dir);
+    if may_have_unsent {
+        summary += ", and may have unsent changes";
+    }
+    if let Some(failure) = &mount.failure {
+        summary += &format!(": {failure}");
+    }
+
+    let arguments: Vec<_> = mount
+        .arguments
+        .iter()
+        .map(|argument| shell_quote(argument))
+        .collect();
+    let mut next_step = format!("Run `larder mount {}`.", arguments.join(" "));
+    if let Some(command) = opt_out {
+        next_step += &format!(" If you no longer want this mount, run `{command}`.");
+    }
+
+    let problem =
+        DeviceProblem::new(DeviceProblemCode::NotMounted, summary, next_step).about(&mount.dir);
+    DeviceProblem {
+        mount: Some(mount),
+        may_have_unsent,
+        ..problem
+    }
+}
+
+/// Returns what keeps a project from being in sync with the server. The text for a lost connection
+/// is the same for all projects.
+fn availability_problem(device: &Device, project: &DeviceProject) -> Option<DeviceProblem> {
+    let name = &project.known.name;
+    let source = source::one_project(device.data(), &project.known.id);
+    let rescue = format!(
+        "To save its cached and unsent files, unmount the drive and run `larder export {0} \
+         FOLDER`. Then run `larder admin forget {0}`, which permanently deletes them from this \
+         device.",
+        shell_quote(&source.to_string_lossy())
+    );
+
+    if project.is_gone() {
+        return Some(
+            DeviceProblem::new(
+                DeviceProblemCode::ProjectGone,
+                format!("project {name} is no longer available on the server"),
+                rescue,
+            )
+            .in_project(name),
+        );
+    }
+    match &project.session {
+        Ok(session) => connection_problem(&session.connection_failure()?, &device.address()),
+        Err(error) => Some(
+            DeviceProblem::new(
+                DeviceProblemCode::ProjectUnavailable,
+                format!("project {name} cannot be opened: {error}"),
+                match error.kind() {
+                    ErrorKind::Corrupt => rescue,
+                    _ => {
+                        "Larder tries again every minute. Run `larder doctor` if this lasts.".into()
+                    }
+                },
+            )
+            .in_project(name),
+        ),
+    }
+}
+
+/// Returns the problems with the files and changes of an open project.
+fn mirror_problems(session: &RemoteSession) -> Vec<DeviceProblem> {
+    let drive = &*session.drive;
+    let mut problems = Vec::new();
+    if !drive.unsaved().is_empty() {
+        problems.push(DeviceProblem::new(
+            DeviceProblemCode::DiskFull,
+            "some files could not be stored on this device",
+            "Free up space on its disk, and keep the mount running until they are stored.",
+        ));
+    }
+    if let Some(fetcher) = drive.fetcher() {
+        let downloads = fetcher.downloads(NodeId::ROOT);
+        problems.extend(downloads.iter().filter_map(download_problem));
+    }
+
+    if let Err(error) = add_stored_problems(session, &mut problems) {
+        problems.push(DeviceProblem::new(
+            DeviceProblemCode::CheckFailed,
+            format!("cannot check for conflicts and unsent changes: {error}"),
+            "Run `larder doctor`.",
+        ));
+    }
+    problems
+}
+
+/// Adds the problems that are read from the outbox and from the conflict records.
+fn add_stored_problems(session: &RemoteSession, problems: &mut Vec<DeviceProblem>) -> Result<()> {
+    problems.extend(upload_problem(&session.pusher.status()?));
+
+    let conflicts = conflicts_below(&session.drive, &DrivePath::default())?;
+    let (rejected, both_kept): (Vec<_>, Vec<_>) = conflicts
+        .iter()
+        .partition(|paths| paths.conflict.old_path().is_some());
+    for (code, found, state) in [
+        (
+            DeviceProblemCode::Rejected,
+            rejected,
+            "could not be saved in its place",
+        ),
+        (
+            DeviceProblemCode::Conflict,
+            both_kept,
+            "has an unresolved conflict",
+        ),
+    ] {
+        let [first, rest @ ..] = &found[..] else {
+            continue;
+        };
+        // A conflict with a deletion has only one side.
+        let path = if first.theirs.is_root() {
+            &first.ours
+        } else {
+            &first.theirs
+        };
+        let summary = match rest.len() {
+            0 => format!("{path} {state}"),
+            more => format!("{path} {state}, and {more} more"),
+        };
+        let next_step = "Run `larder conflicts`, and choose what to keep.";
+        problems.push(DeviceProblem {
+            count: Some(found.len()),
+            ..DeviceProblem::new(code, summary, next_step).about(&path.to_string())
+        });
+    }
+    Ok(())
+}
+
+fn connection_problem(failure: &FeedFailure, server: &str) -> Option<DeviceProblem> {
+    if failure.needs_login {
+        return Some(
+            DeviceProblem::new(
+                DeviceProblemCode::LoginNeeded,
+                "the server no longer accepts this device",
+                format!("Run `larder login {server}`."),
+            )
+            .about(server),
+        );
+    }
+    if failure.since.elapsed() < PATIENCE {
+        return None;
+    }
+    Some(DeviceProblem::new(
+        DeviceProblemCode::Unreachable,
+        format!("{server} has been unreachable for more than an hour"),
+        "Check that the server is running, and that this machine is online. If the server has a \
+         new address, run `larder login ADDRESS`.",
+    ).about(server))
+}
+
+fn upload_problem(status: &PushStatus) -> Option<DeviceProblem> {
+    if status.is_held {
+        return Some(DeviceProblem::new(
+            DeviceProblemCode::Held,
+            "changes from before the last login are held",
+            "Review them with `larder push`.",
+        ));
+    }
+
+    let is_late = status.oldest_age.is_some_and(|age| age >= PATIENCE);
+    match status.stall_kind {
+        Some(ErrorKind::QuotaExceeded) => Some(DeviceProblem::new(
+            DeviceProblemCode::QuotaFull,
+            "the unsent changes exceed the quota",
+            "Delete files, or ask for a larger quota.",
+        )),
+        Some(ErrorKind::NoSpace) => Some(DeviceProblem::new(
+            DeviceProblemCode::DiskFull,
+            "changes cannot be sent because a disk is full",
+            "Run `larder push` to see which disk, and free up space there.",
+        )),
+        _ if is_late => Some(DeviceProblem::new(
+            DeviceProblemCode::Unsent,
+            "some changes have not been sent for more than an hour",
+            "Run `larder push` to see why.",
+        )),
+        _ => None,
+    }
+}
+
+fn download_problem(download: &Download) -> Option<DeviceProblem> {
+    let is_bulk = download.received_bytes >= BULK_DOWNLOAD_BYTES
+        && download.file_count >= BULK_DOWNLOAD_FILES;
+    if !is_bulk {
+        return None;
+    }
+
+    let program = &download.process.name;
+    Some(
+        DeviceProblem::new(
+            DeviceProblemCode::BulkDownload,
+            format!("{program} is downloading file after file"),
+            format!(
+                "If you do not want that, run `larder block {}`.",
+                shell_quote(program)
+            ),
+        )
+        .about(program),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use larder_drive::fetch::ReadingProcess;
+
+    #[test]
+    fn uploads_are_a_problem_if_they_need_a_person_or_are_late() {
+        let code = |stall_kind, age_s| {
+            let status = PushStatus {
+                stall_kind,
+                oldest_age: Some(Duration::from_secs(age_s)),
+                ..PushStatus::default()
+            };
+            upload_problem(&status).map(|problem| problem.code)
+        };
+
+        assert_eq!(code(Some(ErrorKind::Unavailable), 3599), None);
+        assert_eq!(code(None, 3600), Some(DeviceProblemCode::Unsent));
+        assert_eq!(
+            code(Some(ErrorKind::QuotaExceeded), 0),
+            Some(DeviceProblemCode::QuotaFull)
+        );
+    }
+
+    #[test]
+    fn a_backup_program_is_a_problem_and_a_film_is_not() {
+        let problem = |file_count| {
+            let process = ReadingProcess {
+                pid: 7,
+                name: "restic".to_owned(),
+                executable: None,
+                is_thumbnailer: false,
+            };
+            download_problem(&Download {
+                process: process.into(),
+                files: vec![NodeId(2)],
+                is_paused: false,
+                speed_bytes_per_s: 1,
+                received_bytes: 4 << 30,
+                file_count,
+            })
+        };
+
+        assert_eq!(problem(2), None);
+        let next_step = problem(500).expect("there is a problem").next_step;
+        assert!(next_step.contains("`larder block restic`"), "{next_step}");
+    }
+}

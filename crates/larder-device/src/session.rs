@@ -1,0 +1,469 @@
+//! Keeps the mirror of a server's project in sync, by following the server's change feed and
+//! pushing local changes.
+
+use crate::blocked_programs::BlockedPrograms;
+use crate::credentials::RegisteredServer;
+use crate::known_projects::KnownProject;
+use crate::meter::BandwidthMeter;
+use crate::peer_server::{PeerProject, PeerServer};
+use larder_bandwidth::limiter::Limiter;
+use larder_client::{
+    ApiClient, CallMetrics, CountedOrigin, HttpOrigin, PeerSocket, PeersStatus, SharedConnections,
+};
+use larder_core::{
+    DrivePath, Error, Name, Node, NodeId, ProjectNumber, Result, Timestamp, existing,
+};
+use larder_device_proto::{Origin, RulesRecord};
+use larder_drive::maintenance::Maintenance;
+use larder_drive::{Clock, Drive, DriveDeps, Fetcher, FilteredCatalog, Placements, fetch};
+use larder_policy::NetworkMode;
+use larder_store::projects::ReceivedChunks;
+use larder_store::{Capacity, CapacityStore, Catalog, KvCatalog};
+use larder_sync::{
+    ConflictPolicy, ConflictSettings, Emblems, FeedFailure, FeedFollower, HeldChanges, LabelFn,
+    Mirror, Pinner, Publication, PublishSettings, PublishStatus, Pusher, ServedChunks,
+    ServedProject, SyncDeps,
+};
+use larder_system::clock::format_day;
+use larder_system::{actor, random};
+use std::path::Path;
+use std::sync::{Arc, OnceLock, Weak};
+
+/// What all projects of a device share.
+pub(crate) struct DeviceDeps {
+    /// The login with which the device was opened.
+    pub login: RegisteredServer,
+    /// The store, and the device's own drive, which holds its settings.
+    pub maintenance: Maintenance,
+    pub capacity: Arc<Capacity>,
+    pub limiter: Arc<Limiter>,
+    /// The client whose connections the projects use.
+    pub client: ApiClient,
+    pub connections: SharedConnections,
+    pub calls: Arc<CallMetrics>,
+}
+
+/// Settings for opening a mirror.
+#[derive(Clone, Copy)]
+pub(crate) struct MirrorSettings {
+    /// Settings for fetching chunks from the server.
+    pub fetch: fetch::FetchSettings,
+    /// How to resolve files that changed both locally and on the server.
+    pub policy: ConflictPolicy,
+    /// Whether to fetch files that are pinned by rules.
+    pub fetch_pinned: bool,
+}
+
+/// Keeps a mirror and its server in sync.
+pub struct RemoteSession {
+    /// The project's number in the device's store.
+    pub number: ProjectNumber,
+    /// The project's ID on the server.
+    pub id: String,
+    /// The mirror as applications see it.
+    pub drive: Arc<Drive>,
+    catalog: Arc<KvCatalog>,
+    received: Arc<ReceivedChunks>,
+    /// This device's name on the server.
+    pub device: String,
+    /// The login with which the project was opened.
+    login: RegisteredServer,
+    mirror: Arc<Mirror>,
+    deps: SyncDeps,
+    /// The publication of a local folder, if there is one.
+    publication: OnceLock<Publication>,
+    /// The connection over which the server tells this device about its peers. Only set if
+    /// peer-to-peer transfers are enabled.
+    peers: OnceLock<PeerSocket>,
+    http: Arc<HttpOrigin>,
+    /// A wrapper around `http` that counts calls.
+    origin: Arc<CountedOrigin>,
+    follower: FeedFollower,
+    /// Sends local changes to the server.
+    pub pusher: Pusher,
+    /// Fetches files that are pinned by rules.
+    pinner: Option<Pinner>,
+    limiter: Arc<Limiter>,
+}
+
+impl RemoteSession {
+    /// Opens the mirror of `project`, and starts syncing.
+    ///
+    /// # Errors
+    /// `Denied` if this machine is not registered with the server; errors of the catalog. Opening a
+    /// mirror for the first time can also fail with network errors.
+    pub(crate) fn open(
+        project: &KnownProject,
+        device: &DeviceDeps,
+        settings: MirrorSettings,
+    ) -> Result<Self> {
+        let Maintenance {
+            drive: own_drive,
+            store,
+            projects,
+            ..
+        } = &device.maintenance;
+        let number = project.number;
+        let server = device.login.reload()?;
+        let local_catalog = projects.other_catalog(number, own_drive.now())?;
+
+        let limiter = device.limiter.clone();
+        let meter = BandwidthMeter {
+            limiter: limiter.clone(),
+            project: number,
+        };
+        let deadline = settings.fetch.deadline;
+        // A new login may be used only after the mirror has held the previous device's changes.
+        let mirror_cell: Arc<OnceLock<Weak<Mirror>>> = Arc::default();
+        let login_mirror = mirror_cell.clone();
+        let accept_device = move |id: &str| {
+            let mirror = login_mirror.get().and_then(Weak::upgrade);
+            mirror.is_some_and(|mirror| mirror.set_device(id).is_ok())
+        };
+        let client = server
+            .guarded_sibling(&device.client, accept_device)
+            .with_rate_limiter(Arc::new(meter));
+        let http = HttpOrigin::new(client, &project.id)
+            .sharing(&device.connections)
+            .with_deadline(deadline);
+        let http = Arc::new(http);
+        let counted = Arc::new(CountedOrigin::new(http.clone(), device.calls.clone()));
+        let origin: Arc<dyn Origin> = counted.clone();
+
+        let mut run_id = [0; 8];
+        random::fill(&mut run_id);
+        let run_id = u64::from_be_bytes(run_id);
+        let mirror = Mirror::open(
+            local_catalog.clone(),
+            origin.clone(),
+            || Clock::system().now(),
+            run_id,
+        )?;
+        let mirror = Arc::new(mirror.with_deadline(deadline));
+
+        let projects = projects.clone();
+        let received = ReceivedChunks::new(move |ids| projects.record_received(number, ids));
+        let received = Arc::new(received);
+        let write_store = CapacityStore::for_local_writes(store.clone(), device.capacity.clone());
+        let fetch_store = CapacityStore::for_fetches(store.clone(), device.capacity.clone());
+
+        let placements = Arc::new(Placements::load(&*local_catalog)?);
+        let deps = DriveDeps {
+            chunks: Arc::new(write_store.reporting_to(received.clone())),
+            catalog: Arc::new(FilteredCatalog::new(mirror.clone(), placements.clone())),
+            clock: own_drive.clock().clone(),
+            random: random::fill,
+        };
+        let fetch_deps = DriveDeps {
+            chunks: Arc::new(fetch_store.reporting_to(received.clone())),
+            ..deps.clone()
+        };
+        let mode = limiter.network_mode();
+        let fetcher = Fetcher::start(origin.clone(), &fetch_deps, settings.fetch, mode)?;
+        match BlockedPrograms::load() {
+            Ok(blocked) => fetcher.set_blocked_programs(&blocked.names()),
+            // Unsent changes must stay reachable, so the default list has to do.
+            Err(error) => tracing::warn!(%error, "cannot read the list of blocked programs"),
+        }
+        let schedule = limiter.clone();
+        fetcher.set_sending_schedule(Box::new(move || schedule.uploads_resume_at()));
+        let drive = own_drive.open_remote_sibling(deps, fetcher, placements)?;
+
+        let device = server.device.clone();
+        let label: LabelFn =
+            Arc::new(move |at| format!("conflict from {device}, {}", format_day(at)));
+        let device = server.device.clone();
+        let recovery_folder =
+            Arc::new(move |at| format!("Recovered from {device}, {}", format_day(at)));
+        let deps = SyncDeps::new(
+            drive.clone(),
+            mirror.clone(),
+            origin,
+            actor::server(),
+            recovery_folder,
+        );
+
+        // `larder push` has to send these files even if the project is never mounted again. Queue
+        // them first, so that they are held too if the device has logged in again.
+        drive.recover_open_files();
+        mirror.set_device(&server.device_id)?;
+        mirror_cell.get_or_init(|| Arc::downgrade(&mirror));
+
+        let follower = FeedFollower::start(deps.clone())?;
+        let pusher = Pusher::start(
+            deps.clone(),
+            ConflictSettings {
+                label,
+                policy: settings.policy,
+            },
+        )?;
+        // Pins are meant for the current files.
+        let pinner = if settings.fetch_pinned && !project.is_past() {
+            Pinner::start(drive.clone())?
+        } else {
+            None
+        };
+
+        Ok(Self {
+            number,
+            id: project.id.clone(),
+            drive,
+            catalog: local_catalog,
+            received,
+            device: server.device.clone(),
+            login: server,
+            mirror,
+            deps,
+            publication: OnceLock::new(),
+            peers: OnceLock::new(),
+            http,
+            origin: counted,
+            follower,
+            pusher,
+            pinner,
+            limiter,
+        })
+    }
+
+    /// Publishes a local folder in the project for the rest of the session.
+    ///
+    /// # Errors
+    /// `Denied` if the user has read-only access, `Conflict` if a folder is already published, and
+    /// errors from spawning threads.
+    pub fn publish(&self, settings: PublishSettings) -> Result<()> {
+        if !self.is_writable() {
+            return Err(Error::denied("this user has read-only access"));
+        }
+        let publication = Publication::start(self.deps.clone(), settings)?;
+        let published = self.publication.set(publication);
+        published.map_err(|_| {
+            let message = "this data directory is already publishing another folder";
+            Error::conflict(message).with_hint("choose another directory with --data")
+        })
+    }
+
+    /// Starts exchanging this project's chunks with peers. The peer list is stored in the folder
+    /// `state`. Without a `listener`, the device can still download from peers.
+    pub(crate) fn start_peer_exchange(
+        &self,
+        maintenance: &Maintenance,
+        state: &Path,
+        listener: Option<&PeerServer>,
+    ) -> Result<()> {
+        if self.peers.get().is_some() {
+            return Ok(());
+        }
+
+        self.http.persist_peers_in(state, Clock::system());
+        let project = ServedProject {
+            number: self.number,
+            catalog: self.catalog.clone(),
+            drive: self.drive.clone(),
+            received: self.received.clone(),
+        };
+        let served = ServedChunks::new(maintenance, project, self.publication.get(), random::fill);
+        let served = Arc::new(served);
+        let socket = PeerSocket::start(&self.http, Some(served.clone()), random::jitter)?;
+        self.peers.get_or_init(|| socket);
+
+        if let Some(listener) = listener {
+            let project = PeerProject {
+                served,
+                origin: self.http.clone(),
+            };
+            listener.add(&self.id, project);
+        }
+        Ok(())
+    }
+
+    /// Returns true if this is a view of the project's past.
+    pub fn is_past(&self) -> bool {
+        self.id.contains('@')
+    }
+
+    /// Returns the peers and where chunks came from, if peer-to-peer transfers are enabled.
+    pub fn peers(&self) -> Option<PeersStatus> {
+        let is_enabled = self.peers.get().is_some();
+        is_enabled.then(|| self.http.peers().status())
+    }
+
+    /// Returns the state of the published folder, if there is one.
+    pub fn published(&self) -> Option<PublishStatus> {
+        self.publication.get().map(Publication::status)
+    }
+
+    /// Returns true if files can be changed on this device. Asks the server if that is not known
+    /// yet.
+    pub fn is_writable(&self) -> bool {
+        if self.mirror.lacks_ids() {
+            self.mirror.check_permission();
+        }
+        self.mirror.is_writable()
+    }
+
+    /// Lets a former viewer make changes now, rather than after the next change on the server.
+    pub(crate) fn regain_write_access(&self) {
+        if !self.mirror.is_writable()
+            && let Err(error) = self.mirror.renew_ids()
+        {
+            tracing::debug!(%error, "failed to get write access");
+        }
+    }
+
+    /// See [`Pinner::is_idle`].
+    pub fn are_pins_queued(&self) -> bool {
+        self.pinner.as_ref().is_some_and(Pinner::is_idle)
+    }
+
+    /// Returns the current emblems of the project's files.
+    pub fn emblems(&self) -> Result<Emblems<'_>> {
+        Emblems::new(&self.drive, &self.mirror, self.are_pins_queued())
+    }
+
+    /// See [`Mirror::load_tree`].
+    pub fn load_tree(&self, top: NodeId) -> Result<()> {
+        self.mirror.load_tree(top)
+    }
+
+    /// See [`Mirror::is_project_gone`].
+    pub fn is_project_gone(&self) -> bool {
+        self.mirror.is_project_gone()
+    }
+
+    /// Checks for a new login, and returns the changes that are held because of one.
+    pub fn held_changes(&self) -> Result<Option<HeldChanges>> {
+        let login = self.login.reload();
+        if let Err(error) = login.and_then(|login| self.mirror.set_device(&login.device_id)) {
+            // The connection repeats the check before it uses a new login.
+            tracing::debug!(%error, "cannot check for a new login");
+        }
+        self.mirror.held_changes()
+    }
+
+    /// See [`larder_sync::find_last_copy`].
+    pub fn find_last_copy(&self) -> Result<Option<Name>> {
+        // The session's own connection rejects the query while uploads are paused.
+        let server = HttpOrigin::new(self.login.connection()?, &self.id);
+        larder_sync::find_last_copy(&self.deps, &server)
+    }
+
+    /// See [`Mirror::was_server_restored`].
+    pub fn was_server_restored(&self) -> Result<bool> {
+        self.mirror.was_server_restored()
+    }
+
+    /// Returns the number of times that the connection to the server has been lost since startup.
+    pub fn disconnects(&self) -> u64 {
+        self.follower.disconnects()
+    }
+
+    /// Returns when the mirror was last known to be fully caught up with the server, or `None` if
+    /// it has not been since startup.
+    pub fn synced_at(&self) -> Option<Timestamp> {
+        self.follower.synced_at()
+    }
+
+    /// Returns why attempts to reach the server are failing, or `None` if the last one succeeded.
+    pub fn connection_failure(&self) -> Option<FeedFailure> {
+        self.follower.failure()
+    }
+
+    /// Returns an explanation if files cannot be changed yet because the server has not granted any
+    /// IDs for new nodes.
+    pub fn id_grant_error(&self) -> Option<String> {
+        self.follower.last_id_error()
+    }
+
+    /// Returns the network mode: online, metered or paused.
+    pub fn network_mode(&self) -> NetworkMode {
+        self.limiter.network_mode()
+    }
+
+    /// Applies a network mode that the connection already has.
+    pub(crate) fn set_network_mode(&self, mode: NetworkMode) {
+        if let Some(fetcher) = self.drive.fetcher() {
+            fetcher.set_network_mode(mode);
+        }
+        self.reconnect_now();
+    }
+
+    /// Exchanges changes with the server now, if the mirror is waiting to try again.
+    pub fn reconnect_now(&self) {
+        self.follower.skip_backoff();
+        self.pusher.retry_now();
+    }
+
+    /// Returns the unfiltered local catalog of the project, including entries hidden by rules.
+    pub fn unfiltered_catalog(&self) -> &dyn Catalog {
+        self.mirror.local()
+    }
+
+    /// Returns the node at `path`, even if a rule hides it.
+    ///
+    /// # Errors
+    /// `NotFound` if the path does not exist. `Unavailable` if a folder on the path has not been
+    /// listed yet, and the server is unreachable.
+    pub fn find_unfiltered(&self, path: &DrivePath) -> Result<Node> {
+        let mut node = self.mirror.node(NodeId::ROOT)?;
+        for name in path.names() {
+            node = existing(self.mirror.lookup(node.id, name))?
+                .ok_or_else(|| Error::not_found(format!("{path} does not exist")))?;
+        }
+        Ok(node)
+    }
+
+    /// Returns the client for the server.
+    pub fn origin(&self) -> &dyn Origin {
+        &*self.origin
+    }
+
+    /// Returns the underlying HTTP client, whose calls are not counted in the metrics. Used for
+    /// status reports.
+    pub fn http(&self) -> &Arc<HttpOrigin> {
+        &self.http
+    }
+
+    /// Replaces this device's rules, both locally and on the server, provided that their version is
+    /// still `expected_version`.
+    ///
+    /// # Errors
+    /// Errors from [`Origin::set_rules`], and index errors.
+    pub fn set_rules(
+        &self,
+        drive: &Drive,
+        expected_version: u64,
+        text: &str,
+    ) -> Result<RulesRecord> {
+        let update = drive.begin_rules_update();
+        let record = self.origin.set_rules(None, expected_version, text)?;
+        update.apply(&record, self.mirror.local())?;
+        Ok(record)
+    }
+
+    /// Stops syncing in both directions.
+    pub fn stop(&self) {
+        self.pusher.stop();
+        if let Some(socket) = self.peers.get() {
+            socket.stop();
+        }
+        if let Some(publication) = self.publication.get() {
+            publication.stop();
+        }
+        // Stopping the follower cancels all calls to the server. If they were canceled any earlier,
+        // the follower would mistake that for a lost connection.
+        self.follower.stop();
+        if let Some(pinner) = &self.pinner {
+            pinner.stop();
+        }
+        self.pusher.shut_down();
+        self.drive.stop_fetching();
+        self.received.flush();
+    }
+}
+
+impl Drop for RemoteSession {
+    fn drop(&mut self) {
+        // Each worker also stops when it is dropped, but not in the right order.
+        self.stop();
+    }
+}

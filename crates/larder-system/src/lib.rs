@@ -1,0 +1,21 @@
+//! What servers and devices both need from the machine that they run on.
+//!
+//! - [`clock`], [`time`] and [`random`] read the system's clocks, time zone and random bytes.
+//! - [`actor`] identifies the local user, and [`paths`] finds that user's directories.
+//! - [`data_directory`] checks a drive's directory, and [`source`] names it in the mount table.
+//! - [`accept`] and [`tls`] take connections. [`public_url`] and [`base_path`] parse addresses.
+//! - [`json_path`] and [`shell`] write local paths into JSON and into commands.
+
+pub mod accept;
+pub mod actor;
+pub mod base_path;
+pub mod clock;
+pub mod data_directory;
+pub mod json_path;
+pub mod paths;
+pub mod public_url;
+pub mod random;
+pub mod shell;
+pub mod source;
+pub mod time;
+pub mod tls;
