@@ -25,7 +25,7 @@ use larder_drive::{Worker, has_autosaves};
 use larder_policy::{NetworkMode, Rate};
 use larder_store::{Capacity, ProjectStore};
 use larder_sync::evictor::FreeReport;
-use larder_sync::{CachedProject, ConflictPolicy, Evictor, FeedFailure};
+use larder_sync::{CachedProject, ConflictPolicy, Evictor, FeedFailure, LocalTransfers};
 use larder_system::data_directory::create_private;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
@@ -176,6 +176,7 @@ impl Device {
                 client,
                 connections: SharedConnections::default(),
                 calls: Arc::default(),
+                local_transfers: LocalTransfers::default(),
             },
         };
         device.forget_past(&[]);
@@ -218,6 +219,11 @@ impl Device {
     /// Returns the limiter that all projects and peers share.
     pub fn limiter(&self) -> &Arc<Limiter> {
         &self.deps.limiter
+    }
+
+    /// Returns the transfers of files outside the mounts.
+    pub fn local_transfers(&self) -> &LocalTransfers {
+        &self.deps.local_transfers
     }
 
     /// Returns the counters of all projects' calls to the server.

@@ -21,8 +21,8 @@ use larder_store::projects::ReceivedChunks;
 use larder_store::{Capacity, CapacityStore, Catalog, KvCatalog};
 use larder_sync::{
     ConflictPolicy, ConflictSettings, Emblems, FeedFailure, FeedFollower, HeldChanges, LabelFn,
-    Mirror, Pinner, Publication, PublishSettings, PublishStatus, Pusher, ServedChunks,
-    ServedProject, SyncDeps,
+    LocalTransfers, Mirror, Pinner, Publication, PublishSettings, PublishStatus, Pusher,
+    ServedChunks, ServedProject, SyncDeps,
 };
 use larder_system::clock::format_day;
 use larder_system::{actor, random};
@@ -41,6 +41,7 @@ pub(crate) struct DeviceDeps {
     pub client: ApiClient,
     pub connections: SharedConnections,
     pub calls: Arc<CallMetrics>,
+    pub local_transfers: LocalTransfers,
 }
 
 /// Settings for opening a mirror.

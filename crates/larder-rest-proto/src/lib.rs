@@ -32,6 +32,7 @@
     reason = "doc comments become the API description, where some fields need none"
 )]
 
+mod device_transfers;
 mod files;
 mod history;
 mod progress;
@@ -49,8 +50,8 @@ mod users;
 pub mod words;
 
 pub use {
-    files::*, history::*, progress::*, projects::*, report::*, rooms::*, schedules::*, shares::*,
-    space::*, tokens::*, transfers::*, uploads::*, users::*,
+    device_transfers::*, files::*, history::*, progress::*, projects::*, report::*, rooms::*,
+    schedules::*, shares::*, space::*, tokens::*, transfers::*, uploads::*, users::*,
 };
 
 use serde::{Deserialize, Serialize};
