@@ -1,15 +1,17 @@
 //! Background threads. A [`Worker`] has a name and a stop signal. Its thread is joined when the
-//! worker is dropped, and a panic in the thread is logged.
+//! worker is dropped, and a panic in the thread is logged. Work that exists once per project is a
+//! [`Task`] instead, which borrows a thread for each step.
 //!
 //! A worker waits on a [`workers::WaitQueue`] or inside [`workers::idle`]. At all other times,
 //! tests that wait for the background work to finish see it as busy.
 
 use larder_core::{Error, Result, Stop};
-use larder_store::workers;
+use larder_store::workers::{self, Task};
 use parking_lot::Mutex;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Instant;
 
 /// State that background threads work on.
 pub trait Stoppable {
@@ -24,10 +26,15 @@ impl Stoppable for Stop {
     }
 }
 
-/// A background thread that works on shared state until it is stopped.
+/// A background thread or task that works on shared state until it is stopped.
 pub struct Worker<T: Stoppable> {
     state: Arc<T>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    runner: Runner,
+}
+
+enum Runner {
+    Thread(Mutex<Option<JoinHandle<()>>>),
+    Task(Task),
 }
 
 impl<T: Stoppable + Send + Sync + 'static> Worker<T> {
@@ -47,16 +54,37 @@ impl<T: Stoppable + Send + Sync + 'static> Worker<T> {
         let thread = started.map_err(|e| Error::io("starting a thread", e))?;
         Ok(Self {
             state: state.clone(),
-            thread: Mutex::new(Some(thread)),
+            runner: Runner::Thread(Mutex::new(Some(thread))),
+        })
+    }
+
+    /// Calls `step` with `state` whenever `task` is woken from now on, and at the time that the
+    /// previous step returned. `step` must return soon after [`Stoppable::stop`].
+    pub fn attach(
+        task: Task,
+        state: &Arc<T>,
+        mut step: impl FnMut(&T) -> Option<Instant> + Send + 'static,
+    ) -> Result<Self> {
+        let shared = state.clone();
+        task.attach(move || step(&shared))
+            .map_err(|e| Error::io("starting a thread", e))?;
+        Ok(Self {
+            state: state.clone(),
+            runner: Runner::Task(task),
         })
     }
 }
 
 impl<T: Stoppable> Worker<T> {
-    /// Stops the thread and joins it, unless called from that thread.
+    /// Stops the worker and waits for it, unless called by the worker itself.
     pub fn shut_down(&self) {
         self.state.stop();
-        if let Some(thread) = self.thread.lock().take()
+        let thread = match &self.runner {
+            Runner::Thread(thread) => thread,
+            Runner::Task(task) => return task.detach(),
+        };
+
+        if let Some(thread) = thread.lock().take()
             && thread.thread().id() != std::thread::current().id()
         {
             // The thread has already logged any panic.

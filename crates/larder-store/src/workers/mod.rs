@@ -6,7 +6,13 @@
 //! another, there is therefore no moment at which both appear idle, and [`wait_until_idle`] needs
 //! no quiet period.
 //!
+//! A worker either has a thread of its own ([`spawn`]), or is a [`Task`] in a [`Pool`].
+//!
 //! The module is in this crate because it is the lowest one with background threads.
+
+mod pool;
+
+pub use pool::{Pool, Task};
 
 use larder_core::{Error, Result};
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -68,7 +74,10 @@ impl Activity {
         });
 
         let mut workers = WORKERS.lock();
-        workers.retain(|worker| worker.strong_count() > 0);
+        // Sweeping on every call would take quadratic time with many projects.
+        if workers.len() == workers.capacity() {
+            workers.retain(|worker| worker.strong_count() > 0);
+        }
         workers.push(Arc::downgrade(&activity));
         activity
     }
