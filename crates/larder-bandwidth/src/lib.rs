@@ -3,6 +3,7 @@
 //! - `limit_table` stores the limits, and `limiter` enforces them, including time-of-day schedules.
 //! - `accounts` is the tree of users, devices and files that have limits.
 //! - `shaper` grants bytes to streams.
+//! - `read_priority` lets reads go first when the network itself is the limit.
 //!
 //! [`larder_policy::Throttle`] decides how streams share a limit. This module connects it to the
 //! clock and to real streams.
@@ -10,4 +11,5 @@
 pub mod accounts;
 pub mod limit_table;
 pub mod limiter;
+pub mod read_priority;
 pub mod shaper;

@@ -4,12 +4,13 @@
 
 use crate::accounts::{AccountTree, LimitPair, LimitTarget, RatePair};
 use crate::limit_table::{LimitTable, LimitUpdate, ModeChoice};
+use crate::read_priority::ReadPriority;
 use crate::shaper::{LimitNode, Shaper};
-use larder_core::{Error, NodeId, ProjectNumber, Result, Timestamp};
+use larder_core::{Error, NodeId, ProjectNumber, Result};
 use larder_device_proto::WireLimits;
 use larder_drive::{Drive, Stoppable, Worker};
 use larder_policy::auto_rate::{AutoRate, LineSample};
-use larder_policy::{NetworkMode, Rate, Timetable};
+use larder_policy::{Gate, NetworkMode, Rate, Timetable};
 use larder_store::Op;
 use larder_store::workers;
 use larder_system::clock;
@@ -22,6 +23,9 @@ use tokio::sync::{Notify, watch};
 /// The maximum interval between wall clock checks. The clock can be adjusted, or jump after the
 /// machine has been suspended.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// See [`Limiter::on_gate_change`].
+type GateListener = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Enforces bandwidth limits.
 pub struct Limiter {
@@ -39,6 +43,9 @@ pub struct Limiter {
     server_limits: Mutex<WireLimits>,
     /// On a device, true if the system has said that its network is metered.
     is_system_metered: AtomicBool,
+    gate: watch::Sender<Gate>,
+    gate_listeners: Mutex<Vec<GateListener>>,
+    read_priority: ReadPriority,
     changed: Notify,
     /// Notified after the current rates have been applied.
     applied: watch::Sender<()>,
@@ -90,6 +97,9 @@ impl Limiter {
             table,
             server_limits: Mutex::default(),
             is_system_metered: AtomicBool::new(false),
+            gate: watch::Sender::default(),
+            gate_listeners: Mutex::default(),
+            read_priority: ReadPriority::default(),
             changed: Notify::new(),
             applied: watch::Sender::default(),
             update_lock: Mutex::default(),
@@ -192,37 +202,63 @@ impl Limiter {
                 }
             }
         };
-        tokio::join!(granting, scheduling);
+        tokio::join!(granting, scheduling, self.read_priority.run());
     }
 
-    /// Returns the time at which a device may resume sending, or `None` if its upload limit is not
-    /// currently 0.
-    pub fn uploads_resume_at(&self) -> Option<Timestamp> {
-        let minutes_left = self
-            .table
-            .lock()
-            .global
-            .up
-            .as_ref()?
-            .pause_minutes_left(clock::week_minute())?;
-        Some(clock::minutes_later(minutes_left))
+    /// Returns the queue in which a device's other downloads yield to reads.
+    pub fn read_priority(&self) -> &ReadPriority {
+        &self.read_priority
+    }
+
+    /// Returns the gate that decides which of a device's content may move now.
+    pub fn gate(&self) -> Gate {
+        *self.gate.borrow()
+    }
+
+    /// Returns a receiver that follows [`Limiter::gate`].
+    pub fn watch_gate(&self) -> watch::Receiver<Gate> {
+        self.gate.subscribe()
+    }
+
+    /// Calls `listener` after each change of the gate, until it returns false. The listener must
+    /// neither block nor change the limiter.
+    pub fn on_gate_change(&self, listener: impl Fn() -> bool + Send + Sync + 'static) {
+        self.gate_listeners.lock().push(Box::new(listener));
     }
 
     /// Returns how much a device may use its network.
     pub fn network_mode(&self) -> NetworkMode {
-        match self.table.lock().network_mode {
+        self.gate().mode
+    }
+
+    fn update_gate(&self) {
+        let table = self.table.lock();
+        let mode = match table.network_mode {
             ModeChoice::Auto if self.is_system_metered.load(Ordering::SeqCst) => {
                 NetworkMode::Metered
             }
             ModeChoice::Auto | ModeChoice::Online => NetworkMode::Online,
             ModeChoice::Metered => NetworkMode::Metered,
             ModeChoice::Paused => NetworkMode::Paused,
+        };
+        let up = table.global.up.as_ref();
+        let minutes_left = up.and_then(|up| up.pause_minutes_left(clock::week_minute()));
+        drop(table);
+
+        let gate = Gate {
+            mode,
+            uploads_resume_at: minutes_left.map(clock::minutes_later),
+        };
+        if gate != self.gate() {
+            self.gate.send_replace(gate);
+            self.gate_listeners.lock().retain(|listener| listener());
         }
     }
 
     /// Records whether the system's network is metered, which [`ModeChoice::Auto`] follows.
     pub fn set_system_metered(&self, is_metered: bool) {
         self.is_system_metered.store(is_metered, Ordering::SeqCst);
+        self.apply();
     }
 
     /// Runs the limiter on a dedicated thread, for callers that may not have an async runtime.
@@ -268,6 +304,7 @@ impl Limiter {
         let down = lower(down, server.down.map(Rate::new));
         self.root.set_rates(RatePair { up, down });
         self.accounts.refresh_rates();
+        self.update_gate();
         self.applied.send_replace(());
     }
 
@@ -369,6 +406,21 @@ mod tests {
         assert_eq!(rates(), [1, 2].map(|mib| Some(Rate::mib_per_s(mib))));
         limiter.set_server_limits(WireLimits::default());
         assert_eq!(rates(), [Some(Rate::mib_per_s(1)), None]);
+    }
+
+    #[test]
+    fn listeners_hear_of_each_change_of_the_gate() {
+        let limiter = Limiter::new(LimitTable::default());
+        let (sender, changes) = std::sync::mpsc::channel();
+        let gate = limiter.watch_gate();
+        limiter.on_gate_change(move || sender.send(gate.borrow().mode).is_ok());
+
+        for is_metered in [true, true, false] {
+            limiter.set_system_metered(is_metered);
+        }
+
+        let modes: Vec<_> = changes.try_iter().collect();
+        assert_eq!(modes, [NetworkMode::Metered, NetworkMode::Online]);
     }
 
     #[test]

@@ -18,6 +18,7 @@ use http::{HeaderValue, StatusCode, Uri, Version, header};
 use larder_core::{ChunkId, DeterministicCipher, Error, NodeId, Result};
 use larder_device_proto::{Cancel, ChunkCallback, FileChunk, FrameHeader, MAX_CHUNK_BYTES};
 use larder_http::client::{CONNECT_TIMEOUT, Stream};
+use larder_policy::{Direction, StreamClass};
 use parking_lot::Mutex;
 use std::io;
 use std::time::Duration;
@@ -80,6 +81,18 @@ impl<'a> ChunkFetch<'a> {
             kind: FetchKind::OneFile,
             peer_timeout: None,
         }
+    }
+
+    /// Returns the request for the chunks after the first `count`, or `None` for a focused sync.
+    fn skip(mut self, count: usize) -> Option<Self> {
+        match self.kind {
+            FetchKind::OneFile => self.ids = &self.ids[count..],
+            FetchKind::SeveralFiles(chunks) => {
+                self.kind = FetchKind::SeveralFiles(&chunks[count..])
+            }
+            FetchKind::Slices { .. } => return None,
+        }
+        Some(self)
     }
 
     /// Returns the request body, and the number of frames in the response.
@@ -168,6 +181,40 @@ impl ChunkConnections {
         wanted: &ChunkFetch<'_>,
         on_chunk: ChunkCallback<'_>,
     ) -> Result<()> {
+        let mut remaining = *wanted;
+        let mut received = 0;
+        loop {
+            let result = self.fetch_once(connection, path, &remaining, &mut |_, body| {
+                received += 1;
+                on_chunk(received - 1, body)
+            });
+            match result {
+                Err(error) if error.is_held() && connection.gate.waits => {
+                    remaining = wanted.skip(received).ok_or(error)?;
+                }
+                result => return result,
+            }
+
+            connection.block_on(async {
+                tokio::select! {
+                    () = connection.until_open(Direction::Down) => Ok(()),
+                    () = wanted.cancelled() => Err(Error::unavailable("the request was canceled")),
+                }
+            })?;
+        }
+    }
+
+    /// Sends one request, which ends early if the gate closes.
+    fn fetch_once(
+        &self,
+        connection: &ApiClient,
+        path: &str,
+        wanted: &ChunkFetch<'_>,
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<()> {
+        let gate = &connection.gate;
+        gate.check(Direction::Down, Some(wanted.cancel))?;
+
         // Probes use the client's pool, so they must run on the client's runtime.
         connection.block_on(async {
             tokio::select! {
@@ -193,8 +240,9 @@ impl ChunkConnections {
         };
 
         let work = async {
+            let fetch = connection.fetch(reusable, path, wanted, on_chunk);
             let response = tokio::select! {
-                response = connection.fetch(reusable, path, wanted, on_chunk) => response?,
+                response = gate.guard(Direction::Down, Some(wanted.cancel), fetch) => response?,
                 () = wanted.cancelled() => {
                     return Err(Error::unavailable("the request was canceled"));
                 }
@@ -327,7 +375,14 @@ impl ApiClient {
     }
 
     fn pacer(&self, flow: Flow, wanted: &ChunkFetch<'_>) -> ResponsePacer {
+        let class = match flow {
+            // The request for chunks must not queue behind uploads.
+            Flow::Up | Flow::BackgroundUp => StreamClass::Small,
+            Flow::Down(_) if wanted.cancel.is_requested() => StreamClass::Requested,
+            Flow::Down(_) => self.class(),
+        };
         ResponsePacer {
+            class,
             limiter: self.rate_limiter.stream(flow),
             urgency: Some(wanted.cancel.clone()),
         }
@@ -465,6 +520,9 @@ impl OpenResponse<'_> {
         self.connection.record_received();
         self.pacer.limiter.record_transferred(read);
         self.timeout.credit(read);
+        if let Some(call) = &self.pacer.urgency {
+            call.record_progress();
+        }
         Ok(read)
     }
 }

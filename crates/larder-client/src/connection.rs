@@ -3,6 +3,7 @@
 //! The API is blocking, but the implementation is async so that requests can be canceled.
 
 use crate::addresses::Addresses;
+use crate::gate::ClientGate;
 use crate::rate_limits::{Flow, PacedBody, RateLimiter, ResponsePacer, Unlimited};
 use crate::response_timeout::{RESPONSE_TIMEOUT, ResponseLimits, ResponseTimeout};
 use crate::server::{Credentials, PROBLEM_JSON, RemoteServer, TokenSource, has_media_type};
@@ -15,7 +16,7 @@ use larder_http::client::{
     BodyError, CONNECT_TIMEOUT, ClientOptions, HttpClient, RequestBody, ResponseBody, TrustAnchor,
     TrustSource, Verifier,
 };
-use larder_policy::NetworkMode;
+use larder_policy::{Direction, Gate, StreamClass};
 use serde::de::DeserializeOwned;
 use std::io::Read;
 use std::sync::Arc;
@@ -29,6 +30,8 @@ use tokio::sync::watch;
 const MAX_JSON_BYTES: usize = 64 << 20;
 /// A request body of up to this size cannot fill a queue, so it never yields to other traffic.
 const SMALL_BODY_BYTES: usize = 16 << 10;
+/// A request body of up to this size goes ahead of large files.
+const SMALL_CHANGE_BYTES: usize = 64 << 10;
 /// The media type of most requests and responses.
 pub(crate) const JSON: &str = "application/json";
 /// The content coding that a server may use for long listings. Source: RFC 8878.
@@ -57,7 +60,7 @@ pub struct ApiClient {
     pub(crate) server: RemoteServer,
     runtime: Handle,
     pub(crate) rate_limiter: Arc<dyn RateLimiter>,
-    network_mode: watch::Sender<NetworkMode>,
+    pub(crate) gate: ClientGate,
     /// A counter that increases whenever data is received.
     received: Arc<AtomicU64>,
     /// The value of `received` when the server last stopped responding.
@@ -82,7 +85,7 @@ struct RuntimeThread {
 /// Options that describe how a call is used.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct CallOptions {
-    /// True for a background call, which no application is waiting for.
+    /// True for a background call, which no application is waiting for. It passes the gate.
     pub(crate) is_background: bool,
     /// The response is a long-lived stream with little data.
     pub(crate) is_long_lived: bool,
@@ -144,7 +147,7 @@ impl ApiClient {
             server: RemoteServer::new(Arc::new(Addresses::new(server)), credentials),
             runtime,
             rate_limiter: Arc::new(Unlimited),
-            network_mode: watch::Sender::default(),
+            gate: ClientGate::default(),
             received: Arc::default(),
             silent_at: Arc::new(AtomicU64::new(u64::MAX)),
             chunk_timeouts: ResponseLimits::SERVER,
@@ -155,7 +158,7 @@ impl ApiClient {
     }
 
     /// Creates another client of the same server, which shares this client's connections and
-    /// network mode. It has its own credentials and rate limiter, and is shut down separately.
+    /// gate. It has its own credentials and rate limiter, and is shut down separately.
     pub fn sibling(&self, credentials: &Credentials<'_>) -> Self {
         Self {
             http: self.http.clone(),
@@ -163,7 +166,7 @@ impl ApiClient {
             server: self.server.with_credentials(credentials),
             runtime: self.runtime.clone(),
             rate_limiter: Arc::new(Unlimited),
-            network_mode: self.network_mode.clone(),
+            gate: self.gate.clone(),
             received: self.received.clone(),
             silent_at: self.silent_at.clone(),
             chunk_timeouts: self.chunk_timeouts,
@@ -183,7 +186,7 @@ impl ApiClient {
     }
 
     /// Creates a client for a peer on the same network. It shares this client's rate limits,
-    /// network mode and shutdown signal.
+    /// gate and shutdown signal.
     ///
     /// # Errors
     /// `Invalid` for an invalid certificate.
@@ -205,7 +208,7 @@ impl ApiClient {
             ),
             runtime: self.runtime.clone(),
             rate_limiter: self.rate_limiter.clone(),
-            network_mode: self.network_mode.clone(),
+            gate: self.gate.without_waiting(),
             received: self.received.clone(),
             silent_at: Arc::new(AtomicU64::new(u64::MAX)),
             chunk_timeouts: ResponseLimits::PEER,
@@ -305,7 +308,7 @@ impl ApiClient {
 
     /// Returns true if a server at `url` answers with the trusted certificate. Sends no secrets.
     async fn answers(&self, url: &str) -> bool {
-        let (body, _) = PacedBody::new(Vec::new(), true, Unlimited.stream(Flow::Up));
+        let (body, _) = PacedBody::new(Vec::new(), StreamClass::Reader, Unlimited.stream(Flow::Up));
         let Ok(request) = Request::get(format!("{url}{PROBE_PATH}")).body(RequestBody::new(body))
         else {
             return false;
@@ -320,9 +323,71 @@ impl ApiClient {
         self.silent_at.store(self.received(), Ordering::Relaxed);
     }
 
-    /// Sets the network mode, which restricts background calls.
-    pub fn set_network_mode(&self, mode: NetworkMode) {
-        self.network_mode.send_replace(mode);
+    /// Applies `gate` to the content of this client and its later siblings. A call that the gate
+    /// holds fails, even in flight, with an error for which [`Error::is_held`] is true.
+    pub fn with_gate(mut self, gate: watch::Receiver<Gate>) -> Self {
+        self.gate.state = gate;
+        self
+    }
+
+    /// Marks the client as serving a command that the user is waiting for. Its transfers go ahead
+    /// of background work, and run on a metered network.
+    pub fn explicit(mut self) -> Self {
+        self.gate.is_explicit = true;
+        self
+    }
+
+    /// Makes calls that the gate holds wait, and continue when the gate opens.
+    pub fn waiting_while_held(mut self) -> Self {
+        self.gate.waits = true;
+        self
+    }
+
+    /// Returns the class of this client's large transfers.
+    pub fn class(&self) -> StreamClass {
+        if self.gate.is_explicit {
+            StreamClass::Requested
+        } else {
+            StreamClass::Bulk
+        }
+    }
+
+    /// Waits until this client's content may move in `direction`.
+    pub async fn until_open(&self, direction: Direction) {
+        loop {
+            let changed = self.gate.changed();
+            if self.gate.check(direction, None).is_ok() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Runs `work`, which moves content in `direction`.
+    ///
+    /// # Errors
+    /// `Unavailable` as soon as the gate holds the content; errors from `work`.
+    pub async fn unless_held<T>(
+        &self,
+        direction: Direction,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        self.gate.guard(direction, None, work).await
+    }
+
+    /// Runs an idempotent `upload`. A [waiting](Self::waiting_while_held) client repeats it after
+    /// each hold.
+    pub(crate) fn retry_held<T>(&self, mut upload: impl FnMut() -> Result<T>) -> Result<T> {
+        loop {
+            match upload() {
+                Err(error) if error.is_held() && self.gate.waits => {}
+                result => return result,
+            }
+            self.block_on(async {
+                self.until_open(Direction::Up).await;
+                Ok(())
+            })?;
+        }
     }
 
     /// Sends a request with a JSON body, and decodes the JSON response. `path` is relative to
@@ -344,17 +409,13 @@ impl ApiClient {
     pub(crate) fn post_json_in_background<T: DeserializeOwned>(
         &self,
         path: &str,
-        body: Vec<u8>,
+        body: &[u8],
     ) -> Result<T> {
-        self.json_with_options(
-            Method::POST,
-            path,
-            body,
-            CallOptions {
-                is_background: true,
-                ..CallOptions::default()
-            },
-        )
+        let options = CallOptions {
+            is_background: true,
+            ..CallOptions::default()
+        };
+        self.retry_held(|| self.json_with_options(Method::POST, path, body.to_vec(), options))
     }
 
     pub(crate) fn json_with_options<T: DeserializeOwned>(
@@ -487,6 +548,24 @@ impl ApiClient {
 
     /// Sends a request, and returns the response regardless of its status.
     pub(crate) async fn send_raw(&self, request: ApiRequest<'_>) -> Result<ResponseHead> {
+        if request.options.is_background {
+            let direction = if request.method == Method::GET {
+                Direction::Down
+            } else {
+                Direction::Up
+            };
+            if request.body.len() > SMALL_BODY_BYTES {
+                let sending = Box::pin(self.send_admitted(request));
+                return self.unless_held(direction, sending).await;
+            }
+            // Aborting a small request would save nothing, and leave its outcome unknown.
+            self.gate.check(direction, None)?;
+        }
+        self.send_admitted(request).await
+    }
+
+    /// Sends a request that has passed the gate.
+    async fn send_admitted(&self, request: ApiRequest<'_>) -> Result<ResponseHead> {
         let ApiRequest {
             method,
             path,
@@ -494,11 +573,6 @@ impl ApiClient {
             body,
             options,
         } = request;
-        if options.is_background
-            && let Some(rejection) = self.network_mode.borrow().rejection(true)
-        {
-            return Err(rejection);
-        }
 
         // Only the calls that an application is waiting for have a deadline.
         if options.deadline.is_some() && self.silent_at.load(Ordering::Relaxed) == self.received() {
@@ -506,11 +580,17 @@ impl ApiClient {
         }
         self.choose_address().await;
 
-        let is_urgent = !options.is_background;
+        let class = if !options.is_background {
+            StreamClass::Reader
+        } else if body.len() <= SMALL_CHANGE_BYTES {
+            StreamClass::Small
+        } else {
+            self.class()
+        };
         let yields = options.is_background && body.len() > SMALL_BODY_BYTES;
         let flow = if yields { Flow::BackgroundUp } else { Flow::Up };
         let (mut body, upload_progress) =
-            PacedBody::new(body, is_urgent, self.rate_limiter.stream(flow));
+            PacedBody::new(body, class, self.rate_limiter.stream(flow));
         if yields {
             body.monitor = Some(self.http.monitor().clone());
         }
@@ -553,6 +633,7 @@ impl ApiClient {
 
         let pacer = ResponsePacer {
             limiter: self.rate_limiter.stream(Flow::Down(None)),
+            class: StreamClass::Reader,
             urgency: None,
         };
         Ok(ResponseHead {

@@ -15,6 +15,7 @@ use larder_core::{ChunkId, Error, NodeId, Result};
 use larder_device_proto::{
     ChunkCall, ChunkReply, MAX_PEER_LIST_BYTES, SendingPause, WireHostState,
 };
+use larder_policy::{Direction, StreamClass};
 use larder_store::compression::compress;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -123,11 +124,14 @@ impl HostSession<'_> {
         let connection = self.origin.connection();
         let mut pacer = ResponsePacer {
             limiter: connection.rate_limiter.stream(Flow::Up),
+            // Someone on another machine has asked for the content.
+            class: StreamClass::Requested,
             urgency: None,
         };
         let mut reported_pause = None;
 
         loop {
+            let gate_changed = connection.gate.changed();
             let pause = (self.pause)();
             if pause.is_some() {
                 // The server aborts its calls when it learns of the pause.
@@ -145,12 +149,15 @@ impl HostSession<'_> {
 
             let Some(message) = self.next_reply(calls) else {
                 // Recheck the state on either a wakeup or a timeout.
-                let _ = tokio::time::timeout(STATE_CHECK_INTERVAL, self.wake.notified()).await;
+                tokio::select! {
+                    _ = tokio::time::timeout(STATE_CHECK_INTERVAL, self.wake.notified()) => {}
+                    () = gate_changed => {}
+                }
                 continue;
             };
-            let length = message.len() - ChunkReply::HEADER_BYTES;
-            socket.send(connection, message).await?;
-            pacer.charge(length).await;
+            // A message cannot be cut short, so a pause in the middle of one ends the connection.
+            let sending = socket.send_paced(connection, message.into(), &mut pacer);
+            connection.unless_held(Direction::Up, sending).await?;
 
             // Let the reader run, because messages that have arrived may cancel some of the queued
             // calls.

@@ -41,6 +41,7 @@ mod connection;
 mod frames;
 #[cfg(fuzzing)]
 pub mod fuzzing;
+mod gate;
 mod host;
 mod job;
 mod known_hosts;

@@ -23,7 +23,6 @@ use larder_device_proto::{
     parse_cursor, parse_name, parse_number,
 };
 use larder_drive::Clock;
-use larder_policy::NetworkMode;
 use larder_rest_proto::{DeviceCommands, DeviceReport, TransferChange, TransferEntry};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -151,11 +150,6 @@ impl HttpOrigin {
     /// Returns the client, which selects the server's address.
     pub fn client(&self) -> &ApiClient {
         &self.connection
-    }
-
-    /// Sets the network mode, which restricts background calls.
-    pub fn set_network_mode(&self, mode: NetworkMode) {
-        self.connection.set_network_mode(mode);
     }
 
     /// Returns the project's other devices on this network. There are none without a

@@ -24,7 +24,9 @@ impl HttpOrigin {
             "the request exceeds the protocol limit"
         );
         let body: Vec<u8> = ids.iter().flat_map(|id| id.0).collect();
-        let missing = self.post("/chunks/missing", body, ids.len() * CHUNK_ID_BYTES)?;
+        let missing = self
+            .connection()
+            .retry_held(|| self.post("/chunks/missing", body.clone(), body.len()))?;
         let missing: Vec<ChunkId> =
             parse_ids(&missing).ok_or_else(|| self.invalid_response("an incomplete chunk id"))?;
         // The response must be a subsequence of the request, so each search continues where the
@@ -43,20 +45,25 @@ impl HttpOrigin {
     pub(crate) fn check_server_space(&self, growth_bytes: u64) -> Result<()> {
         // An upload without chunks only checks the space, and has an empty response.
         let path = format!("/chunks?growth={growth_bytes}");
-        self.post(&path, Vec::new(), 0).map(drop)
+        self.connection()
+            .retry_held(|| self.post(&path, Vec::new(), 0))
+            .map(drop)
     }
 
     pub(crate) fn upload_chunks(&self, mut bodies: &[Bytes]) -> Result<()> {
-        let Some(uploads) = &self.uploads else {
-            return self.post_chunks(bodies);
+        let client = self.connection();
+        // A command does not queue behind background uploads.
+        let Some(uploads) = self.uploads.as_ref().filter(|_| !client.gate.is_explicit) else {
+            return client.retry_held(|| self.post_chunks(bodies));
         };
 
         while !bodies.is_empty() {
-            let next_turn = async { Ok(uploads.wait(bodies).await) };
-            let turn = self.connection().block_on(next_turn)?;
-            let (now, later) = bodies.split_at(turn.chunks);
-            self.post_chunks(now)?;
-            bodies = later;
+            let sent = client.retry_held(|| {
+                let turn = client.block_on(async { Ok(uploads.wait(bodies).await) })?;
+                self.post_chunks(&bodies[..turn.chunks])?;
+                Ok(turn.chunks)
+            })?;
+            bodies = &bodies[sent..];
         }
         Ok(())
     }
@@ -99,7 +106,7 @@ impl HttpOrigin {
         let body = serde_json::to_vec(&WireHostedFiles::new(files, keep))
             .expect("plain values serialize to JSON");
         self.connection()
-            .post_json_in_background(&self.path("/held"), body)
+            .post_json_in_background(&self.path("/held"), &body)
     }
 
     /// Pushes entries. If `sources` is given, the entries may refer to device-hosted content.
@@ -116,7 +123,7 @@ impl HttpOrigin {
         let (body, included) = encode_push_body(entries, sources);
         let pushed: WirePushResponse = self
             .connection()
-            .post_json_in_background(&self.path("/commits"), body)?;
+            .post_json_in_background(&self.path("/commits"), &body)?;
 
         let is_consistent = match pushed.rejected {
             Some(_) => pushed.done < included,

@@ -7,6 +7,7 @@ use http_body::{Body, Frame, SizeHint};
 use larder_core::NodeId;
 use larder_device_proto::{Cancel, WireLimits};
 use larder_http::client::TcpMonitor;
+use larder_policy::StreamClass;
 use larder_policy::auto_rate::LineSample;
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -46,12 +47,11 @@ pub trait RateLimiter: Send + Sync {
 /// Limits the transfer rate of one stream.
 pub trait StreamLimiter: Send {
     /// Returns how many of the `wanted` bytes may be transferred now, at least one. If `wanted` is
-    /// 0, becomes ready once the limit covers all bytes transferred so far. `urgent` is true if an
-    /// application is waiting for the bytes.
+    /// 0, becomes ready once the limit covers all bytes transferred so far.
     fn poll_allowed(
         &mut self,
         context: &mut Context<'_>,
-        urgent: bool,
+        class: StreamClass,
         wanted: usize,
     ) -> Poll<usize>;
 
@@ -72,7 +72,7 @@ impl RateLimiter for Unlimited {
 }
 
 impl StreamLimiter for Unlimited {
-    fn poll_allowed(&mut self, _: &mut Context<'_>, _: bool, wanted: usize) -> Poll<usize> {
+    fn poll_allowed(&mut self, _: &mut Context<'_>, _: StreamClass, wanted: usize) -> Poll<usize> {
         Poll::Ready(wanted)
     }
 
@@ -82,8 +82,8 @@ impl StreamLimiter for Unlimited {
 /// The rate limit of a response.
 pub(crate) struct ResponsePacer {
     pub(crate) limiter: Box<dyn StreamLimiter>,
-    /// Indicates whether an application is waiting for the response. If `None`, the response is
-    /// always treated as urgent.
+    pub(crate) class: StreamClass,
+    /// Promotes the stream to [`StreamClass::Reader`] once an application is waiting for it.
     pub(crate) urgency: Option<Cancel>,
 }
 
@@ -100,10 +100,14 @@ impl ResponsePacer {
     pub(crate) async fn acquire(&mut self, wanted: usize) -> usize {
         loop {
             let not_yet_urgent = self.urgency.as_ref().filter(|urgency| !urgency.is_urgent());
-            let is_urgent = not_yet_urgent.is_none();
-            let allowed = std::future::poll_fn(|context| {
-                self.limiter.poll_allowed(context, is_urgent, wanted)
-            });
+            let is_promoted = self.urgency.is_some() && not_yet_urgent.is_none();
+            let class = if is_promoted {
+                StreamClass::Reader
+            } else {
+                self.class
+            };
+            let allowed =
+                std::future::poll_fn(|context| self.limiter.poll_allowed(context, class, wanted));
             let Some(urgency) = not_yet_urgent else {
                 return allowed.await;
             };
@@ -138,7 +142,7 @@ impl SendProgress {
 /// A request body that is sent as its rate limit allows.
 pub(crate) struct PacedBody {
     remaining: Bytes,
-    is_urgent: bool,
+    class: StreamClass,
     limiter: Box<dyn StreamLimiter>,
     progress: Arc<SendProgress>,
     /// Set if the body yields to other traffic.
@@ -148,13 +152,13 @@ pub(crate) struct PacedBody {
 impl PacedBody {
     pub(crate) fn new(
         body: Vec<u8>,
-        is_urgent: bool,
+        class: StreamClass,
         limiter: Box<dyn StreamLimiter>,
     ) -> (Self, Arc<SendProgress>) {
         let progress = Arc::new(SendProgress::default());
         let body = Self {
             remaining: Bytes::from(body),
-            is_urgent,
+            class,
             limiter,
             progress: progress.clone(),
             monitor: None,
@@ -179,7 +183,7 @@ impl Body for PacedBody {
         // The flag stays set if `ready!` returns early.
         this.progress.is_throttled.store(true, Ordering::Relaxed);
         let wanted = this.remaining.len().min(MAX_FRAME_BYTES);
-        let allowed = ready!(this.limiter.poll_allowed(context, this.is_urgent, wanted));
+        let allowed = ready!(this.limiter.poll_allowed(context, this.class, wanted));
         this.progress.is_throttled.store(false, Ordering::Relaxed);
 
         let data = this.remaining.split_to(allowed.clamp(1, wanted));
@@ -214,8 +218,11 @@ mod tests {
 
     #[test]
     fn body_reports_progress_while_being_sent() {
-        let (mut body, progress) =
-            PacedBody::new(vec![0; MAX_FRAME_BYTES + 1], true, Box::new(Unlimited));
+        let (mut body, progress) = PacedBody::new(
+            vec![0; MAX_FRAME_BYTES + 1],
+            StreamClass::Reader,
+            Box::new(Unlimited),
+        );
         let mut context = Context::from_waker(Waker::noop());
         let mut last_sent_bytes = 0;
         for length in [MAX_FRAME_BYTES, 1] {

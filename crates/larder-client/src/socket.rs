@@ -2,6 +2,7 @@
 //! themselves are handled by other modules.
 
 use crate::connection::{ApiClient, ApiRequest, CallOptions, ResponseHead};
+use crate::rate_limits::ResponsePacer;
 use crate::response_timeout::RESPONSE_TIMEOUT;
 use bytes::Bytes;
 use futures_util::stream::{SplitSink, SplitStream};
@@ -16,7 +17,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 
@@ -245,6 +247,33 @@ enum Sink {
 pub(crate) struct SocketWriter(Sink);
 
 impl SocketWriter {
+    /// Sends a binary message, which must not be empty, at the rate that `pacer` allows.
+    pub(crate) async fn send_paced(
+        &mut self,
+        client: &ApiClient,
+        message: Bytes,
+        pacer: &mut ResponsePacer,
+    ) -> Result<()> {
+        if let Sink::Channel(..) = self.0 {
+            // Fragments would hold up the other channels.
+            pacer.charge(message.len()).await;
+            return self.send(client, Message::Binary(message)).await;
+        }
+
+        let mut remaining = message;
+        let mut kind = Data::Binary;
+        while !remaining.is_empty() {
+            let allowed = pacer.acquire(remaining.len()).await;
+            let fragment = remaining.split_to(allowed);
+            pacer.limiter.record_transferred(allowed);
+
+            let frame = Frame::message(fragment, OpCode::Data(kind), remaining.is_empty());
+            self.send(client, Message::Frame(frame)).await?;
+            kind = Data::Continue;
+        }
+        Ok(())
+    }
+
     /// Sends a `String` as text, or a `Vec<u8>` as bytes.
     pub(crate) async fn send(
         &mut self,

@@ -185,6 +185,7 @@ pub struct Error {
     hint: Option<Cow<'static, str>>,
     retry_after: Option<Duration>,
     is_hosted_elsewhere: bool,
+    is_held: bool,
     is_logged: bool,
     errno: Option<i32>,
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
@@ -203,6 +204,7 @@ impl Error {
             hint: None,
             retry_after: None,
             is_hosted_elsewhere: false,
+            is_held: false,
             is_logged: false,
             errno: None,
             source: None,
@@ -281,6 +283,17 @@ impl Error {
     /// Returns true if only the requested content is unavailable, not the server.
     pub fn is_hosted_elsewhere(&self) -> bool {
         self.is_hosted_elsewhere
+    }
+
+    /// Marks the error as caused by a pause, a metered network or a time window.
+    pub fn held(mut self) -> Self {
+        self.is_held = true;
+        self
+    }
+
+    /// Returns true if nothing is broken, but the device's settings forbid the transfer for now.
+    pub fn is_held(&self) -> bool {
+        self.is_held
     }
 
     /// Marks the error as caused by a persistent condition that has already been logged, so that

@@ -4,6 +4,7 @@
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 
 /// A cancellation handle. Canceling affects both current and future calls that use the handle.
@@ -15,6 +16,8 @@ pub struct Cancel(Arc<Signals>);
 struct Signals {
     cancelled: Signal,
     urgent: Signal,
+    is_requested: AtomicBool,
+    has_progressed: AtomicBool,
 }
 
 impl Cancel {
@@ -41,6 +44,26 @@ impl Cancel {
     /// Returns true if an application is waiting for the data of these calls.
     pub fn is_urgent(&self) -> bool {
         self.0.urgent.state.lock().is_set
+    }
+
+    /// Ranks the calls above background work, such as pins.
+    pub fn mark_requested(&self) {
+        self.0.is_requested.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns true if the calls rank above background work.
+    pub fn is_requested(&self) -> bool {
+        self.0.is_requested.load(Ordering::Relaxed)
+    }
+
+    /// Records that a call has received part of a chunk.
+    pub fn record_progress(&self) {
+        self.0.has_progressed.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns true if progress has been recorded since this method was last called.
+    pub fn take_progress(&self) -> bool {
+        self.0.has_progressed.swap(false, Ordering::Relaxed)
     }
 
     /// Waits until the calls are marked as urgent.

@@ -144,7 +144,7 @@ impl Device {
         }));
 
         let limiter = new_limiter(&maintenance, &state)?;
-        client.set_network_mode(limiter.network_mode());
+        let client = client.with_gate(limiter.watch_gate());
         let capacity = Arc::new(Capacity::new(settings.cache_bytes));
         let evictor_state = Arc::downgrade(&state);
         let jobs = maintenance.clone();
@@ -559,9 +559,7 @@ impl Device {
 
     /// Applies the network mode that the limiter has just stored.
     pub fn apply_network_mode(&self) {
-        // Switch the connection first, so that it allows the calls that the projects then retry.
         let mode = self.network_mode();
-        self.deps.client.set_network_mode(mode);
         for session in self.sessions() {
             session.set_network_mode(mode);
         }
@@ -672,10 +670,22 @@ fn new_limiter(
     let limits = LimitTable::load(&*maintenance.catalog)?;
     // The sessions own the limiter, so a strong reference would be a cycle.
     let state = Arc::downgrade(state);
-    Ok(Limiter::with_fetch_limits(limits, move |project, file| {
+    let gate_state = state.clone();
+    let limiter = Limiter::with_fetch_limits(limits, move |project, file| {
         let drive = state.upgrade()?.read().session(project)?.drive.clone();
         drive.fetcher()?.rate_limit(file).map(Rate::new)
-    }))
+    });
+
+    limiter.on_gate_change(move || {
+        let Some(state) = gate_state.upgrade() else {
+            return false;
+        };
+        for session in state.read().sessions.values().flatten() {
+            session.pusher.retry_now();
+        }
+        true
+    });
+    Ok(limiter)
 }
 
 /// Returns all projects for the evictor, including those that cannot be opened.

@@ -8,10 +8,11 @@ use larder_bandwidth::shaper::{LimitNode, StreamShare};
 use larder_client::{Flow, RateLimiter, StreamLimiter};
 use larder_core::ProjectNumber;
 use larder_device_proto::WireLimits;
-use larder_policy::StreamClass;
 use larder_policy::auto_rate::LineSample;
+use larder_policy::{StreamClass, Tick};
+use larder_system::clock::tick;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 /// A steered upload is sent in this many pieces per second, because each piece adds to the queue.
 const BURSTS_PER_S: u64 = 100;
@@ -22,7 +23,7 @@ const MIN_BURST_BYTES: u64 = 3000;
 pub struct BandwidthMeter {
     /// The device's limiter.
     pub limiter: Arc<Limiter>,
-    /// The project that makes the calls.
+    /// The project that makes the calls, or [`ProjectNumber::HOME`] for calls outside the mounts.
     pub project: ProjectNumber,
 }
 
@@ -51,6 +52,9 @@ impl RateLimiter for BandwidthMeter {
             share,
             limiter: limiter.clone(),
             max_burst_bytes: usize::MAX,
+            download_project: matches!(flow, Flow::Down(Some(_))).then_some(*project),
+            reading_since: None,
+            turn: None,
             read_limit,
             fetch_limit,
             _accounts: [file_limits, fetch_limits],
@@ -68,6 +72,12 @@ struct Stream {
     share: StreamShare,
     limiter: Arc<Limiter>,
     max_burst_bytes: usize,
+    /// The project, if the stream downloads a file's content.
+    download_project: Option<ProjectNumber>,
+    /// Since when the stream has served an application without waiting for a limit.
+    reading_since: Option<Tick>,
+    /// The stream's place among the downloads that yield to reads.
+    turn: Option<u64>,
     /// The limit for data that an application is waiting for, which is exempt from the fetch's own
     /// limit.
     read_limit: Arc<LimitNode>,
@@ -80,17 +90,26 @@ impl StreamLimiter for Stream {
     fn poll_allowed(
         &mut self,
         context: &mut Context<'_>,
-        urgent: bool,
+        class: StreamClass,
         wanted: usize,
     ) -> Poll<usize> {
-        let (node, class) = if urgent {
-            (&self.read_limit, StreamClass::Reader)
-        } else {
-            (&self.fetch_limit, StreamClass::Bulk)
-        };
-        self.share.switch_to(node);
-        self.share
-            .poll_allowed(context, class, wanted.min(self.max_burst_bytes))
+        let mut wanted = wanted.min(self.max_burst_bytes);
+        if class == StreamClass::Reader {
+            self.share.switch_to(&self.read_limit);
+            // If the read waits for a limit, the line has room, and nobody needs to yield.
+            let since = self.reading_since.take();
+            let allowed = ready!(self.share.poll_allowed(context, class, wanted));
+            self.reading_since = Some(since.unwrap_or_else(tick));
+            return Poll::Ready(allowed);
+        }
+
+        if let Some(project) = self.download_project {
+            let priority = self.limiter.read_priority();
+            let turn_bytes = ready!(priority.poll_turn(context, project, &mut self.turn, tick()));
+            wanted = wanted.min(turn_bytes);
+        }
+        self.share.switch_to(&self.fetch_limit);
+        self.share.poll_allowed(context, class, wanted)
     }
 
     fn observe_line(&mut self, sample: LineSample) {
@@ -102,5 +121,10 @@ impl StreamLimiter for Stream {
 
     fn record_transferred(&mut self, bytes: usize) {
         self.share.record_transferred(bytes);
+        self.turn = None;
+        if let (Some(project), Some(since)) = (self.download_project, self.reading_since) {
+            let priority = self.limiter.read_priority();
+            priority.record_read(project, bytes, since, tick());
+        }
     }
 }

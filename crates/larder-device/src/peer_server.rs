@@ -21,6 +21,7 @@ use larder_device_proto::{
     is_same_network, listener_name,
 };
 use larder_policy::peers::BloomFilter;
+use larder_policy::{Direction, StreamClass};
 use larder_store::compression::compress;
 use larder_store::log::Disk;
 use larder_sync::ServedChunks;
@@ -517,13 +518,19 @@ impl Reply {
     }
 
     /// Sends bytes at the rate that the limits allow. Returns `None` once the peer has disconnected
-    /// or lost access.
-    async fn send(&self, mut bytes: Bytes) -> Option<()> {
+    /// or lost access, or this device may no longer send.
+    async fn send(&self, bytes: Bytes) -> Option<()> {
+        let client = self.project.origin.client();
+        let sending = async { Ok(self.send_paced(bytes).await) };
+        client.unless_held(Direction::Up, sending).await.ok()?
+    }
+
+    async fn send_paced(&self, mut bytes: Bytes) -> Option<()> {
         let mut meter = self.limiter.stream(Flow::Up);
-        let is_urgent = false;
         while !bytes.is_empty() {
-            let allowed =
-                std::future::poll_fn(|context| meter.poll_allowed(context, is_urgent, bytes.len()));
+            let allowed = std::future::poll_fn(|context| {
+                meter.poll_allowed(context, StreamClass::Bulk, bytes.len())
+            });
             let allowed = tokio::select! {
                 allowed = allowed => allowed,
                 () = self.frames.closed() => return None,

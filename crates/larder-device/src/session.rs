@@ -166,8 +166,8 @@ impl RemoteSession {
             // Unsent changes must stay reachable, so the default list has to do.
             Err(error) => tracing::warn!(%error, "cannot read the list of blocked programs"),
         }
-        let schedule = limiter.clone();
-        fetcher.set_sending_schedule(Box::new(move || schedule.uploads_resume_at()));
+        let gate = limiter.watch_gate();
+        fetcher.set_gate(Box::new(move || *gate.borrow()));
         let drive = own_drive.open_remote_sibling(deps, fetcher, placements)?;
 
         let device = server.device.clone();

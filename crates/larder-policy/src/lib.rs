@@ -64,7 +64,7 @@ mod weekly_window;
 pub mod window_rates;
 
 pub use duration::parse_duration;
-pub use network_mode::NetworkMode;
+pub use network_mode::{Gate, Hold, NetworkMode};
 pub use push::PushSchedule;
 pub use rate::{MIN_RATE_BYTES_PER_S, Rate, parse_size};
 pub use rate_limit::{LimitLevel, StreamClass, Throttle, ThrottleStep, Ticket};

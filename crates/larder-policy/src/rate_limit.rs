@@ -9,23 +9,39 @@
 //! requests are served in FIFO order with one bounded grant each, which shares the rate evenly
 //! among its streams. Levels get equal shares of the bandwidth, regardless of how many streams each
 //! has.
+//!
+//! More urgent [classes](StreamClass) go first, but each limit leaves a share to the others.
 
 use crate::{Rate, Tick, bucket::Bucket};
+use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
 
 /// Maximum size of a single grant when no limit applies.
 pub const UNLIMITED_GRANT_BYTES: u64 = 1 << 20;
-/// After this many consecutive grants to readers, a bulk request is served, so that bulk transfers
-/// never starve.
-const MAX_CONSECUTIVE_URGENT: u32 = 16;
+/// A class goes first once more urgent grants have cost it this much, so that it never starves.
+const PATIENCE: u32 = 16;
 
-/// The urgency of a stream. Readers are served before bulk transfers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// The urgency of a stream, from the most to the least urgent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum StreamClass {
     /// An application waits for these bytes.
     Reader = 0,
-    /// Everything else.
-    Bulk = 1,
+    /// A small change, which should not wait for large files.
+    Small = 1,
+    /// A transfer that a user has asked for.
+    Requested = 2,
+    /// Background work.
+    Bulk = 3,
+}
+
+impl StreamClass {
+    const ALL: [Self; 4] = [Self::Reader, Self::Small, Self::Requested, Self::Bulk];
+
+    /// Returns how much of the less urgent classes' [`PATIENCE`] a grant uses up. They get one
+    /// grant in 17 beside a reader, and one in 5 beside another class.
+    fn overtaking_cost(self) -> u32 {
+        if self == Self::Reader { 1 } else { 4 }
+    }
 }
 
 /// The id of a node in the tree of limits.
@@ -82,7 +98,6 @@ pub struct Throttle {
     requests: HashMap<Ticket, (LimitLevel, u64)>,
     next_level: u64,
     next_ticket: u64,
-    consecutive_urgent: u32,
     /// The start of the latest grant in virtual time, a clock that counts bytes instead of seconds.
     /// To share the bandwidth fairly, the level that is furthest behind on this clock goes first.
     virtual_time_bytes: u64,
@@ -99,7 +114,9 @@ enum Blocked {
 struct Node {
     parent: Option<LimitLevel>,
     limit: Option<(Rate, Bucket)>,
-    queues: [VecDeque<Ticket>; 2],
+    queues: [VecDeque<Ticket>; StreamClass::ALL.len()],
+    /// For each class, the cost of the more urgent grants at or below this level since its own.
+    overtaken: [u32; StreamClass::ALL.len()],
     /// The number of requests queued at this level and below it.
     waiting_requests: usize,
     last_grant_at: Tick,
@@ -114,6 +131,7 @@ impl Node {
             parent,
             limit,
             queues: Default::default(),
+            overtaken: Default::default(),
             waiting_requests: 0,
             last_grant_at: now,
             served_bytes: 0,
@@ -131,7 +149,6 @@ impl Throttle {
             requests: HashMap::new(),
             next_level: 1,
             next_ticket: 0,
-            consecutive_urgent: 0,
             virtual_time_bytes: 0,
         }
     }
@@ -240,31 +257,28 @@ impl Throttle {
             return ThrottleStep::Idle;
         }
 
-        let classes = if self.consecutive_urgent >= MAX_CONSECUTIVE_URGENT {
-            [StreamClass::Bulk, StreamClass::Reader]
-        } else {
-            [StreamClass::Reader, StreamClass::Bulk]
-        };
+        let mut queues = Vec::new();
+        for level in &self.busy_levels {
+            for class in StreamClass::ALL {
+                if !self.levels[level].queues[class as usize].is_empty() {
+                    queues.push((*level, class));
+                }
+            }
+        }
+        queues.sort_by_cached_key(|&(level, class)| {
+            let can_wait = !self.is_overdue(level, class);
+            (can_wait, class as usize, self.levels[&level].served_bytes)
+        });
 
         // Levels with too few tokens for an earlier request. Later, smaller requests must not
         // overtake it.
         let mut exhausted: Vec<LimitLevel> = Vec::new();
         let mut earliest: Option<Tick> = None;
-        for class in classes {
-            let mut levels: Vec<LimitLevel> = self
-                .busy_levels
-                .iter()
-                .copied()
-                .filter(|level| !self.levels[level].queues[class as usize].is_empty())
-                .collect();
-            levels.sort_by_key(|level| self.levels[level].served_bytes);
-
-            for level in levels {
-                match self.reserve(level, class, &mut exhausted, now) {
-                    Ok(grant_bytes) => return self.grant(level, class, grant_bytes, now),
-                    Err(Blocked::Until(at)) => earliest = Some(earliest.unwrap_or(at).min(at)),
-                    Err(Blocked::BehindEarlierRequest) => {}
-                }
+        for (level, class) in queues {
+            match self.reserve(level, class, &mut exhausted, now) {
+                Ok(grant_bytes) => return self.grant(level, class, grant_bytes, now),
+                Err(Blocked::Until(at)) => earliest = Some(earliest.unwrap_or(at).min(at)),
+                Err(Blocked::BehindEarlierRequest) => {}
             }
         }
 
@@ -272,6 +286,15 @@ impl Throttle {
             Some(at) => ThrottleStep::Wait(at),
             None => ThrottleStep::Idle,
         }
+    }
+
+    /// Returns true if `class` has been overtaken too often at `level` or at a limit above it. Each
+    /// limit counts separately, so that an upload does not use up the turn of a download.
+    fn is_overdue(&self, level: LimitLevel, class: StreamClass) -> bool {
+        let own = &self.levels[&level];
+        let ancestors = std::iter::successors(Some(own), |node| self.levels.get(&node.parent?));
+        let mut contested = ancestors.filter(|node| node.limit.is_some()).chain([own]);
+        contested.any(|node| node.overtaken[class as usize] >= PATIENCE)
     }
 
     /// Reserves the next grant for `level` in its own bucket and its ancestors' buckets, and
@@ -331,17 +354,16 @@ impl Throttle {
                 bucket.spend(grant_bytes);
             }
             node.last_grant_at = now;
+            node.overtaken[class as usize] = 0;
+            for cost in &mut node.overtaken[class as usize + 1..] {
+                *cost = cost.saturating_add(class.overtaking_cost());
+            }
             at = node.parent;
         }
 
         let ticket = self.levels[&level].queues[class as usize][0];
         // Dequeue the request even if it was granted only in part. The stream requests the rest.
         self.cancel(ticket);
-        self.consecutive_urgent = if class == StreamClass::Reader {
-            self.consecutive_urgent + 1
-        } else {
-            0
-        };
 
         if let Some(node) = self.levels.get_mut(&level) {
             // Start no earlier than the current virtual time, so that a level that was idle, or

@@ -14,7 +14,6 @@ use larder_core::{ChunkId, NodeId, ProjectNumber, Result};
 use larder_device_proto::{SendingPause, SliceCipher, SliceRequest, file_marker};
 use larder_drive::Drive;
 use larder_drive::maintenance::Maintenance;
-use larder_policy::NetworkMode;
 use larder_policy::peers::BloomFilter;
 use larder_store::log::LogStore;
 use larder_store::projects::ReceivedChunks;
@@ -104,13 +103,7 @@ impl ServedChunks {
 
     /// Returns the current pause, if uploads are paused or the network mode is not online.
     pub fn pause(&self) -> Option<SendingPause> {
-        let fetcher = self.project.drive.fetcher()?;
-        let is_online = fetcher.network_mode() == NetworkMode::Online;
-        if is_online {
-            fetcher.sending_pause()
-        } else {
-            Some(SendingPause { until: None })
-        }
+        self.project.drive.fetcher()?.sending_pause()
     }
 
     /// Appends a chunk to `buffer`, or nothing if the chunk is not currently served. `file` is only

@@ -262,6 +262,7 @@ impl PeerFetch<'_> {
             Err(error)
                 if callback_failed
                     || self.is_aborted()
+                    || error.is_held()
                     || error.kind() != ErrorKind::Unavailable =>
             {
                 Err(error)
@@ -341,7 +342,7 @@ impl PeerFetch<'_> {
             peer.stats.sent_corrupt_data.store(true, Ordering::Relaxed);
             tracing::warn!(device = peer.info.device, "a peer sent corrupt content");
             Ok(PartOutcome::Corrupt)
-        } else if self.is_aborted() {
+        } else if self.is_aborted() || error.is_held() {
             Err(error)
         } else if started_at.elapsed() >= part.timeout.unwrap_or_default() {
             Ok(PartOutcome::Abandoned)

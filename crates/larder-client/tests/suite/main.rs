@@ -3,6 +3,7 @@
 mod chunks;
 mod compression;
 mod file_chunks;
+mod gate;
 mod hosts;
 mod jobs;
 mod notifications;

@@ -6,6 +6,7 @@ use larder_client::{
 };
 use larder_core::{ChunkId, Cursor, ErrorKind, Name, NodeId, Result};
 use larder_device_proto::{Cancel, MAX_SPLIT_NODES, Origin, WaitOutcome};
+use larder_policy::StreamClass;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -507,7 +508,7 @@ impl RateLimiter for LargestRead {
 }
 
 impl StreamLimiter for LargestRead {
-    fn poll_allowed(&mut self, _: &mut Context<'_>, _: bool, wanted: usize) -> Poll<usize> {
+    fn poll_allowed(&mut self, _: &mut Context<'_>, _: StreamClass, wanted: usize) -> Poll<usize> {
         Poll::Ready(wanted)
     }
 

@@ -161,7 +161,6 @@ impl RequestHandler {
             limits.check_for_server()?;
         }
 
-        let changes_upload_limit = limits.up.is_some();
         let change = LimitUpdate {
             account: account.clone(),
             limits,
@@ -173,15 +172,10 @@ impl RequestHandler {
             self.audit_ops(account.as_ref())?,
         )?;
 
-        if let Some(device) = self.opened().device() {
-            if network_mode.is_some() {
-                device.apply_network_mode();
-            } else if changes_upload_limit {
-                // The new limit may have lifted a pause.
-                for session in device.sessions() {
-                    session.pusher.retry_now();
-                }
-            }
+        if let Some(device) = self.opened().device()
+            && network_mode.is_some()
+        {
+            device.apply_network_mode();
         }
         self.limits(account.as_ref())
     }

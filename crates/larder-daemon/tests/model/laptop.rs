@@ -91,7 +91,6 @@ impl Laptop {
         }
 
         self.mode = mode;
-        client.set_network_mode(mode);
         for replica in self.replicas.values() {
             replica.set_network_mode(mode);
         }

@@ -7,10 +7,10 @@ use super::records::{self, FetchRecord};
 use super::requested_files::{JobUpdate, Phase};
 use super::residency::scan;
 use super::scheduler::Scheduler;
-use larder_core::{Error, Node, NodeId, Result, Timestamp};
+use larder_core::{Error, Node, NodeId, Result};
 use larder_device_proto::SendingPause;
 use larder_policy::plan::{PlannerEvent, Priority, Urgency};
-use larder_policy::{Amount, NetworkMode, Tick};
+use larder_policy::{Amount, Direction, Gate, Hold, Tick};
 use larder_store::catalog::entries;
 use larder_store::{ChunkStore, Op};
 use serde::{Deserialize, Serialize};
@@ -33,24 +33,35 @@ pub enum FetchCommand {
     Cancel,
 }
 
-/// Returns when this device may next send data, or `None` if sending is currently allowed.
-pub type SendingSchedule = Box<dyn Fn() -> Option<Timestamp> + Send + Sync>;
+/// Returns the current state of the device's gate.
+pub type GateSource = Box<dyn Fn() -> Gate + Send + Sync>;
 
 impl Fetcher {
-    /// Sets the schedule during which this device may send data. By default, sending is always
-    /// allowed.
-    pub fn set_sending_schedule(&self, schedule: SendingSchedule) {
-        *self.shared.sending_schedule.write() = schedule;
+    /// Sets the gate for outgoing data. By default, only this fetcher's network mode applies.
+    pub fn set_gate(&self, gate: GateSource) {
+        *self.shared.gate.write() = Some(gate);
+    }
+
+    /// Returns the current state of the gate.
+    pub fn gate(&self) -> Gate {
+        match &*self.shared.gate.read() {
+            Some(gate) => gate(),
+            None => Gate {
+                mode: self.network_mode(),
+                uploads_resume_at: None,
+            },
+        }
     }
 
     /// Returns the current pause on outgoing data, if any. A pause applies both to pushing changes
     /// and to serving reads from other machines.
     pub fn sending_pause(&self) -> Option<SendingPause> {
-        if self.network_mode() == NetworkMode::Paused {
-            return Some(SendingPause { until: None });
-        }
-        let until = (self.shared.sending_schedule.read())()?;
-        Some(SendingPause { until: Some(until) })
+        let gate = self.gate();
+        let until = match gate.hold(Direction::Up, false)? {
+            Hold::Paused | Hold::Metered => None,
+            Hold::OutsideWindow => gate.uploads_resume_at,
+        };
+        Some(SendingPause { until })
     }
 
     /// Applies a command to the requested files at or below `root`, and returns the number of

@@ -7,7 +7,7 @@ use super::readers::{ChunkBodies, Chunks, PendingRead, ReadCallback, Reader, Wai
 use super::reading_process::{ReadContext, ReadingProcess};
 use super::scheduler::Scheduler;
 use super::slices::{self, ChunkPart};
-use super::{ChunkSource, FetchState, Fetcher, shutdown_error, sleep_error};
+use super::{BACKGROUND_TIMEOUT, ChunkSource, FetchState, Fetcher, shutdown_error, sleep_error};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result, chunker};
 use larder_device_proto::Origin;
@@ -19,8 +19,6 @@ use std::time::Duration;
 
 /// Maximum number of chunks fetched ahead at a time; hints beyond it are dropped.
 const MAX_READ_AHEAD_CHUNKS: usize = 1024;
-/// Deadline for fetching a chunk that no application is waiting for.
-pub(super) const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a read that is retried after it failed because a machine was unreachable. The chunk
 /// is requested again within [`MAX_URGENT_DELAY`], so this is long enough for it to arrive if that
 /// machine is back.

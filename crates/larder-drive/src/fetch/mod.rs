@@ -46,7 +46,7 @@ mod slices;
 mod source;
 
 pub use causes::{Cause, FetchReason};
-pub use commands::{FetchCommand, FetchSummary, MAX_REQUESTED_FILES, SendingSchedule};
+pub use commands::{FetchCommand, FetchSummary, GateSource, MAX_REQUESTED_FILES};
 pub use downloads::Download;
 pub use fetch_buffer::PrefetchCounts;
 pub(crate) use missing_chunks::MissingChunks;
@@ -81,6 +81,8 @@ use std::time::{Duration, Instant};
 
 /// Number of chunks requested in one call (about 8 MiB).
 const CHUNKS_PER_CALL: usize = 32;
+/// Deadline for fetching a chunk that no application is waiting for.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Files below this size share calls. A larger file is worth a request of its own, which can be
 /// paused and canceled without affecting other files.
 const SHARED_FILE_BYTES: u64 = 256 << 10;
@@ -119,7 +121,7 @@ struct FetchState {
     scheduler: Mutex<Scheduler>,
     /// Names of the programs that may read only local chunks. Nothing is fetched for them.
     blocked_programs: RwLock<Vec<String>>,
-    sending_schedule: RwLock<SendingSchedule>,
+    gate: RwLock<Option<GateSource>>,
     causes: Mutex<Causes>,
     records: RecordWriter,
     /// Workers waiting for a call.
@@ -176,7 +178,7 @@ impl Fetcher {
             started: Instant::now(),
             scheduler: Mutex::new(scheduler),
             blocked_programs: RwLock::new(INDEXERS.map(str::to_owned).to_vec()),
-            sending_schedule: RwLock::new(Box::new(|| None)),
+            gate: RwLock::default(),
             causes: Mutex::default(),
             records: RecordWriter::new(deps),
             idle_workers: WaitQueue::new(),

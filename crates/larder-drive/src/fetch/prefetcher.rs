@@ -6,11 +6,10 @@
 //! background thread. Reads never wait for that thread, and if storing falls behind, so does
 //! prefetching.
 
-use super::missing_chunks::BACKGROUND_TIMEOUT;
 use super::readers::{Chunks, Reader};
 use super::reading_process::ReadContext;
 use super::slices::{self, ChunkPart};
-use super::{FetchState, Fetcher, PAGE_BYTES, local_page};
+use super::{BACKGROUND_TIMEOUT, FetchState, Fetcher, PAGE_BYTES, local_page};
 use crate::device_rules::NodePath;
 use larder_core::manifest::LocatedExtent;
 use larder_core::{ChunkId, LazyManifest, ManifestEntry, ManifestRoot, Name, NodeId, Result};

@@ -76,6 +76,8 @@ struct Job {
     /// True if the last request for one of the chunks failed because its only source is
     /// unreachable.
     is_unreachable: bool,
+    /// True if a request for one of the chunks has failed.
+    has_failed: bool,
     /// The deadline at which the read gave up.
     gave_up_at: Option<Tick>,
 }
@@ -100,8 +102,14 @@ impl Readers {
         missing: Vec<ChunkId>,
         waiting: Option<WaitingRead>,
     ) {
+        let mut has_failed = false;
         for id in &missing {
-            self.jobs_by_chunk.entry(*id).or_default().push(job);
+            let jobs = self.jobs_by_chunk.entry(*id).or_default();
+            has_failed |= jobs
+                .iter()
+                .filter_map(|other| self.jobs.get(other))
+                .any(|other| other.has_failed);
+            jobs.push(job);
         }
         self.jobs.insert(
             job,
@@ -110,6 +118,7 @@ impl Readers {
                 missing,
                 waiting,
                 is_unreachable: false,
+                has_failed,
                 gave_up_at: None,
             },
         );
@@ -176,6 +185,7 @@ impl Readers {
         for job in self.jobs_by_chunk.get(id).into_iter().flatten() {
             if let Some(job) = self.jobs.get_mut(job) {
                 job.is_unreachable = is_unreachable;
+                job.has_failed = true;
             }
         }
     }
@@ -238,6 +248,21 @@ impl Readers {
             .values()
             .filter_map(|job| Some(job.waiting.as_ref()?.deadline))
             .min()
+    }
+
+    /// Extends the reads that wait only for a slow line to `deadline`, and returns their jobs.
+    pub(super) fn extend_deadlines(&mut self, deadline: Tick) -> Vec<JobId> {
+        let mut extended = Vec::new();
+        for (id, job) in &mut self.jobs {
+            if let Some(read) = &mut job.waiting
+                && !job.has_failed
+            {
+                read.deadline = deadline;
+                read.max_deadline = deadline;
+                extended.push(*id);
+            }
+        }
+        extended
     }
 
     /// Makes all waiting reads fail by `deadline` if the server stays silent.
@@ -414,6 +439,17 @@ mod tests {
         readers.deliver(&IDS[1], &Bytes::new(), Tick(20));
         let completed = readers.take_completed();
         assert!(matches!(&completed[..], [(_, Ok(bodies))] if bodies.len() == 2));
+    }
+
+    #[test]
+    fn a_read_waits_while_data_flows_unless_its_own_requests_fail() {
+        let mut readers = waiting();
+        assert_eq!(readers.extend_deadlines(Tick(20)), [JobId(1)]);
+        assert_eq!(readers.overdue(Tick(19), false), []);
+
+        readers.record_failure(&IDS[0], false);
+        assert_eq!(readers.extend_deadlines(Tick(30)), []);
+        assert_eq!(readers.overdue(Tick(20), false), [JobId(1)]);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use super::readers::{PendingRead, Readers};
 use super::reading_process::ReadingProcess;
 use super::requested_files::RequestedFiles;
 use super::slices::RequestedSlices;
-use super::{CHUNKS_PER_CALL, FetchSettings, FetchState};
+use super::{BACKGROUND_TIMEOUT, CHUNKS_PER_CALL, FetchSettings, FetchState};
 use larder_core::{Error, NodeId, Result};
 use larder_device_proto::{Cancel, ChunkSlice, FileChunk};
 use larder_policy::bandwidth_delay::BandwidthDelay;
@@ -13,7 +13,7 @@ use larder_policy::plan::{
     ChunkRequest, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings,
     RequestId, TransferRequest, Urgency,
 };
-use larder_policy::{NetworkMode, ServerOutage, Tick, TransferScope};
+use larder_policy::{Hold, NetworkMode, ServerOutage, Tick, TransferScope};
 use larder_store::workers;
 use parking_lot::MutexGuard;
 use std::collections::{HashMap, VecDeque};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often to check that the processes of waiting reads are still alive. Reads of killed
-/// processes are dropped.
+/// processes are dropped. The progress of reads is sampled just as often.
 const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The planner, together with its jobs and calls.
@@ -113,8 +113,7 @@ impl Scheduler {
 
     /// Returns an error if the network mode forbids fetching even for a waiting read.
     pub(super) fn read_rejection(&self) -> Option<Error> {
-        let can_wait = false;
-        self.network_mode.rejection(can_wait)
+        (self.network_mode == NetworkMode::Paused).then(|| Hold::Paused.error())
     }
 
     /// Returns true if background fetches, which no reader needs, must be paused. Call
@@ -214,6 +213,8 @@ impl Scheduler {
         *in_flight += 1;
         if has_reader(urgency) {
             cancel.mark_urgent();
+        } else if urgency != Urgency::Pin {
+            cancel.mark_requested();
         }
 
         if self
@@ -246,9 +247,10 @@ impl Scheduler {
 
     /// Returns the time of the next planner timer, read deadline or process liveness check.
     fn wake_at(&self, now: Tick) -> Option<Tick> {
-        let has_processes = self.readers.has_known_processes()
+        let has_readers = self.readers.has_known_processes()
+            || self.readers.next_deadline().is_some()
             || self.downloads.paused_processes().next().is_some();
-        let liveness_check = has_processes.then(|| now.after(LIVENESS_CHECK_INTERVAL));
+        let liveness_check = has_readers.then(|| now.after(LIVENESS_CHECK_INTERVAL));
         [
             self.planner.wake_at(),
             self.readers.next_deadline(),
@@ -412,6 +414,22 @@ impl FetchState {
     /// timeout, an outage begins and later reads fail faster.
     fn fail_overdue_reads(&self, scheduler: &mut Scheduler) {
         let now = self.now();
+
+        // On a slow line, a few chunks that share it can take longer than the read timeout.
+        let mut is_flowing = false;
+        for (call, _) in scheduler.calls.values() {
+            let has_progressed = call.take_progress();
+            is_flowing |= has_progressed && call.is_urgent();
+        }
+        if is_flowing {
+            let deadline = now.after(self.deadline);
+            for job in scheduler.readers.extend_deadlines(deadline) {
+                scheduler
+                    .planner
+                    .set_deadline(job, deadline.after(BACKGROUND_TIMEOUT));
+            }
+        }
+
         let is_silent = scheduler.outage.update(now, self.received()).is_active();
         let overdue = scheduler.readers.overdue(now, is_silent);
         // Host devices have no common outage, because if one fails, the others may still work.

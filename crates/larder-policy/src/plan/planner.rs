@@ -173,6 +173,14 @@ impl Planner {
         Some(job.progress(state, now.max(self.now)))
     }
 
+    /// Moves the deadline of a job, unless the job has finished.
+    pub fn set_deadline(&mut self, id: JobId, deadline: Tick) {
+        if let Some(job) = self.jobs.get_mut(&id) {
+            job.deadline = Some(deadline);
+            self.set_timer(id);
+        }
+    }
+
     /// Returns true if any job wants the chunk.
     pub fn is_wanted(&self, id: &ChunkId) -> bool {
         self.dispatcher.chunks.slot(id).is_some()

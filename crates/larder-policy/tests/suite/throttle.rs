@@ -313,3 +313,34 @@ fn canceled_request_gets_no_grant() {
     );
     assert_eq!(throttle.poll(Tick(1_000_000)), ThrottleStep::Idle);
 }
+
+#[test]
+fn all_classes_share_one_limit_and_none_starves_beside_an_upload() {
+    use StreamClass::{Bulk, Reader, Requested, Small};
+    let mut throttle = Throttle::new(None, Tick(0));
+    let [up, down] = [(); 2].map(|()| throttle.add_level(LimitLevel::ROOT, MIB(5), Tick(0)));
+    let run = Run {
+        start: Tick(0),
+        seconds: 20,
+        wake_delay_ns: 0,
+    };
+    let streams = [
+        (up, Requested),
+        (up, Bulk),
+        (down, Reader),
+        (down, Small),
+        (down, Requested),
+        (down, Bulk),
+    ];
+
+    let transferred = run_at(&mut throttle, run, &streams);
+
+    let (sent, received) = transferred.split_at(2);
+    assert_mib(sent, &[80.0, 20.0]);
+    assert_mib(&[received.iter().sum()], &[100.0]);
+    assert!(received[0] > 75 << 20, "{received:?}");
+    assert!(
+        received.iter().all(|bytes| *bytes > 4 << 20),
+        "{received:?}"
+    );
+}

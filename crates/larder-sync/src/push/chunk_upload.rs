@@ -7,9 +7,10 @@ use larder_core::{
     Result, chunker, existing,
 };
 use larder_device_proto::{
-    HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, Origin, SendingPause,
+    HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, Origin,
 };
 use larder_drive::{Drive, Fetcher};
+use larder_policy::Direction;
 use larder_store::catalog::HostedContent;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -108,15 +109,11 @@ impl ChunkUploader {
     /// # Errors
     /// `Unavailable` while uploads are paused, with a hint on how to resume.
     pub(super) fn check_pause(&self) -> Result<()> {
-        let reason = match self.drive.fetcher().and_then(Fetcher::sending_pause) {
-            None => return Ok(()),
-            Some(SendingPause { until: None }) => "this device is paused: run `larder resume`",
-            Some(_) => {
-                "uploads are paused at this time, as `larder limit` shows: `larder limit --up \
-                 auto` removes the pause"
-            }
-        };
-        Err(Error::unavailable(reason))
+        let gate = self.drive.fetcher().map(Fetcher::gate).unwrap_or_default();
+        match gate.hold(Direction::Up, false) {
+            Some(hold) => Err(hold.error()),
+            None => Ok(()),
+        }
     }
 
     /// Makes all later uploads fail.
