@@ -188,6 +188,12 @@ impl Origin for CountedOrigin {
         self.count(Call::Upload, |origin| origin.upload(bodies))
     }
 
+    fn upload_cancelable(&self, bodies: &[Bytes], cancel: &Cancel) -> Result<()> {
+        self.count(Call::Upload, |origin| {
+            origin.upload_cancelable(bodies, cancel)
+        })
+    }
+
     fn register_hosted(&self, files: &[HostedFile], keep: KeepHosted) -> Result<()> {
         self.count(Call::RegisterHosted, |origin| {
             origin.register_hosted(files, keep)

@@ -535,7 +535,11 @@ impl Origin for HttpOrigin {
     }
 
     fn upload(&self, bodies: &[Bytes]) -> Result<()> {
-        self.upload_chunks(bodies)
+        self.upload_chunks(bodies, &Cancel::new())
+    }
+
+    fn upload_cancelable(&self, bodies: &[Bytes], cancel: &Cancel) -> Result<()> {
+        self.upload_chunks(bodies, cancel)
     }
 
     fn register_hosted(&self, files: &[HostedFile], keep: KeepHosted) -> Result<()> {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::Method;
 use larder_core::{ChunkId, Error, ErrorKind, KeepHosted, NodeId, OutboxEntry, RANGE_BITS, Result};
 use larder_device_proto::{
-    CHUNK_ID_BYTES, FrameHeader, HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS,
+    CHUNK_ID_BYTES, Cancel, FrameHeader, HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS,
     MAX_PUSH_BYTES, MAX_REQUEST_ENTRIES, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, PushOutcome,
     PushRejection, WireHostedFiles, WireIdRange, WireOutboxEntry, WirePushResponse, WireRejection,
     parse_cursor,
@@ -50,17 +50,17 @@ impl HttpOrigin {
             .map(drop)
     }
 
-    pub(crate) fn upload_chunks(&self, mut bodies: &[Bytes]) -> Result<()> {
+    pub(crate) fn upload_chunks(&self, mut bodies: &[Bytes], cancel: &Cancel) -> Result<()> {
         let client = self.connection();
         // A command does not queue behind background uploads.
         let Some(uploads) = self.uploads.as_ref().filter(|_| !client.gate.is_explicit) else {
-            return client.retry_held(|| self.post_chunks(bodies));
+            return client.retry_held(|| self.post_chunks(bodies, cancel));
         };
 
         while !bodies.is_empty() {
             let sent = client.retry_held(|| {
                 let turn = client.block_on(async { Ok(uploads.wait(bodies).await) })?;
-                self.post_chunks(&bodies[..turn.chunks])?;
+                self.post_chunks(&bodies[..turn.chunks], cancel)?;
                 Ok(turn.chunks)
             })?;
             bodies = &bodies[sent..];
@@ -68,7 +68,7 @@ impl HttpOrigin {
         Ok(())
     }
 
-    fn post_chunks(&self, bodies: &[Bytes]) -> Result<()> {
+    fn post_chunks(&self, bodies: &[Bytes], cancel: &Cancel) -> Result<()> {
         let bytes = bodies
             .iter()
             .map(|body| FrameHeader::BYTES + body.len())
@@ -85,7 +85,14 @@ impl HttpOrigin {
             bodies.len() <= MAX_UPLOAD_CHUNKS,
             "the request exceeds the protocol limit"
         );
-        let stored = self.post("/chunks", frames, bodies.len() * CHUNK_ID_BYTES)?;
+        let request = self.post_async("/chunks", frames, bodies.len() * CHUNK_ID_BYTES);
+        let stored = self.connection().block_on(async {
+            tokio::select! {
+                biased;
+                () = cancel.cancelled() => Err(Error::unavailable("the upload was canceled")),
+                stored = request => stored,
+            }
+        })?;
         let ids: Vec<ChunkId> = bodies.iter().map(|body| ChunkId::from_body(body)).collect();
         if parse_ids(&stored).is_some_and(|stored| stored == ids) {
             Ok(())
@@ -160,29 +167,32 @@ impl HttpOrigin {
 
     /// Posts bytes and returns the response, which may have at most `limit` bytes.
     fn post(&self, path: &str, body: Vec<u8>, limit: usize) -> Result<Vec<u8>> {
+        self.connection()
+            .block_on(self.post_async(path, body, limit))
+    }
+
+    async fn post_async(&self, path: &str, body: Vec<u8>, limit: usize) -> Result<Vec<u8>> {
         let path = self.path(path);
-        self.connection().block_on(async {
-            let options = CallOptions {
-                is_background: true,
-                ..CallOptions::default()
-            };
-            let request = ApiRequest {
-                method: Method::POST,
-                path: &path,
-                body,
-                options,
-                ..ApiRequest::default()
-            };
-            let mut response = self.connection().send(request, BINARY).await?;
-            let mut bytes = Vec::new();
-            while let Some(data) = self.connection().next_bytes(&mut response).await? {
-                if bytes.len() + data.len() > limit {
-                    return Err(self.invalid_response("a response that is too long"));
-                }
-                bytes.extend_from_slice(&data);
+        let options = CallOptions {
+            is_background: true,
+            ..CallOptions::default()
+        };
+        let request = ApiRequest {
+            method: Method::POST,
+            path: &path,
+            body,
+            options,
+            ..ApiRequest::default()
+        };
+        let mut response = self.connection().send(request, BINARY).await?;
+        let mut bytes = Vec::new();
+        while let Some(data) = self.connection().next_bytes(&mut response).await? {
+            if bytes.len() + data.len() > limit {
+                return Err(self.invalid_response("a response that is too long"));
             }
-            Ok(bytes)
-        })
+            bytes.extend_from_slice(&data);
+        }
+        Ok(bytes)
     }
 }
 

@@ -285,6 +285,12 @@ pub trait Origin: Send + Sync {
     /// `NoSpace` if the server does not have enough space.
     fn upload(&self, bodies: &[Bytes]) -> Result<()>;
 
+    /// Like [`Origin::upload`], but another thread can use `cancel` to make the call fail with
+    /// `Unavailable`.
+    fn upload_cancelable(&self, bodies: &[Bytes], _cancel: &Cancel) -> Result<()> {
+        self.upload(bodies)
+    }
+
     /// Tells the server that this device hosts the chunks of up to
     /// [`MAX_HOSTED_FILES`](crate::MAX_HOSTED_FILES) files. The server then accepts those files
     /// without their chunks, although it still requires their manifest pages.

@@ -5,6 +5,7 @@
 //! the whole file at the end.
 
 use crate::chunks::{disk_error, fetch_manifest, hash_mismatch_error, version_gone_error};
+use crate::local_transfers::LocalTransfer;
 use crate::parallel::parallel_for_each;
 use crate::parallel_chunker::{KnownChunks, ZERO_CHUNK};
 use bytes::Bytes;
@@ -30,6 +31,7 @@ pub struct Download<'a> {
     missing: Mutex<VecDeque<MissingChunk>>,
     done_bytes: AtomicU64,
     received_bytes: AtomicU64,
+    transfer: Option<&'a LocalTransfer>,
 }
 
 /// A chunk that the local file lacks.
@@ -57,7 +59,21 @@ impl<'a> Download<'a> {
             missing: Mutex::default(),
             done_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
+            transfer: None,
         })
+    }
+
+    /// Also reports the progress to `transfer`.
+    pub fn reporting_to(mut self, transfer: &'a LocalTransfer) -> Self {
+        self.transfer = Some(transfer);
+        self
+    }
+
+    /// Updates the list of transfers, after another `received_bytes` have crossed the network.
+    fn report(&self, received_bytes: u64) {
+        if let Some(transfer) = self.transfer {
+            transfer.record_progress(self.done_bytes(), received_bytes);
+        }
     }
 
     /// Returns the size of the file.
@@ -133,6 +149,7 @@ impl<'a> Download<'a> {
         self.done_bytes
             .store(self.size_bytes() - missing_bytes, Ordering::Relaxed);
         *self.missing.lock() = missing.into();
+        self.report(0);
         Ok(())
     }
 
@@ -180,6 +197,7 @@ impl<'a> Download<'a> {
 
         // Put the remaining chunks back even after an error, because they can still be downloaded.
         *self.missing.lock() = missing.into_iter().flatten().collect();
+        self.report(0);
         outcome
     }
 
@@ -192,6 +210,7 @@ impl<'a> Download<'a> {
             }
         }
         missing.retain(|wanted| !bodies.contains_key(&wanted.id));
+        self.report(0);
         Ok(())
     }
 
@@ -226,7 +245,7 @@ impl<'a> Download<'a> {
         admit: &(dyn Fn() -> Result<Cancel> + Sync),
     ) -> Result<()> {
         let batches = std::iter::from_fn(|| self.next_batch());
-        parallel_for_each("larder-download", connections, batches, |batch| {
+        let fetched = parallel_for_each("larder-download", connections, batches, |batch| {
             let cancel = match admit() {
                 Ok(cancel) => cancel,
                 Err(error) => {
@@ -244,7 +263,12 @@ impl<'a> Download<'a> {
             } else {
                 outcome
             }
-        })
+        });
+
+        if let Some(transfer) = self.transfer {
+            transfer.set_queued();
+        }
+        fetched
     }
 
     /// Returns the file's id and the last batch of missing chunks. A failed request puts its chunks
@@ -285,7 +309,9 @@ impl<'a> Download<'a> {
                     .fetch_add(body.len() as u64, Ordering::Relaxed);
                 match remaining[index].take() {
                     Some(wanted) if ChunkId::from_body(&body) == wanted.id => {
-                        self.write(&wanted, &body, file)
+                        self.write(&wanted, &body, file)?;
+                        self.report(body.len() as u64);
+                        Ok(())
                     }
                     _ => Ok(()),
                 }

@@ -4,7 +4,8 @@
 //! The code that moves a file holds a [`LocalTransfer`], reports its progress there, and asks it
 //! whether to continue. The device lists and controls all of them through [`LocalTransfers`].
 
-use larder_device_proto::escape_bytes;
+use larder_core::{Error, Result};
+use larder_device_proto::{Cancel, escape_bytes};
 use larder_policy::{Speed, Tick};
 use larder_rest_proto::{
     DeviceTransfer, TransferActivity, TransferCause, TransferDirection, TransferTarget,
@@ -13,7 +14,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Weak, mpsc};
 use std::time::Instant;
 
 /// Is called after transfers have been paused, resumed or canceled. It must not block.
@@ -37,10 +38,14 @@ struct Entry {
     cause: TransferCause,
     path: PathBuf,
     done_bytes: u64,
+    /// How far earlier attempts have come.
+    earlier_bytes: u64,
     total_bytes: u64,
     queued_at: Instant,
     speed: Speed,
     phase: Phase,
+    /// Aborts the requests in flight.
+    requests: Option<Cancel>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,6 +66,28 @@ pub enum TransferControl {
     Cancel,
 }
 
+/// The source of the error with which a paused or canceled transfer stops.
+#[derive(Debug)]
+struct Interrupted;
+
+impl std::fmt::Display for Interrupted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("stopped by the user")
+    }
+}
+
+impl std::error::Error for Interrupted {}
+
+/// Returns the error for a transfer that was paused or canceled.
+pub(crate) fn interrupted_error() -> Error {
+    Error::conflict("the transfer is incomplete").with_source(Interrupted)
+}
+
+/// Returns true if `error` only says that a transfer was paused or canceled.
+pub(crate) fn is_interrupted(error: &Error) -> bool {
+    std::error::Error::source(error).is_some_and(|source| source.is::<Interrupted>())
+}
+
 impl LocalTransfers {
     /// Lists a transfer as queued, until the result is dropped.
     pub fn queue(
@@ -75,10 +102,12 @@ impl LocalTransfers {
             cause,
             path,
             done_bytes: 0,
+            earlier_bytes: 0,
             total_bytes,
             queued_at: Instant::now(),
             speed: Speed::default(),
             phase: Phase::Queued,
+            requests: None,
         };
 
         let mut state = self.0.lock();
@@ -113,7 +142,10 @@ impl LocalTransfers {
                 },
                 path: entry.path.display().to_string(),
                 reader: None,
-                done_bytes: entry.done_bytes.min(entry.total_bytes),
+                done_bytes: entry
+                    .done_bytes
+                    .max(entry.earlier_bytes)
+                    .min(entry.total_bytes),
                 total_bytes: entry.total_bytes,
                 speed_bytes_per_s: speed as u64,
                 state: activity,
@@ -144,7 +176,7 @@ impl LocalTransfers {
         let mut count = 0;
         for entry in self.0.lock().entries.values_mut() {
             let is_folder = matches!(entry.cause, TransferCause::Sync | TransferCause::Publish);
-            if !is_folder && entry.path.starts_with(root) {
+            if !is_folder && entry.phase != Phase::Canceled && entry.path.starts_with(root) {
                 entry.phase = Phase::Canceled;
                 count += 1;
             }
@@ -161,8 +193,32 @@ impl LocalTransfers {
         listeners.push(Arc::downgrade(listener));
     }
 
+    /// Blocks until `is_paused` returns false, which is called after each command of the user.
+    pub(crate) fn wait_while(&self, is_paused: impl Fn() -> bool) {
+        let (sender, commands) = mpsc::sync_channel(1);
+        let listener: Arc<ControlListener> = Arc::new(move || {
+            // If the channel is full, a wakeup is already pending.
+            let _ = sender.try_send(());
+        });
+        self.subscribe(&listener);
+
+        while is_paused() {
+            commands.recv().expect("the listener owns the sender");
+        }
+    }
+
     fn notify(&self) {
-        let listeners = self.0.lock().listeners.clone();
+        let state = self.0.lock();
+        for entry in state.entries.values() {
+            if let Some(requests) = &entry.requests
+                && state.control(entry) != TransferControl::Run
+            {
+                requests.cancel();
+            }
+        }
+        let listeners = state.listeners.clone();
+        drop(state);
+
         for listener in listeners.iter().filter_map(Weak::upgrade) {
             listener();
         }
@@ -171,7 +227,17 @@ impl LocalTransfers {
 
 impl State {
     fn is_paused(&self, path: &Path) -> bool {
-        path.ancestors().any(|path| self.paused.contains(path))
+        !self.paused.is_empty() && path.ancestors().any(|path| self.paused.contains(path))
+    }
+
+    fn control(&self, entry: &Entry) -> TransferControl {
+        if entry.phase == Phase::Canceled {
+            TransferControl::Cancel
+        } else if self.is_paused(&entry.path) {
+            TransferControl::Pause
+        } else {
+            TransferControl::Run
+        }
     }
 
     fn entry(&mut self, id: u64) -> &mut Entry {
@@ -213,13 +279,79 @@ impl LocalTransfer {
     /// Returns what the user wants this transfer to do.
     pub fn control(&self) -> TransferControl {
         let state = self.transfers.0.lock();
-        let entry = &state.entries[&self.id];
-        if entry.phase == Phase::Canceled {
-            TransferControl::Cancel
-        } else if state.is_paused(&entry.path) {
-            TransferControl::Pause
-        } else {
-            TransferControl::Run
+        state.control(&state.entries[&self.id])
+    }
+
+    /// Starts another attempt, for which the receiver is known to have `bytes`. The listed progress
+    /// does not go back while the attempt rediscovers the work of earlier ones.
+    pub fn set_done(&self, bytes: u64) {
+        self.record_progress(bytes, 0);
+    }
+
+    /// Like [`LocalTransfer::set_done`], and counts `transferred_bytes` toward the speed.
+    pub(crate) fn record_progress(&self, done_bytes: u64, transferred_bytes: u64) {
+        let mut state = self.transfers.0.lock();
+        let entry = state.entry(self.id);
+        entry.earlier_bytes = entry.earlier_bytes.max(entry.done_bytes);
+        entry.done_bytes = done_bytes;
+        entry.speed.record(entry.now(), transferred_bytes);
+    }
+
+    /// Records that no content is moving at the moment.
+    pub fn set_queued(&self) {
+        let mut state = self.transfers.0.lock();
+        let entry = state.entry(self.id);
+        if entry.phase == Phase::Active {
+            entry.phase = Phase::Queued;
+        }
+    }
+
+    /// Blocks for as long as the transfer is paused.
+    pub fn wait_while_paused(&self) {
+        self.transfers
+            .wait_while(|| self.control() == TransferControl::Pause);
+    }
+
+    /// Fails if the transfer is paused or canceled.
+    pub(crate) fn check(&self) -> Result<()> {
+        match self.control() {
+            TransferControl::Run => Ok(()),
+            TransferControl::Pause | TransferControl::Cancel => Err(interrupted_error()),
+        }
+    }
+
+    /// Marks the transfer as active, and returns the handle for its next request. Pausing or
+    /// canceling the transfer aborts the request.
+    ///
+    /// # Errors
+    /// `Conflict` if the transfer is paused or canceled.
+    pub fn admit(&self) -> Result<Cancel> {
+        self.admit_with(None)
+    }
+
+    /// Like [`LocalTransfer::admit`], for a request that several small files share. `request` is
+    /// the result for the previous file.
+    pub(crate) fn admit_with(&self, request: Option<&Cancel>) -> Result<Cancel> {
+        let mut state = self.transfers.0.lock();
+        if state.control(&state.entries[&self.id]) != TransferControl::Run {
+            return Err(interrupted_error());
+        }
+
+        let entry = state.entry(self.id);
+        let own = entry.requests.take().filter(|own| !own.is_cancelled());
+        let request = request.cloned().or(own).unwrap_or_default();
+        entry.requests = Some(request.clone());
+        entry.phase = Phase::Active;
+        Ok(request)
+    }
+
+    /// Takes the transfer off the list and aborts its requests, even if other threads still use it.
+    pub(crate) fn end(&self) {
+        let mut state = self.transfers.0.lock();
+        let entry = state.entry(self.id);
+        entry.phase = Phase::Canceled;
+        if let Some(requests) = entry.requests.take() {
+            requests.cancel();
         }
     }
 }

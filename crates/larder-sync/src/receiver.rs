@@ -6,6 +6,7 @@
 
 use crate::chunks::hash_mismatch_error;
 use crate::download::Download;
+use crate::local_transfers::LocalTransfer;
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, Extent, ManifestRoot, NodeId, Result};
 use larder_device_proto::{Cancel, FileChunk, MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS, Origin};
@@ -80,6 +81,51 @@ impl<'a> Receiver<'a> {
         &mut self,
         files: impl Iterator<Item = (NodeId, &'f ManifestRoot)>,
     ) -> Result<()> {
+        self.request_batch(files, &Cancel::new(), &|_, _| {})
+    }
+
+    /// Like [`Receiver::fetch_batch`], but reports each file's progress, and leaves a file out as
+    /// soon as it is paused or canceled.
+    pub fn fetch_listed_batch(
+        &mut self,
+        files: &[(NodeId, &ManifestRoot, &LocalTransfer)],
+    ) -> Result<()> {
+        let mut transfers = HashMap::new();
+        for &(node, _, transfer) in files {
+            transfer.set_done(0);
+            transfers.insert(node, transfer);
+        }
+
+        loop {
+            let mut request = None;
+            let mut admitted = Vec::new();
+            for &(node, root, transfer) in files {
+                if let Ok(cancel) = transfer.admit_with(request.as_ref()) {
+                    request = Some(cancel);
+                    admitted.push((node, root));
+                }
+            }
+            let Some(request) = request else {
+                return Ok(());
+            };
+
+            let report = |node, bytes| transfers[&node].record_transferred(bytes);
+            let fetched = self.request_batch(admitted.into_iter(), &request, &report);
+            for transfer in transfers.values() {
+                transfer.set_queued();
+            }
+            if !request.is_cancelled() {
+                return fetched;
+            }
+        }
+    }
+
+    fn request_batch<'f>(
+        &mut self,
+        files: impl Iterator<Item = (NodeId, &'f ManifestRoot)>,
+        cancel: &Cancel,
+        report: &(dyn Fn(NodeId, u64) + Sync),
+    ) -> Result<()> {
         let mut lengths = HashMap::new();
         let mut wanted = Vec::new();
         for (node, root) in files.filter(|(_, root)| root.depth == 0) {
@@ -93,7 +139,7 @@ impl<'a> Receiver<'a> {
 
         let origin = self.origin;
         for request in wanted.chunks(MAX_FETCH_CHUNKS) {
-            origin.file_chunks(request, &Cancel::new(), &mut |index, body| {
+            origin.file_chunks(request, cancel, &mut |index, body| {
                 let Some(body) = body else { return Ok(()) };
                 let id = request[index].id;
 
@@ -107,6 +153,7 @@ impl<'a> Receiver<'a> {
                 if ChunkId::from_body(&body) == id {
                     self.batch.insert(id, body);
                     self.fetched.insert(id, len_bytes);
+                    report(request[index].node, len_bytes);
                 }
                 Ok(())
             })?;

@@ -158,6 +158,7 @@ impl CopyArgs {
 
         let sources: Vec<PathBuf> = from.iter().map(PathBuf::from).collect();
         let upload_deps = UploadDeps {
+            transfers: &larder_sync::LocalTransfers::default(),
             origin,
             ids,
             own_files: &own_files(output.context),

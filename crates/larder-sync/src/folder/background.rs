@@ -8,11 +8,12 @@
 use super::content::{ChunkBatch, ComparedFile};
 use super::root::LocalRoot;
 use super::summary::{RunTracker, display_path, is_server_failure};
-use super::writer::node_name;
+use super::transfers::{PlannedTransfers, area, closes_area};
+use super::uplink::Uplink;
 use crate::download::Download;
+use crate::local_transfers::{LocalTransfer, is_interrupted};
 use crate::parallel::MAX_THREADS;
 use crate::receiver::{ReceiveControl, Receiver};
-use crate::self_contained::is_self_contained;
 use crate::watcher::FolderChanges;
 use larder_core::{ManifestRoot, NodeId, Result, Stop, stop};
 use larder_device_proto::{Cancel, Origin};
@@ -28,7 +29,6 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 /// The background transfers of a folder, with one thread for each direction.
 pub(super) struct BackgroundTransfers {
@@ -38,6 +38,7 @@ pub(super) struct BackgroundTransfers {
 
 struct Queue {
     origin: Arc<dyn Origin>,
+    uplink: Uplink,
     /// Starts a run when a transfer has finished.
     changes: Arc<FolderChanges>,
     state: Mutex<QueueState>,
@@ -48,12 +49,15 @@ struct Queue {
 struct QueueState {
     /// The large copies of the latest plan.
     transfers: BTreeMap<TreePath, Transfer>,
+    /// The number of plans so far.
+    plan_count: u64,
     is_stopped: bool,
 }
 
 struct Transfer {
     copy: PlannedCopy,
     root: Arc<LocalRoot>,
+    listed: Arc<LocalTransfer>,
     phase: Phase,
 }
 
@@ -69,6 +73,8 @@ struct PlannedCopy {
 enum Phase {
     Queued,
     Running(Stop),
+    /// The file or the device is paused. The next plan queues the transfer again.
+    Held,
     /// Rounds now copy the file themselves.
     Finished(Outcome),
 }
@@ -121,6 +127,7 @@ impl BackgroundTransfers {
     pub(super) fn start(origin: Arc<dyn Origin>, changes: Arc<FolderChanges>) -> Result<Self> {
         let queue = Arc::new(Queue {
             origin,
+            uplink: Uplink::new(),
             changes,
             state: Mutex::default(),
             changed: WaitQueue::new(),
@@ -144,10 +151,11 @@ impl BackgroundTransfers {
         plan: &mut SyncPlan,
         rows: &Rows,
         root: &Arc<LocalRoot>,
+        planned: &PlannedTransfers,
         tracker: &RunTracker<'_>,
     ) {
         let mut state = self.queue.state.lock();
-        state.update(plan, rows, root, tracker);
+        state.update(plan, rows, root, planned, tracker);
         self.queue.changed.notify_all();
 
         let mut unfinished = HashSet::new();
@@ -195,25 +203,16 @@ impl BackgroundTransfers {
     }
 }
 
-/// Returns true if a large file has to stay in order with the other changes in its area.
-fn closes_area(path: &[u8]) -> bool {
-    !node_name(path).is_ok_and(|name| is_self_contained(&name))
-}
-
-/// Returns the top-level folder that contains `path`, which is empty for an entry of the root.
-fn area(path: &[u8]) -> &[u8] {
-    let end = path.iter().position(|byte| *byte == b'/');
-    &path[..end.unwrap_or(0)]
-}
-
 impl QueueState {
     fn update(
         &mut self,
         plan: &SyncPlan,
         rows: &Rows,
         root: &Arc<LocalRoot>,
+        planned: &PlannedTransfers,
         tracker: &RunTracker<'_>,
     ) {
+        self.plan_count += 1;
         let mut earlier = std::mem::take(&mut self.transfers);
         let mut new_copies = Vec::new();
         for action in &plan.actions {
@@ -221,7 +220,11 @@ impl QueueState {
                 && let Some(copy) = PlannedCopy::new(*to, &rows[path])
             {
                 match earlier.remove(path) {
-                    Some(transfer) if transfer.copy == copy => {
+                    Some(mut transfer) if transfer.copy == copy => {
+                        transfer.listed = planned.list(root, path, *to, copy.size_bytes);
+                        if matches!(transfer.phase, Phase::Held) {
+                            transfer.phase = Phase::Queued;
+                        }
                         self.transfers.insert(path.clone(), transfer);
                     }
                     _ => new_copies.push((path.clone(), copy)),
@@ -243,6 +246,7 @@ impl QueueState {
             total_bytes = total_bytes.saturating_add(copy.size_bytes);
             if total_bytes > MAX_OVERTAKING_BYTES {
                 let transfer = Transfer {
+                    listed: planned.list(root, &path, copy.to, copy.size_bytes),
                     copy,
                     root: root.clone(),
                     phase: Phase::Queued,
@@ -284,21 +288,32 @@ impl Queue {
             let job = Job {
                 superseded,
                 origin: &*self.origin,
+                uplink: &self.uplink,
+                listed: transfer.listed.clone(),
                 root: transfer.root.clone(),
                 path: path.clone(),
                 copy: transfer.copy.clone(),
                 stop: Stop::new(),
             };
             transfer.phase = Phase::Running(job.stop.clone());
+            let plan_count = state.plan_count;
             drop(state);
             let outcome = job.run();
 
             state = self.state.lock();
+            let has_new_plan = state.plan_count != plan_count;
             if !job.stop.is_set()
                 && let Some(transfer) = state.transfers.get_mut(&job.path)
             {
-                transfer.phase = Phase::Finished(outcome);
-                self.changes.mark_changed(&job.root.absolute(b""));
+                match outcome {
+                    Some(outcome) => {
+                        transfer.phase = Phase::Finished(outcome);
+                        self.changes.mark_changed(&job.root.absolute(b""));
+                    }
+                    // The run that follows a resume may already be over.
+                    None if has_new_plan => transfer.phase = Phase::Queued,
+                    None => transfer.phase = Phase::Held,
+                }
             }
             last_job = Some(job);
         }
@@ -308,6 +323,8 @@ impl Queue {
 /// A running transfer.
 struct Job<'a> {
     origin: &'a dyn Origin,
+    uplink: &'a Uplink,
+    listed: Arc<LocalTransfer>,
     root: Arc<LocalRoot>,
     path: TreePath,
     copy: PlannedCopy,
@@ -317,8 +334,9 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    /// Transfers the content, and waits for the server whenever it is unreachable.
-    fn run(&self) -> Outcome {
+    /// Transfers the content, and waits for the server whenever it is unreachable. Returns `None`
+    /// if the file or the device is paused.
+    fn run(&self) -> Option<Outcome> {
         let mut outcome = Outcome::default();
         let mut retry = Retry::new(MAX_SYNC_DELAY);
         loop {
@@ -327,7 +345,12 @@ impl Job<'_> {
                 Side::Local => self.download(&mut outcome),
                 Side::Remote => self.upload(&mut outcome),
             });
-            let Err(error) = result else { return outcome };
+            let Err(error) = result else {
+                return Some(outcome);
+            };
+            if error.is_held() || is_interrupted(&error) {
+                return None;
+            }
             tracing::debug!(%error, path = display_path(&self.path), "transfer failed");
 
             // If the server responds and nothing has moved, the error concerns only this file.
@@ -336,7 +359,7 @@ impl Job<'_> {
                 || !is_server_failure(&error)
                 || (!has_progressed && self.origin.project().is_ok())
             {
-                return outcome;
+                return Some(outcome);
             }
             // Maximum jitter yields the full delay.
             self.stop.pause(retry.next_delay(u32::MAX));
@@ -349,13 +372,13 @@ impl Job<'_> {
             path: &self.path,
             change_token: self.copy.change_token,
         };
-        let active = AtomicUsize::new(0);
         std::thread::scope(|scope| {
-            let mut chunks = ChunkBatch::new(scope, self.origin, &active, &|_| {});
-            let content = chunks.add_file(&file, self.copy.remote.as_ref());
+            let mut chunks = ChunkBatch::new(scope, self.origin, self.uplink, &|_| {});
+            let content = chunks.add_file(&file, self.copy.remote.as_ref(), &self.listed);
             let uploaded = content.and_then(|content| chunks.flush().map(|()| content));
 
-            outcome.uncounted_bytes += chunks.sent_bytes;
+            outcome.uncounted_bytes += chunks.sent_bytes();
+            chunks.check_file(&self.path)?;
             outcome.uploaded = Some(uploaded?);
             Ok(())
         })
@@ -365,8 +388,9 @@ impl Job<'_> {
         let Some((node, content)) = self.copy.remote_file() else {
             return Ok(());
         };
+        self.listed.check()?;
         let (_, partial) = self.root.open_staging_file(&self.path, content)?;
-        let download = Download::new(self.origin, node, content)?;
+        let download = Download::new(self.origin, node, content)?.reporting_to(&self.listed);
 
         // Starting over for each version would never finish a file that is saved often.
         if let Some((_, old_content)) = self.superseded.as_ref().and_then(PlannedCopy::remote_file)
@@ -408,6 +432,6 @@ impl ReceiveControl for DownloadControl<'_> {
 
     fn admit(&self) -> Result<Cancel> {
         self.job.stop.scope(stop::check)?;
-        Ok(Cancel::new())
+        self.job.listed.admit()
     }
 }

@@ -5,16 +5,19 @@
 use super::entry::EntryStat;
 use super::root::LocalRoot;
 use super::summary::is_server_failure;
+use super::uplink::{OutgoingChunk, OutgoingFile, Uplink};
 use crate::chunks::fetch_manifest;
+use crate::local_transfers::LocalTransfer;
 use crate::parallel::MAX_THREADS;
 use crate::parallel_chunker::{KnownChunks, ZERO_CHUNK};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, NodeId, Result, chunker, stop};
 use larder_device_proto::{MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, Origin};
-use larder_policy::folder_sync::{ChangeToken, Item, ItemContent};
-use std::collections::{HashSet, VecDeque};
+use larder_policy::folder_sync::{ChangeToken, Item, ItemContent, TreePath};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::os::unix::fs::MetadataExt;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{Scope, ScopedJoinHandle};
 use tracing::Span;
 
@@ -163,22 +166,20 @@ pub(super) fn known_chunks(origin: &dyn Origin, remote: Option<&Item>) -> Result
 pub(super) struct ChunkBatch<'scope, 'env> {
     scope: &'scope Scope<'scope, 'env>,
     origin: &'env dyn Origin,
-    pending: Vec<(ChunkId, Bytes)>,
+    files: HashMap<TreePath, Arc<OutgoingFile>>,
+    pending: Vec<OutgoingChunk>,
     pending_bytes: usize,
-    /// The threads that are sending full batches, oldest first. Each returns the number of bytes
-    /// sent.
-    in_flight: VecDeque<ScopedJoinHandle<'scope, Result<u64>>>,
-    /// The number of instances that share [`MAX_THREADS`] sending threads.
-    active: &'env AtomicUsize,
-    /// Bytes that were sent so far.
-    pub(super) sent_bytes: u64,
+    /// The threads that are sending full batches, oldest first.
+    in_flight: VecDeque<ScopedJoinHandle<'scope, Result<()>>>,
+    uplink: &'env Uplink,
+    sent_bytes: Arc<AtomicU64>,
     /// A progress callback that receives byte counts once the server has the bytes.
     report: &'env (dyn Fn(u64) + Sync),
 }
 
 impl Drop for ChunkBatch<'_, '_> {
     fn drop(&mut self) {
-        self.active.fetch_sub(1, Ordering::Relaxed);
+        self.uplink.batch_count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -187,21 +188,33 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
     pub(super) fn new(
         scope: &'scope Scope<'scope, 'env>,
         origin: &'env dyn Origin,
-        active: &'env AtomicUsize,
+        uplink: &'env Uplink,
         report: &'env (dyn Fn(u64) + Sync),
     ) -> Self {
-        active.fetch_add(1, Ordering::Relaxed);
+        uplink.batch_count.fetch_add(1, Ordering::Relaxed);
         let in_flight = VecDeque::new();
         Self {
             scope,
             origin,
+            files: HashMap::new(),
             pending: Vec::new(),
             pending_bytes: 0,
             in_flight,
-            active,
-            sent_bytes: 0,
+            uplink,
+            sent_bytes: Arc::default(),
             report,
         }
+    }
+
+    /// Returns the bytes that were sent so far.
+    pub(super) fn sent_bytes(&self) -> u64 {
+        self.sent_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Fails if the file at `path` was paused, canceled or deleted during its upload. Call this
+    /// after [`ChunkBatch::flush`], and before committing the file.
+    pub(super) fn check_file(&self, path: &[u8]) -> Result<()> {
+        self.files.get(path).map_or(Ok(()), |file| file.check())
     }
 
     /// Reads a file, queues the chunks that the server may be missing, and returns the manifest
@@ -214,14 +227,21 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
         &mut self,
         file: &ComparedFile<'_>,
         remote: Option<&Item>,
+        transfer: &Arc<LocalTransfer>,
     ) -> Result<ManifestRoot> {
+        transfer.check()?;
+        let absolute = file.root.absolute(file.path);
+        let size_bytes = file.change_token.size_bytes;
+        let outgoing = Arc::new(OutgoingFile::new(transfer.clone(), absolute, size_bytes));
+        self.files.insert(file.path.to_vec(), outgoing.clone());
+
         let known = known_chunks(self.origin, remote)?;
 
         // For a large file, it is worth making extra requests up front, to check the quota and
         // whether the server has the chunks of its own version. It may not have them, because they
         // can be hosted on another device. Small files skip both checks, and their chunks are
         // checked with the rest of the batch.
-        let is_large = file.change_token.size_bytes > MAX_UPLOAD_BYTES as u64;
+        let is_large = size_bytes > MAX_UPLOAD_BYTES as u64;
         if is_large {
             self.check_quota(file, remote)?;
         }
@@ -229,17 +249,24 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
 
         let manifest_root = file.read(&known, |id, body| {
             stop::check()?;
+            outgoing.check()?;
             if server_has_known_chunks && known.contains(&id) {
+                transfer.record_skipped(body.len() as u64);
                 (self.report)(body.len() as u64);
                 Ok(())
             } else {
-                self.add(id, Bytes::copy_from_slice(body))
+                self.add(OutgoingChunk {
+                    id,
+                    body: Bytes::copy_from_slice(body),
+                    file: outgoing.clone(),
+                })
             }
         })?;
 
         // Holes count as progress, although there is nothing to send.
         let hole_bytes = manifest_root.size_bytes - manifest_root.allocated_bytes;
         if hole_bytes > 0 {
+            transfer.record_skipped(hole_bytes);
             (self.report)(hole_bytes);
         }
         Ok(manifest_root)
@@ -257,30 +284,44 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
     }
 
     /// Adds a chunk, sending the batch first if it is full.
-    fn add(&mut self, id: ChunkId, body: Bytes) -> Result<()> {
-        if self.pending_bytes + body.len() > MAX_UPLOAD_BYTES
+    fn add(&mut self, chunk: OutgoingChunk) -> Result<()> {
+        if self.pending_bytes + chunk.body.len() > MAX_UPLOAD_BYTES
             || self.pending.len() == MAX_MISSING_QUERY_IDS
         {
             self.send_in_background()?;
         }
-        self.pending_bytes += body.len();
-        self.pending.push((id, body));
+        self.pending_bytes += chunk.body.len();
+        self.pending.push(chunk);
         Ok(())
     }
 
+    /// Empties the batch, and returns a function that sends the chunks that the server lacks.
+    fn take_pending(&mut self) -> impl FnOnce() -> Result<()> + Send + use<'env> {
+        let chunks = std::mem::take(&mut self.pending);
+        self.pending_bytes = 0;
+
+        let Self {
+            origin,
+            uplink,
+            report,
+            ..
+        } = *self;
+        let sent_bytes = self.sent_bytes.clone();
+        move || {
+            let missing = missing(origin, chunks.iter().map(|chunk| chunk.id).collect())?;
+            uplink.send(origin, chunks, missing, &sent_bytes, report)
+        }
+    }
+
     fn send_in_background(&mut self) -> Result<()> {
-        let max_threads = (MAX_THREADS / self.active.load(Ordering::Relaxed)).max(1);
+        let max_threads = (MAX_THREADS / self.uplink.batch_count.load(Ordering::Relaxed)).max(1);
         // Make room for the thread that is about to start.
         self.wait_for_all_but(max_threads - 1)?;
 
-        let pending = std::mem::take(&mut self.pending);
-        self.pending_bytes = 0;
-        let Self { origin, report, .. } = *self;
+        let send = self.take_pending();
         let span = Span::current();
         let thread = std::thread::Builder::new().name("larder-upload".into());
-        let thread = thread.spawn_scoped(self.scope, move || {
-            span.in_scope(|| send(origin, pending, report))
-        });
+        let thread = thread.spawn_scoped(self.scope, move || span.in_scope(send));
         self.in_flight
             .push_back(thread.map_err(|e| Error::io("cannot start a thread", e))?);
         Ok(())
@@ -294,23 +335,17 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
             let sent = thread
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            match sent {
-                Ok(bytes) => self.sent_bytes += bytes,
-                Err(error) => outcome = outcome.and(Err(error)),
-            }
+            outcome = outcome.and(sent);
         }
         outcome
     }
 
     /// Sends the remaining chunks, and waits until the server has all chunks.
     pub(super) fn flush(&mut self) -> Result<()> {
-        self.pending_bytes = 0;
-        let sent = send(self.origin, std::mem::take(&mut self.pending), self.report);
-        if let Ok(bytes) = sent {
-            self.sent_bytes += bytes;
-        }
+        let send = self.take_pending();
+        let sent = send();
         self.wait_for_all_but(0)?;
-        sent.map(drop)
+        sent
     }
 
     /// Returns true if the server has all these chunks.
@@ -325,26 +360,6 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
             }
         }
     }
-}
-
-/// Sends the chunks that the server lacks, and returns their total size in bytes.
-fn send(origin: &dyn Origin, chunks: Vec<(ChunkId, Bytes)>, report: &dyn Fn(u64)) -> Result<u64> {
-    let total_bytes = chunks.iter().map(|(_, body)| body.len() as u64).sum();
-    let mut missing = missing(origin, chunks.iter().map(|(id, _)| *id).collect())?;
-    let mut bodies = Vec::new();
-    for (id, body) in chunks {
-        // Removing the id ensures that a repeated chunk is sent only once.
-        let is_missing = missing.remove(&id);
-        if is_missing {
-            bodies.push(body);
-        }
-    }
-
-    if !bodies.is_empty() {
-        origin.upload(&bodies)?;
-    }
-    report(total_bytes);
-    Ok(bodies.iter().map(|body| body.len() as u64).sum())
 }
 
 /// Returns the chunks in `ids` that the server is missing. `ids` may contain at most

@@ -8,6 +8,7 @@
 //!   `collisions` keeps different folders with the same path apart.
 //! - `round` holds the state of one comparison. `steps`, `send` and `receive` execute the plan, and
 //!   `summary` collects statistics. `background` transfers large files between rounds.
+//!   `transfers` lists the planned copies and applies pauses, and `uplink` sends chunks.
 //! - `writer` modifies the server's folder, `root` and `entry` modify the local folder, and
 //!   `content` reads files. `times` syncs folder mtimes, and `trash` removes old trashed files.
 //! - `journal` stores the last common state, and `conflicts` records files changed on both sides.
@@ -43,8 +44,10 @@ mod shared_conflicts;
 mod steps;
 mod summary;
 mod times;
+mod transfers;
 mod trash;
 pub(crate) mod tree;
+mod uplink;
 mod upload;
 mod writer;
 

@@ -5,6 +5,7 @@ use super::journal::{Journal, Pair};
 use super::marker::Marker;
 use super::own_files::OwnFiles;
 use super::root::{LocalRoot, MARKER_FILE};
+use crate::local_transfers::LocalTransfers;
 use crate::shared_ids::SharedIds;
 use larder_core::{DrivePath, Error, ErrorCode, ErrorKind, Name, Node, NodeId, Result, Timestamp};
 use larder_device_proto::{Origin, SplitProject};
@@ -31,6 +32,8 @@ pub struct FolderDeps {
     pub data_dir: PathBuf,
     /// The node id allocator shared by all folders that this device syncs with the project.
     pub ids: SharedIds,
+    /// Lists the files that are copied, and says which of them are paused.
+    pub transfers: LocalTransfers,
     /// The source of time.
     pub clock: Clock,
     /// Returns the name of the trash subfolder for a run at the given time.

@@ -7,6 +7,7 @@ use super::filter::{Filter, check_remote_ignore_file};
 use super::root::LocalRoot;
 use super::run::{FolderSync, MAX_ROUNDS};
 use super::summary::RunTracker;
+use super::transfers::{FileCopies, file_copies};
 use larder_core::Result;
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::conflict::Side;
@@ -33,8 +34,25 @@ impl FolderSync {
     /// Same as [`FolderSync::run`].
     pub fn preview(&self) -> Result<Preview> {
         let unused_trash_name = String::new();
-        let root = self.open_root(unused_trash_name)?;
-        let filter = Filter::load(&self.deps, &self.settings, &root)?;
+        let (preview, _) = self.dry_run(&self.open_root(unused_trash_name)?)?;
+        Ok(preview)
+    }
+
+    /// Lists the transfers that a run would make, for a folder that may not run at the moment. If
+    /// the folders cannot be compared, the previous list stays.
+    pub fn list_transfers(&self) {
+        let unused_trash_name = String::new();
+        let Ok(root) = self.open_root(unused_trash_name) else {
+            return;
+        };
+        match self.dry_run(&root) {
+            Ok((_, copies)) => self.transfers.update(&root, &copies),
+            Err(error) => tracing::debug!(%error, "cannot list the transfers"),
+        }
+    }
+
+    fn dry_run(&self, root: &LocalRoot) -> Result<(Preview, FileCopies)> {
+        let filter = Filter::load(&self.deps, &self.settings, root)?;
         let silent = |_: &TaskProgress| {};
         let tracker = RunTracker::new(&silent);
 
@@ -46,24 +64,24 @@ impl FolderSync {
                 let pair = self
                     .deps
                     .pair(folder, filter.hash, self.settings.with_xattrs);
-                self.deps.check_pair(&self.journal.lock(), &root, &pair)?
+                self.deps.check_pair(&self.journal.lock(), root, &pair)?
             }
-            None if is_first_run => self.deps.check_local(&self.journal.lock(), &root)?,
+            None if is_first_run => self.deps.check_local(&self.journal.lock(), root)?,
             None => return Err(self.deps.remote_missing_error(&self.journal.lock())),
         };
 
-        let mut comparison = self.compare(&root, &filter, folder.as_ref(), &tracker)?;
+        let mut comparison = self.compare(root, &filter, folder.as_ref(), &tracker)?;
         if let Some(folder) = &folder {
             if is_new_pair {
                 check_remote_ignore_file(&self.deps, folder)?;
             }
-            self.compare_moved(&root, &filter, folder, &mut comparison, &tracker)?;
+            self.compare_moved(root, &filter, folder, &mut comparison, &tracker)?;
         }
         let mut rows = comparison.rows;
-        self.read_files(&root, possibly_synced_files(&rows), &mut rows, &tracker)?;
+        self.read_files(root, possibly_synced_files(&rows), &mut rows, &tracker)?;
 
         let mut synced = self.journal.lock().common_states().clone();
-        synced.extend(self.copied_folders(&root));
+        synced.extend(self.copied_folders(root));
         let mut simulation = Simulation::new(synced, rows);
         simulation.exclude(|path, is_folder| filter.excludes_with_ancestors(path, is_folder));
 
@@ -71,7 +89,7 @@ impl FolderSync {
             is_first_sync: is_first_run || is_new_pair,
             ..self.settings.options.clone()
         };
-        self.simulate_rounds(simulation, &root, &filter, &options)
+        self.simulate_rounds(simulation, root, &filter, &options)
     }
 
     fn simulate_rounds(
@@ -80,8 +98,9 @@ impl FolderSync {
         root: &LocalRoot,
         filter: &Filter,
         options: &Options,
-    ) -> Result<Preview> {
+    ) -> Result<(Preview, FileCopies)> {
         let mut steps = SyncPlan::default();
+        let mut copies = FileCopies::new();
         let mut warnings = Vec::new();
         // The paths that parked items had before, by their temporary paths.
         let mut parked = HashMap::new();
@@ -125,6 +144,7 @@ impl FolderSync {
                 break;
             }
 
+            copies.extend(file_copies(&actions, &rows));
             for mut action in actions {
                 if !simulation.is_ready(&action) {
                     continue;
@@ -140,10 +160,11 @@ impl FolderSync {
         }
 
         warnings.extend(filter.warning());
-        Ok(Preview {
+        let preview = Preview {
             plan: steps,
             warnings,
-        })
+        };
+        Ok((preview, copies))
     }
 }
 

@@ -7,6 +7,7 @@ use super::root::{INCOMING_DIR, LocalRoot};
 use super::round::Round;
 use super::summary::is_server_failure;
 use crate::download::Download;
+use crate::local_transfers::LocalTransfer;
 use crate::parallel::{MAX_THREADS, group_by_size, parallel_map};
 use crate::receiver::{ReceiveControl, Receiver};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
@@ -41,6 +42,7 @@ struct RoundControl<'a, 'r> {
     round: &'a Round<'r>,
     path: &'a [u8],
     download: &'a Download<'a>,
+    transfer: &'a LocalTransfer,
     reported_bytes: AtomicU64,
 }
 
@@ -68,7 +70,7 @@ impl ReceiveControl for RoundControl<'_, '_> {
 
     fn admit(&self) -> Result<Cancel> {
         self.report_progress();
-        Ok(Cancel::new())
+        self.transfer.admit()
     }
 }
 
@@ -166,6 +168,7 @@ impl Round<'_> {
             match self.move_into_place(&staged) {
                 Ok(local) => {
                     self.tracker.record_copy(Side::Local);
+                    self.transfers.finish(&staged.path);
                     placed.push(staged.path.clone());
                     let synced = self.rows[&staged.path].synced_after_copy(
                         Side::Local,
@@ -225,7 +228,7 @@ impl Round<'_> {
     /// Records that an item failed. A server error affects only this item if the server is still
     /// responding.
     fn record_download_failure(&self, path: &[u8], mut error: Error) -> Result<()> {
-        if is_server_failure(&error) && self.origin.project().is_ok() {
+        if is_server_failure(&error) && !error.is_held() && self.origin.project().is_ok() {
             // A server failure would abort the run. With `Locked`, the tracker retries only this
             // item, and finally reports it as waiting.
             error = Error::new(ErrorKind::Locked, error.to_string());
@@ -321,12 +324,19 @@ impl Round<'_> {
         match &remote.content {
             ItemContent::File(_) if is_linked => {}
             ItemContent::File(manifest_root) => {
+                let size_bytes = manifest_root.size_bytes;
+                let transfer = self
+                    .transfers
+                    .list(self.root, path, Side::Local, size_bytes);
+                transfer.check()?;
+
                 let (entry, partial) = self.root.open_staging_file(path, manifest_root)?;
                 staged = entry;
 
                 let file = partial.file();
-                let download = Download::new(self.origin, node, manifest_root)?;
-                self.complete_download(path, &download, file, receiver)?;
+                let download =
+                    Download::new(self.origin, node, manifest_root)?.reporting_to(&transfer);
+                self.complete_download(path, &download, &transfer, file, receiver)?;
                 entry::set_file_attributes(file, &wanted, self.with_xattrs)
                     .and_then(|()| flush(file))
                     .map_err(io_error)?;
@@ -424,6 +434,7 @@ impl Round<'_> {
         &self,
         path: &[u8],
         download: &Download<'_>,
+        transfer: &LocalTransfer,
         file: &File,
         receiver: &Receiver<'_>,
     ) -> Result<()> {
@@ -431,6 +442,7 @@ impl Round<'_> {
             round: self,
             path,
             download,
+            transfer,
             reported_bytes: AtomicU64::new(0),
         };
         let fetched = receiver.receive(download, file, &control);
@@ -453,11 +465,19 @@ impl Round<'_> {
             }) = self.rows[path].remote_item()
                 && manifest_root.size_bytes < SMALL_FILE_BYTES
             {
-                files.push((NodeId(id.number), manifest_root));
+                let size_bytes = manifest_root.size_bytes;
+                let transfer = self
+                    .transfers
+                    .list(self.root, path, Side::Local, size_bytes);
+                files.push((NodeId(id.number), manifest_root, transfer));
             }
         }
 
-        if let Err(error) = receiver.fetch_batch(files.into_iter()) {
+        let files: Vec<_> = files
+            .iter()
+            .map(|(node, root, transfer)| (*node, *root, &**transfer))
+            .collect();
+        if let Err(error) = receiver.fetch_listed_batch(&files) {
             tracing::debug!(%error, "batched fetch failed; requesting small files individually");
         }
         self.tracker

@@ -6,6 +6,7 @@ use super::journal::{Journal, JournalRecord};
 use super::pair::check_marker;
 use super::root::LocalRoot;
 use super::summary::RunTracker;
+use super::transfers::PlannedTransfers;
 use super::writer::ServerWriter;
 use larder_core::{NodeId, Result, Timestamp};
 use larder_device_proto::Origin;
@@ -25,6 +26,7 @@ pub(super) struct Round<'a> {
     pub(super) journal: &'a Mutex<Journal>,
     pub(super) writer: &'a ServerWriter<'a>,
     pub(super) tracker: &'a RunTracker<'a>,
+    pub(super) transfers: &'a PlannedTransfers,
     pub(super) background: Option<&'a BackgroundTransfers>,
     /// The paths that differ.
     pub(super) rows: &'a Rows,

@@ -17,6 +17,7 @@ use super::scan::{Scan, Scanner};
 use super::shared_conflicts::update_server_conflicts;
 use super::summary::{RunTracker, SyncSummary, display_path};
 use super::times::TimesDelay;
+use super::transfers::{PlannedTransfers, file_copies};
 use super::trash::Trash;
 use super::writer::ServerWriter;
 use crate::parallel::parallel_map;
@@ -42,6 +43,7 @@ pub struct FolderSync {
     pub(super) deps: FolderDeps,
     pub(super) settings: FolderSettings,
     pub(super) journal: Mutex<Journal>,
+    pub(super) transfers: PlannedTransfers,
     start_over: AtomicBool,
     /// Unused ids for new nodes on the server.
     ids: Mutex<Range<u64>>,
@@ -94,6 +96,7 @@ impl FolderSync {
         let watcher = OnceLock::new();
         let times_delay = TimesDelay::new(deps.clock.clone());
         Ok(Self {
+            transfers: PlannedTransfers::new(deps.transfers.clone()),
             deps,
             settings,
             journal,
@@ -148,7 +151,7 @@ impl FolderSync {
         self.times_delay.is_holding_back()
     }
 
-    /// Brings both folders in sync.
+    /// Brings both folders in sync, except for paused items. Call this again after a resume.
     ///
     /// `changed` lists the local folders that changed since the last run, as reported by
     /// [`FolderSync::watcher`]. Without a watcher, all folders are compared. `report` receives
@@ -165,6 +168,25 @@ impl FolderSync {
     ) -> Result<SyncSummary> {
         self.changed.lock().extend(changed);
         let _span = tracing::debug_span!("sync", folder = %self.deps.local.display()).entered();
+        if self.deps.transfers.is_paused(&self.deps.local) {
+            self.list_transfers();
+            return Ok(SyncSummary {
+                paused: [".".to_owned()].into(),
+                ..SyncSummary::default()
+            });
+        }
+
+        let outcome = self.sync(report);
+        match &outcome {
+            // The run may have stopped before it had a plan.
+            Err(error) if error.is_held() => self.list_transfers(),
+            Err(error) if !error.is_transient() => self.transfers.clear(),
+            _ => {}
+        }
+        outcome
+    }
+
+    fn sync(&self, report: &(dyn Fn(&TaskProgress) + Sync)) -> Result<SyncSummary> {
         let root = Arc::new(self.open_root((self.deps.trash_folder_name)(self.now()))?);
 
         let start_over = self.start_over.load(Ordering::Relaxed);
@@ -215,6 +237,7 @@ impl FolderSync {
             journal: &self.journal,
             writer: &self.writer(&folder),
             tracker: &tracker,
+            transfers: &self.transfers,
             // A first sync has its own rules, which later runs would not apply.
             background: if options.is_first_sync {
                 None
@@ -314,8 +337,19 @@ impl FolderSync {
                 )?;
             }
             warnings.extend(filter.hold_back(round.root, &comparison.rows, &mut plan));
+
+            let copies = file_copies(&plan.actions, &comparison.rows);
+            self.transfers.update(round.root, &copies);
+            let paused = self.transfers.hold_back(round.root, &mut plan);
+            round.tracker.update(|summary| summary.paused = paused);
             if let Some(background) = round.background {
-                background.postpone(&mut plan, &comparison.rows, round.root, round.tracker);
+                background.postpone(
+                    &mut plan,
+                    &comparison.rows,
+                    round.root,
+                    &self.transfers,
+                    round.tracker,
+                );
             }
             let kept = plan.kept_files;
             round.with_rows(&comparison.rows).execute(plan)?;

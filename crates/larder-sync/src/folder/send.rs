@@ -6,6 +6,7 @@ use super::entry::is_known_id;
 use super::journal::JournalRecord;
 use super::round::Round;
 use super::steps::ServerChange;
+use super::uplink::Uplink;
 use super::writer::{node_name, unlink_file_step};
 use crate::parallel::{group_by_size, parallel_map};
 use larder_core::{Error, NodeId, OutboxStep, Result};
@@ -16,7 +17,6 @@ use larder_policy::folder_sync::{
     CommonState, Item, ItemContent, ItemId, Row, SideState, TreePath,
 };
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::AtomicUsize;
 
 impl Round<'_> {
     /// Copies the items at `paths` from this device to the server: files, symlinks, and the
@@ -57,11 +57,11 @@ impl Round<'_> {
             .partition(|path| Self::would_affect_other_links(&self.rows[path]));
 
         let advance = |bytes| self.tracker.advance(bytes);
-        let active = AtomicUsize::new(0);
+        let uplink = Uplink::new();
         for paths in [replaced, others] {
             parallel_map(group_by_size(paths, size, MAX_PUSH_ENTRIES), |group| {
                 std::thread::scope(|scope| {
-                    let chunks = ChunkBatch::new(scope, self.origin, &active, &advance);
+                    let chunks = ChunkBatch::new(scope, self.origin, &uplink, &advance);
                     self.send_group(group, chunks)
                 })
             })?;
@@ -93,13 +93,21 @@ impl Round<'_> {
 
         let stored = chunks.flush();
         self.tracker
-            .update(|summary| summary.sent_bytes += chunks.sent_bytes);
+            .update(|summary| summary.sent_bytes += chunks.sent_bytes());
+        for change in std::mem::take(&mut changes) {
+            match chunks.check_file(&change.path) {
+                Ok(()) => changes.push(change),
+                Err(error) => self.tracker.record_failure(&change.path, error)?,
+            }
+        }
+
         match stored.and_then(|()| self.commit(&changes)) {
             Ok(outcomes) => {
                 for (change, outcome) in changes.iter().zip(outcomes) {
                     self.record_sent(&change.path, outcome)?;
                 }
             }
+            Err(error) if error.is_held() => return Err(error),
             // The error applies to the whole batch, for example an exceeded quota.
             Err(error) => {
                 for change in &changes {
@@ -114,6 +122,7 @@ impl Round<'_> {
     fn record_sent(&self, path: &TreePath, outcome: Result<()>) -> Result<()> {
         let row = &self.rows[path];
         let Err(error) = outcome else {
+            self.transfers.finish(path);
             self.tracker.record_copy(Side::Remote);
             return Ok(());
         };
@@ -187,7 +196,13 @@ impl Round<'_> {
                         .and_then(|transfers| transfers.take_uploaded(&file));
                     local.content = ItemContent::File(match uploaded {
                         Some(content) => content,
-                        None => chunks.add_file(&file, remote)?,
+                        None => {
+                            let size_bytes = change_token.size_bytes;
+                            let transfer =
+                                self.transfers
+                                    .list(self.root, path, Side::Remote, size_bytes);
+                            chunks.add_file(&file, remote, &transfer)?
+                        }
                     });
                 }
             }

@@ -1,6 +1,7 @@
 //! The summary of a run, as shown to the user. After a failure, `RunTracker` also decides whether
 //! to retry the item, skip it, or abort the run.
 
+use crate::local_transfers::is_interrupted;
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::conflict::Side;
@@ -40,6 +41,9 @@ pub struct SyncSummary {
     /// Large files that are still being transferred in the background.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub transferring: BTreeSet<String>,
+    /// Items that are paused, or that have to wait for a paused item. `.` is the whole folder.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub paused: BTreeSet<String>,
     /// Issues that need the user's attention: deletions and uploads that were held back.
     pub warnings: Vec<String>,
     /// Local items excluded by patterns. A folder counts as one item.
@@ -56,7 +60,7 @@ impl SyncSummary {
     /// Returns true if nothing had to be done.
     pub fn is_empty(&self) -> bool {
         let done = self.sent + self.received + self.renamed + self.deleted;
-        done == 0 && self.conflicts.is_empty() && self.failed.is_empty()
+        done == 0 && self.conflicts.is_empty() && self.failed.is_empty() && self.paused.is_empty()
     }
 
     /// Returns true if there is a problem that another run will not fix without the user.
@@ -78,6 +82,8 @@ struct TrackerState {
     attempts: BTreeMap<TreePath, u32>,
     /// Whether some items have to be compared again.
     needs_another_round: bool,
+    /// Whether a transfer of this round was paused, or its file deleted.
+    was_interrupted: bool,
     /// Files that are being written.
     busy_files: HashSet<TreePath>,
     /// Items that this run has given up on.
@@ -152,6 +158,12 @@ impl<'a> RunTracker<'a> {
         }
 
         let mut state = self.state.lock();
+        if is_interrupted(&error) {
+            state.was_interrupted = true;
+            state.needs_another_round = true;
+            return Ok(());
+        }
+
         let attempts = state.attempts.entry(path.to_vec()).or_default();
         *attempts += 1;
 
@@ -196,6 +208,11 @@ impl<'a> RunTracker<'a> {
     /// Returns and clears the flag that requests another round.
     pub(super) fn take_round_request(&self) -> bool {
         std::mem::take(&mut self.state.lock().needs_another_round)
+    }
+
+    /// Returns and clears the flag that says that a transfer was interrupted.
+    pub(super) fn take_interruption(&self) -> bool {
+        std::mem::take(&mut self.state.lock().was_interrupted)
     }
 
     /// Returns the summary.

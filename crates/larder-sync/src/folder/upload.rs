@@ -14,7 +14,9 @@ use super::own_files::OwnFiles;
 use super::remote::{list_folder, list_tree, remote_item};
 use super::root::LocalRoot;
 use super::summary::is_server_failure;
+use super::uplink::Uplink;
 use super::writer::{FOLDER_MODE, ServerWriter, node_name};
+use crate::local_transfers::{LocalTransfer, LocalTransfers, TransferControl, is_interrupted};
 use crate::parallel::{group_by_size, parallel_map};
 use crate::shared_ids::SharedIds;
 use larder_core::{
@@ -26,6 +28,7 @@ use larder_device_proto::{
 use larder_drive::{Clock, check_overwrite};
 use larder_policy::folder_sync::path::{join, name, parent};
 use larder_policy::folder_sync::{Attributes, ChangeToken, Item, ItemContent, ItemId, TreePath};
+use larder_rest_proto::{TransferCause, TransferDirection};
 use parking_lot::Mutex;
 use rustix::fs::FileType;
 use std::collections::{BTreeMap, HashMap};
@@ -75,6 +78,8 @@ pub struct UploadDeps<'a> {
     pub ids: &'a SharedIds,
     /// The local items that are skipped.
     pub own_files: &'a OwnFiles,
+    /// Lists the files, and says which of them are paused or canceled.
+    pub transfers: &'a LocalTransfers,
     /// The source of time.
     pub clock: Clock,
     /// Fills a slice with random bytes.
@@ -103,6 +108,8 @@ struct Source {
     stat: EntryStat,
     /// The content that this move has committed, and may replace if the file has changed since.
     committed: Option<ItemContent>,
+    /// The entry in the list of transfers, for a regular file.
+    transfer: Option<Arc<LocalTransfer>>,
 }
 
 impl Source {
@@ -229,11 +236,21 @@ impl<'a> Upload<'a> {
                 });
             }
 
+            let mut transfer = None;
+            if stat.kind == FileType::RegularFile {
+                transfer = Some(Arc::new(deps.transfers.queue(
+                    TransferDirection::Up,
+                    TransferCause::Copy,
+                    OsStr::from_bytes(&absolute).into(),
+                    stat.change_token.size_bytes,
+                )));
+            }
             let source = Source {
                 shown,
                 absolute,
                 stat,
                 committed: None,
+                transfer,
             };
             if is_move && source.is_folder() {
                 moved_folders.push((path.clone(), source.clone()));
@@ -270,13 +287,14 @@ impl<'a> Upload<'a> {
     }
 
     /// Uploads the remaining files. After an error, call this again to resume. `report` receives
-    /// the number of bytes that are done.
+    /// the number of bytes that are done. Blocks while all remaining files are paused.
     ///
     /// # Errors
     /// Errors that affect all files: the server is unreachable or full, the user may not write, or
     /// the destination is not a folder.
     pub fn run(&self, report: &(dyn Fn(u64) + Sync)) -> Result<()> {
-        for number in 1..=MAX_ROUNDS {
+        let mut number = 1;
+        loop {
             let sources = self.pending.lock().clone();
             if sources.is_empty() {
                 break;
@@ -304,15 +322,26 @@ impl<'a> Upload<'a> {
                 folders: HashMap::new(),
                 is_last: number == MAX_ROUNDS,
                 retries: AtomicUsize::new(0),
+                paused: Mutex::default(),
             };
 
             // Fail early without write access, instead of reading every file for nothing.
             round.writer.reserve_id()?;
             round.make_folders(&sources)?;
             round.send_files(&sources, &advance)?;
-            if round.retries.load(Ordering::Relaxed) == 0 {
+
+            let paused = std::mem::take(round.paused.get_mut());
+            if round.retries.load(Ordering::Relaxed) > 0 {
+                number += 1;
+            } else if paused.is_empty() {
                 round.delete_folders();
                 break;
+            } else {
+                self.deps.transfers.wait_while(|| {
+                    paused
+                        .iter()
+                        .all(|file| file.control() == TransferControl::Pause)
+                });
             }
         }
         Ok(())
@@ -379,6 +408,8 @@ struct UploadRound<'a> {
     is_last: bool,
     /// The number of items that are left for the next round.
     retries: AtomicUsize,
+    /// The files that were interrupted, which does not count as an attempt.
+    paused: Mutex<Vec<Arc<LocalTransfer>>>,
 }
 
 impl UploadRound<'_> {
@@ -461,13 +492,13 @@ impl UploadRound<'_> {
             return self.move_files(files.collect(), &|bytes| advance(bytes / 2));
         }
 
-        let active = AtomicUsize::new(0);
+        let uplink = Uplink::new();
         let groups = group_by_size(
             files.collect(),
             |(_, source)| source.size_bytes(),
             MAX_PUSH_ENTRIES,
         );
-        parallel_map(groups, |group| self.send_group(&group, &active, advance)).map(drop)
+        parallel_map(groups, |group| self.send_group(&group, &uplink, advance)).map(drop)
     }
 
     /// Moves one group at a time, so that only one group takes up space twice.
@@ -495,10 +526,10 @@ impl UploadRound<'_> {
             (order(first_source), first_path)
         });
 
-        let active = AtomicUsize::new(0);
+        let uplink = Uplink::new();
         for mut group in groups {
             let (_, first) = group[0];
-            match self.send_group(&group, &active, advance) {
+            match self.send_group(&group, &uplink, advance) {
                 Err(error) if error.kind() == ErrorKind::NoSpace => {
                     // Btrfs, XFS and ZFS release the space of deleted files with a delay. Flush the
                     // file system if possible, and retry the remaining files once.
@@ -508,7 +539,7 @@ impl UploadRound<'_> {
                         let _ = rustix::fs::syncfs(folder);
                     }
                     group.retain(|(path, _)| self.upload.pending.lock().contains_key(*path));
-                    let sent = self.send_group(&group, &active, &|_| {});
+                    let sent = self.send_group(&group, &uplink, &|_| {});
                     sent.map_err(|error| error.context(first.shown.display()))?;
                 }
                 sent => sent?,
@@ -552,15 +583,15 @@ impl UploadRound<'_> {
     fn send_group(
         &self,
         files: &[(&TreePath, &Source)],
-        active: &AtomicUsize,
+        uplink: &Uplink,
         advance: &(dyn Fn(u64) + Sync),
     ) -> Result<()> {
         std::thread::scope(|scope| {
-            let mut chunks = ChunkBatch::new(scope, self.writer.origin, active, advance);
+            let mut chunks = ChunkBatch::new(scope, self.writer.origin, uplink, advance);
             let sent = self.commit_group(files, &mut chunks, advance);
             self.upload
                 .sent_bytes
-                .fetch_add(chunks.sent_bytes, Ordering::Relaxed);
+                .fetch_add(chunks.sent_bytes(), Ordering::Relaxed);
             sent
         })
     }
@@ -571,18 +602,26 @@ impl UploadRound<'_> {
         chunks: &mut ChunkBatch<'_, '_>,
         advance: &(dyn Fn(u64) + Sync),
     ) -> Result<()> {
-        let mut changed = Vec::new();
-        let mut entries = Vec::new();
+        let mut prepared = Vec::new();
         for (path, source) in files {
             match self.prepare(path, source, chunks) {
-                Ok((original, steps)) => {
-                    changed.push(original);
-                    entries.push(self.writer.entry(steps));
-                }
+                Ok(file) => prepared.push(file),
                 Err(error) => self.fail(path, error)?,
             }
         }
         chunks.flush()?;
+
+        let mut changed = Vec::new();
+        let mut entries = Vec::new();
+        for (original, steps) in prepared {
+            match chunks.check_file(original.absolute) {
+                Ok(()) => {
+                    changed.push(original);
+                    entries.push(self.writer.entry(steps));
+                }
+                Err(error) => self.fail(original.path, error)?,
+            }
+        }
 
         let mut versions = HashMap::new();
         let outcomes = self.writer.commit_and_observe(&entries, |change| {
@@ -785,7 +824,10 @@ impl UploadRound<'_> {
                 mtime,
                 xattrs: self.xattrs(source)?,
             };
-            let manifest_root = chunks.add_file(&file, remote.as_ref())?;
+            let Some(transfer) = &source.transfer else {
+                return Err(Error::conflict("it is no longer a symlink"));
+            };
+            let manifest_root = chunks.add_file(&file, remote.as_ref(), transfer)?;
             new_item(ItemContent::File(manifest_root), attributes)
         };
 
@@ -833,8 +875,17 @@ impl UploadRound<'_> {
         Ok(remote.content == ItemContent::File(file.read(&known, |_, _| Ok(()))?))
     }
 
+    /// Removes an item that is about to be reported.
+    fn take_pending(&self, path: &[u8]) -> Option<Source> {
+        let source = self.upload.pending.lock().remove(path)?;
+        if let Some(transfer) = &source.transfer {
+            transfer.end();
+        }
+        Some(source)
+    }
+
     fn succeed(&self, path: &[u8], version: Option<u64>) -> Result<()> {
-        let Some(source) = self.upload.pending.lock().remove(path) else {
+        let Some(source) = self.take_pending(path) else {
             return Ok(());
         };
         let path = DrivePath::parse(path)?;
@@ -855,11 +906,19 @@ impl UploadRound<'_> {
         if is_server_failure(&error) || error.kind().is_full() {
             return Err(error);
         }
-        if !self.is_last && matches!(error.kind(), Conflict | Exists | Invalid | Locked) {
+        if is_interrupted(&error) {
+            let pending = self.upload.pending.lock();
+            if let Some(transfer) = pending.get(path).and_then(|source| source.transfer.clone())
+                && transfer.control() != TransferControl::Cancel
+            {
+                self.paused.lock().push(transfer);
+                return Ok(());
+            }
+        } else if !self.is_last && matches!(error.kind(), Conflict | Exists | Invalid | Locked) {
             self.retries.fetch_add(1, Ordering::Relaxed);
             return Ok(());
         }
-        let Some(source) = self.upload.pending.lock().remove(path) else {
+        let Some(source) = self.take_pending(path) else {
             // The path is not a source, so it is the destination or one of its ancestors.
             return Err(error.context(String::from_utf8_lossy(name(path))));
         };

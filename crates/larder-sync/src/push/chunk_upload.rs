@@ -55,10 +55,7 @@ impl<'a> Upload<'a> {
 
     /// Records a request that is not the last one, and decides whether to go on.
     fn record_request(&mut self, bytes: usize, elapsed: Duration) -> Result<()> {
-        // On a distant server, short requests would mostly wait for their round trip.
-        let target_time = REQUEST_TIME.max(MIN_ROUND_TRIPS_PER_REQUEST * self.round_trip);
-        let fitting_bytes = bytes as f64 * target_time.div_duration_f64(elapsed);
-        self.request_bytes = (fitting_bytes as usize).clamp(chunker::AVG_BYTES, MAX_UPLOAD_BYTES);
+        self.request_bytes = fitting_request_bytes(bytes, elapsed, self.round_trip);
 
         self.unchecked_time += elapsed;
         if self.unchecked_time >= REQUEST_TIME / 2
@@ -69,6 +66,18 @@ impl<'a> Upload<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns the size for the next request, after one of `bytes` has taken `elapsed`.
+pub(crate) fn fitting_request_bytes(
+    bytes: usize,
+    elapsed: Duration,
+    round_trip: Duration,
+) -> usize {
+    // On a distant server, short requests would mostly wait for their round trip.
+    let target_time = REQUEST_TIME.max(MIN_ROUND_TRIPS_PER_REQUEST * round_trip);
+    let fitting_bytes = bytes as f64 * target_time.div_duration_f64(elapsed);
+    (fitting_bytes as usize).clamp(chunker::AVG_BYTES, MAX_UPLOAD_BYTES)
 }
 
 /// Sends chunks to the server, and counts them.

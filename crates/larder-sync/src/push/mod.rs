@@ -26,6 +26,7 @@ mod uploader;
 use crate::mirror::HELD_REASON;
 use crate::{ConflictPolicy, LabelFn, Mirror, SyncDeps};
 use chunk_upload::ChunkUploader;
+pub(crate) use chunk_upload::fitting_request_bytes;
 use larder_core::{Error, ErrorKind, Result, Timestamp};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::push::{BATCH_WINDOW, PushEvent};

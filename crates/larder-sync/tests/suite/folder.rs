@@ -11,6 +11,7 @@ mod interrupted;
 mod listing;
 mod merges;
 mod patterns;
+mod pauses;
 mod restores;
 mod safety;
 mod sparse;
@@ -24,7 +25,7 @@ use larder_drive::Clock;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::SyncAction;
 use larder_sync::folder::{FolderDeps, FolderSettings, FolderSync, OwnFiles, Preview, SyncSummary};
-use larder_sync::{ChangedFolders, SharedIds};
+use larder_sync::{ChangedFolders, LocalTransfers, SharedIds};
 use larder_testkit::Server;
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -45,6 +46,7 @@ struct Device {
     data_dir: TempDir,
     settings: FolderSettings,
     clock: Clock,
+    transfers: LocalTransfers,
 }
 
 fn server() -> Arc<Server> {
@@ -103,11 +105,13 @@ impl Device {
             data_dir: folder(),
             settings,
             clock: Clock::system(),
+            transfers: LocalTransfers::default(),
         }
     }
 
     fn open(&self) -> FolderSync {
         let deps = FolderDeps {
+            transfers: self.transfers.clone(),
             origin: self.server.clone(),
             project: "home".to_owned(),
             remote: DrivePath::parse(REMOTE).expect("the path is valid"),

@@ -153,6 +153,7 @@ impl SyncArgs {
         };
         let pair = SyncPair::new(context, server.id(), &format!("{id}{folder}"), &local)?;
         let deps = FolderDeps {
+            transfers: larder_sync::LocalTransfers::default(),
             origin: origin.clone(),
             ids: shared_ids(context, server.id(), &id)?,
             project: id,

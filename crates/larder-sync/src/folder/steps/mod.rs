@@ -91,9 +91,17 @@ impl Round<'_> {
         // in the same way as a deletion on that side.
         self.record_gone(Side::Remote, &to_receive)?;
         self.record_gone(Side::Local, &to_send)?;
-        self.send(to_send)?;
-        self.receive(to_receive)?;
+        let sent = self.send(to_send);
+        // A time window may hold only the uploads.
+        if sent.as_ref().err().is_none_or(Error::is_held) {
+            self.receive(to_receive)?;
+        }
+        sent?;
 
+        if self.tracker.take_interruption() {
+            // The next round decides which deletions may overtake the paused file.
+            return Ok(());
+        }
         self.delete_remote(other_remote_deletions)?;
         self.delete_local(local_deletions)
     }
@@ -427,6 +435,7 @@ impl Round<'_> {
     fn commit_remote(&self, changes: Vec<ServerChange>) -> Result<()> {
         let outcomes = match self.commit(&changes) {
             Ok(outcomes) => outcomes,
+            Err(error) if error.is_held() => return Err(error),
             // The error applies to the whole batch, for example a missing permission.
             Err(error) => {
                 for change in &changes {

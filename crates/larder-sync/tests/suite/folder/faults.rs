@@ -153,9 +153,15 @@ fn an_interrupted_upload_sends_only_the_rest() {
             Ok(())
         }
     }));
-    assert!(one.try_sync().is_err());
+    let sync = one.open();
+    assert!(sync.run(larder_sync::ChangedFolders::All, &|_| {}).is_err());
+    let stored_bytes = sync.take_interrupted().sent_bytes;
+    assert!(stored_bytes >= 256 << 10);
+    drop(sync);
+
     *server.fault.lock() = None;
-    assert!(one.sync().sent_bytes < 14 << 20);
+    let manifest_bytes = 16 << 10;
+    assert!(stored_bytes + one.sync().sent_bytes < (20 << 20) + manifest_bytes);
     other.sync();
     assert!(std::fs::read(other.path("large")).expect("the file is read") == content);
 }

@@ -46,6 +46,7 @@ fn transfer(device: &Device, sources: &[&str], is_move: bool) -> Outcome {
     };
     let ids = &SharedIds::new(device.data_dir.path().join("ids"));
     let deps = UploadDeps {
+        transfers: &device.transfers,
         origin: &*device.server,
         ids,
         clock: device.clock.clone(),
@@ -384,4 +385,32 @@ fn file_without_write_bits_is_not_replaced() {
     device.write("letter", "new");
     assert_eq!(upload(&device, &["letter"]).skipped, ["letter"]);
     assert_eq!(node(&server, "letter").content, before.content);
+}
+
+#[test]
+fn canceled_move_keeps_the_original() {
+    let device = Device::new(&server());
+    device.write_film();
+    device.write("note", "text");
+    let (transfers, film) = (device.transfers.clone(), device.path("film.mp4"));
+    device.during_upload(move || assert_eq!(transfers.cancel(&film), 1));
+
+    assert_eq!(
+        move_in(&device, &["film.mp4", "note"]).skipped,
+        ["film.mp4"]
+    );
+    assert!(device.path("film.mp4").exists() && !device.path("note").exists());
+}
+
+#[test]
+fn paused_file_is_uploaded_after_the_others() {
+    let device = Device::new(&server());
+    device.write("a", "paused");
+    device.write("b", "other");
+    device.pause(["a"]);
+    let transfers = device.transfers.clone();
+    device.during_upload(move || transfers.set_paused([].into()));
+
+    let outcome = upload(&device, &["a", "b"]);
+    assert_eq!((outcome.versions.len(), outcome.skipped.len()), (2, 0));
 }

@@ -229,7 +229,7 @@ fn temporary_files_cause_at_most_one_commit_every_30_seconds() {
 }
 
 /// Runs until no transfer is left in the background.
-fn finish_transfers(sync: &FolderSync) {
+pub(super) fn finish_transfers(sync: &FolderSync) {
     while !run(sync, ChangedFolders::All).transferring.is_empty() {
         let changed = sync.watcher().changes().wait(Duration::from_secs(60));
         assert!(changed.is_some(), "a finished transfer starts a run");
