@@ -18,7 +18,7 @@ use crate::session::{DeviceDeps, MirrorSettings, RemoteSession};
 use larder_bandwidth::limit_table::{LimitTable, LimitUpdate, ModeChoice, RateLimits};
 use larder_bandwidth::limiter::{Limiter, LimiterStop};
 use larder_client::{CallMetrics, SharedConnections};
-use larder_core::{DrivePath, Error, ErrorKind, ProjectNumber, Result};
+use larder_core::{DrivePath, Error, ErrorKind, ProjectNumber, Result, Stop};
 use larder_drive::fetch::FetchSettings;
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{Worker, has_autosaves};
@@ -40,6 +40,8 @@ use tokio::sync::{Notify, watch};
 pub const PEERS_FOLDER: &str = "peers";
 /// The number of keys that are deleted at a time when a project is forgotten.
 const PURGE_BATCH: usize = 4096;
+/// Maximum number of projects that are being opened at the same time.
+const MAX_OPENING_THREADS: usize = 8;
 
 /// The settings with which a device is opened.
 pub struct DeviceSettings {
@@ -74,6 +76,8 @@ pub struct Device {
     changes: watch::Sender<()>,
     list_requests: Notify,
     is_stopped: AtomicBool,
+    /// Set by the first project that opens. All projects share the connections.
+    warm_up: OnceLock<Option<Worker<Stop>>>,
     _limiter_worker: Worker<LimiterStop>,
 }
 
@@ -167,6 +171,7 @@ impl Device {
             changes: watch::Sender::default(),
             list_requests: Notify::new(),
             is_stopped: AtomicBool::new(false),
+            warm_up: OnceLock::new(),
             _limiter_worker: limiter.spawn()?,
             deps: DeviceDeps {
                 login,
@@ -405,14 +410,11 @@ impl Device {
             return;
         }
 
-        std::thread::scope(|scope| {
-            for known in &missing {
-                let open = move || self.open_project(known, *settings);
-                let thread = std::thread::Builder::new().name("larder-open".into());
-                if thread.spawn_scoped(scope, open).is_err() {
-                    open();
-                }
-            }
+        let threads = missing.len().min(MAX_OPENING_THREADS);
+        // Each project records its own failure.
+        let _ = larder_sync::parallel_for_each("larder-open", threads, missing.iter(), |known| {
+            self.open_project(known, *settings);
+            Ok(())
         });
         self.changes.send_replace(());
     }
@@ -436,6 +438,7 @@ impl Device {
         if let Some(fetcher) = session.drive.fetcher() {
             fetcher.set_network_mode(self.network_mode());
         }
+        self.warm_up.get_or_init(|| session.warm_up().ok());
         self.exchange_with_peers(&session);
     }
 

@@ -11,11 +11,11 @@ use larder_client::{
     ApiClient, CallMetrics, CountedOrigin, HttpOrigin, PeerSocket, PeersStatus, SharedConnections,
 };
 use larder_core::{
-    DrivePath, Error, Name, Node, NodeId, ProjectNumber, Result, Timestamp, existing,
+    DrivePath, Error, Name, Node, NodeId, ProjectNumber, Result, Stop, Timestamp, existing,
 };
 use larder_device_proto::{Origin, RulesRecord};
 use larder_drive::maintenance::Maintenance;
-use larder_drive::{Clock, Drive, DriveDeps, Fetcher, FilteredCatalog, Placements, fetch};
+use larder_drive::{Clock, Drive, DriveDeps, Fetcher, FilteredCatalog, Placements, Worker, fetch};
 use larder_policy::NetworkMode;
 use larder_store::projects::ReceivedChunks;
 use larder_store::{Capacity, CapacityStore, Catalog, KvCatalog};
@@ -275,6 +275,17 @@ impl RemoteSession {
             listener.add(&self.id, project);
         }
         Ok(())
+    }
+
+    /// Opens connections for the first read in the background, unless the session stops first.
+    pub(crate) fn warm_up(&self) -> Result<Worker<Stop>> {
+        let origin = self.origin.clone();
+        Worker::spawn("larder-connect", &Arc::default(), move |_: &Stop| {
+            // The first read of a large file needs two connections, because it requests data while
+            // the manifest is still being stored.
+            origin.warm_up();
+            origin.warm_up();
+        })
     }
 
     /// Returns true if this is a view of the project's past.

@@ -4,6 +4,7 @@
 //! cannot see it, and tools report the file as not stored.
 
 use larder_core::{Error, NodeId};
+use larder_store::workers::Task;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -20,6 +21,7 @@ pub struct UnsavedFiles {
     /// open files after its content was replaced.
     files: Mutex<BTreeMap<(NodeId, usize), String>>,
     retries: Mutex<Vec<RetryFn>>,
+    retry_task: Mutex<Option<Task>>,
 }
 
 impl UnsavedFiles {
@@ -57,6 +59,11 @@ impl UnsavedFiles {
         }
     }
 
+    /// Wakes `task` whenever the list stops being empty, so that it can schedule retries.
+    pub fn set_retry_task(&self, task: Task) {
+        *self.retry_task.lock() = Some(task);
+    }
+
     /// Registers the function that [`UnsavedFiles::retry`] calls for a mount.
     pub(crate) fn add_retry(&self, retry: RetryFn) {
         self.retries.lock().push(retry);
@@ -73,6 +80,11 @@ impl UnsavedFiles {
         match failure {
             Some(error) => {
                 let mut files = self.files.lock();
+                if files.is_empty()
+                    && let Some(task) = *self.retry_task.lock()
+                {
+                    task.wake();
+                }
                 if files.len() < MAX_FILES {
                     files.insert((id, open_file_id), error.to_string());
                 }

@@ -126,6 +126,7 @@ impl FetchState {
     fn deliver_slice(&self, request: RequestId, file: NodeId, key: ChunkId, data: &Bytes) {
         let mut scheduler = self.scheduler.lock();
         self.fetch_buffer.add_slice(&key, data);
+        self.prefetch_queue.schedule_expiry();
 
         let deadline = self.read_deadline();
         let reader = scheduler.readers.deliver(&key, data, deadline);

@@ -133,7 +133,7 @@ impl Fetcher {
             }
         }
         shared.pump(&mut scheduler);
-        shared.feed_cv.notify_one();
+        shared.feed_task.wake();
         drop(scheduler);
         let affected = ops.len();
         shared.records.store(ops)?;
@@ -335,7 +335,7 @@ impl Fetcher {
             }
         }
         shared.pump(&mut scheduler);
-        shared.feed_cv.notify_one();
+        shared.feed_task.wake();
         Ok(())
     }
 }

@@ -1,11 +1,11 @@
 //! Downloads chunks that are not on this device from the server.
 //!
 //! All chunk requests, whether from reads, read-ahead, prefetching or explicit user requests, go
-//! through one planner ([`larder_policy::plan`]). A small thread pool executes the planner's calls.
+//! through one planner ([`larder_policy::plan`]). Shared thread pools execute the planner's calls.
 //! A worker verifies each chunk, completes the reads waiting for it, and then stores it. Reads
 //! complete through callbacks, so a waiting read does not occupy a thread.
 //!
-//! - `scheduler` owns the planner and hands each call to the next idle worker thread, and `calls`
+//! - `scheduler` owns the planner and hands each call to the next idle worker, and `calls`
 //!   executes it.
 //! - `missing_chunks` starts reads, `readers` tracks waiting reads, and `fetch_buffer` holds
 //!   fetched chunks until they are read. `prefetcher` fetches the files that a program will
@@ -67,13 +67,13 @@ use larder_core::{Error, Result, Stop};
 use larder_device_proto::{MAX_FETCH_CHUNKS, Origin};
 use larder_policy::plan::{MAX_IN_FLIGHT, MAX_SHARED_CALL_CHUNKS};
 use larder_policy::{NetworkMode, Tick};
-use larder_store::workers::WaitQueue;
+use larder_store::workers::{Pool, Task};
 use larder_store::{Catalog, ChunkStore};
 use parking_lot::{Mutex, RwLock};
-use prefetcher::PrefetchQueue;
+use prefetcher::{PrefetchQueue, Prefetcher};
 use readers::Reader;
 use records::RecordWriter;
-use scheduler::Scheduler;
+use scheduler::{Lane, Scheduler};
 use source::ServerChunks;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -88,6 +88,14 @@ const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(30);
 const SHARED_FILE_BYTES: u64 = 256 << 10;
 const _: () = assert!(MAX_SHARED_CALL_CHUNKS <= MAX_FETCH_CHUNKS);
 
+/// Runs the calls that applications cause. A read must never wait for another project's calls, so
+/// the limit is only a safeguard.
+static READ_POOL: Pool = Pool::new("larder-read", 1024, 1024);
+/// Runs the calls for pins and requested files.
+static BULK_POOL: Pool = Pool::new("larder-fetch", 2 * MAX_IN_FLIGHT, 8 * MAX_IN_FLIGHT);
+static TIMER_POOL: Pool = Pool::new("larder-fetch-time", 2, 16);
+static FEED_POOL: Pool = Pool::new("larder-fetch-feed", 2, 16);
+
 /// User settings for fetching.
 #[derive(Clone, Copy, Debug)]
 pub struct FetchSettings {
@@ -98,7 +106,7 @@ pub struct FetchSettings {
 /// Fetches chunks from a server.
 pub struct Fetcher {
     shared: Arc<FetchState>,
-    _workers: Vec<Worker<FetchState>>,
+    workers: Vec<Worker<FetchState>>,
 }
 
 struct FetchState {
@@ -124,12 +132,14 @@ struct FetchState {
     gate: RwLock<Option<GateSource>>,
     causes: Mutex<Causes>,
     records: RecordWriter,
-    /// Workers waiting for a call.
-    idle_workers: WaitQueue,
-    /// Signaled when the next planner or read deadline moves earlier.
-    timer_cv: WaitQueue,
-    /// Signaled when a requested file is ready to be scanned for missing chunks.
-    feed_cv: WaitQueue,
+    /// The workers of [`Lane::Read`].
+    read_tasks: [Task; MAX_IN_FLIGHT],
+    /// The workers of [`Lane::Bulk`].
+    bulk_tasks: [Task; MAX_IN_FLIGHT],
+    /// Woken when the next planner or read deadline moves earlier.
+    timer_task: Task,
+    /// Woken when a requested file is ready to be scanned for missing chunks.
+    feed_task: Task,
     /// Cancels a running scan on shutdown.
     shutdown: Stop,
 }
@@ -169,7 +179,7 @@ impl Fetcher {
             server,
             chunks: deps.chunks.clone(),
             fetch_buffer: FetchBuffer::default(),
-            prefetch_queue: PrefetchQueue::default(),
+            prefetch_queue: PrefetchQueue::new(),
             quick_arrivals: AtomicU32::new(0),
             catalog: deps.catalog.clone(),
             clock: deps.clock.clone(),
@@ -181,36 +191,31 @@ impl Fetcher {
             gate: RwLock::default(),
             causes: Mutex::default(),
             records: RecordWriter::new(deps),
-            idle_workers: WaitQueue::new(),
-            timer_cv: WaitQueue::new(),
-            feed_cv: WaitQueue::new(),
+            read_tasks: std::array::from_fn(|_| Task::new(&READ_POOL)),
+            bulk_tasks: std::array::from_fn(|_| Task::new(&BULK_POOL)),
+            timer_task: Task::new(&TIMER_POOL),
+            feed_task: Task::new(&FEED_POOL),
             shutdown: Stop::new(),
         });
 
-        let state = shared.clone();
-        let run_calls = move |_: &FetchState| state.run_worker(MAX_IN_FLIGHT - 1);
         let mut workers = vec![
-            Worker::spawn("larder-fetch", &shared, run_calls)?,
-            Worker::spawn("larder-fetch-time", &shared, FetchState::run_timers)?,
-            Worker::spawn("larder-fetch-feed", &shared, FetchState::run_feed)?,
+            Worker::attach(shared.timer_task, &shared, FetchState::fire_timers)?,
+            Worker::attach(shared.feed_task, &shared, FetchState::feed_planner)?,
         ];
-        if let Some(server) = shared.server.clone() {
-            // The first read of a large file needs two connections, because it requests data while
-            // the manifest is still being stored.
-            let connect = move |_: &FetchState| {
-                server.warm_up();
-                server.warm_up();
-            };
-            workers.extend([
-                Worker::spawn("larder-connect", &shared, connect)?,
-                Worker::spawn("larder-prefetch", &shared, FetchState::run_prefetcher)?,
-            ]);
+        for lane in [Lane::Read, Lane::Bulk] {
+            for &task in shared.call_tasks(lane) {
+                let step = move |state: &FetchState| state.run_next_call(lane);
+                workers.push(Worker::attach(task, &shared, step)?);
+            }
         }
+        if shared.is_device() {
+            let mut prefetcher = Prefetcher::default();
+            let step = move |state: &FetchState| state.prefetch(&mut prefetcher);
+            workers.push(Worker::attach(shared.prefetch_queue.task, &shared, step)?);
+        }
+        shared.feed_task.wake();
 
-        Ok(Self {
-            shared,
-            _workers: workers,
-        })
+        Ok(Self { shared, workers })
     }
 
     /// Replaces the list of programs whose reads never trigger a fetch, which is [`INDEXERS`] by
@@ -247,6 +252,14 @@ impl Fetcher {
     }
 }
 
+impl Drop for Fetcher {
+    fn drop(&mut self) {
+        self.workers.clear();
+        // The prefetch task may have stopped before it could store the last chunks that were read.
+        self.shared.store_used_prefetches();
+    }
+}
+
 impl Stoppable for FetchState {
     fn stop(&self) {
         let mut scheduler = self.scheduler.lock();
@@ -257,11 +270,6 @@ impl Stoppable for FetchState {
         drop(scheduler);
         self.source.shut_down();
         self.shutdown.set();
-        self.idle_workers.notify_all();
-        self.prefetch_queue.wake();
-        for condvar in [&self.timer_cv, &self.feed_cv] {
-            condvar.notify_all();
-        }
     }
 }
 

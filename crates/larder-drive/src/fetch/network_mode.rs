@@ -53,7 +53,7 @@ impl Fetcher {
 
         scheduler.update_pause(now);
         shared.pump(&mut scheduler);
-        shared.feed_cv.notify_one();
+        shared.feed_task.wake();
     }
 
     /// Fails all reads that need the server, including paused ones, until the machine has woken up.

@@ -65,7 +65,7 @@ impl Fetcher {
         };
         requested.add(id, request, Some((scan.total, scan.local)), now);
         shared.pump(&mut scheduler);
-        shared.feed_cv.notify_one();
+        shared.feed_task.wake();
         Ok(PinOutcome::Fetching)
     }
 

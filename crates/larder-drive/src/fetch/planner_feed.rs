@@ -1,6 +1,6 @@
 //! Feeds the missing chunks of requested files to the planner, a limited number at a time.
 //!
-//! A single thread scans each file's manifest for missing chunks. It does not hold the scheduler
+//! A single task scans each file's manifest for missing chunks. It does not hold the scheduler
 //! lock while doing so, so `offer_to_planner` checks whether the file was paused or canceled in the
 //! meantime.
 
@@ -11,32 +11,33 @@ use super::{FetchState, pinned_files, records};
 use larder_core::{Error, ErrorKind, NodeId, Result};
 use larder_policy::plan::{PlannerEvent, Priority, TransferRequest, Urgency};
 use parking_lot::MutexGuard;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 impl FetchState {
-    /// Scans requested files and passes their missing chunks to the planner, until shutdown.
-    pub(super) fn run_feed(&self) {
+    /// Scans the next requested file, and passes its missing chunks to the planner. Returns when
+    /// there may be more to do.
+    pub(super) fn feed_planner(&self) -> Option<Instant> {
         let mut scheduler = self.scheduler.lock();
-        while !scheduler.is_shut_down {
-            let now = self.now();
-            let timer = scheduler.requested.fire_timers(now);
-            if !scheduler.requested.stale_records.is_empty() {
-                MutexGuard::unlocked(&mut scheduler, || self.delete_stale_records());
-            } else if let Some((id, scanned_prefix)) = scheduler.requested.next(now) {
-                let run_scan = || self.shutdown.scope(|| self.scan_file(id, scanned_prefix));
-                let scan = MutexGuard::unlocked(&mut scheduler, run_scan);
-                if scheduler.is_shut_down {
-                    // Shutdown canceled the scan. Keep the request so that it resumes after a
-                    // restart.
-                    return;
-                }
-                self.offer_to_planner(&mut scheduler, id, scan);
-            } else if let Some(timer) = timer {
-                self.feed_cv.wait_until(&mut scheduler, self.instant(timer));
-            } else {
-                self.feed_cv.wait(&mut scheduler);
-            }
+        if scheduler.is_shut_down {
+            return None;
         }
+
+        let now = self.now();
+        let timer = scheduler.requested.fire_timers(now);
+        if !scheduler.requested.stale_records.is_empty() {
+            MutexGuard::unlocked(&mut scheduler, || self.delete_stale_records());
+        } else if let Some((id, scanned_prefix)) = scheduler.requested.next(now) {
+            let run_scan = || self.shutdown.scope(|| self.scan_file(id, scanned_prefix));
+            let scan = MutexGuard::unlocked(&mut scheduler, run_scan);
+            if scheduler.is_shut_down {
+                // Shutdown canceled the scan. Keep the request so that it resumes after a restart.
+                return None;
+            }
+            self.offer_to_planner(&mut scheduler, id, scan);
+        } else {
+            return timer.map(|at| self.instant(at));
+        }
+        Some(Instant::now())
     }
 
     /// Deletes the records of finished fetches.

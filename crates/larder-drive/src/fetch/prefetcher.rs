@@ -2,8 +2,8 @@
 //! [`larder_policy::tree_prefetch`].
 //!
 //! A prefetched chunk stays in memory until it is read, and is stored only then, so a wrong
-//! prediction never evicts anything from the cache. Both prefetching and storing happen on one
-//! background thread. Reads never wait for that thread, and if storing falls behind, so does
+//! prediction never evicts anything from the cache. Both prefetching and storing happen in one
+//! background task. Reads never wait for that task, and if storing falls behind, so does
 //! prefetching.
 
 use super::readers::{Chunks, Reader};
@@ -21,14 +21,17 @@ use larder_policy::tree_prefetch::{
 };
 use larder_policy::{Amount, NetworkMode, Tick};
 use larder_store::catalog::PAGE_SIZE;
-use larder_store::workers::WaitQueue;
+use larder_store::workers::{Pool, Task};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Instant;
 
-/// Maximum number of reads that wait for the prefetch thread. Further reads are not taken into
+/// Maximum number of reads that wait for the prefetch task. Further reads are not taken into
 /// account.
 const MAX_QUEUED_READS: usize = 4096;
+
+static POOL: Pool = Pool::new("larder-prefetch", 4, 16);
 
 /// What has been read of one open file, and by whom.
 #[derive(Default)]
@@ -54,11 +57,18 @@ struct AwaitedPages {
     pages: Vec<ChunkId>,
 }
 
-/// The work of the prefetch thread.
-#[derive(Default)]
+/// The work of the prefetch task.
 pub(super) struct PrefetchQueue {
     state: Mutex<QueueState>,
-    changed: WaitQueue,
+    pub(super) task: Task,
+}
+
+/// What the prefetch task remembers between its steps.
+#[derive(Default)]
+pub(super) struct Prefetcher {
+    policy: TreePrefetch,
+    /// When unread prefetches and slices are dropped.
+    expires_at: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -70,13 +80,25 @@ struct QueueState {
 }
 
 impl PrefetchQueue {
-    /// Wakes the prefetch thread.
-    pub(super) fn wake(&self) {
-        self.state.lock().has_work = true;
-        self.changed.notify_one();
+    pub(super) fn new() -> Self {
+        Self {
+            state: Mutex::default(),
+            task: Task::new(&POOL),
+        }
     }
 
-    /// Wakes the prefetch thread if a chunk that has just arrived may be an awaited page.
+    /// Makes sure that a slice that has just arrived does not stay in memory forever.
+    pub(super) fn schedule_expiry(&self) {
+        self.task.wake_at(Instant::now() + MAX_IDLE);
+    }
+
+    /// Wakes the prefetch task.
+    pub(super) fn wake(&self) {
+        self.state.lock().has_work = true;
+        self.task.wake();
+    }
+
+    /// Wakes the prefetch task if a chunk that has just arrived may be an awaited page.
     pub(super) fn record_arrival(&self) {
         let is_awaiting = !self.state.lock().awaited.is_empty();
         if is_awaiting {
@@ -84,18 +106,15 @@ impl PrefetchQueue {
         }
     }
 
-    /// Returns true if the prefetch thread has handled all reads so far.
+    /// Returns true if the prefetch task has handled all reads so far.
     pub(super) fn is_idle(&self) -> bool {
         let state = self.state.lock();
         !state.has_work && !state.is_working
     }
 
-    /// Waits to be woken, and returns the queued reads. Returns `None` after [`MAX_IDLE`].
-    fn wait(&self) -> Option<Vec<(Tick, Reader, Portion)>> {
+    /// Returns the queued reads, or `None` if there is no work.
+    fn take_work(&self) -> Option<Vec<(Tick, Reader, Portion)>> {
         let mut state = self.state.lock();
-        state.is_working = false;
-        self.changed
-            .wait_while_for(&mut state, |state| !state.has_work, MAX_IDLE);
         if !state.has_work {
             return None;
         }
@@ -162,26 +181,24 @@ impl FetchState {
         self.prefetch_queue.wake();
     }
 
-    /// Prefetches files and stores the ones that are read, until shutdown.
-    pub(super) fn run_prefetcher(&self) {
-        let mut policy = TreePrefetch::default();
-        loop {
-            let reads = self.prefetch_queue.wait();
-            // Read the flag before storing, so that every chunk used before shutdown is stored.
-            let is_shut_down = self.scheduler.lock().is_shut_down;
-            self.store_used_prefetches();
-            if is_shut_down {
-                return;
-            }
+    /// Prefetches files and stores the ones that were read. Returns when the others expire.
+    pub(super) fn prefetch(&self, prefetcher: &mut Prefetcher) -> Option<Instant> {
+        let reads = self.prefetch_queue.take_work();
+        self.store_used_prefetches();
 
-            match reads {
-                Some(reads) if self.may_prefetch() => self.prefetch_neighbors(&mut policy, reads),
-                // Prefetching is currently not allowed.
-                Some(_) => {}
-                // Nothing was read for `MAX_IDLE`.
-                None => self.fetch_buffer.drop_prefetches(),
+        let now = Instant::now();
+        if let Some(reads) = reads {
+            let is_shut_down = self.scheduler.lock().is_shut_down;
+            if !is_shut_down && self.may_prefetch() {
+                self.prefetch_neighbors(&mut prefetcher.policy, reads);
             }
+            self.prefetch_queue.state.lock().is_working = false;
+            prefetcher.expires_at = Some(now + MAX_IDLE);
+        } else if prefetcher.expires_at.is_none_or(|at| at <= now) {
+            self.fetch_buffer.drop_prefetches();
+            prefetcher.expires_at = None;
         }
+        prefetcher.expires_at
     }
 
     fn may_prefetch(&self) -> bool {
@@ -193,7 +210,7 @@ impl FetchState {
         !outage.is_active()
     }
 
-    fn store_used_prefetches(&self) {
+    pub(super) fn store_used_prefetches(&self) {
         let chunks = self.fetch_buffer.take_used_prefetches();
         if chunks.is_empty() {
             return;

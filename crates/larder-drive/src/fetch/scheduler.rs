@@ -1,4 +1,4 @@
-//! Drives the planner: feeds it events, and hands the calls that it starts to worker threads.
+//! Drives the planner: feeds it events, and hands the calls that it starts to workers.
 
 use super::downloads::Downloads;
 use super::readers::{PendingRead, Readers};
@@ -14,12 +14,11 @@ use larder_policy::plan::{
     RequestId, TransferRequest, Urgency,
 };
 use larder_policy::{Hold, NetworkMode, ServerOutage, Tick, TransferScope};
-use larder_store::workers;
+use larder_store::workers::Task;
 use parking_lot::MutexGuard;
 use std::collections::{HashMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How often to check that the processes of waiting reads are still alive. Reads of killed
 /// processes are dropped. The progress of reads is sampled just as often.
@@ -45,7 +44,7 @@ pub(super) struct Scheduler {
     /// The cancel handle of each call, and its number of requests in flight. A call is identified
     /// by the id of its first request. The handle also serves to mark the call as urgent.
     calls: HashMap<RequestId, (Cancel, usize)>,
-    /// When the timer thread wakes next.
+    /// When the timer task runs next.
     next_timer: Option<Tick>,
     /// Reads are rejected until this time, because the machine is going to sleep.
     pub(super) sleeps_until: Tick,
@@ -57,9 +56,22 @@ pub(super) struct Scheduler {
 /// The scheduler, locked.
 pub(super) type SchedulerGuard<'a> = MutexGuard<'a, Scheduler>;
 
+/// The workers that execute a call. Each lane has its own threads, so that background fetches in
+/// many projects cannot take those that a read needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lane {
+    /// Reads, read-ahead and prefetching.
+    Read,
+    /// Pins and requested files.
+    Bulk,
+}
+
 /// Chunks to request in one call.
 pub(super) struct Call {
     call_id: RequestId,
+    lane: Lane,
+    /// True if a worker of `lane` has been woken for this call.
+    is_announced: bool,
     /// The file of the first chunk.
     pub(super) file: NodeId,
     pub(super) requests: Vec<(RequestId, FileChunk)>,
@@ -72,6 +84,15 @@ pub(super) struct Call {
     pub(super) cancel: Cancel,
     /// True if this call is a focused sync for a requested file's missing chunks.
     pub(super) is_focused: bool,
+}
+
+impl Call {
+    fn move_to_read_lane(&mut self) {
+        if self.lane != Lane::Read {
+            self.lane = Lane::Read;
+            self.is_announced = false;
+        }
+    }
 }
 
 impl Scheduler {
@@ -224,6 +245,8 @@ impl Scheduler {
         {
             self.ready_calls.push_back(Call {
                 call_id,
+                lane: Lane::Bulk,
+                is_announced: false,
                 file,
                 requests: Vec::new(),
                 slices: HashMap::new(),
@@ -234,6 +257,9 @@ impl Scheduler {
             });
         }
         let call = self.ready_calls.back_mut().expect("the call is queued");
+        if has_reader(urgency) || call.is_prefetch {
+            call.move_to_read_lane();
+        }
 
         let mut wanted = FileChunk::whole(file, chunk);
         if let Some(slice) = self.slices.get(&chunk) {
@@ -262,7 +288,13 @@ impl Scheduler {
     }
 
     /// Prioritizes the call containing `request`, because an application is waiting for it.
-    fn prioritize(&self, request: RequestId) {
+    fn prioritize(&mut self, request: RequestId) {
+        for call in &mut self.ready_calls {
+            if self.in_flight.get(&request) == Some(&call.call_id) {
+                call.move_to_read_lane();
+            }
+        }
+
         if let Some((cancel, _)) = self
             .in_flight
             .get(&request)
@@ -304,16 +336,9 @@ impl FetchState {
         cause: Option<&Error>,
     ) {
         let now = self.now();
-        let mut started_calls = 0;
         while let Some(action) = scheduler.planner.poll(now) {
             match action {
-                PlannerAction::Start(request) => {
-                    // A call has the id of its first request.
-                    if request.call_id == request.id {
-                        started_calls += 1;
-                    }
-                    scheduler.start(request);
-                }
+                PlannerAction::Start(request) => scheduler.start(request),
                 PlannerAction::Reprioritize(request, urgency) if has_reader(urgency) => {
                     scheduler.prioritize(request)
                 }
@@ -326,7 +351,7 @@ impl FetchState {
                     } else if scheduler.readers.finish_job(job, outcome, cause) {
                         // The read's callback runs below.
                     } else if scheduler.requested.finish_job(job, outcome, cause, now) {
-                        self.feed_cv.notify_one();
+                        self.feed_task.wake();
                     }
                 }
             }
@@ -335,10 +360,13 @@ impl FetchState {
         if let Some(wake_at) = scheduler.wake_at(now)
             && scheduler.next_timer.is_none_or(|next| wake_at < next)
         {
-            self.timer_cv.notify_one();
+            self.timer_task.wake();
         }
-        for _ in 0..started_calls.min(scheduler.ready_calls.len()) {
-            self.idle_workers.notify_one();
+        for call in &mut scheduler.ready_calls {
+            if !call.is_announced {
+                call.is_announced = true;
+                Task::wake_one(self.call_tasks(call.lane));
+            }
         }
         self.run_callbacks(scheduler);
     }
@@ -359,55 +387,41 @@ impl FetchState {
         });
     }
 
-    /// Worker loop: executes calls until shutdown. With its first call, a worker starts the next
-    /// one, up to `further_workers` in all. A project that downloads nothing therefore has only
-    /// one.
-    pub(super) fn run_worker(self: &Arc<Self>, further_workers: usize) {
-        let mut next_worker = None;
-        while let Some(call) = self.next_call() {
-            if next_worker.is_none() && further_workers > 0 {
-                let state = self.clone();
-                let run = move || state.run_worker(further_workers - 1);
-                // If the thread cannot be started, the next call tries again.
-                next_worker = workers::spawn("larder-fetch", run).ok();
-            }
-            self.run_call(&call);
-        }
-
-        if let Some(thread) = next_worker {
-            let _ = thread.join();
+    pub(super) fn call_tasks(&self, lane: Lane) -> &[Task] {
+        match lane {
+            Lane::Read => &self.read_tasks,
+            Lane::Bulk => &self.bulk_tasks,
         }
     }
 
-    /// Waits for a call to execute. Returns `None` after shutdown.
-    fn next_call(&self) -> Option<Call> {
+    /// Executes the next call of `lane`, if there is one. Other projects then get their turn.
+    pub(super) fn run_next_call(&self, lane: Lane) -> Option<Instant> {
         let mut scheduler = self.scheduler.lock();
-        while !scheduler.is_shut_down {
-            if let Some(call) = scheduler.ready_calls.pop_front() {
-                return Some(call);
-            }
-            self.idle_workers.wait(&mut scheduler);
+        if scheduler.is_shut_down {
+            return None;
         }
-        None
+        let calls = &mut scheduler.ready_calls;
+        let index = calls.iter().position(|call| call.lane == lane)?;
+        let call = calls.remove(index)?;
+        drop(scheduler);
+
+        self.run_call(&call);
+        Some(Instant::now())
     }
 
-    /// Timer loop: fires planner timers and enforces read deadlines until shutdown.
-    pub(super) fn run_timers(&self) {
+    /// Fires planner timers and enforces read deadlines. Returns when the next one is due.
+    pub(super) fn fire_timers(&self) -> Option<Instant> {
         let mut scheduler = self.scheduler.lock();
-        while !scheduler.is_shut_down {
-            self.fail_overdue_reads(&mut scheduler);
-            self.cancel_exited_readers(&mut scheduler);
-            self.pump(&mut scheduler);
-            // The calls above may have released the lock.
-            if scheduler.is_shut_down {
-                break;
-            }
-            scheduler.next_timer = scheduler.wake_at(self.now());
-            match scheduler.next_timer {
-                Some(at) => _ = self.timer_cv.wait_until(&mut scheduler, self.instant(at)),
-                None => self.timer_cv.wait(&mut scheduler),
-            }
+        if scheduler.is_shut_down {
+            return None;
         }
+
+        self.fail_overdue_reads(&mut scheduler);
+        self.cancel_exited_readers(&mut scheduler);
+        self.pump(&mut scheduler);
+
+        scheduler.next_timer = scheduler.wake_at(self.now());
+        scheduler.next_timer.map(|at| self.instant(at))
     }
 
     /// Fails the reads whose deadline has passed. If nothing was received for half of the read

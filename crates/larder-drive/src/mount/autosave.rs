@@ -10,10 +10,10 @@
 use super::Mount;
 use super::table::OpenFileTable;
 use super::working_file::WorkingFile;
-use crate::{Drive, Stoppable, Worker};
+use crate::{Drive, Worker};
 use larder_core::{
-    Error, LazyManifest, ManifestRoot, Node, NodeContent, NodeId, Result, SECOND_NS, Timestamp,
-    existing,
+    Error, LazyManifest, ManifestRoot, Node, NodeContent, NodeId, Result, SECOND_NS, Stop,
+    Timestamp, existing,
 };
 use larder_store::catalog::record_keys::settings::INTERRUPTED_FILES;
 use larder_store::catalog::{
@@ -21,15 +21,14 @@ use larder_store::catalog::{
     RecordTable, VersionedRecord, paginate,
 };
 use larder_store::kv_catalog::{decode, encode};
-use larder_store::workers::WaitQueue;
+use larder_store::workers::Pool;
 use larder_store::{Catalog, Commit, Durability, Op};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// How often the open files are checked.
+/// How often the open files are checked while one of them has changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The age at which a change is autosaved. Together with [`CHECK_INTERVAL`], this matches the 30 s
 /// after which Linux writes back dirty pages.
@@ -44,6 +43,8 @@ const INTERRUPTED_NOTICE_NS: i64 = 7 * 24 * 3600 * SECOND_NS;
 /// Maximum number of files that are listed as interrupted.
 const MAX_INTERRUPTED_FILES: usize = 1000;
 
+pub(super) static POOL: Pool = Pool::new("larder-autosave", 2, 64);
+
 /// The stored state of an open file. The unpublished content is attached to the record.
 #[derive(Serialize, Deserialize)]
 struct Autosave {
@@ -57,30 +58,6 @@ struct Autosave {
     separate_file: Option<NodeId>,
     /// True if the committed content is unchanged, and the writer has only added to it.
     is_append: bool,
-}
-
-/// The stop signal of the autosave thread.
-#[derive(Default)]
-pub(super) struct Timer {
-    stopped: Mutex<bool>,
-    wakeup: WaitQueue,
-}
-
-impl Timer {
-    /// Waits for the next check. Returns false if the thread has to stop.
-    fn wait(&self) -> bool {
-        let mut stopped = self.stopped.lock();
-        self.wakeup
-            .wait_while_for(&mut stopped, |stopped| !*stopped, CHECK_INTERVAL);
-        !*stopped
-    }
-}
-
-impl Stoppable for Timer {
-    fn stop(&self) {
-        *self.stopped.lock() = true;
-        self.wakeup.notify_all();
-    }
 }
 
 /// Returns true if `catalog` holds changes to files that were still open when their mount ended.
@@ -115,22 +92,28 @@ impl Drive {
 }
 
 impl Mount {
-    /// Starts a thread that calls [`Mount::autosave`] regularly, until the mount is dropped.
+    /// Calls [`Mount::autosave`] regularly while files have changes, until the mount is dropped.
     pub fn start_autosaving(&mut self) {
         let drive = self.drive.clone();
         let table = self.table.clone();
-        let run = move |timer: &Timer| {
-            while timer.wait() {
-                if let Err(error) = autosave_all(&drive, &table) {
-                    tracing::warn!(%error, "cannot protect an open file against a crash");
-                }
+        let step = move |_: &Stop| {
+            if let Err(error) = autosave_all(&drive, &table) {
+                tracing::warn!(%error, "cannot protect an open file against a crash");
             }
+
+            let files = table.all();
+            let has_changes = files
+                .iter()
+                .any(|file| file.data.lock().changed_at.is_some());
+            has_changes.then(|| Instant::now() + CHECK_INTERVAL)
         };
 
-        match Worker::spawn("larder-autosave", &Arc::default(), run) {
+        let task = self.shared.autosave_task;
+        match Worker::attach(task, &Arc::default(), step) {
             Ok(worker) => self.autosaver = Some(worker),
             Err(error) => tracing::error!(%error, "failed to start the autosave thread"),
         }
+        task.wake();
     }
 
     /// Durably stores the open files whose changes are old enough, without publishing them.
@@ -255,6 +238,12 @@ fn autosave_all(drive: &Drive, table: &OpenFileTable) -> Result<()> {
 }
 
 impl WorkingFile {
+    /// Starts the regular checks, because this file has just got a change.
+    pub(super) fn schedule_autosave(&self) {
+        let first_check = Instant::now() + CHECK_INTERVAL;
+        self.shared.autosave_task.wake_at(first_check);
+    }
+
     /// Returns true if an autosave was stored.
     fn autosave_if_due(&self) -> Result<bool> {
         // A commit in progress stores the changes anyway.

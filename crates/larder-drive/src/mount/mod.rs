@@ -57,9 +57,10 @@ pub use group::TOP_FOLDER;
 use id_blocks::IdBlocks;
 use inodes::Numbering;
 pub use inodes::{Inode, InodeTarget, Inodes};
-use larder_core::{MemoryBudget, ProjectNumber, Result};
+use larder_core::{MemoryBudget, ProjectNumber, Result, Stop};
 use larder_store::CatalogChange;
 use larder_store::catalog::Attrs;
+use larder_store::workers::Task;
 pub use live_attrs::Xattr;
 pub use names::Renamed;
 use parking_lot::RwLock;
@@ -234,7 +235,7 @@ pub struct Mount {
     drive: Arc<Drive>,
     shared: Arc<SharedMountState>,
     table: Arc<OpenFileTable>,
-    autosaver: Option<Worker<autosave::Timer>>,
+    autosaver: Option<Worker<Stop>>,
     _subscription: Subscription,
     _worker: Option<Worker<Queue<ChunkJob>>>,
 }
@@ -302,6 +303,7 @@ impl Drive {
             evict_manifests: Box::new(evict_manifests),
             staging_dir,
             queue,
+            autosave_task: Task::new(&autosave::POOL),
             publications: RwLock::default(),
         });
         let mount = Mount {

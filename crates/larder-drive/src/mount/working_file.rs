@@ -18,6 +18,7 @@ use larder_core::{Error, ErrorKind, MemoryBudget, Node, NodeId, Result, existing
 use larder_policy::ReadAhead;
 use larder_policy::slicing::Slicing;
 use larder_store::Lease;
+use larder_store::workers::Task;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -53,6 +54,7 @@ pub(super) struct SharedMountState {
     pub evict_manifests: Box<dyn Fn() + Send + Sync>,
     pub staging_dir: StagingDir,
     pub queue: Arc<Queue<ChunkJob>>,
+    pub autosave_task: Task,
     /// Held for reading while a file is being published. During that time, the file's growth may be
     /// counted twice: in the open file and in the outbox.
     pub publications: RwLock<()>,
@@ -504,6 +506,7 @@ impl WorkingFile {
         data.generation += 1;
         if data.changed_at.is_none() {
             data.changed_at = Some(drive.clock().monotonic());
+            self.schedule_autosave();
         }
         if data.unpublished.is_none() {
             data.unpublished = Some(drive.files_in_use().mark_unpublished(self.id));

@@ -244,6 +244,33 @@ fn a_read_waits_only_for_its_own_chunks() {
 }
 
 #[test]
+fn a_read_does_not_wait_for_the_pins_of_other_projects() {
+    // These are more calls than there are threads for pins, so the last one never starts as a pin.
+    let projects: Vec<Device> = (0..80).map(|_| Device::new(1, TIMEOUT)).collect();
+    let deadline = Instant::now() + TIMEOUT;
+    for project in &projects {
+        project.server.chunks.hold(&project.ids);
+        let fetcher = project.drive.fetcher().expect("it is a device");
+        fetcher.pin(project.file).expect("the file is pinned");
+        while fetcher.counts().queued_chunks == 0 {
+            assert!(Instant::now() < deadline, "the pin reaches the planner");
+            std::thread::yield_now();
+        }
+    }
+
+    let last = projects.last().expect("there are projects");
+    last.server.chunks.release();
+    let read = last.read(0);
+    for project in &projects {
+        project.server.chunks.release();
+    }
+    assert_eq!(
+        read.expect("the file arrives").concat(),
+        noise(0, CHUNK_BYTES)
+    );
+}
+
+#[test]
 fn reads_complete_before_their_chunks_are_stored() {
     let device = Device::new(8, TIMEOUT);
     device.chunks.close_gate();
