@@ -318,6 +318,7 @@ impl FuseMount {
             // a thread is notifying the kernel.
             self.wait_notified(ABORT_TIMEOUT);
         } else if self.closed.wait(Some(ABORT_TIMEOUT)) {
+            self.views.join_tasks();
             for thread in [session_thread]
                 .into_iter()
                 .chain(self.views.take_threads())

@@ -97,8 +97,6 @@ pub(crate) struct Views {
     projects: RwLock<HashMap<ProjectNumber, Arc<View>>>,
     /// `None` before the connection is open, and after it has closed.
     kernel: Mutex<Option<Kernel>>,
-    /// The threads that notify the kernel.
-    threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 /// The means to tell the kernel about changes from other frontends.
@@ -147,7 +145,6 @@ impl Views {
             group,
             projects: RwLock::default(),
             kernel: Mutex::default(),
-            threads: Mutex::default(),
         })
     }
 
@@ -223,17 +220,20 @@ impl Views {
         // its entry in `listed`, and created after it.
         let actor = own_actor();
         let before = listed.read().clone();
+        let old_names = names_by_view(&before);
+        let new_names = names_by_view(&wanted);
         for (name, view) in &before {
-            if wanted.iter().all(|(_, kept)| !Arc::ptr_eq(kept, view)) {
+            let new_name = new_names.get(&Arc::as_ptr(view));
+            if new_name.is_none() {
                 view.set_access(Access::Hidden);
             }
-            if !is_listed(&wanted, name, view) {
+            if new_name != Some(&name) {
                 self.top.mount.rmdir(&actor, NodeId::ROOT, name)?;
             }
         }
         *listed.write() = wanted.clone();
         for (name, view) in &wanted {
-            if !is_listed(&before, name, view) {
+            if old_names.get(&Arc::as_ptr(view)) != Some(&name) {
                 let location = (NodeId::ROOT, name.clone());
                 self.top
                     .mount
@@ -265,23 +265,37 @@ impl Views {
         Ok(view)
     }
 
-    /// Subscribes a view to the commits of its drive, and starts the threads that pass them on.
+    /// Subscribes a view to the commits of its drive, and starts the tasks that pass them on.
     fn start_notifying(&self, view: &Arc<View>, kernel: &mut Kernel) -> Result<()> {
         let inodes = view.mount.inodes().clone();
         let notifier = KernelNotifier::new(kernel.notifier.clone(), inodes, kernel.device);
         view.invalidator.connect(notifier.clone());
-        kernel.subscriptions.push(subscribe(view));
-        register_lock_probe(view, kernel.device);
 
         let notify_view = view.clone();
+        let notify_step = move || {
+            notify_kernel(&notify_view);
+            None
+        };
         let pages_view = view.clone();
-        let mut threads = self.threads.lock();
-        threads.push(thread("larder-notify", move || {
-            notify_kernel(&notify_view)
-        })?);
-        threads.push(thread("larder-pages", move || {
-            drop_pages(&pages_view, &notifier)
-        })?);
+        let pages_step = move || {
+            drop_pages(&pages_view, &notifier);
+            None
+        };
+        let to_error = |e| Error::io("start a thread that notifies the kernel", e);
+        let invalidator = &view.invalidator;
+        invalidator.task.attach(notify_step).map_err(to_error)?;
+        invalidator
+            .pages
+            .task
+            .attach(pages_step)
+            .map_err(to_error)?;
+        // A project may have passed changes of its trash on to the top folder already.
+        if matches!(view.place, Place::Top(_)) {
+            invalidator.task.wake();
+        }
+
+        kernel.subscriptions.push(subscribe(view));
+        register_lock_probe(view, kernel.device);
         Ok(())
     }
 
@@ -301,18 +315,26 @@ impl Views {
         self.top.shared.content_pool.shut_down();
     }
 
+    /// Waits for the tasks that notify the kernel to end, after [`Views::shut_down`].
+    pub(crate) fn join_tasks(&self) {
+        for view in self.all() {
+            view.invalidator.task.detach();
+            view.invalidator.pages.task.detach();
+        }
+    }
+
     /// Takes the thread handles, so that they can be joined after [`Views::shut_down`].
     pub(crate) fn take_threads(&self) -> Vec<JoinHandle<()>> {
-        let mut threads = std::mem::take(&mut *self.threads.lock());
-        threads.extend(self.top.shared.names_pool.take_threads());
+        let mut threads = self.top.shared.names_pool.take_threads();
         threads.extend(self.top.shared.content_pool.take_threads());
         threads
     }
 }
 
-fn is_listed(list: &[(Name, Arc<View>)], name: &Name, view: &Arc<View>) -> bool {
+fn names_by_view(list: &[(Name, Arc<View>)]) -> HashMap<*const View, &Name> {
     list.iter()
-        .any(|(other_name, other)| other_name == name && Arc::ptr_eq(other, view))
+        .map(|(name, view)| (Arc::as_ptr(view), name))
+        .collect()
 }
 
 /// Creates the drive whose root is the top folder. It has the clock of `sibling`.
@@ -395,7 +417,7 @@ fn register_lock_probe(view: &Arc<View>, device: DeviceNumber) {
     });
 }
 
-/// Notifies the kernel of changes from other frontends, until unmount.
+/// Notifies the kernel of changes from other frontends.
 fn notify_kernel(view: &View) {
     let catalog: &dyn Catalog = view.drive.catalog();
     let find = |id| catalog.node(id).ok();
@@ -411,7 +433,7 @@ fn notify_kernel(view: &View) {
     });
 }
 
-/// Drops stale pages from the kernel's cache, until unmount.
+/// Drops stale pages from the kernel's cache.
 fn drop_pages(view: &View, notifier: &KernelNotifier) {
     view.invalidator.pages.run(
         |id| view.mount.inodes().current(id),

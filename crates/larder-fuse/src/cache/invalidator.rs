@@ -2,8 +2,8 @@
 //!
 //! The kernel caches names, attributes and pages for a long time ([`crate::replies::TTL`]), so it
 //! must be notified of every outside commit. A notification blocks while the kernel is handling
-//! requests for the same folder. A dedicated thread therefore sends them, and the commit callback
-//! only adds to a bounded queue. That thread never drops file pages, because a read can hold them
+//! requests for the same folder. A background task therefore sends them, and the commit callback
+//! only adds to a bounded queue. That task never drops file pages, because a read can hold them
 //! for as long as a server is unresponsive. [`crate::cache::pages`] drops them instead.
 //!
 //! If another frontend replaces the content of an open file, the new content gets a new inode
@@ -33,6 +33,7 @@ use crate::cache::stale::{Stale, StaleQueue, is_moved};
 use larder_core::{Name, Node, NodeId, RefCounts};
 use larder_drive::{CommitEvent, Frontend, Inode, InodeTarget};
 use larder_store::CatalogChange;
+use larder_store::workers::{Pool, Task};
 use parking_lot::{Condvar, Mutex};
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
@@ -44,6 +45,8 @@ const MAX_LISTED_FOLDERS: usize = 1 << 20;
 /// How long to wait for room in the page drop queue before invalidating everything again. A full
 /// queue drains in about this time.
 const QUEUE_FULL_WAIT: Duration = Duration::from_secs(1);
+
+static POOL: Pool = Pool::new("larder-notify", 8, 256);
 
 #[derive(Default)]
 struct InvalidatorState {
@@ -59,19 +62,20 @@ struct InvalidatorState {
     listed_folders: HashSet<NodeId>,
 }
 
-/// The queue between the committing threads and the notifying thread.
-#[derive(Default)]
+/// The queue between the committing threads and the notifying task.
 pub(crate) struct Invalidator {
     /// The number of the mount.
     mount: u64,
     state: Mutex<InvalidatorState>,
+    /// The task that calls [`Invalidator::run`].
+    pub(crate) task: Task,
     changed: Condvar,
     notifier: OnceLock<KernelNotifier>,
-    /// The files whose pages a separate thread has to drop.
+    /// The files whose pages a separate task has to drop.
     pub(crate) pages: Arc<PageDropQueue>,
 }
 
-/// The parts of the drive that the notifying thread needs.
+/// The parts of the drive that the notifying task needs.
 pub(crate) struct DriveAccess<'a> {
     /// Returns a node, even if it has no name any more.
     pub(crate) find: &'a dyn Fn(NodeId) -> Option<Node>,
@@ -86,7 +90,11 @@ impl Invalidator {
     pub(crate) fn new(mount: u64) -> Self {
         Self {
             mount,
-            ..Self::default()
+            state: Mutex::default(),
+            task: Task::new(&POOL),
+            changed: Condvar::new(),
+            notifier: OnceLock::new(),
+            pages: Arc::default(),
         }
     }
 
@@ -123,9 +131,9 @@ impl Invalidator {
         // notification.
         if !state.changes.is_empty() {
             state.commits_seen += 1;
+            drop(state);
+            self.task.wake();
         }
-        drop(state);
-        self.changed.notify_all();
     }
 
     /// Makes the kernel discard pending replies about the nodes and folders whose names this mount
@@ -233,14 +241,15 @@ impl Invalidator {
         self.pages.flush(timeout)
     }
 
-    /// Makes [`Invalidator::run`] and the thread that drops pages return.
+    /// Ends the tasks that notify the kernel and drop pages, without waiting for them.
     pub(crate) fn shut_down(&self) {
         self.state.lock().is_shut_down = true;
         self.changed.notify_all();
+        self.task.wake();
         self.pages.shut_down();
     }
 
-    /// Notifies the kernel until [`Invalidator::shut_down`].
+    /// Notifies the kernel until the queue is empty.
     pub(crate) fn run(&self, drive: &DriveAccess<'_>) {
         let Some(notifier) = self.notifier.get() else {
             return;
@@ -248,9 +257,11 @@ impl Invalidator {
 
         let mut state = self.state.lock();
         loop {
-            self.changed
-                .wait_while(&mut state, |s| s.changes.is_empty() && !s.is_shut_down);
             if state.is_shut_down {
+                drop(state);
+                return self.task.detach();
+            }
+            if state.changes.is_empty() {
                 return;
             }
 
@@ -433,7 +444,7 @@ mod tests {
 
     #[test]
     fn own_changes_are_not_invalidated() {
-        let invalidator = Invalidator::default();
+        let invalidator = Invalidator::new(0);
         invalidator.record_commit(&CommitEvent {
             frontend: Frontend::Mount,
             mount: 0,
@@ -456,7 +467,7 @@ mod tests {
 
     #[test]
     fn a_file_opened_during_invalidation_loses_its_pages() {
-        let invalidator = Invalidator::default();
+        let invalidator = Invalidator::new(0);
         let id = NodeId(7);
         invalidator.state.lock().changes.mark_all_stale();
         send_once(&invalidator, || {
@@ -472,7 +483,7 @@ mod tests {
 
     #[test]
     fn an_open_file_stays_stale_while_the_queue_for_pages_is_full() {
-        let invalidator = Invalidator::default();
+        let invalidator = Invalidator::new(0);
         let id = NodeId(7);
         invalidator.on_open(Inode(id.0));
         invalidator.state.lock().changes.mark_all_stale();
@@ -486,7 +497,7 @@ mod tests {
 
     #[test]
     fn a_listing_stays_valid_until_a_name_in_it_changes() {
-        let invalidator = Invalidator::default();
+        let invalidator = Invalidator::new(0);
         let folder = NodeId::ROOT;
         assert!(!invalidator.mark_listed(folder), "it was not opened before");
         assert!(invalidator.mark_listed(folder) && invalidator.mark_listed(folder));

@@ -1,13 +1,14 @@
 //! Drops the kernel's cached pages of files that other frontends have changed.
 //!
 //! Dropping pages blocks on any page held by a pending read, which may itself be waiting for a
-//! server. A dedicated thread therefore does the dropping, and defers each file until its reads
+//! server. A separate task therefore does the dropping, and defers each file until its reads
 //! have completed. In the meantime, new opens of the file bypass the page cache
 //! ([`PageDropQueue::is_pending`]). A file that was replaced while open needs none of this, because
 //! its new content has a new inode.
 
 use larder_core::{NodeId, RefCounts};
 use larder_drive::Inode;
+use larder_store::workers::{Pool, Task};
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,6 +20,8 @@ const MAX_QUEUED: usize = 65_536;
 /// Number of pending-read counters. Inodes share counters, which is harmless: a collision only
 /// makes them wait for each other's reads.
 const COUNTERS: usize = 1024;
+
+static POOL: Pool = Pool::new("larder-pages", 8, 256);
 
 #[derive(Default)]
 struct PageQueue {
@@ -34,9 +37,11 @@ struct PageQueue {
     is_shut_down: bool,
 }
 
-/// The queue between the notifying thread and the thread that drops pages.
+/// The queue between the notifying task and the task that drops pages.
 pub(crate) struct PageDropQueue {
     state: Mutex<PageQueue>,
+    /// The task that calls [`PageDropQueue::run`].
+    pub(crate) task: Task,
     changed: Condvar,
     /// The number of pending reads, by inode number modulo [`COUNTERS`].
     reads: [AtomicU32; COUNTERS],
@@ -49,6 +54,7 @@ impl Default for PageDropQueue {
         let reads = std::array::from_fn(|_| AtomicU32::new(0));
         Self {
             state: Mutex::default(),
+            task: Task::new(&POOL),
             changed: Condvar::new(),
             reads,
             deferred_count: AtomicUsize::new(0),
@@ -69,10 +75,8 @@ impl Drop for PendingRead {
             .counter(self.inode)
             .fetch_sub(1, Ordering::SeqCst);
         if reads_before == 1 && self.pages.deferred_count.load(Ordering::SeqCst) > 0 {
-            // The last read has ended, so a deferred file may be ready. `run` holds the lock from
-            // its check until it waits, so taking the lock first prevents a lost wakeup.
-            drop(self.pages.state.lock());
-            self.pages.changed.notify_all();
+            // The last read has ended, so a deferred file may be ready.
+            self.pages.task.wake();
         }
     }
 }
@@ -104,7 +108,7 @@ impl PageDropQueue {
         state.pending.add(id);
         state.queue.push_back(id);
         state.pushed += 1;
-        self.changed.notify_all();
+        self.task.wake();
         true
     }
 
@@ -126,20 +130,20 @@ impl PageDropQueue {
             .timed_out()
     }
 
-    /// Makes [`PageDropQueue::run`] return.
+    /// Ends the task, without waiting for it.
     pub(crate) fn shut_down(&self) {
         self.state.lock().is_shut_down = true;
+        self.task.wake();
         self.changed.notify_all();
     }
 
-    /// Calls `drop_pages` for each queued node until [`PageDropQueue::shut_down`]. `inode` returns
-    /// the inode number of a node.
+    /// Calls `drop_pages` for each queued node without pending reads. `inode` returns the inode
+    /// number of a node.
     pub(crate) fn run(&self, inode: impl Fn(NodeId) -> Inode, drop_pages: impl Fn(Inode)) {
         let mut state = self.state.lock();
         while !state.is_shut_down {
             let Some((id, is_from_queue)) = self.next(&mut state, &inode) else {
-                self.changed.wait(&mut state);
-                continue;
+                return;
             };
             parking_lot::MutexGuard::unlocked(&mut state, || drop_pages(inode(id)));
             // A deferred node was already counted when it was deferred.
@@ -149,6 +153,9 @@ impl PageDropQueue {
             state.pending.remove(&id);
             self.changed.notify_all();
         }
+
+        drop(state);
+        self.task.detach();
     }
 
     /// Takes a node that has no pending reads. The second value is true if the node came straight
@@ -171,7 +178,7 @@ impl PageDropQueue {
 
         while let Some(id) = state.queue.pop_front() {
             // Defer the node before checking for reads, and undo that if there are none. A read
-            // that ends right after the check then sees `deferred_count` and wakes this thread.
+            // that ends right after the check then sees `deferred_count` and wakes this task.
             state.deferred.push(id);
             self.deferred_count
                 .store(state.deferred.len(), Ordering::SeqCst);
@@ -199,11 +206,13 @@ mod tests {
         let (dropped, drops) = mpsc::channel();
         let running = pages.clone();
         let to_inode = |id: NodeId| Inode(id.0);
-        let thread = std::thread::spawn(move || {
+        let step = move || {
             running.run(to_inode, |inode| {
                 dropped.send(inode.0).expect("the receiver is alive")
-            })
-        });
+            });
+            None
+        };
+        pages.task.attach(step).expect("a thread starts");
         let first = pages.begin_read(Inode(7));
         let second = pages.begin_read(Inode(7));
         assert!(pages.push(NodeId(7)) && pages.push(NodeId(8)));
@@ -221,7 +230,7 @@ mod tests {
         drop(second);
         assert_eq!(drops.recv_timeout(timeout), Ok(7));
         pages.shut_down();
-        thread.join().expect("no panic");
+        pages.task.detach();
         assert!(!pages.is_pending(NodeId(7)));
     }
 

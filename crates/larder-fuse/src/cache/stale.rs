@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn flush_does_not_wait_for_record_changes() {
-        let invalidator = Invalidator::default();
+        let invalidator = Invalidator::new(0);
         let changes = [CatalogChange::Record {
             table: RecordTable::Members,
             key: Vec::new(),
