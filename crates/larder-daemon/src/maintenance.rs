@@ -325,7 +325,7 @@ async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
 /// Retries files that could not be stored when an application closed them, because the disk or a
 /// quota was full.
 async fn retry_unsaved(handler: Arc<RequestHandler>) {
-    // On a device, the pusher thread does this.
+    // On a device, the pusher does this.
     if handler.opened().is_device() {
         return;
     }

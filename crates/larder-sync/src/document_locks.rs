@@ -10,7 +10,7 @@ use larder_device_proto::{DEVICE_LOCK_TIMEOUT_S, MAX_DEVICE_LOCKS};
 use larder_drive::{CommitEvent, Frontend, Stoppable, Subscription, Worker};
 use larder_store::CatalogChange;
 use larder_store::catalog::entries;
-use larder_store::workers::WaitQueue;
+use larder_store::workers::{Pool, Task};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,26 +24,37 @@ const MAX_UNCHANGED_NS: i64 = DAY_NS / 2;
 /// Maximum number of folder entries that are searched for the document of a shortened name.
 const MAX_SEARCHED_ENTRIES: usize = 10_000;
 
-/// Takes, renews and releases a device's locks on a dedicated thread until stopped.
+static POOL: Pool = Pool::new("larder-locks", 2, 16);
+
+/// Takes, renews and releases a device's locks in the background until stopped.
 pub(crate) struct DocumentLocks {
     task: Arc<LockTask>,
     worker: Worker<LockTask>,
     _subscription: Subscription,
 }
 
-#[derive(Default)]
 struct LockTask {
     state: Mutex<LockState>,
-    wake: WaitQueue,
+    waker: Task,
+}
+
+/// What the worker remembers between its steps.
+struct Documents {
+    /// The name of the document of each lock file.
+    open: BTreeMap<Location, Name>,
+    /// The documents of the last request.
+    requested: Vec<Document>,
+    /// When to repeat that request.
+    renew_at: Instant,
 }
 
 #[derive(Default)]
 struct LockState {
     /// The lock files that have been created since the worker last looked.
     new_lock_files: BTreeSet<Location>,
-    needs_check: bool,
+    /// False until the first lock file appears. Most projects never have one.
+    is_used: bool,
     is_connected: bool,
-    stopped: bool,
 }
 
 /// A document to lock. Whenever a field changes, the lock is requested again: a save can replace
@@ -58,11 +69,21 @@ struct Document {
 
 impl DocumentLocks {
     pub(crate) fn start(deps: SyncDeps) -> Result<Self> {
-        let task = Arc::new(LockTask::default());
+        let task = Arc::new(LockTask {
+            state: Mutex::default(),
+            waker: Task::new(&POOL),
+        });
         let observer = task.clone();
         let observe = move |event: &CommitEvent<'_>| observer.observe(event);
         let _subscription = deps.drive.subscribers().subscribe(Box::new(observe), None);
-        let worker = Worker::spawn("larder-locks", &task, move |task| task.run(&deps))?;
+
+        let mut documents = Documents {
+            open: BTreeMap::new(),
+            requested: Vec::new(),
+            renew_at: Instant::now(),
+        };
+        let step = move |task: &LockTask| task.step(&deps, &mut documents);
+        let worker = Worker::attach(task.waker, &task, step)?;
         Ok(Self {
             task,
             worker,
@@ -74,8 +95,9 @@ impl DocumentLocks {
     pub(crate) fn check(&self, is_connected: bool) {
         let mut state = self.task.state.lock();
         state.is_connected = is_connected;
-        state.needs_check = true;
-        self.task.wake.notify_all();
+        if state.is_used {
+            self.task.waker.wake();
+        }
     }
 
     pub(crate) fn stop(&self) {
@@ -85,8 +107,7 @@ impl DocumentLocks {
 
 impl Stoppable for LockTask {
     fn stop(&self) {
-        self.state.lock().stopped = true;
-        self.wake.notify_all();
+        self.state.lock().is_connected = false;
     }
 }
 
@@ -103,65 +124,55 @@ impl LockTask {
                 if is_new && state.new_lock_files.len() < MAX_DEVICE_LOCKS {
                     state.new_lock_files.insert((*parent, name.clone()));
                 }
-                state.needs_check = true;
-                self.wake.notify_all();
+                state.is_used = true;
+                self.waker.wake();
             }
         }
     }
 
-    fn run(&self, deps: &SyncDeps) {
-        // The name of the document of each lock file.
-        let mut open: BTreeMap<Location, Name> = BTreeMap::new();
-        // The documents of the last request, and when to repeat that request.
-        let mut requested: Vec<Document> = Vec::new();
-        let mut renew_at = Instant::now();
+    /// Requests the locks that are needed now, and returns when they have to be renewed.
+    fn step(&self, deps: &SyncDeps, documents: &mut Documents) -> Option<Instant> {
+        let Documents {
+            open,
+            requested,
+            renew_at,
+        } = documents;
+        let mut state = self.state.lock();
+        let new_lock_files = std::mem::take(&mut state.new_lock_files);
+        let is_connected = state.is_connected;
+        drop(state);
 
-        loop {
-            let mut state = self.state.lock();
-            if !state.needs_check && !state.stopped {
-                if state.is_connected && !requested.is_empty() {
-                    self.wake.wait_until(&mut state, renew_at);
-                } else {
-                    self.wake.wait(&mut state);
-                }
-            }
-            if state.stopped {
-                return;
-            }
-            state.needs_check = false;
-            let new_lock_files = std::mem::take(&mut state.new_lock_files);
-            let is_connected = state.is_connected;
-            drop(state);
-
-            for lock_file in new_lock_files {
-                if open.len() < MAX_DEVICE_LOCKS
-                    && let Some(name) = find_document(deps, &lock_file)
-                {
-                    open.insert(lock_file, name);
-                }
-            }
-            let mut wanted = Vec::new();
-            for (lock_file, name) in std::mem::take(&mut open) {
-                if let Some(document) = edited_document(deps, &lock_file, &name) {
-                    wanted.push(document);
-                    open.insert(lock_file, name);
-                }
-            }
-
-            let is_due = !wanted.is_empty() && Instant::now() >= renew_at;
-            if !is_connected {
-                // The locks may expire in the meantime, so renew them on reconnecting.
-                renew_at = Instant::now();
-            } else if is_due || wanted != requested {
-                let files: Vec<_> = wanted.iter().map(|document| document.at.clone()).collect();
-                // The next renewal repeats a failed request, and an unwanted lock expires.
-                if let Err(error) = deps.origin.set_locks(&files) {
-                    tracing::debug!(%error, "cannot lock open documents");
-                }
-                requested = wanted;
-                renew_at = Instant::now() + RENEWAL_INTERVAL;
+        for lock_file in new_lock_files {
+            if open.len() < MAX_DEVICE_LOCKS
+                && let Some(name) = find_document(deps, &lock_file)
+            {
+                open.insert(lock_file, name);
             }
         }
+        let mut wanted = Vec::new();
+        for (lock_file, name) in std::mem::take(open) {
+            if let Some(document) = edited_document(deps, &lock_file, &name) {
+                wanted.push(document);
+                open.insert(lock_file, name);
+            }
+        }
+
+        let is_due = !wanted.is_empty() && Instant::now() >= *renew_at;
+        if !is_connected {
+            // The locks may expire in the meantime, so renew them on reconnecting.
+            *renew_at = Instant::now();
+        } else if is_due || wanted != *requested {
+            let files: Vec<_> = wanted.iter().map(|document| document.at.clone()).collect();
+            // The next renewal repeats a failed request, and an unwanted lock expires.
+            if let Err(error) = deps.origin.set_locks(&files) {
+                tracing::debug!(%error, "cannot lock open documents");
+            }
+            *requested = wanted;
+            *renew_at = Instant::now() + RENEWAL_INTERVAL;
+        }
+
+        let has_locks = is_connected && !requested.is_empty();
+        has_locks.then_some(*renew_at)
     }
 }
 

@@ -36,6 +36,8 @@ const MEMTABLE_BYTES: usize = 12 << 20;
 const INDEX_CACHE_BYTES: u64 = 8 << 20;
 /// How often the evictor checks whether protected data has become evictable.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// While nothing is written to the cache, the interval doubles up to this limit.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How many [`CHECK_INTERVAL`] intervals an eviction on a full disk waits for another maintenance
 /// job to finish. Writers wait 20 s for the eviction before failing.
 const MAX_LOCK_WAITS: u32 = 15;
@@ -275,7 +277,17 @@ impl EvictionTask {
             idle_until: Instant::now(),
         };
 
-        while let Some(reason) = self.capacity.next_request(CHECK_INTERVAL) {
+        let mut interval = CHECK_INTERVAL;
+        let mut last_log_bytes = None;
+        while let Some(reason) = self.capacity.next_request(interval) {
+            let log_bytes = self.store.log_bytes().ok();
+            interval = if reason == EvictionReason::Idle && log_bytes == last_log_bytes {
+                MAX_CHECK_INTERVAL.min(2 * interval)
+            } else {
+                CHECK_INTERVAL
+            };
+            last_log_bytes = log_bytes;
+
             let _span = tracing::debug_span!("evict").entered();
             if let Err(error) = self.evict_if_needed(reason, &mut last) {
                 tracing::warn!(%error, "eviction failed");

@@ -11,7 +11,7 @@ use larder_drive::{
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
 use larder_policy::selective_sync::Placement;
 use larder_store::catalog::PAGE_SIZE;
-use larder_store::workers::WaitQueue;
+use larder_store::workers::{Pool, Task, WaitQueue};
 use larder_store::{CatalogChange, DirEntry};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -27,9 +27,12 @@ const MAX_FAILED_TASKS: usize = 1000;
 /// The pause before a retry when too many files are being fetched.
 const QUEUE_FULL_DELAY: Duration = Duration::from_millis(250);
 
-/// Fetches pinned files on a dedicated thread until stopped.
+static POOL: Pool = Pool::new("larder-pin", 2, 64);
+
+/// Fetches pinned files in the background until stopped.
 pub struct Pinner {
     worker: Worker<PinTask>,
+    drive: Arc<Drive>,
     queue: Arc<ScanQueue>,
     _changes: Subscription,
 }
@@ -42,6 +45,8 @@ struct PinTask {
 
 struct ScanQueue {
     state: Mutex<ScanState>,
+    task: Task,
+    /// Interrupts [`ScanQueue::pause`].
     changed: WaitQueue,
 }
 
@@ -53,7 +58,7 @@ struct ScanState {
     retry: Retry,
     /// The time of the next retry; `None` if nothing has failed since the last one.
     retry_at: Option<Instant>,
-    /// True while the thread waits without any task.
+    /// True while the pinner waits without any task.
     is_waiting: bool,
     stopped: bool,
 }
@@ -98,6 +103,7 @@ impl ScanQueue {
         };
         Self {
             state: Mutex::new(state),
+            task: Task::new(&POOL),
             changed: WaitQueue::new(),
         }
     }
@@ -130,58 +136,52 @@ impl ScanQueue {
             }
         }
 
-        // Wake the thread only if there is work for it. Waking it for each of thousands of changes
+        // Wake the pinner only if there is work for it. Waking it for each of thousands of changes
         // would cost as much as the changes themselves.
         let has_work = state.needs_full_scan || !state.nodes.is_empty();
         drop(state);
         if has_work {
+            self.task.wake();
             self.changed.notify_all();
         }
     }
 
     /// Returns the next task: changed nodes first, then the folders in `pending_folders`, then
-    /// failed tasks. Blocks if there is none, and returns `None` once the pinner has been stopped.
+    /// failed tasks. Returns `None` if none is due, or if the pinner has been stopped.
     fn next(&self, pending_folders: &mut Vec<FolderCursor>) -> Option<ScanTask> {
         let mut state = self.state.lock();
-        loop {
-            if state.stopped {
-                return None;
-            }
-            if state.needs_full_scan {
-                state.needs_full_scan = false;
-                state.nodes.clear();
-                state.failed.clear();
-                state.retry_at = None;
-                state.retry.succeeded();
-                *pending_folders = vec![FolderCursor {
-                    folder: NodeId::ROOT,
-                    after: None,
-                }];
-                return Some(ScanTask::FullScan);
-            }
-
-            if let Some(node) = state.nodes.pop_front() {
-                return Some(ScanTask::Node(node));
-            }
-            if state.failed.len() < MAX_FAILED_TASKS
-                && let Some(folder) = pending_folders.pop()
-            {
-                return Some(ScanTask::Folder(folder));
-            }
-
-            if state.failed.is_empty() {
-                state.is_waiting = true;
-                self.changed.wait(&mut state);
-                state.is_waiting = false;
-            } else if let Some(retry_at) = state.retry_at
-                && Instant::now() < retry_at
-            {
-                self.changed.wait_until(&mut state, retry_at);
-            } else {
-                state.retry_at = None;
-                return state.failed.pop_front();
-            }
+        state.is_waiting = false;
+        if state.stopped {
+            return None;
         }
+        if state.needs_full_scan {
+            state.needs_full_scan = false;
+            state.nodes.clear();
+            state.failed.clear();
+            state.retry_at = None;
+            state.retry.succeeded();
+            *pending_folders = vec![FolderCursor {
+                folder: NodeId::ROOT,
+                after: None,
+            }];
+            return Some(ScanTask::FullScan);
+        }
+
+        if let Some(node) = state.nodes.pop_front() {
+            return Some(ScanTask::Node(node));
+        }
+        if state.failed.len() < MAX_FAILED_TASKS
+            && let Some(folder) = pending_folders.pop()
+        {
+            return Some(ScanTask::Folder(folder));
+        }
+
+        if state.retry_at.is_some_and(|at| Instant::now() < at) {
+            return None;
+        }
+        state.retry_at = None;
+        state.is_waiting = state.failed.is_empty();
+        state.failed.pop_front()
     }
 
     /// Queues a failed task for a retry. Tasks that fail before that retry share the same delay.
@@ -247,9 +247,13 @@ impl Pinner {
             placements,
             queue,
         });
-        let worker = Worker::spawn("larder-pin", &shared, PinTask::run)?;
+        let mut pending_folders = Vec::new();
+        let step = move |task: &PinTask| task.step(&mut pending_folders);
+        let worker = Worker::attach(shared.queue.task, &shared, step)?;
+        shared.queue.task.wake();
         Ok(Some(Self {
             worker,
+            drive: shared.drive.clone(),
             queue: shared.queue.clone(),
             _changes: changes,
         }))
@@ -261,9 +265,19 @@ impl Pinner {
         state.is_waiting && !state.needs_full_scan && state.nodes.is_empty()
     }
 
-    /// Stops the thread. The caller must abort any server request in progress.
+    /// Stops the pinner. The caller must abort any server request in progress.
     pub fn stop(&self) {
+        let was_running = !self.queue.state.lock().stopped;
         self.worker.shut_down();
+        if was_running && let Err(error) = self.drive.opened_files().save() {
+            tracing::debug!(%error, "failed to store the recently opened files");
+        }
+    }
+}
+
+impl Drop for Pinner {
+    fn drop(&mut self) {
+        self.stop();
     }
 }
 
@@ -275,25 +289,25 @@ impl Stoppable for PinTask {
 }
 
 impl PinTask {
-    fn run(&self) {
-        let mut pending_folders = Vec::new();
-        while let Some(task) = self.queue.next(&mut pending_folders) {
-            let _span = tracing::debug_span!("pin").entered();
-            let outcome = match &task {
-                // `next` has already queued the root folder, which starts the scan itself.
-                ScanTask::FullScan => self.start_full_scan(),
-                ScanTask::Node(id) => self.scan_node(*id, &mut pending_folders),
-                ScanTask::Folder(cursor) => self.scan_page(cursor, &mut pending_folders),
-            };
-            match outcome {
-                Err(ScanAbort::Failed(error)) => self.retry_later(task, &error),
-                Ok(()) | Err(ScanAbort::Restart) => self.queue.succeeded(),
-            }
-        }
+    /// Runs the next scan task, and returns when another one may be due.
+    fn step(&self, pending_folders: &mut Vec<FolderCursor>) -> Option<Instant> {
+        let Some(task) = self.queue.next(pending_folders) else {
+            let state = self.queue.state.lock();
+            return if state.stopped { None } else { state.retry_at };
+        };
 
-        if let Err(error) = self.drive.opened_files().save() {
-            tracing::debug!(%error, "failed to store the recently opened files");
+        let _span = tracing::debug_span!("pin").entered();
+        let outcome = match &task {
+            // `next` has already queued the root folder, which starts the scan itself.
+            ScanTask::FullScan => self.start_full_scan(),
+            ScanTask::Node(id) => self.scan_node(*id, pending_folders),
+            ScanTask::Folder(cursor) => self.scan_page(cursor, pending_folders),
+        };
+        match outcome {
+            Err(ScanAbort::Failed(error)) => self.retry_later(task, &error),
+            Ok(()) | Err(ScanAbort::Restart) => self.queue.succeeded(),
         }
+        Some(Instant::now())
     }
 
     /// Schedules a retry of just the failed task. The rest of the scan is not repeated, because the
@@ -502,6 +516,7 @@ mod tests {
         pending_folders = vec![folder(8)];
         (0..MAX_FAILED_TASKS as u64)
             .for_each(|id| queue.retry_later(ScanTask::Node(NodeId(100 + id)), 0));
+        queue.state.lock().retry_at = Some(Instant::now());
         assert_eq!(next(&queue, &mut pending_folders), 100);
         assert_eq!(
             next(&queue, &mut pending_folders),

@@ -250,6 +250,13 @@ impl Mirror {
         {
             notify(&changes);
         }
+        // An update that did not fit has requested a reconciliation, which is the pusher's job.
+        if let Some(notify) = self.on_queued.get()
+            && let Ok(state) = self.store.queue_state()
+            && state.needs_reconcile
+        {
+            notify();
+        }
         Ok(changes)
     }
 

@@ -290,8 +290,8 @@ impl Mirror {
         Ok(&self.ids)
     }
 
-    /// Registers `listener`, which is called whenever a change was queued, on the thread that
-    /// queued it.
+    /// Registers `listener`, which is called whenever a change or a reconciliation was queued, on
+    /// the thread that queued it.
     pub fn set_queue_listener(&self, listener: Box<dyn Fn() + Send + Sync>) {
         self.on_queued.get_or_init(|| listener);
     }

@@ -2,7 +2,7 @@
 //! Missing chunks are uploaded first, followed by the entries in order. An entry that the server
 //! rejects is *deferred* (retried later) or *rewritten*, and never dropped.
 //!
-//! [`larder_policy::PushSchedule`] decides when entries are sent. This file contains the thread
+//! [`larder_policy::PushSchedule`] decides when entries are sent. This file contains the task
 //! that follows that schedule.
 //!
 //! - `uploader` sends one request per step and handles the response.
@@ -30,7 +30,7 @@ pub(crate) use chunk_upload::fitting_request_bytes;
 use larder_core::{Error, ErrorKind, Result, Timestamp};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::push::{BATCH_WINDOW, PushEvent};
-use larder_store::workers::WaitQueue;
+use larder_store::workers::{Pool, Task, WaitQueue};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,8 +42,12 @@ pub use uploader::{StepOutcome, Uploader};
 const MAX_UNSAVED_RETRIES: u32 = 3;
 /// Pause between these retries.
 const UNSAVED_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The interval at which the background thread retries saving those files.
+/// The interval at which the background task retries saving those files.
 const UNSAVED_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How often work that cannot start, such as held changes, is looked at again.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+static POOL: Pool = Pool::new("larder-push", 4, 64);
 
 /// The state of the outbox and of its upload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,7 +73,7 @@ pub struct PushStatus {
     pub recovered: u64,
 }
 
-/// Uploads changes on a dedicated thread until stopped.
+/// Uploads changes in the background until stopped.
 pub struct Pusher {
     shared: Arc<PushTask>,
     worker: Worker<PushTask>,
@@ -88,7 +92,30 @@ struct PushTask {
     chunk_upload: Arc<ChunkUploader>,
     resolutions: Arc<Mutex<Resolutions>>,
     state: Mutex<PushState>,
+    task: Task,
+    /// Wakes the callers that wait for the outbox to drain or stall.
     wakeup: WaitQueue,
+}
+
+/// What the task remembers between its steps.
+struct Progress {
+    uploader: Uploader,
+    wait: Wait,
+    was_paused: bool,
+    /// When to try again to save files that could not be stored locally, if there are any.
+    save_at: Option<Instant>,
+}
+
+/// What the uploader waits for before its next step.
+#[derive(Clone, Copy)]
+enum Wait {
+    Nothing,
+    /// New entries, or this time.
+    Change(Option<Instant>),
+    /// More entries, to send along with those that have just been queued.
+    Batch(Instant),
+    /// The end of the delay after a failure. New entries do not shorten it.
+    Retry(Instant),
 }
 
 #[derive(Default)]
@@ -114,27 +141,34 @@ impl Pusher {
             mirror: uploader.mirror.clone(),
             chunk_upload: uploader.chunk_upload.clone(),
             resolutions: uploader.resolutions.clone(),
-            state: Mutex::new(PushState {
-                has_new_entries: true,
-                ..PushState::default()
-            }),
+            state: Mutex::default(),
+            task: Task::new(&POOL),
             wakeup: WaitQueue::new(),
         });
 
         let weak = Arc::downgrade(&shared);
         shared.mirror.set_queue_listener(Box::new(move || {
             if let Some(shared) = weak.upgrade() {
-                // Notify the thread only for the first entry since it last read the outbox, rather
+                // Wake the task only for the first entry since it last read the outbox, rather
                 // than for each of thousands of new files.
                 let mut state = shared.state.lock();
                 if !state.has_new_entries {
                     state.has_new_entries = true;
-                    shared.wakeup.notify_all();
+                    shared.task.wake();
                 }
             }
         }));
 
-        let worker = Worker::spawn("larder-push", &shared, |task| task.run(uploader))?;
+        uploader.drive().unsaved().set_retry_task(shared.task);
+
+        let mut progress = Progress {
+            uploader,
+            wait: Wait::Nothing,
+            was_paused: false,
+            save_at: None,
+        };
+        let worker = Worker::attach(shared.task, &shared, move |task| task.step(&mut progress))?;
+        shared.task.wake();
         Ok(Self { shared, worker })
     }
 
@@ -220,7 +254,7 @@ impl Pusher {
         let deadline = Instant::now() + timeout;
         let mut state = self.shared.state.lock();
         state.flush_requested = true;
-        self.shared.wakeup.notify_all();
+        self.shared.task.wake();
         loop {
             let is_sent = self.shared.mirror.queue_state()?.len == 0;
             let is_stalled = state.stall.is_some() || self.shared.mirror.is_held()?;
@@ -256,7 +290,7 @@ impl Pusher {
     /// resolved.
     pub fn retry_now(&self) {
         self.shared.state.lock().retry_requested = true;
-        self.shared.wakeup.notify_all();
+        self.shared.task.wake();
     }
 
     /// Prevents further steps from starting. Call this before canceling calls to the server, so
@@ -291,7 +325,7 @@ impl<'a> Waiter<'a> {
         state.flush_requested = true;
         state.retry_requested = true;
         drop(state);
-        shared.wakeup.notify_all();
+        shared.task.wake();
         Self(shared)
     }
 }
@@ -303,61 +337,86 @@ impl Drop for Waiter<'_> {
 }
 
 impl PushTask {
-    fn run(&self, mut uploader: Uploader) {
-        let mut saved_at = Instant::now();
-        let mut was_paused = false;
-        while !self.state.lock().stopped {
-            if saved_at.elapsed() >= UNSAVED_RETRY_INTERVAL {
-                // Retry files that did not fit on the disk when an application closed them.
-                self.chunk_upload.drive.unsaved().retry();
-                saved_at = Instant::now();
-            }
+    /// Does what is due, and returns when more will be.
+    fn step(&self, progress: &mut Progress) -> Option<Instant> {
+        if self.state.lock().stopped {
+            return None;
+        }
 
-            self.forward_requests(&mut uploader);
+        // Retry files that did not fit on the disk when an application closed them.
+        let unsaved = self.chunk_upload.drive.unsaved();
+        if progress.save_at.is_some_and(|at| at <= Instant::now()) {
+            progress.save_at = None;
+            unsaved.retry();
+        }
+        if progress.save_at.is_none() && !unsaved.is_empty() {
+            progress.save_at = Some(Instant::now() + UNSAVED_RETRY_INTERVAL);
+        }
 
-            // The next step may upload for an hour, and must not report an old pause meanwhile.
-            if was_paused && self.chunk_upload.check_pause().is_ok() {
-                self.state.lock().stall = None;
-            }
-            let outcome = uploader.step(Instant::now());
-            was_paused = self.chunk_upload.check_pause().is_err();
+        progress.wait = self.remaining_wait(progress.wait);
+        if matches!(progress.wait, Wait::Nothing) {
+            let wait = self.upload(progress);
+            progress.wait = self.remaining_wait(wait);
+        }
 
-            match outcome {
-                StepOutcome::Sent => {
-                    if uploader.schedule.deferral_reason().is_none() {
-                        self.state.lock().stall = None;
-                    }
-                    self.wakeup.notify_all();
-                }
-                StepOutcome::Skipped => {}
-                StepOutcome::Idle => {
+        let upload_at = match progress.wait {
+            Wait::Nothing => Some(Instant::now()),
+            Wait::Change(until) => until,
+            Wait::Batch(until) | Wait::Retry(until) => Some(until),
+        };
+        upload_at.into_iter().chain(progress.save_at).min()
+    }
+
+    /// Runs one step of the uploader.
+    fn upload(&self, progress: &mut Progress) -> Wait {
+        let uploader = &mut progress.uploader;
+        self.forward_requests(uploader);
+
+        // The next step may upload for an hour, and must not report an old pause meanwhile.
+        if progress.was_paused && self.chunk_upload.check_pause().is_ok() {
+            self.state.lock().stall = None;
+        }
+        let outcome = uploader.step(Instant::now());
+        progress.was_paused = self.chunk_upload.check_pause().is_err();
+
+        // Delays start now, however long the attempt took.
+        let now = Instant::now();
+        match outcome {
+            StepOutcome::Sent => {
+                if uploader.schedule.deferral_reason().is_none() {
                     self.state.lock().stall = None;
-                    self.wakeup.notify_all();
-                    self.wait_for_change(UNSAVED_RETRY_INTERVAL);
                 }
-                StepOutcome::Paused => {
-                    if let Err(reason) = self.chunk_upload.check_pause() {
-                        self.record_stall(&reason);
-                    }
-                    self.wait_for_change(UNSAVED_RETRY_INTERVAL);
+                self.wakeup.notify_all();
+                Wait::Nothing
+            }
+            StepOutcome::Skipped => Wait::Nothing,
+            StepOutcome::Idle => {
+                self.state.lock().stall = None;
+                self.wakeup.notify_all();
+
+                // A reconciliation that could not start yet gets no notification when it can.
+                let queue = self.mirror.queue_state();
+                if queue.is_ok_and(|queue| !queue.needs_reconcile) {
+                    Wait::Change(None)
+                } else {
+                    Wait::Change(Some(now + RECHECK_INTERVAL))
                 }
-                StepOutcome::Deferred(wait) => {
-                    if let Some(reason) = uploader.schedule.deferral_reason() {
-                        self.record_stall(reason);
-                    }
-                    self.wait_for_change(wait);
+            }
+            StepOutcome::Paused => {
+                if let Err(reason) = self.chunk_upload.check_pause() {
+                    self.record_stall(&reason);
                 }
-                StepOutcome::Failed(error, wait) => {
-                    self.record_stall(&error);
-                    // The delay starts now, however long the attempt took. New entries do not
-                    // shorten it.
-                    let mut state = self.state.lock();
-                    self.wakeup.wait_while_for(
-                        &mut state,
-                        |state| !state.stopped && !state.retry_requested,
-                        wait,
-                    );
+                Wait::Change(Some(now + RECHECK_INTERVAL))
+            }
+            StepOutcome::Deferred(delay) => {
+                if let Some(reason) = uploader.schedule.deferral_reason() {
+                    self.record_stall(reason);
                 }
+                Wait::Change(Some(now + delay))
+            }
+            StepOutcome::Failed(error, delay) => {
+                self.record_stall(&error);
+                Wait::Retry(now + delay)
             }
         }
     }
@@ -375,23 +434,28 @@ impl PushTask {
         }
     }
 
-    /// Waits up to `pause` for new entries, and then briefly for more to accumulate.
-    fn wait_for_change(&self, pause: Duration) {
+    /// Returns what is left of `wait`, given the time and the requests from other threads.
+    fn remaining_wait(&self, wait: Wait) -> Wait {
+        let now = Instant::now();
         let mut state = self.state.lock();
-        let is_urgent =
-            |state: &PushState| state.stopped || state.retry_requested || state.flush_requested;
-        self.wakeup.wait_while_for(
-            &mut state,
-            |state| !state.has_new_entries && !is_urgent(state),
-            pause,
-        );
-        if state.has_new_entries && state.waiters == 0 {
-            self.wakeup
-                .wait_while_for(&mut state, |state| !is_urgent(state), BATCH_WINDOW);
+        let is_urgent = state.retry_requested || state.flush_requested;
+        let is_over = match wait {
+            Wait::Nothing => return wait,
+            Wait::Retry(until) => state.retry_requested || until <= now,
+            _ if is_urgent => true,
+            Wait::Change(_) if state.has_new_entries && state.waiters == 0 => {
+                return Wait::Batch(now + BATCH_WINDOW);
+            }
+            Wait::Change(until) => state.has_new_entries || until.is_some_and(|at| at <= now),
+            Wait::Batch(until) => until <= now,
+        };
+        if !is_over {
+            return wait;
         }
-        // Clear this flag last, so that entries added during the wait above do not wake this
-        // thread.
+
+        // Clear this flag only now, so that entries added during the wait do not wake the task.
         state.has_new_entries = false;
+        Wait::Nothing
     }
 
     fn record_stall(&self, error: &Error) {

@@ -72,7 +72,7 @@ pub(super) struct Resolutions {
 }
 
 /// Pushes a mirror's outbox one step at a time, with the caller controlling the timing.
-/// [`crate::Pusher`] drives it from a thread.
+/// [`crate::Pusher`] drives it in the background.
 pub struct Uploader {
     pub(super) chunk_upload: Arc<ChunkUploader>,
     pub(super) mirror: Arc<Mirror>,
