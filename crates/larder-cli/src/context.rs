@@ -247,7 +247,8 @@ impl CliContext {
         if self.options.data.is_some() || is_set_up(&default_data) {
             return Ok(vec![default_data]);
         }
-        self.remote_sources()
+        let devices = target::remotes_or_stopped()?;
+        Ok(devices.into_iter().map(|(data, _)| data).collect())
     }
 
     /// Returns the problems of the drives that are not mounted, which a command without a path also
@@ -266,7 +267,7 @@ impl CliContext {
             .collect()
     }
 
-    /// Like [`CliContext::sources`], but skips the default drive.
+    /// Like [`CliContext::sources`], but skips the default drive and stopped devices.
     pub fn remote_sources(&self) -> Result<Vec<PathBuf>> {
         let store = self.store()?;
         if self.options.data.is_some() {
@@ -293,7 +294,7 @@ impl CliContext {
         let mut others = if is_explicit || (has_local && self.options.json) {
             Vec::new()
         } else {
-            [target::all_mounts()?, publication::running()].concat()
+            [target::open_drives()?, publication::running()].concat()
         };
         others.retain(|(data, _)| *data != local.data);
 

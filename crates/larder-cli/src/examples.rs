@@ -41,7 +41,7 @@ const EXAMPLES: &[(&str, &str)] = &[
         "Upload all changes, then unmount",
         "larder umount ~/Larder --wait",
     ),
-    ("Watch the transfers of all mounts", "larder status --watch"),
+    ("Watch the status of all mounts", "larder status --watch"),
     (
         "Show whether a file is on this device",
         "larder status ~/Larder/home/trip.mkv",
@@ -143,8 +143,12 @@ const EXAMPLES: &[(&str, &str)] = &[
         "Wait until the server has all changes",
         "larder push --wait",
     ),
+    (
+        "Watch all uploads and downloads",
+        "larder transfers --watch",
+    ),
     ("Pause all transfers", "larder pause"),
-    ("Hold one download", "larder pause ~/Larder/home/film.mkv"),
+    ("Pause one file", "larder pause ~/Larder/home/film.mkv"),
     ("Resume all transfers", "larder resume"),
     (
         "Limit downloads during office hours",

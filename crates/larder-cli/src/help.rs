@@ -26,8 +26,20 @@ pub const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Manage this device",
         &[
-            "pin", "unpin", "exclude", "include", "rules", "free", "fetch", "push", "pause",
-            "resume", "limit", "block", "unblock",
+            "pin",
+            "unpin",
+            "exclude",
+            "include",
+            "rules",
+            "free",
+            "fetch",
+            "push",
+            "transfers",
+            "pause",
+            "resume",
+            "limit",
+            "block",
+            "unblock",
         ],
     ),
     (

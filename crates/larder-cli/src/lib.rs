@@ -32,6 +32,7 @@ mod suggestions;
 mod sync_state;
 mod systemd;
 mod target;
+mod transfer_text;
 mod version_times;
 
 use api::audit::AuditArgs;
@@ -80,6 +81,7 @@ use commands::stop::StopArgs;
 use commands::store::{GcArgs, RebuildArgs, ScrubArgs, StatsArgs};
 use commands::sync::SyncArgs;
 use commands::system_event::SystemEventArgs;
+use commands::transfers::DeviceTransfersArgs;
 use commands::unlock::UnlockArgs;
 use commands::up::{UpArgs, check_service_options};
 use commands::why::WhyArgs;
@@ -143,6 +145,7 @@ enum EverydayCommand {
     Free(FreeArgs),
     Fetch(FetchArgs),
     Push(PushArgs),
+    Transfers(DeviceTransfersArgs),
     /// Pause transfers; applications that are downloading a file wait
     Pause(TransferSelection),
     /// Resume paused transfers
@@ -166,7 +169,7 @@ enum EverydayCommand {
 #[derive(Subcommand, Debug)]
 enum AdminCommand {
     Schedule(ScheduleArgs),
-    /// Cancel fetches, keeping the data that was already downloaded
+    /// Cancel fetches and copies, keeping what has already arrived
     Cancel(TransferSelection),
     Transfers(TransfersArgs),
     Why(WhyArgs),
@@ -300,6 +303,7 @@ impl EverydayCommand {
             EverydayCommand::Free(args) => args.run(context),
             EverydayCommand::Fetch(args) => args.run(context),
             EverydayCommand::Push(args) => args.run(context),
+            EverydayCommand::Transfers(args) => args.run(context),
             EverydayCommand::Pause(transfers) => transfers.run(context, FetchCommand::Pause),
             EverydayCommand::Resume(transfers) => transfers.run(context, FetchCommand::Resume),
             EverydayCommand::Limit(args) => args.run(context),

@@ -29,8 +29,27 @@ pub fn follow(
     poll: impl Fn() -> Result<Value>,
     render: impl Fn(&Value, Option<usize>) -> Result<String>,
 ) -> Result<()> {
+    print_frames(as_json, true, poll, render)
+}
+
+/// Like [`follow`], but prints nothing while the output stays the same.
+pub fn follow_changes(
+    as_json: bool,
+    poll: impl Fn() -> Result<Value>,
+    render: impl Fn(&Value, Option<usize>) -> Result<String>,
+) -> Result<()> {
+    print_frames(as_json, false, poll, render)
+}
+
+fn print_frames(
+    as_json: bool,
+    should_repeat: bool,
+    poll: impl Fn() -> Result<Value>,
+    render: impl Fn(&Value, Option<usize>) -> Result<String>,
+) -> Result<()> {
     let mut out = std::io::stdout().lock();
     let mut screen = Screen::default();
+    let mut last_frame = String::new();
     loop {
         let response = poll()?;
         let frame = if as_json {
@@ -41,10 +60,14 @@ pub fn follow(
         } else {
             render(&response, None)?
         };
-        let is_output_open = output::write(&mut out, &frame)?;
-        if !is_output_open {
-            return Ok(());
+
+        if should_repeat || frame != last_frame {
+            let is_output_open = output::write(&mut out, &frame)?;
+            if !is_output_open {
+                return Ok(());
+            }
         }
+        last_frame = frame;
         pause();
     }
 }
@@ -90,7 +113,7 @@ fn rows(terminal: impl AsFd) -> usize {
     clippy::disallowed_methods,
     reason = "the refresh interval of a display, on a thread that does nothing else"
 )]
-fn pause() {
+pub fn pause() {
     std::thread::sleep(REFRESH_INTERVAL);
 }
 

@@ -6,11 +6,12 @@
 
 use larder_core::{DrivePath, Error, Result};
 use larder_daemon::control::fetches::not_remote_error;
-use larder_daemon::control::publication;
+use larder_daemon::control::{self, publication};
 use larder_daemon::drive::mount_table::{self, MountEntry};
 use larder_device::credentials::{RegisteredServer, parse_server_url};
 use larder_device::known_projects::KnownProjects;
 use larder_device::origin_file::OriginFile;
+use larder_device::project_url::device_directory;
 use larder_services::HOME;
 use larder_system::actor::user_name;
 use larder_system::data_directory::is_device;
@@ -349,12 +350,50 @@ pub fn remotes() -> Result<Vec<(PathBuf, PathBuf)>> {
     }
 }
 
-/// Returns the data directory and a mount point of each mounted device.
+/// Like [`remotes`], but falls back to the logins' devices if none is running.
+pub fn remotes_or_stopped() -> Result<Vec<(PathBuf, PathBuf)>> {
+    remotes().or_else(|error| {
+        let stopped = login_devices();
+        if stopped.is_empty() {
+            Err(error)
+        } else {
+            Ok(stopped)
+        }
+    })
+}
+
+/// Returns the data directory and the server's address for each login's device, running or not.
+fn login_devices() -> Vec<(PathBuf, PathBuf)> {
+    let mut devices = Vec::new();
+    for url in RegisteredServer::registered_urls() {
+        if let Ok(login) = RegisteredServer::load(&url)
+            && let Some(data) = device_directory(&login).filter(|data| is_device(data))
+        {
+            devices.push((data.canonicalize().unwrap_or(data), login.address().into()));
+        }
+    }
+    devices
+}
+
+/// Like [`all_mounts`], but adds the devices that run without a mount. Their server's address takes
+/// the place of the mount point.
+pub fn open_drives() -> Result<Vec<(PathBuf, PathBuf)>> {
+    let mut drives = all_mounts()?;
+    for (data, address) in login_devices() {
+        let is_listed = drives.iter().any(|(other, _)| *other == data);
+        if !is_listed && control::server::connect(&data).is_ok() {
+            drives.push((data, address));
+        }
+    }
+    Ok(drives)
+}
+
+/// Returns the devices among the [`open_drives`].
 ///
 /// # Errors
 /// `NotFound` if there are none; errors from reading the mount table.
 pub fn devices() -> Result<Vec<(PathBuf, PathBuf)>> {
-    let mut mounts = all_mounts()?;
+    let mut mounts = open_drives()?;
     mounts.retain(|(data, _)| is_device(data));
     if mounts.is_empty() {
         return Err(nothing_mounted_error());

@@ -12,6 +12,7 @@ use larder_device::desktop_thumbnails::{self, MOUNT_POINTS_FILE};
 use larder_device::device::{Device, DeviceProject, PEERS_FOLDER};
 use larder_device::known_projects::MIRRORS_FILE;
 use larder_device::login::remove_device;
+use larder_device::paused_paths::PAUSED_FILE;
 use larder_device::project_url::device_directory;
 use larder_device::sent_marker;
 use larder_system::data_directory::ORIGIN_FILE;
@@ -25,7 +26,7 @@ use std::{fs, io};
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// What a device stores in its data directory. The origin file comes last, so that the remains of
 /// an interrupted removal still have an owner.
-const CACHE_ENTRIES: [&str; 15] = [
+const CACHE_ENTRIES: [&str; 16] = [
     "segments",
     "index",
     "staging",
@@ -37,6 +38,7 @@ const CACHE_ENTRIES: [&str; 15] = [
     "peer-port.json",
     "larder.log",
     MIRRORS_FILE,
+    PAUSED_FILE,
     MOUNT_POINTS_FILE,
     sent_marker::FILE_NAME,
     "lock",

@@ -5,7 +5,7 @@
 //! command does the same as the corresponding local one, and must never lose content.
 
 use crate::control::handlers::RequestHandler;
-use crate::control::{conflicts, fetches, residency};
+use crate::control::{conflicts, residency};
 use crate::drive::projects::OpenProject;
 use larder_core::{DrivePath, NodeId, Result};
 use larder_device::problems::{self, DeviceProblem};
@@ -163,7 +163,9 @@ impl MirroredProject<'_> {
         };
         let resolve = |keep| conflicts::resolve(self.project, &path()?, keep).map(drop);
         let control_transfers = |command| match (file, self.project.opened.device()) {
-            (None, Some(device)) => fetches::apply_to_device(device, command).map(drop),
+            (None, Some(device)) => {
+                larder_device::transfers::control(device, command, None).map(drop)
+            }
             (file, _) => self
                 .fetcher
                 .command(command, file.unwrap_or(NodeId::ROOT))

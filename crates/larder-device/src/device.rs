@@ -12,6 +12,7 @@ use crate::credentials::fetch_drive;
 use crate::known_projects::{KnownProject, KnownProjects, ProjectState};
 use crate::meter::BandwidthMeter;
 use crate::origin_file::OriginFile;
+use crate::paused_paths::PausedPaths;
 use crate::peer_server::PeerServer;
 use crate::sent_marker;
 use crate::session::{DeviceDeps, MirrorSettings, RemoteSession};
@@ -71,6 +72,7 @@ pub struct Device {
     /// newer one.
     listing: Mutex<()>,
     evictor: Evictor,
+    paused_paths: PausedPaths,
     /// Set once peer-to-peer transfers are enabled. `None` if no port could be opened.
     peer_listener: OnceLock<Option<PeerServer>>,
     changes: watch::Sender<()>,
@@ -157,7 +159,13 @@ impl Device {
             None => Err(shutting_down_error()),
         });
 
+        let activity = watch::Sender::default();
+        let local_transfers = LocalTransfers::default();
+        let queued = activity.clone();
+        local_transfers.set_queue_listener(move || queued.send_replace(()));
+
         let device = Self {
+            paused_paths: PausedPaths::open(&data, &local_transfers)?,
             data,
             state,
             settings: Mutex::new(MirrorSettings {
@@ -181,7 +189,8 @@ impl Device {
                 client,
                 connections: SharedConnections::default(),
                 calls: Arc::default(),
-                local_transfers: LocalTransfers::default(),
+                local_transfers,
+                activity,
             },
         };
         device.forget_past(&[]);
@@ -229,6 +238,16 @@ impl Device {
     /// Returns the transfers of files outside the mounts.
     pub fn local_transfers(&self) -> &LocalTransfers {
         &self.deps.local_transfers
+    }
+
+    /// Returns the stored pauses of files outside the mounts.
+    pub(crate) fn paused_paths(&self) -> &PausedPaths {
+        &self.paused_paths
+    }
+
+    /// Returns the signal that transfers or problems may have changed, which wakes idle views.
+    pub fn activity(&self) -> &watch::Sender<()> {
+        &self.deps.activity
     }
 
     /// Returns the counters of all projects' calls to the server.

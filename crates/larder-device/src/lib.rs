@@ -11,6 +11,7 @@
 //!   user trusts.
 //! - `recent_login` caches a password login for a few minutes, for commands that require one.
 //! - `problems` lists what needs the user's attention, with `sent_marker` for unmounted drives.
+//! - `transfers` lists and controls everything that moves, and `paused_paths` stores its pauses.
 //! - `blocked_programs` lists the programs that may not download.
 //! - `desktop_thumbnails` shows the server's thumbnails in file managers.
 //! - `peer_server` serves chunks to peers on the same network.
@@ -25,10 +26,12 @@ pub mod known_projects;
 pub mod login;
 pub mod meter;
 pub mod origin_file;
+pub mod paused_paths;
 mod peer_server;
 pub mod problems;
 pub mod project_url;
 mod recent_login;
 pub mod sent_marker;
 pub mod session;
+pub mod transfers;
 pub mod wanted_files;

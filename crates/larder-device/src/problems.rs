@@ -90,6 +90,8 @@ pub enum DeviceProblemCode {
     Unsent,
     /// An automatic mount is missing, or a drive that is not mounted may have unsent changes.
     NotMounted,
+    /// A fetched or pinned file could not be downloaded.
+    DownloadFailed,
     /// A program is downloading a large part of the project.
     BulkDownload,
     /// An error kept the device from checking for one of the other problems.
@@ -111,6 +113,7 @@ impl DeviceProblemCode {
             Self::Unreachable => "no server",
             Self::Unsent => "uploads stuck",
             Self::NotMounted => "not mounted",
+            Self::DownloadFailed => "download failed",
             Self::BulkDownload => "bulk download",
             Self::CheckFailed => "not checked",
         }
@@ -298,6 +301,7 @@ fn mirror_problems(session: &RemoteSession) -> Vec<DeviceProblem> {
     if let Some(fetcher) = drive.fetcher() {
         let downloads = fetcher.downloads(NodeId::ROOT);
         problems.extend(downloads.iter().filter_map(download_problem));
+        problems.extend(failed_fetch_problem(session, &fetcher.failures()));
     }
 
     if let Err(error) = add_stored_problems(session, &mut problems) {
@@ -402,6 +406,26 @@ fn upload_problem(status: &PushStatus) -> Option<DeviceProblem> {
         )),
         _ => None,
     }
+}
+
+fn failed_fetch_problem(
+    session: &RemoteSession,
+    failures: &[(NodeId, String)],
+) -> Option<DeviceProblem> {
+    let (path, reason) = failures
+        .iter()
+        .find_map(|(file, reason)| Some((session.drive.path_of(*file).ok()?, reason)))?;
+    let summary = match failures.len() - 1 {
+        0 => format!("{path} could not be downloaded: {reason}"),
+        more => format!("{path} and {more} more could not be downloaded: {reason}"),
+    };
+    let next_step = "List the files with `larder transfers`. Try again with `larder fetch PATH`, \
+                     or give up with `larder admin cancel PATH`.";
+    let problem = DeviceProblem::new(DeviceProblemCode::DownloadFailed, summary, next_step);
+    Some(DeviceProblem {
+        count: Some(failures.len()),
+        ..problem.about(&path.to_string())
+    })
 }
 
 fn download_problem(download: &Download) -> Option<DeviceProblem> {

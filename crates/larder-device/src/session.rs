@@ -28,6 +28,7 @@ use larder_system::clock::format_day;
 use larder_system::{actor, random};
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
+use tokio::sync::watch;
 
 /// What all projects of a device share.
 pub(crate) struct DeviceDeps {
@@ -42,6 +43,8 @@ pub(crate) struct DeviceDeps {
     pub connections: SharedConnections,
     pub calls: Arc<CallMetrics>,
     pub local_transfers: LocalTransfers,
+    /// Notified when transfers or problems may have changed.
+    pub activity: watch::Sender<()>,
 }
 
 /// Settings for opening a mirror.
@@ -168,6 +171,8 @@ impl RemoteSession {
         }
         let gate = limiter.watch_gate();
         fetcher.set_gate(Box::new(move || *gate.borrow()));
+        let activity = device.activity.clone();
+        fetcher.set_read_listener(move || activity.send_replace(()));
         let drive = own_drive.open_remote_sibling(deps, fetcher, placements)?;
 
         let device = server.device.clone();
@@ -325,6 +330,11 @@ impl RemoteSession {
     /// See [`Pinner::is_idle`].
     pub fn are_pins_queued(&self) -> bool {
         self.pinner.as_ref().is_some_and(Pinner::is_idle)
+    }
+
+    /// Returns true while there may be pinned files that have not been queued yet.
+    pub(crate) fn is_scanning_pins(&self) -> bool {
+        self.pinner.is_some() && !self.are_pins_queued()
     }
 
     /// Returns the current emblems of the project's files.

@@ -1,5 +1,6 @@
 //! A device's list of transfers. The command line, the desktop and the web app all show this list.
 
+use larder_policy::NetworkMode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -10,7 +11,7 @@ pub struct DeviceTransfer {
     pub cause: TransferCause,
     /// Identifies the file in commands.
     pub target: TransferTarget,
-    /// The path to show: `PROJECT/PATH` for a file in a mount, and otherwise an absolute path.
+    /// The path to show: an absolute path on the device, or `PROJECT/PATH`.
     pub path: String,
     /// The program that is reading the file, or the peer that is receiving it.
     pub reader: Option<String>,
@@ -85,4 +86,70 @@ pub enum TransferActivity {
     OutsideWindow,
     /// The transfer cannot continue, and the device's problems say why.
     Blocked,
+}
+
+/// What a device is transferring, in both directions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TransferList {
+    /// How the device may use the network: `online`, `metered` or `paused`.
+    #[schema(value_type = String)]
+    pub mode: NetworkMode,
+    /// The first transfers of each direction, starting with the active ones.
+    pub transfers: Vec<ListedTransfer>,
+    pub up: TransferTotals,
+    pub down: TransferTotals,
+    /// The files and folders that the user has paused, even if nothing is waiting there.
+    pub paused: Vec<PausedPath>,
+    /// The number of changes that the server lacks, including renames and files that are still
+    /// being written.
+    pub unsent_changes: u64,
+}
+
+/// A transfer with its estimated end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ListedTransfer {
+    #[serde(flatten)]
+    pub transfer: DeviceTransfer,
+    /// The seconds left at the current speed. Null unless content is moving.
+    pub left_s: Option<u64>,
+}
+
+/// The sum of all unfinished transfers in one direction, including those that are not listed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TransferTotals {
+    pub files: u64,
+    pub done_bytes: u64,
+    pub total_bytes: u64,
+    pub speed_bytes_per_s: u64,
+    /// The seconds until all files are done. Null if that is unknown, for example because one of
+    /// them is paused.
+    pub left_s: Option<u64>,
+    /// The state of the first transfer, or null if there is none.
+    pub state: Option<TransferActivity>,
+    /// True if more pinned files may follow, which have not been counted yet.
+    pub is_counting: bool,
+}
+
+/// A file or folder that the user has paused.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PausedPath {
+    pub target: TransferTarget,
+    /// The path to show, as for a transfer.
+    pub path: String,
+}
+
+impl DeviceTransfer {
+    /// Returns true for the upload of a file outside the mounts that its receiver still lacks.
+    /// Content that is served to a reader on request does not count.
+    pub fn is_unsent_local_file(&self) -> bool {
+        use TransferCause::{Copy, Send, Sync};
+        self.direction == TransferDirection::Up && matches!(self.cause, Sync | Copy | Send)
+    }
+}
+
+impl TransferActivity {
+    /// Returns true if the transfer is active, or only waits for its turn.
+    pub fn is_running(self) -> bool {
+        matches!(self, Self::Active | Self::Queued)
+    }
 }

@@ -31,6 +31,7 @@ struct State {
     entries: BTreeMap<u64, Entry>,
     paused: BTreeSet<PathBuf>,
     listeners: Vec<Weak<ControlListener>>,
+    queue_listener: Option<Box<dyn Fn() + Send>>,
 }
 
 struct Entry {
@@ -114,6 +115,9 @@ impl LocalTransfers {
         let id = state.next_id;
         state.next_id += 1;
         state.entries.insert(id, entry);
+        if let Some(listener) = &state.queue_listener {
+            listener();
+        }
         LocalTransfer {
             transfers: self.clone(),
             id,
@@ -205,6 +209,11 @@ impl LocalTransfers {
         while is_paused() {
             commands.recv().expect("the listener owns the sender");
         }
+    }
+
+    /// Calls `listener` for each new transfer. It must not block, or use the transfers.
+    pub fn set_queue_listener(&self, listener: impl Fn() + Send + 'static) {
+        self.0.lock().queue_listener = Some(Box::new(listener));
     }
 
     fn notify(&self) {

@@ -51,7 +51,7 @@ impl Copy {
 
 fn downloads(world: &RemoteWorld) -> Value {
     let mount = world.device.mount_point().display().to_string();
-    world.device.json(&["status", &mount], 60)["downloads"].clone()
+    world.device.json(&["transfers", &mount], 60)["transfers"].clone()
 }
 
 fn status_line(world: &RemoteWorld) -> String {
@@ -65,10 +65,14 @@ fn download_on_open_is_listed_and_waits_while_it_is_paused() {
     };
     let mut copy = Copy::start(&world);
     assert!(eventually(|| {
-        downloads(&world)[0]["received_bytes"].as_u64() > Some(MIB)
+        downloads(&world)[0]["done_bytes"].as_u64() > Some(MIB)
     }));
     let shown = world.device.run(&["status"], 60).ok().stdout;
-    assert!(shown.contains(" /film by cat ("), "{shown}");
+    assert!(
+        shown.contains("↓ read: cat ") && shown.contains(&copy.path),
+        "{shown}"
+    );
+    assert_eq!(downloads(&world)[0]["total_bytes"], FILM_BYTES);
     assert!(status_line(&world).ends_with("/s cat\n"));
 
     // The program outlasts the read deadline, and other programs are not affected.

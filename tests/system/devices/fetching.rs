@@ -393,9 +393,9 @@ fn status_reports_all_fields_of_a_fetch() {
     let shown = world.device.run(&["status", &path], 30).ok().stdout;
     let words = [
         "Fetching  1 file, ",
-        "State   Done",
-        "\nactive  ",
-        "  /big\n",
+        "  Progress  ",
+        "\n↓ fetch  ",
+        &format!("  {path}\n"),
     ];
     assert!(words.iter().all(|word| shown.contains(word)), "{shown}");
     world.proxy.pause_at(None);
@@ -460,7 +460,21 @@ fn stalled_fetch_fails_after_its_ttl() {
         wait_for_state(&world, name, "failed");
         assert_eq!(fetch(&world, name)["reason"], why);
     }
+
+    // A failure is a problem until the user gives up, or the file arrives after all.
+    let problem = || run_json(&world, &["status"], "")["device_problems"][0].clone();
+    assert_eq!(problem()["code"], "download_failed");
+    assert_eq!(
+        run_json(&world, &["transfers"], "file")["down"]["state"],
+        "blocked"
+    );
+    let path = world.file("paused").display().to_string();
+    world.device.run(&["admin", "cancel", &path], 60).ok();
+    assert_eq!(problem()["count"], 1);
     world.proxy.redirect(Some(world.server().address()));
+    assert!(eventually(
+        || world.read("file").is_ok() && problem().is_null()
+    ));
     world.shut_down(device);
 }
 

@@ -84,6 +84,10 @@ fn format_event(event: &DriveEvent) -> String {
             } = &**fetch;
             ("fetch", format!("{path}: {}, {percent} %", state.as_str()))
         }
+        DriveEvent::Transfers(list) => {
+            let [up, down] = [list.up, list.down].map(|totals| count(totals.files, "file"));
+            ("transfers", format!("{up} up, {down} down"))
+        }
         DriveEvent::Push(PushEvent { changes: 0, .. }) => {
             ("push", "all saved changes sent".to_owned())
         }

@@ -57,11 +57,7 @@ impl FetchArgs {
 ///
 /// # Errors
 /// `Unavailable` if no such process is running; errors from the request.
-pub fn send_to_mount(
-    context: &CliContext,
-    data: PathBuf,
-    request: &ControlRequest,
-) -> Result<Value> {
+fn send_to_mount(context: &CliContext, data: PathBuf, request: &ControlRequest) -> Result<Value> {
     let not_mounted = || {
         Error::unavailable(format!("{} is not mounted", data.display()))
             .with_hint("mount it with `larder mount`")

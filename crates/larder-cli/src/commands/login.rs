@@ -104,7 +104,7 @@ impl LoginArgs {
             &line,
             &json!({ "server": url, "user": user, "device": device }),
         );
-        let devices = target::devices().unwrap_or_default();
+        let devices = target::all_mounts().unwrap_or_default();
         let is_mounted = devices.iter().any(|(data, _)| target::mirrors(data, url));
         if !context.options.json && !is_mounted {
             output::print(&format!(

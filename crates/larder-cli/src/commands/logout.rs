@@ -5,7 +5,7 @@ use crate::context::CliContext;
 use crate::output::Fields;
 use crate::{escape, target};
 use clap::Args;
-use larder_core::{Error, Result, existing};
+use larder_core::{Error, Result};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::control::publication;
 use larder_daemon::logout::{KeptDirectory, LogoutReport, log_out};
@@ -184,7 +184,7 @@ fn check_unused(
     published: &[(PathBuf, PathBuf)],
 ) -> Result<()> {
     let mut dirs = Vec::new();
-    for (data, dir) in existing(target::devices())?.unwrap_or_default() {
+    for (data, dir) in target::all_mounts()? {
         if is_device_of(&data, login) {
             dirs.push(dir);
         }

@@ -34,6 +34,7 @@ pub mod stop;
 pub mod store;
 pub mod sync;
 pub mod system_event;
+pub mod transfers;
 pub mod unlock;
 pub mod up;
 pub mod why;

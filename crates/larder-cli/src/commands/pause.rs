@@ -1,17 +1,18 @@
-//! `larder pause`, `larder resume` and `larder admin cancel`, handled by `control::fetches`.
+//! `larder pause`, `larder resume` and `larder admin cancel`, handled by `control::transfers`.
 //! Without a path, the request goes to every device.
 
-use super::fetch::send_to_mount;
+use super::transfers::Selection;
 use crate::context::CliContext;
 use crate::output::count;
-use crate::target::{device_at, drive_at, for_each_drive, remote, remotes};
+use crate::progress::send_request;
+use crate::target::for_each_drive;
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::control::client::decode;
-use larder_daemon::control::fetches::TransferCommandResponse;
-use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::control::protocol::{ControlRequest, TransferPath};
+use larder_daemon::control::transfers::TransferCommandResponse;
 use larder_drive::fetch::FetchCommand;
-use serde_json::json;
+use larder_rest_proto::TransferList;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -19,7 +20,7 @@ use std::process::ExitCode;
 #[derive(Args, Debug)]
 #[group(multiple = false)]
 pub struct TransferSelection {
-    /// File or folder in a mounted project
+    /// File or folder, in a mount or anywhere else
     path: Option<PathBuf>,
     /// Apply to everything on this device (the default, except for cancel)
     #[arg(long)]
@@ -27,67 +28,74 @@ pub struct TransferSelection {
 }
 
 impl TransferSelection {
-    /// Applies `command` to the selected transfers, and prints the number of affected files in each
-    /// mount.
+    /// Applies `command` to the selected transfers, and prints the outcome for each device.
     ///
     /// # Errors
-    /// `Invalid` if the path is not in a remote mount; errors from [`send_to_mount`].
+    /// Errors from [`Selection::new`], and from the request.
     pub fn run(self, context: &CliContext, command: FetchCommand) -> Result<ExitCode> {
-        if let Some(path) = &self.path
-            && drive_at(path)?.is_none()
-        {
-            let (data, target) = remote(path)?;
-            let request = ControlRequest::Transfer {
-                command,
-                path: Some(target.bytes()),
-            };
-            let response = send_to_mount(context, data, &request)?;
-            let TransferCommandResponse { files, .. } = decode(&response)?;
-            context.print(
-                &format!("{} {}", past_tense(command), count(files, "file")),
-                &response,
-            );
-            return Ok(ExitCode::SUCCESS);
-        }
-
         if command == FetchCommand::Cancel && !self.all && self.path.is_none() {
             return Err(Error::invalid("nothing selected to cancel")
                 .with_hint("give a path, or pass --all"));
         }
 
-        let mounts = if let Some(path) = &self.path {
-            vec![(device_at(path)?, path.clone())]
-        } else if let Some(data) = &context.options.data {
-            // Messages show the data directory in place of a mount point.
-            vec![(data.clone(), data.clone())]
-        } else {
-            remotes()?
-        };
-        for_each_drive(mounts, |(data, location)| {
+        let mut selection = Selection::new(context, self.path.as_deref())?;
+        narrow(&mut selection, command)?;
+        let Selection { devices, path } = selection;
+
+        for_each_drive(devices, |(store, location)| {
             let request = ControlRequest::Transfer {
                 command,
-                path: None,
+                path: path.clone(),
             };
-            let response = send_to_mount(context, data.clone(), &request)?;
-            let response: TransferCommandResponse = decode(&response)?;
+            let response = send_request(&store, request)?;
+            let TransferCommandResponse { files, .. } = decode(&response)?;
 
             let verb = past_tense(command);
-            let location = location.display();
-            let files = count(response.files, "file");
-            let response = json!(TransferCommandResponse {
-                data: Some(data.display().to_string()),
-                ..response
-            });
-            let line = match command {
-                FetchCommand::Pause => format!("{verb} {location}: cached files still work"),
-                FetchCommand::Resume => format!("{verb} {location}"),
-                FetchCommand::Cancel => format!("{verb} all fetches in {location}: {files}"),
+            let location = self.path.as_ref().unwrap_or(&location).display();
+            let line = match (command, &path, files) {
+                (FetchCommand::Cancel, ..) | (_, Some(_), 1..) => {
+                    format!("{verb} {}", count(files, "file"))
+                }
+                (FetchCommand::Pause, Some(_), _) => {
+                    format!("{verb} {location}: later transfers there will wait")
+                }
+                (FetchCommand::Pause, None, _) => {
+                    format!("{verb} {location}: cached files still work")
+                }
+                (FetchCommand::Resume, ..) => format!("{verb} {location}"),
             };
             context.print(&line, &response);
             Ok(())
         })?;
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Keeps only the devices that know a local path, if the path is to be canceled or does not exist.
+/// A mistyped path must not appear to be paused.
+fn narrow(selection: &mut Selection, command: FetchCommand) -> Result<()> {
+    let Some(TransferPath::Local(path)) = &selection.path else {
+        return Ok(());
+    };
+    if command != FetchCommand::Cancel && path.exists() {
+        return Ok(());
+    }
+
+    let request = ControlRequest::Transfers {
+        path: selection.path.clone(),
+    };
+    for (store, location) in std::mem::take(&mut selection.devices) {
+        let list: TransferList = decode(&send_request(&store, request.clone())?)?;
+        if !list.transfers.is_empty() || !list.paused.is_empty() {
+            selection.devices.push((store, location));
+        }
+    }
+
+    if selection.devices.is_empty() {
+        let message = format!("nothing is being transferred at {}", path.display());
+        return Err(Error::not_found(message).with_hint("see `larder transfers`"));
+    }
+    Ok(())
 }
 
 fn past_tense(command: FetchCommand) -> &'static str {

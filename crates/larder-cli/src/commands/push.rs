@@ -3,7 +3,7 @@
 
 use crate::context::CliContext;
 use crate::output::{Fields, count, prefixed, size};
-use crate::{escape, progress, prompt, target};
+use crate::{escape, progress, prompt, screen, target, transfer_text};
 use clap::Args;
 use larder_core::Result;
 use larder_daemon::config::StoreSettings;
@@ -12,6 +12,7 @@ use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::publication::published_folder;
 use larder_daemon::control::status::{PushResponse, UnsentChanges};
 use larder_device::problems::{DeviceProblem, DeviceProblemCode};
+use larder_rest_proto::{DeviceTransfer, TransferList};
 use larder_sync::HeldChanges;
 use larder_system::clock::tick;
 use serde_json::json;
@@ -65,6 +66,10 @@ impl PushArgs {
                 announce_wait(&store)?;
             }
 
+            while tick().since(started) < timeout && is_sending_local_files(&store)? {
+                screen::pause();
+            }
+
             // Use at least 1 ms even after the timeout, because zero means not to wait at all.
             let remaining_ms = timeout
                 .saturating_sub(tick().since(started))
@@ -95,7 +100,9 @@ impl PushArgs {
         })?;
 
         // Waiting for open files would not help, because a database or a log stays open for days.
-        let has_skipped_files = self.wait && !combined.unsent.being_written.is_empty();
+        let has_open_files = !combined.unsent.being_written.is_empty();
+        let has_local_files = combined.transfers.iter().flat_map(local_uploads).count() > 0;
+        let has_skipped_files = self.wait && (has_open_files || has_local_files);
         let has_skipped_project = combined.device_problems.iter().any(|problem| {
             matches!(
                 problem.code,
@@ -129,6 +136,22 @@ impl PushArgs {
             .map(|(data, dir)| Ok((context.store_in(Some(data))?, dir)))
             .collect()
     }
+}
+
+fn local_uploads(list: &TransferList) -> impl Iterator<Item = &DeviceTransfer> {
+    let rows = list.transfers.iter().map(|row| &row.transfer);
+    rows.filter(|row| row.is_unsent_local_file())
+}
+
+/// Returns true while a file outside the mounts is being uploaded, or waits for its turn.
+fn is_sending_local_files(store: &StoreSettings) -> Result<bool> {
+    let request = ControlRequest::Transfers { path: None };
+    // The push itself reports errors.
+    let Ok(Some(response)) = client::send_to_running(store, &request) else {
+        return Ok(false);
+    };
+    let list = client::decode(&response)?;
+    Ok(local_uploads(&list).any(|row| row.state.is_running()))
 }
 
 /// Sends or discards the held changes of a device or project, if there are any. Asks
@@ -223,9 +246,15 @@ fn format_response(response: &PushResponse, verbose: bool) -> String {
     fields.add_each("Not stored", response.not_stored.iter().flatten());
     add_device_problems(&mut fields, &response.device_problems);
 
+    let mut tables = String::new();
+    for list in &response.transfers {
+        transfer_text::add_totals(&mut fields, list);
+        tables += &transfer_text::table(list, transfer_text::MAX_ROWS);
+    }
+
     let is_sent = response.unsent.is_all_sent() && response.device_problems.is_empty();
     format!(
-        "{}{fields}",
+        "{}{fields}{tables}",
         if is_sent { "All changes sent\n" } else { "" }
     )
 }

@@ -1,19 +1,22 @@
-//! Streams events for `larder admin events`: changes to the drive, and the progress of fetches and
-//! pushes.
+//! Streams events for `larder admin events`: changes to the drive, and a device's transfers and
+//! problems.
 //!
 //! Each commit appends its changes to a bounded queue. The subscriber's own thread resolves their
 //! paths and sends them as fast as the client reads. A client that falls behind is told how many
 //! changes it missed.
 
 use super::fetches::{self, TransferResponse};
+use super::handlers::RequestHandler;
 use crate::drive::open_drive::OpenDrive;
 use crate::drive::projects::OpenProject;
 use larder_core::{DrivePath, Name, NodeId, ProjectNumber, Result};
 use larder_device::device::Device;
 use larder_device::problems::{self, DeviceProblem};
+use larder_device::transfers::{node_target, unsent_local_files};
 use larder_drive::fetch::FileFetch;
 use larder_drive::{CommitEvent, Frontend, Subscription};
 use larder_policy::NetworkMode;
+use larder_rest_proto::{TransferList, TransferTarget};
 use larder_store::CatalogChange;
 use larder_system::clock::tick;
 use parking_lot::{Condvar, Mutex};
@@ -21,11 +24,17 @@ use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Maximum number of changes queued for a slow subscriber. Further changes are counted and dropped.
 const MAX_QUEUED_CHANGES: usize = 4096;
-/// How often the progress of fetches and pushes is polled.
+/// The time between polls of a device whose state is changing. It doubles after each poll that
+/// finds no change.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest time between polls while transfers or changes are waiting.
+const WAITING_INTERVAL: Duration = Duration::from_secs(2);
+/// The time between checks of an idle device, for problems that only the passing of time causes.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of fetches reported per poll. The rest are reported by the next poll.
 const MAX_FETCHES_PER_POLL: usize = 10_000;
 
@@ -50,6 +59,8 @@ pub enum DriveEvent {
     Attributes(NodeEvent),
     /// The progress of a fetch changed.
     Fetch(Box<TransferResponse>),
+    /// The device's list of transfers changed.
+    Transfers(Box<TransferList>),
     /// The outbox changed.
     Push(PushEvent),
     /// The device's list of problems changed.
@@ -100,6 +111,8 @@ type QueuedChange = (ProjectNumber, Frontend, CatalogChange);
 struct EventQueue {
     changes: VecDeque<QueuedChange>,
     missed: u64,
+    /// True if the state of the drive may have changed since the last batch.
+    has_activity: bool,
     is_closed: bool,
 }
 
@@ -110,8 +123,31 @@ impl EventSubscription {
         self.wakeup.notify_all();
     }
 
+    /// Wakes [`send_events`] when the projects, transfers or problems may have changed. Never
+    /// returns.
+    pub async fn follow_activity(&self, opened: &OpenDrive) {
+        if let Some(device) = opened.device() {
+            tokio::join!(
+                self.follow(device.activity().subscribe()),
+                self.follow(device.changes())
+            );
+        } else if let Some(services) = opened.open_services() {
+            self.follow(services.records().access_changes()).await;
+        }
+        std::future::pending().await
+    }
+
+    async fn follow(&self, mut signal: watch::Receiver<()>) {
+        while signal.changed().await.is_ok() {
+            self.pending.lock().has_activity = true;
+            self.wakeup.notify_all();
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     fn enqueue(&self, project: ProjectNumber, event: &CommitEvent<'_>) {
         let mut pending = self.pending.lock();
+        pending.has_activity = true;
         for change in event.changes {
             if pending.changes.len() < MAX_QUEUED_CHANGES {
                 pending
@@ -124,18 +160,16 @@ impl EventSubscription {
         self.wakeup.notify_all();
     }
 
-    /// Waits until there are changes or the next progress poll is due. Returns the queued changes
-    /// and the number of changes that were dropped, or `None` once the subscription is closed.
-    fn next_batch(&self) -> Option<(VecDeque<QueuedChange>, u64)> {
+    /// Waits up to `timeout` for activity, and takes what has been queued. Returns `None` once the
+    /// subscription is closed.
+    fn next_batch(&self, timeout: Duration) -> Option<EventQueue> {
         let mut pending = self.pending.lock();
-        let idle = |pending: &mut EventQueue| pending.changes.is_empty() && !pending.is_closed;
-        self.wakeup
-            .wait_while_for(&mut pending, idle, POLL_INTERVAL);
-        let missed = std::mem::take(&mut pending.missed);
+        let idle = |pending: &mut EventQueue| !pending.has_activity && !pending.is_closed;
+        self.wakeup.wait_while_for(&mut pending, idle, timeout);
         if pending.is_closed {
             return None;
         }
-        Some((std::mem::take(&mut pending.changes), missed))
+        Some(std::mem::take(&mut *pending))
     }
 }
 
@@ -200,11 +234,12 @@ impl<'a> WatchedProject<'a> {
 /// # Errors
 /// `NotFound` if the project or the path does not exist, and index errors.
 pub fn send_events(
-    opened: &OpenDrive,
+    handler: &RequestHandler,
     (project, root): (Option<&str>, Option<DrivePath>),
     subscription: &Arc<EventSubscription>,
     send: &mut dyn FnMut(DriveEvent) -> bool,
 ) -> Result<()> {
+    let opened = handler.opened();
     let has_several = opened
         .device()
         .is_some_and(|device| device.known().only().is_none());
@@ -218,9 +253,12 @@ pub fn send_events(
     if watches_all {
         watch_all_projects(opened, &mut watched, subscription)?;
     } else {
+        let is_limited = project.is_some() || !root.is_root();
         let project = opened.project(project)?;
-        project.drive.resolve(root)?;
-        reported.only = Some(project.number);
+        let node = project.drive.resolve(root)?;
+        if is_limited && let Some(session) = project.remote_session() {
+            reported.only = Some((project.number, node_target(session, node.id)));
+        }
         watched.push(WatchedProject::new(project, root, subscription));
     }
 
@@ -230,7 +268,14 @@ pub fn send_events(
     }
 
     let mut next_poll = tick();
-    while let Some((changes, missed)) = subscription.next_batch() {
+    let mut interval = Duration::ZERO;
+    while let Some(batch) = subscription.next_batch(interval) {
+        let EventQueue {
+            changes,
+            missed,
+            has_activity,
+            ..
+        } = batch;
         let mut events = Vec::new();
         for (number, frontend, change) in changes {
             if let Some(from) = watched.iter().find(|from| from.project.number == number) {
@@ -251,9 +296,14 @@ pub fn send_events(
                 for project in &mut watched {
                     events.extend(project.poll_fetches(root));
                 }
-                events.extend(reported.poll(device, &watched));
+                events.extend(reported.poll(handler, device));
             }
         }
+        interval = if has_activity || !events.is_empty() {
+            POLL_INTERVAL
+        } else {
+            (interval * 2).clamp(POLL_INTERVAL, reported.max_interval())
+        };
 
         for event in events {
             if !send(event) {
@@ -327,25 +377,43 @@ fn change_to_event(
 /// The state of a device that was last reported to the client.
 #[derive(Default)]
 struct ReportedState {
-    /// The project to which the client has limited its events.
-    only: Option<ProjectNumber>,
+    /// The project and the folder to which the client has limited its events.
+    only: Option<(ProjectNumber, TransferTarget)>,
+    transfers: Option<TransferList>,
     push: Option<PushEvent>,
     problems: Option<Vec<DeviceProblem>>,
     network_mode: Option<NetworkMode>,
 }
 
 impl ReportedState {
+    /// Returns the longest time until the next poll.
+    fn max_interval(&self) -> Duration {
+        match &self.transfers {
+            Some(list) if !list.transfers.is_empty() || list.unsent_changes > 0 => WAITING_INTERVAL,
+            _ => IDLE_INTERVAL,
+        }
+    }
+
     /// Returns events for the changes since the last call.
-    fn poll(&mut self, device: &Device, watched: &[WatchedProject<'_>]) -> Vec<DriveEvent> {
+    fn poll(&mut self, handler: &RequestHandler, device: &Device) -> Vec<DriveEvent> {
+        let (only, target) = self.only.clone().unzip();
+
         let mut events = Vec::new();
-        if let Ok(push) = push_event(watched)
+        if let Ok(list) = handler.transfers_at(target.as_ref())
+            && self.transfers.as_ref() != Some(&list)
+        {
+            self.transfers = Some(list.clone());
+            events.push(DriveEvent::Transfers(Box::new(list)));
+        }
+
+        if let Ok(push) = push_event(device, only)
             && self.push.as_ref() != Some(&push)
         {
             self.push = Some(push.clone());
             events.push(DriveEvent::Push(push));
         }
 
-        let problems = problems::list(device, self.only);
+        let problems = problems::list(device, only);
         if self.problems.as_ref() != Some(&problems) {
             self.problems = Some(problems.clone());
             events.push(DriveEvent::Problems { problems });
@@ -360,11 +428,14 @@ impl ReportedState {
     }
 }
 
-/// Sums up the outboxes of the `watched` projects.
-fn push_event(watched: &[WatchedProject<'_>]) -> Result<PushEvent> {
+/// Sums up what the device, or `only` one of its projects, has not sent.
+fn push_event(device: &Device, only: Option<ProjectNumber>) -> Result<PushEvent> {
     let mut total = PushEvent::default();
-    for WatchedProject { project, .. } in watched {
-        if let Some(session) = project.remote_session() {
+    if only.is_none() {
+        total.changes = unsent_local_files(device);
+    }
+    for session in device.sessions() {
+        if only.is_none_or(|only| only == session.number) {
             let status = session.pusher.status()?;
             total.changes += status.entries;
             total.sent_bytes += status.sent_bytes;
@@ -412,17 +483,25 @@ mod tests {
             subscription.enqueue(ProjectNumber::HOME, &event);
         };
         (0..MAX_QUEUED_CHANGES as u64 + 17).for_each(enqueue);
-        let (changes, missed) = subscription.next_batch().expect("the listener is open");
+        let EventQueue {
+            changes, missed, ..
+        } = subscription
+            .next_batch(IDLE_INTERVAL)
+            .expect("the listener is open");
         assert_eq!((changes.len(), missed), (MAX_QUEUED_CHANGES, 17));
         enqueue(1);
-        let (changes, missed) = subscription.next_batch().expect("the listener is open");
+        let EventQueue {
+            changes, missed, ..
+        } = subscription
+            .next_batch(IDLE_INTERVAL)
+            .expect("the listener is open");
         assert_eq!(
             (changes.len(), missed),
             (1, 0),
             "later changes are delivered"
         );
         subscription.close();
-        assert!(subscription.next_batch().is_none());
+        assert!(subscription.next_batch(IDLE_INTERVAL).is_none());
     }
 
     #[test]

@@ -1,24 +1,21 @@
-//! Implements `fetch`, `pause`, `resume` and `cancel`, and the fetch section of `status`. The work
-//! is done by `larder_drive::Fetcher`, which only exists for mirrored drives.
+//! Implements `fetch`, and reports the details and outcomes of fetches for scripts. The work is
+//! done by `larder_drive::Fetcher`, which only exists for mirrored drives.
 
-use larder_bandwidth::limit_table::ModeChoice;
-use larder_core::{DrivePath, Error, NodeId, Result, existing};
+use larder_core::{DrivePath, Error, NodeId, Result};
 use larder_device::blocked_programs::BlockedPrograms;
-use larder_device::device::Device;
 use larder_device::session::RemoteSession;
-use larder_drive::fetch::{Download, FetchCommand, FetchReason, FetchSummary, FileFetch};
+use larder_drive::fetch::{FetchReason, FetchSummary, FileFetch};
 use larder_drive::{Drive, Fetcher};
 use larder_policy::plan::Priority;
 use larder_policy::transfer::percent_of;
-use larder_policy::{NetworkMode, TransferProgress, TransferState};
+use larder_policy::{TransferProgress, TransferState};
 use larder_rest_proto::FileProgress;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of files listed by `status`. Any further files are only counted.
+/// Maximum number of files listed by `status`.
 const MAX_LISTED: usize = 1000;
 
 /// Returns the error for a path that is not in a mount of a server's project.
@@ -40,122 +37,25 @@ pub struct FetchResponse {
     summary: FetchSummary,
 }
 
-/// The response to `larder pause`, `resume` and `cancel`.
+/// A mirror's running and recently finished fetches, with the fields of Focused File Sync.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TransferCommandResponse {
-    /// Number of files affected.
-    pub files: u64,
-    /// The data directory, if the command applies to more than one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub data: Option<String>,
-}
-
-/// The status of a mirror's fetches.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Transfers {
+pub struct Fetches {
     /// The individual fetches, at most `MAX_LISTED`.
     pub fetches: Vec<TransferResponse>,
-    /// Number of further fetches that are not listed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub fetches_more: Option<usize>,
-    /// Totals over all unfinished fetches.
-    pub fetches_left: RemainingFetches,
-    /// What programs are downloading by reading files, the largest download first.
-    pub downloads: Vec<DownloadResponse>,
     /// Number of corrupt chunks received since the process started.
     pub wrong_chunks: u64,
 }
 
-impl Transfers {
-    /// Adds the transfers of another project, with `prefix` in front of their paths.
+impl Fetches {
+    /// Adds the fetches of another project, with `prefix` in front of their paths.
     pub(super) fn add(&mut self, mut other: Self, prefix: &str) {
         for fetch in &mut other.fetches {
             fetch.path.insert_str(0, prefix);
         }
-        for download in &mut other.downloads {
-            download.path.insert_str(0, prefix);
-        }
         self.fetches.append(&mut other.fetches);
-        self.downloads.append(&mut other.downloads);
-
-        let more = self.fetches_more.unwrap_or(0)
-            + other.fetches_more.unwrap_or(0)
-            + self.fetches.len().saturating_sub(MAX_LISTED);
         self.fetches.truncate(MAX_LISTED);
-        self.fetches_more = (more > 0).then_some(more);
-
-        let left = &mut self.fetches_left;
-        left.files += other.fetches_left.files;
-        left.left_bytes += other.fetches_left.left_bytes;
-        left.speed_bytes_per_s += other.fetches_left.speed_bytes_per_s;
-        left.left_s = left.left_bytes.checked_div(left.speed_bytes_per_s);
-
         self.wrong_chunks += other.wrong_chunks;
-    }
-}
-
-/// What one program is downloading by reading files.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct DownloadResponse {
-    /// Name of the process.
-    pub program: String,
-    /// PID of the process.
-    pub pid: u32,
-    /// Path of the file that the program is reading now, or `node ID` if it cannot be resolved.
-    pub path: String,
-    /// True if the user has paused the download, so that the program waits.
-    pub paused: bool,
-    /// Current speed.
-    pub speed_bytes_per_s: u64,
-    /// All bytes that the process has downloaded so far, in any file.
-    pub received_bytes: u64,
-}
-
-impl DownloadResponse {
-    fn new(drive: &Drive, download: &Download) -> Self {
-        Self {
-            program: download.process.name.clone(),
-            pid: download.process.pid,
-            path: display_path(drive, download.files[0]),
-            paused: download.is_paused,
-            speed_bytes_per_s: download.speed_bytes_per_s,
-            received_bytes: download.received_bytes,
-        }
-    }
-}
-
-/// Totals over all unfinished fetches.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RemainingFetches {
-    /// Number of files that remain to be fetched.
-    pub files: u64,
-    /// Bytes that are not on this device yet.
-    pub left_bytes: u64,
-    /// Current combined speed.
-    pub speed_bytes_per_s: u64,
-    /// Estimated time remaining at the current speed, in seconds.
-    pub left_s: Option<u64>,
-}
-
-impl RemainingFetches {
-    fn from_files(files: &[FileFetch]) -> Self {
-        let mut totals = Self::default();
-        for FileFetch { progress, .. } in files {
-            if progress.state.is_finished() {
-                continue;
-            }
-            totals.files += 1;
-            totals.left_bytes += progress.remaining_bytes();
-            totals.speed_bytes_per_s += progress.speed_bytes_per_s as u64;
-        }
-        Self {
-            left_s: totals.left_bytes.checked_div(totals.speed_bytes_per_s),
-            ..totals
-        }
     }
 }
 
@@ -265,52 +165,6 @@ pub fn fetch(drive: &Drive, path: &DrivePath, options: FetchOptions) -> Result<F
     })
 }
 
-/// Pauses, resumes or cancels the transfers at or below `path`.
-///
-/// # Errors
-/// `Invalid` if the drive is not a mirror, and errors from [`Fetcher::command`].
-pub fn apply_command(
-    drive: &Drive,
-    command: FetchCommand,
-    path: &DrivePath,
-) -> Result<TransferCommandResponse> {
-    let fetcher = require_fetcher(drive, &path.to_string())?;
-    let files = fetcher.command(command, drive.resolve(path)?.id)? as u64;
-    Ok(TransferCommandResponse { files, data: None })
-}
-
-/// Pauses or resumes a device, or cancels all its fetches. Resuming also resumes every transfer
-/// that was paused by its path.
-pub fn apply_to_device(device: &Device, command: FetchCommand) -> Result<TransferCommandResponse> {
-    let sessions = device.sessions();
-    let fetchers = || {
-        sessions
-            .iter()
-            .filter_map(|session| session.drive.fetcher())
-    };
-    let mut files = 0;
-    for fetcher in fetchers() {
-        let mut transferring: HashSet<NodeId> = fetcher.unfinished().into_iter().collect();
-        if command != FetchCommand::Cancel {
-            let downloads = fetcher.downloads(NodeId::ROOT);
-            transferring.extend(downloads.iter().map(|download| download.files[0]));
-        }
-        files += transferring.len() as u64;
-    }
-
-    if command == FetchCommand::Pause {
-        device.set_network_mode(ModeChoice::Paused)?;
-    } else {
-        if command == FetchCommand::Resume && device.network_mode() == NetworkMode::Paused {
-            device.set_network_mode(device.limiter().table().resumed_mode)?;
-        }
-        for fetcher in fetchers() {
-            existing(fetcher.command(command, NodeId::ROOT))?;
-        }
-    }
-    Ok(TransferCommandResponse { files, data: None })
-}
-
 /// Rereads the list of programs that may not download.
 pub fn reload_blocked_programs(sessions: &[Arc<RemoteSession>]) -> Result<()> {
     let names = BlockedPrograms::load()?.names();
@@ -321,24 +175,11 @@ pub fn reload_blocked_programs(sessions: &[Arc<RemoteSession>]) -> Result<()> {
 }
 
 /// Returns the status of the fetches at or under `root`, or `None` if the drive is not a mirror.
-pub fn transfers(drive: &Drive, root: NodeId) -> Option<Transfers> {
-    let fetcher = drive.fetcher()?;
-    let report = fetcher.report(root);
-    let downloads = fetcher.downloads(root);
-    let more = report.files.len().saturating_sub(MAX_LISTED);
-    Some(Transfers {
-        fetches: report
-            .files
-            .iter()
-            .take(MAX_LISTED)
-            .map(|file| progress(drive, file))
-            .collect(),
-        fetches_more: (more > 0).then_some(more),
-        fetches_left: RemainingFetches::from_files(&report.files),
-        downloads: downloads
-            .iter()
-            .map(|download| DownloadResponse::new(drive, download))
-            .collect(),
+pub fn status(drive: &Drive, root: NodeId) -> Option<Fetches> {
+    let report = drive.fetcher()?.report(root);
+    let listed = report.files.iter().take(MAX_LISTED);
+    Some(Fetches {
+        fetches: listed.map(|file| progress(drive, file)).collect(),
         wrong_chunks: report.corrupt_chunks,
     })
 }

@@ -142,10 +142,7 @@ impl RequestHandler {
             ControlRequest::Status { path: None, space } => encode(self.status(selected, space)),
             ControlRequest::Status {
                 path: Some(path), ..
-            } => encode(Self::path_status(
-                &project()?.drive,
-                &DrivePath::parse(path)?,
-            )),
+            } => encode(self.path_status(&project()?, &DrivePath::parse(path)?)),
             ControlRequest::Manifest { path, after, reads } => {
                 let after = after.map(DrivePath::parse).transpose()?;
                 encode(self.manifest(&project()?, &DrivePath::parse(path)?, after.as_ref(), reads))
@@ -173,20 +170,10 @@ impl RequestHandler {
                 }
                 encode(Ok(response))
             }
-            ControlRequest::Transfer {
-                command,
-                path: Some(path),
-            } => {
-                let path = DrivePath::parse(path)?;
-                encode(fetches::apply_command(&project()?.drive, command, &path))
+            ControlRequest::Transfer { command, path } => {
+                encode(self.control_transfers(selected, command, path.as_ref()))
             }
-            ControlRequest::Transfer {
-                command,
-                path: None,
-            } => match opened.device() {
-                Some(device) => encode(fetches::apply_to_device(device, command)),
-                None => Err(fetches::not_remote_error("the drive")),
-            },
+            ControlRequest::Transfers { path } => encode(self.transfers(selected, path.as_ref())),
             ControlRequest::Forget => encode(self.forget(selected)),
             ControlRequest::ReloadBlockedPrograms => {
                 encode(fetches::reload_blocked_programs(&self.sessions(None)?))

@@ -5,7 +5,7 @@
 //! - `rest` forwards calls about the drive, its projects and its users to the REST API's handlers.
 //! - `handlers` executes requests that concern the process itself. Each subject has its own module
 //!   with its response types: `status`, `conflicts`, `backup`, `fetches`, `limits`, `manifest`,
-//!   `residency` (`larder free` and `admin why`), `rules` and `store`.
+//!   `residency` (`larder free` and `admin why`), `rules`, `store` and `transfers`.
 //! - `events` streams a drive's events, and `emblems` lists the states that file managers show.
 //! - `publication` finds the processes that publish local folders.
 //! - `handover` passes a mount created by root to an unprivileged server.
@@ -30,4 +30,5 @@ pub mod rules;
 pub mod server;
 pub mod status;
 pub mod store;
+pub mod transfers;
 mod workers;

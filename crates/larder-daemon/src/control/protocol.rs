@@ -85,7 +85,12 @@ pub enum ControlRequest {
         /// The action to take.
         command: FetchCommand,
         /// The file or folder whose transfers are meant, or `None` for the whole device.
-        path: Option<Vec<u8>>,
+        path: Option<TransferPath>,
+    },
+    /// List a device's transfers.
+    Transfers {
+        /// The file or folder whose transfers are meant, or `None` for all.
+        path: Option<TransferPath>,
     },
     /// Delete the selected project from a device, if it is gone or cannot be opened.
     Forget,
@@ -216,6 +221,16 @@ pub enum ControlRequest {
     Store(StoreRequest),
 }
 
+/// A file or folder whose transfers a request is about.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TransferPath {
+    /// A path in the selected project.
+    Drive(Vec<u8>),
+    /// An absolute path outside the mounts.
+    Local(#[serde(with = "json_path")] PathBuf),
+}
+
 /// A store maintenance request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "kebab-case")]
@@ -292,6 +307,16 @@ pub enum BackupRequest {
         /// Whether to give up all offloaded data, without contacting the bucket.
         no_download: bool,
     },
+}
+
+impl ControlRequest {
+    /// Returns true for the requests that views repeat, which change nothing.
+    pub(super) fn is_poll(&self) -> bool {
+        matches!(
+            self,
+            Self::Status { .. } | Self::Transfers { .. } | Self::Emblems { .. } | Self::Metrics
+        )
+    }
 }
 
 impl From<StoreRequest> for ControlRequest {

@@ -248,6 +248,7 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
     }
 
     let handler = state.handler.clone();
+    let is_poll = request.is_poll();
     let needs_lease = !bypasses_lease_gate(&request);
     let (sender, mut progress) = mpsc::channel(PROGRESS_QUEUE_LEN);
     let job_span = span.clone();
@@ -275,6 +276,10 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
     let outcome = job
         .await
         .unwrap_or_else(|_| Err(Error::internal("the command crashed in the server")));
+    if !is_poll && let Some(device) = state.handler.opened().device() {
+        device.activity().send_replace(());
+    }
+
     let outcome = if needs_lease {
         state.wait_for_lease().await.and(outcome)
     } else {
@@ -355,7 +360,7 @@ async fn send_events(
     let job = tokio::task::spawn_blocking(move || {
         let mut send = |event: DriveEvent| sender.blocking_send(event).is_ok();
         let scope = (project.as_deref(), root);
-        events::send_events(handler.opened(), scope, &job_subscription, &mut send)
+        events::send_events(&handler, scope, &job_subscription, &mut send)
     });
 
     let lease_state = state.clone();
@@ -374,6 +379,7 @@ async fn send_events(
     let mut eof_probe = [0];
     tokio::select! {
         () = sending => {}
+        () = subscription.follow_activity(lease_state.handler.opened()) => {}
         // Clients send nothing more, so a completed read means that the client disconnected.
         _ = reader.read(&mut eof_probe) => {}
         _ = state.stop.wait_for(|stop| *stop) => {}

@@ -1,7 +1,7 @@
 //! Implements `status` and `push`. Any new response field needs a default, because the command and
 //! the responding process may be different releases.
 
-use super::fetches::{self, Transfers};
+use super::fetches::{self, Fetches};
 use super::handlers::RequestHandler;
 use super::limits::LimitsResponse;
 use super::store::project_name;
@@ -16,11 +16,12 @@ use larder_core::{
 use larder_device::device::DeviceProject;
 use larder_device::problems::{self, DeviceProblem, MissingMount};
 use larder_device::session::RemoteSession;
+use larder_device::transfers::{node_target, unsent_local_files};
 use larder_drive::{Audience, Drive, LocalState, is_in_tree};
 use larder_policy::Tick;
 use larder_policy::transfer::percent_of;
 use larder_rest_api::{ServerProblem, describe_space};
-use larder_rest_proto::SpaceUsage;
+use larder_rest_proto::{SpaceUsage, TransferList};
 use larder_services::HOME;
 use larder_sync::{HeldChanges, PublishStatus};
 use larder_system::clock::tick;
@@ -128,7 +129,10 @@ pub struct StatusResponse {
     pub limits: LimitsResponse,
     /// The status of a mirror's fetches.
     #[serde(flatten)]
-    pub transfers: Option<Transfers>,
+    pub fetches: Option<Fetches>,
+    /// A device's transfers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfers: Option<TransferList>,
 }
 
 /// The state of a server's notifications. It contains no secrets.
@@ -212,6 +216,9 @@ pub struct PushResponse {
     /// The problems of the mirror, as in [`StatusResponse`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub device_problems: Vec<DeviceProblem>,
+    /// The transfers of each device that has uploads left.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub transfers: Vec<TransferList>,
 }
 
 impl PushResponse {
@@ -230,6 +237,7 @@ impl PushResponse {
         }
         self.unsent.add(other.unsent);
         self.device_problems.extend(other.device_problems);
+        self.transfers.extend(other.transfers);
     }
 }
 
@@ -272,7 +280,10 @@ pub struct StoredPath {
     pub locks: Vec<LockResponse>,
     /// The fetches at or under the path.
     #[serde(flatten)]
-    pub transfers: Option<Transfers>,
+    pub fetches: Option<Fetches>,
+    /// The transfers at or under the path, on a device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfers: Option<TransferList>,
 }
 
 /// The part of a file that is on this device.
@@ -358,9 +369,9 @@ impl StatusResponse {
             self.not_stored.get_or_insert_default().extend(not_stored);
         }
         self.interrupted.extend(covered.interrupted());
-        if let Some(transfers) = fetches::transfers(drive, NodeId::ROOT) {
-            let total = self.transfers.get_or_insert_default();
-            total.add(transfers, &covered.prefix);
+        if let Some(fetches) = fetches::status(drive, NodeId::ROOT) {
+            let total = self.fetches.get_or_insert_default();
+            total.add(fetches, &covered.prefix);
         }
 
         let Some(session) = covered.project.remote_session() else {
@@ -431,7 +442,12 @@ impl RequestHandler {
                 url: device.address(),
                 synced: synced_at.min().flatten().map(rfc3339),
             });
-            status.unsent.get_or_insert_default();
+            status.transfers = Some(self.transfers(selected, None)?);
+
+            let unsent = status.unsent.get_or_insert_default();
+            if selected.is_none() {
+                unsent.changes += unsent_local_files(device);
+            }
         }
         Ok(status)
     }
@@ -551,10 +567,16 @@ impl RequestHandler {
                 held,
                 unsent: covered.unsent(session)?,
                 not_stored: (!not_stored.is_empty()).then_some(not_stored),
-                device_problems: Vec::new(),
+                ..PushResponse::default()
             });
         }
 
+        if selected.is_none() {
+            response.unsent.changes += unsent_local_files(device);
+        }
+        if response.unsent.changes > 0 {
+            response.transfers.push(self.transfers(selected, None)?);
+        }
         response.device_problems = self.device_problems(selected);
         combine_failures(failures, &response.unsent.being_written)?;
         Ok(response)
@@ -735,7 +757,8 @@ impl RequestHandler {
     ///
     /// # Errors
     /// `NotFound` if the path does not exist, and index errors.
-    pub fn path_status(drive: &Drive, path: &DrivePath) -> Result<PathStatus> {
+    pub fn path_status(&self, project: &OpenProject<'_>, path: &DrivePath) -> Result<PathStatus> {
+        let drive = &*project.drive;
         let node = match drive.resolve(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return Self::unsaved_path_status(drive, path, error);
@@ -773,6 +796,11 @@ impl RequestHandler {
             versions.last().map_or(0, |last| last.number)
         };
 
+        let transfers = match project.remote_session() {
+            Some(session) => Some(self.transfers_at(Some(&node_target(session, node.id)))?),
+            None => None,
+        };
+
         Ok(PathStatus::Stored(Box::new(StoredPath {
             path: path.to_string(),
             state: state.to_owned(),
@@ -780,7 +808,8 @@ impl RequestHandler {
             held_by,
             versions,
             locks: locks.collect(),
-            transfers: fetches::transfers(drive, node.id),
+            fetches: fetches::status(drive, node.id),
+            transfers,
             node: NodeResponse::from_node(&node),
         })))
     }

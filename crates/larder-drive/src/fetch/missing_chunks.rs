@@ -274,6 +274,7 @@ impl FetchState {
         };
         let now = self.now();
         scheduler.downloads.record(&read.reader, 0, now);
+        (self.read_listener.read())();
 
         // Some chunks may have arrived since the caller checked. Taking zero bytes of a chunk
         // leaves it in the fetch buffer.

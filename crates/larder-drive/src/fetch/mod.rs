@@ -13,7 +13,7 @@
 //! - `slices` lets small reads fetch less than a chunk.
 //! - `requested_files` tracks the state of each requested file. `commands` applies user commands to
 //!   it, `planner_feed` passes missing chunks to the planner, `progress` reports progress, and
-//!   `records` persists the requests.
+//!   `records` persists the requests. `failures` lists the failed ones.
 //! - `residency` determines how much of a file is local. `network_mode` stops fetches when network
 //!   use is restricted.
 //! - `focused_sync` exchanges a file's missing chunks with peers.
@@ -28,6 +28,7 @@ mod calls;
 mod causes;
 mod commands;
 mod downloads;
+mod failures;
 mod fetch_buffer;
 mod focused_sync;
 mod missing_chunks;
@@ -130,6 +131,8 @@ struct FetchState {
     /// Names of the programs that may read only local chunks. Nothing is fetched for them.
     blocked_programs: RwLock<Vec<String>>,
     gate: RwLock<Option<GateSource>>,
+    /// Called whenever a read starts to wait for the server.
+    read_listener: RwLock<Box<dyn Fn() + Send + Sync>>,
     causes: Mutex<Causes>,
     records: RecordWriter,
     /// The workers of [`Lane::Read`].
@@ -189,6 +192,7 @@ impl Fetcher {
             scheduler: Mutex::new(scheduler),
             blocked_programs: RwLock::new(INDEXERS.map(str::to_owned).to_vec()),
             gate: RwLock::default(),
+            read_listener: RwLock::new(Box::new(|| {})),
             causes: Mutex::default(),
             records: RecordWriter::new(deps),
             read_tasks: std::array::from_fn(|_| Task::new(&READ_POOL)),
@@ -239,6 +243,11 @@ impl Fetcher {
         scheduler.fail_pending(reads, &error);
         scheduler.fail_held_reads(&error, |process| process.is_one_of(names));
         shared.pump(&mut scheduler);
+    }
+
+    /// Calls `listener` whenever a read starts to wait for the server. It must not block.
+    pub fn set_read_listener(&self, listener: impl Fn() + Send + Sync + 'static) {
+        *self.shared.read_listener.write() = Box::new(listener);
     }
 
     /// Returns true if nothing may be fetched for `process`.

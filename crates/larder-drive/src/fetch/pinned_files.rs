@@ -93,6 +93,7 @@ impl Fetcher {
             }
         }
         self.apply_to_files(FetchCommand::Cancel, unwanted.into_iter())?;
+        self.cancel_failures_if(|id, priority| !should_keep(id, priority == PRIORITY));
         shared.scheduler.lock().requested.has_given_up = false;
         Ok(())
     }

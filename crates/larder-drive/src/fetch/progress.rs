@@ -21,6 +21,8 @@ pub struct FileFetch {
     /// Progress so far. The state is reported as paused if this file is paused, and also during a
     /// global or download pause.
     pub progress: TransferProgress,
+    /// True if the user has paused this file or its folder, rather than the whole device.
+    pub is_paused: bool,
     /// Time without progress after which the fetch fails.
     pub ttl: Option<Duration>,
     /// The rate limit in bytes per second.
@@ -103,6 +105,7 @@ impl Scheduler {
             node: *id,
             priority: file.request.priority,
             progress: self.progress(file, now),
+            is_paused: file.phase == Phase::Paused,
             ttl: file.request.ttl_ms.map(Duration::from_millis),
             limit_bytes_per_s: file.request.limit_bytes_per_s,
             error: if let Phase::Finished(_, error) = &file.phase {

@@ -125,6 +125,15 @@ impl RequestedFiles {
         self.files.get(&id).filter(|file| !file.phase.is_finished())
     }
 
+    /// Returns the files whose fetch has failed, oldest first, each with the reason.
+    pub(super) fn failures(&self) -> Vec<(NodeId, String)> {
+        let failure = |id: &NodeId| match &self.files.get(id)?.phase {
+            Phase::Finished(TransferState::Failed, reason) => Some((*id, reason.clone()?)),
+            _ => None,
+        };
+        self.finished.iter().filter_map(failure).collect()
+    }
+
     /// Iterates over the files of a priority that wait to be scanned, in the order of their
     /// requests.
     pub(super) fn waiting_with_priority(&self, priority: u8) -> impl Iterator<Item = NodeId> {

@@ -1,10 +1,12 @@
 //! `larder status --line`: transfer activity in one line, for status bars and prompts.
 
-use crate::output::{count, size};
-use larder_daemon::control::fetches::{TransferResponse, Transfers};
+use crate::output::{count, duration, prefixed};
+use crate::transfer_text::pace;
 use larder_daemon::control::status::StatusResponse;
 use larder_device::problems::DeviceProblemCode;
-use larder_policy::{NetworkMode, TransferState};
+use larder_policy::NetworkMode;
+use larder_policy::transfer::percent_of;
+use larder_rest_proto::{TransferActivity, TransferCause, TransferList, TransferTotals};
 use std::collections::BTreeSet;
 
 /// Summarizes the combined activity of the drives, such as `↓ 2.1 MiB/s 37 % · ↑ 3 waiting`, or `✓`
@@ -48,67 +50,25 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
         parts.push("no server".to_owned());
     }
 
-    let transfers: Vec<&Transfers> = statuses
-        .iter()
-        .flat_map(|status| &status.transfers)
-        .collect();
-    for download in transfers.iter().flat_map(|mount| &mount.downloads) {
-        let program = &download.program;
-        if download.paused {
-            parts.push(format!("↓ paused {program}"));
+    let mut waiting = 0;
+    for status in statuses {
+        let changes = status.unsent.as_ref().map_or(0, |unsent| unsent.changes);
+        let Some(list) = &status.transfers else {
+            waiting += changes;
+            continue;
+        };
+
+        add_downloads(&mut parts, list);
+        if list.up.state == Some(TransferActivity::Active) {
+            let time_left = prefixed(", ", list.up.left_s.map(duration));
+            parts.push(format!("↑ {}{time_left}", progress(&list.up)));
         } else {
-            parts.push(format!(
-                "↓ {}/s {program}",
-                size(download.speed_bytes_per_s)
-            ));
+            waiting += changes.max(list.up.files);
+        }
+        if list.transfers.is_empty() && !list.paused.is_empty() {
+            parts.push(count(list.paused.len() as u64, "paused path"));
         }
     }
-
-    let fetches: Vec<&TransferResponse> = transfers
-        .iter()
-        .flat_map(|transfers| &transfers.fetches)
-        .collect();
-    let in_states = |states: &[TransferState]| -> Vec<&TransferResponse> {
-        fetches
-            .iter()
-            .copied()
-            .filter(|file| states.contains(&file.state))
-            .collect()
-    };
-
-    let unfinished = in_states(&[
-        TransferState::InProgress,
-        TransferState::Pending,
-        TransferState::Paused,
-    ]);
-    if !unfinished.is_empty() {
-        let sum = |amount: fn(&TransferResponse) -> u64| {
-            unfinished.iter().map(|file| amount(file)).sum::<u64>()
-        };
-        let done_bytes = sum(|file| file.done_bytes);
-        let total_bytes = sum(|file| file.total_bytes);
-        let percent = done_bytes * 100 / total_bytes.max(1);
-        let is_paused = unfinished
-            .iter()
-            .all(|file| file.state == TransferState::Paused);
-        let speed = if is_paused {
-            "paused".to_owned()
-        } else {
-            format!("{}/s", size(sum(|file| file.speed_bytes_per_s)))
-        };
-        parts.push(format!("↓ {speed} {percent} %"));
-    }
-
-    let failed = in_states(&[TransferState::Failed]).len();
-    if failed > 0 {
-        parts.push(format!("↓ {failed} failed"));
-    }
-
-    let waiting: u64 = statuses
-        .iter()
-        .flat_map(|status| &status.unsent)
-        .map(|queue| queue.changes)
-        .sum();
     if waiting > 0 {
         parts.push(format!("↑ {waiting} waiting"));
     }
@@ -124,9 +84,33 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
     }
 }
 
+/// Adds each program that is reading, and the total if there are other downloads too.
+fn add_downloads(parts: &mut Vec<String>, list: &TransferList) {
+    let mut reads = 0;
+    for row in list.transfers.iter().map(|row| &row.transfer) {
+        if let (TransferCause::Read, Some(program)) = (row.cause, &row.reader) {
+            parts.push(format!(
+                "↓ {} {program}",
+                pace(row.state, row.speed_bytes_per_s)
+            ));
+            reads += 1;
+        }
+    }
+    if list.down.files > reads {
+        parts.push(format!("↓ {}", progress(&list.down)));
+    }
+}
+
+fn progress(totals: &TransferTotals) -> String {
+    let state = totals.state.unwrap_or(TransferActivity::Queued);
+    let percent = percent_of(totals.done_bytes, totals.total_bytes);
+    format!("{} {percent} %", pace(state, totals.speed_bytes_per_s))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transfer_text::tests::example;
     use serde_json::{Value, json};
 
     fn line(statuses: &[Value]) -> String {
@@ -142,41 +126,25 @@ mod tests {
 
     #[test]
     fn line_shows_pauses_and_programs_that_download() {
-        let downloads = json!([
-            { "program": "restic", "speed_bytes_per_s": 4 << 20 },
-            { "program": "cp", "paused": true },
-        ]);
         assert_eq!(
-            line(&[json!({ "downloads": downloads })]),
-            "↓ 4.0 MiB/s restic · ↓ paused cp"
+            line(&[json!({ "transfers": example() })]),
+            "↓ paused cp · ↓ paused 25 % · ↑ 1.0 MiB/s 50 %, 2 s"
         );
+        let idle = TransferList {
+            paused: example().paused,
+            ..TransferList::default()
+        };
+        assert_eq!(line(&[json!({ "transfers": idle })]), "1 paused path");
         assert_eq!(line(&[json!({ "limits": { "link": "paused" } })]), "paused");
     }
 
     #[test]
     fn line_shows_transfers_and_waiting_changes() {
-        let file = |state: &str, done: u64, speed: u64| {
-            json!({
-                "state": state,
-                "done_bytes": done,
-                "total_bytes": 100,
-                "speed_bytes_per_s": speed,
-            })
-        };
-        let unfinished = json!({
-            "fetches": [file("active", 50, 2 << 20), file("queued", 24, 0), file("done", 100, 0)],
-            "unsent": { "changes": 2 },
-        });
-        let other = json!({ "fetches": [], "unsent": { "changes": 1 } });
-        assert_eq!(
-            line(&[unfinished, other.clone()]),
-            "↓ 2.0 MiB/s 37 % · ↑ 3 waiting"
-        );
-        let paused = json!({
-            "fetches": [file("paused", 10, 0), file("failed", 0, 0)],
-            "limits": { "link": "metered" },
-        });
-        assert_eq!(line(&[paused]), "metered · ↓ paused 10 % · ↓ 1 failed");
+        let mut list = TransferList::default();
+        list.up.files = 2;
+        let metered = json!({ "transfers": list, "limits": { "link": "metered" } });
+        let other = json!({ "unsent": { "changes": 1 } });
+        assert_eq!(line(&[metered, other.clone()]), "metered · ↑ 3 waiting");
         assert_eq!(
             line(&[json!({ "limits": { "server_error": "it is off" } })]),
             "no server"

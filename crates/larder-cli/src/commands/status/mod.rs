@@ -11,6 +11,7 @@ use crate::commands::push::add_device_problems;
 use crate::commands::serve::command_prefix;
 use crate::context::CliContext;
 use crate::systemd::{SERVICE, Unit};
+use crate::transfer_text::MAX_ROWS;
 use crate::{escape, output, progress, screen, target};
 use clap::Args;
 use larder_core::{Error, ErrorKind, Result};
@@ -29,9 +30,6 @@ use servers::ServerState;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use text::Detail;
-
-/// Maximum number of fetches in the list, unless --verbose is given.
-const MAX_LISTED_FETCHES: usize = 20;
 
 /// Show the status of the drive or a file, and active transfers
 #[derive(Args, Debug)]
@@ -164,14 +162,14 @@ impl FormattedStatus {
             }
             format!("{response}\n")
         } else {
-            let max_fetches = if context.options.verbose {
+            let max_rows = if context.options.verbose {
                 usize::MAX
             } else {
-                MAX_LISTED_FETCHES
+                MAX_ROWS
             };
             let format_status = formatter(context, request, &response)?;
             [
-                format_status(max_fetches),
+                format_status(max_rows),
                 format_dead_mounts(&dead),
                 format_unwritable_mounts(&store.data)?,
                 other_drives_hint(store, &response),
@@ -303,17 +301,14 @@ fn format_unwritable_mounts(data: &Path) -> Result<String> {
 }
 
 /// Decodes the response to `request`. The returned closure formats it, given the maximum number of
-/// fetches to list.
+/// transfers to list.
 fn formatter(
     context: &CliContext,
     request: &ControlRequest,
     response: &Value,
 ) -> Result<Box<dyn Fn(usize) -> String>> {
     let verbose = context.options.verbose;
-    let detail = move |max_fetches| Detail {
-        verbose,
-        max_fetches,
-    };
+    let detail = move |max_rows| Detail { verbose, max_rows };
     if let ControlRequest::Status { path: Some(_), .. } = request {
         let status: PathStatus = client::decode(response)?;
         return Ok(Box::new(move |max| {
@@ -352,24 +347,21 @@ fn watch(context: &CliContext, stores: &[StoreSettings], request: &ControlReques
             .iter()
             .map(|response| formatter(context, request, response))
             .collect::<Result<_>>()?;
-        let text = |max_fetches| {
-            let drives: Vec<String> = formatters
-                .iter()
-                .map(|format| format(max_fetches))
-                .collect();
+        let text = |max_rows| {
+            let drives: Vec<String> = formatters.iter().map(|format| format(max_rows)).collect();
             drives.join("\n")
         };
 
         // Divide the rows that remain after everything else evenly among the drives' lists of
-        // fetches.
-        let max_fetches = match rows {
+        // transfers.
+        let max_rows = match rows {
             Some(rows) => {
-                let rows_without_fetches = text(0).lines().count();
-                rows.saturating_sub(rows_without_fetches) / formatters.len().max(1)
+                let other_rows = text(0).lines().count();
+                rows.saturating_sub(other_rows) / formatters.len().max(1)
             }
-            None => MAX_LISTED_FETCHES,
+            None => MAX_ROWS,
         };
-        Ok(text(max_fetches))
+        Ok(text(max_rows))
     })
 }
 

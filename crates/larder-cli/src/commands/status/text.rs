@@ -4,28 +4,27 @@
 use crate::backup;
 use crate::commands::limit::{mode, summary};
 use crate::commands::push::{add_changes, add_device_problems};
-use crate::output::{self, Fields, Table, count, duration, files, number, prefixed, size};
+use crate::output::{self, Fields, Table, count, files, prefixed, size};
+use crate::transfer_text;
 use larder_client::PeersStatus;
-use larder_daemon::control::fetches::{
-    DownloadResponse, FetchCauseResponse, TransferResponse, Transfers,
-};
+use larder_daemon::control::fetches::{FetchCauseResponse, Fetches};
 use larder_daemon::control::limits::LimitsResponse;
 use larder_daemon::control::status::{
     LockResponse, PathStatus, ServerResponse, StatusResponse, StoredPath,
 };
-use larder_policy::{NetworkMode, TransferState};
+use larder_policy::NetworkMode;
 use larder_rest_api::ServerProblem;
-use larder_rest_proto::{LargeHistory, SpaceUsage};
+use larder_rest_proto::{LargeHistory, SpaceUsage, TransferList};
 use larder_sync::PublishStatus;
 use larder_system::time::to_local;
 
 /// The amount of detail that is shown.
 #[derive(Clone, Copy, Debug)]
 pub struct Detail {
-    /// Whether to include internals and finished fetches.
+    /// Whether to include internals.
     pub verbose: bool,
-    /// Maximum number of fetches in the list.
-    pub max_fetches: usize,
+    /// Maximum number of transfers in the list.
+    pub max_rows: usize,
 }
 
 /// Formats the status of a drive.
@@ -128,7 +127,12 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     if let Some(problems) = &status.problems {
         add_problems(&mut fields, problems);
     }
-    with_transfers(fields, status.transfers.as_ref(), detail)
+    with_transfers(
+        fields,
+        status.fetches.as_ref(),
+        status.transfers.as_ref(),
+        detail,
+    )
 }
 
 /// Adds a server's problems, each with its next step.
@@ -271,6 +275,7 @@ pub fn path(status: &PathStatus, detail: Detail) -> String {
         held_by,
         versions,
         locks,
+        fetches,
         transfers,
     } = &**stored;
 
@@ -318,7 +323,12 @@ pub fn path(status: &PathStatus, detail: Detail) -> String {
             );
         }
     }
-    with_transfers(fields, transfers.as_ref(), detail)
+
+    let all_fetches = fetches.iter().flat_map(|fetches| &fetches.fetches);
+    let failures =
+        all_fetches.filter_map(|file| Some(format!("{}: {}", file.path, file.reason.as_ref()?)));
+    fields.add_each("Failed", failures.take(detail.max_rows));
+    with_transfers(fields, fetches.as_ref(), transfers.as_ref(), detail)
 }
 
 /// Formats the causes of recent fetches as a table.
@@ -344,187 +354,39 @@ pub fn causes(causes: &[FetchCauseResponse]) -> String {
     table.to_string()
 }
 
-/// Formats `fields` with the fetch totals added, followed by a table of unfinished and failed
-/// fetches.
-fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Detail) -> String {
-    let Some(transfers) = transfers else {
-        return fields.to_string();
-    };
-
-    let downloads = transfers.downloads.iter();
-    fields.add_each("Reading", downloads.map(format_download));
-
-    let remaining = transfers.fetches_left;
-    if remaining.files > 0 {
-        let speed = match remaining.speed_bytes_per_s {
-            0 => String::new(),
-            speed => format!(" at {}/s", size(speed)),
-        };
-        let time = match remaining.left_s {
-            Some(left_s) => format!(", {} left", duration(left_s)),
-            None => String::new(),
-        };
-        let description = format!(
-            "{}, {} remaining{speed}{time}",
-            count(remaining.files, "file"),
-            size(remaining.left_bytes)
-        );
-        fields.add("Fetching", description);
-    }
-
-    if transfers.wrong_chunks > 0 {
-        let corrupt = count(transfers.wrong_chunks, "chunk");
+/// Formats `fields` with the totals of the transfers added, followed by a table of the transfers.
+fn with_transfers(
+    mut fields: Fields,
+    fetches: Option<&Fetches>,
+    transfers: Option<&TransferList>,
+    detail: Detail,
+) -> String {
+    if let Some(fetches) = fetches
+        && fetches.wrong_chunks > 0
+    {
+        let corrupt = count(fetches.wrong_chunks, "chunk");
         fields.add(
             "Damaged",
             format!("{corrupt} arrived corrupt and had to be fetched again"),
         );
     }
 
-    let is_shown = |file: &&TransferResponse| {
-        detail.verbose || !file.state.is_finished() || file.state == TransferState::Failed
-    };
-    let shown: Vec<&TransferResponse> = transfers.fetches.iter().filter(is_shown).collect();
-    if shown.is_empty() {
+    let Some(list) = transfers else {
         return fields.to_string();
-    }
-
-    let mut table = Table::new(["State", "Done", "Size", "Speed", "Left", "File"]);
-    for file in shown.iter().take(detail.max_fetches) {
-        table.add(fetch_row(file));
-    }
-
-    // The response lists only some of the fetches. `fetches_more` counts all omitted ones,
-    // including finished fetches, so it is only used if finished fetches are shown too.
-    let unfinished_in_response = transfers
-        .fetches
-        .iter()
-        .filter(|file| !file.state.is_finished())
-        .count() as u64;
-    let omitted_from_response = if detail.verbose {
-        transfers.fetches_more.unwrap_or(0) as u64
-    } else {
-        remaining.files.saturating_sub(unfinished_in_response)
     };
-    let omitted_from_table = shown.len().saturating_sub(detail.max_fetches) as u64;
-    let unlisted = omitted_from_table + omitted_from_response;
-    let more = if unlisted > 0 {
-        format!("and {} more\n", number(unlisted))
-    } else {
-        String::new()
-    };
-    format!("{fields}\n{table}{more}")
-}
-
-fn format_download(download: &DownloadResponse) -> String {
-    let DownloadResponse {
-        program, pid, path, ..
-    } = download;
-    let total = size(download.received_bytes);
-    let state = if download.paused {
-        "paused until `larder resume`".to_owned()
-    } else {
-        format!("{}/s", size(download.speed_bytes_per_s))
-    };
-    format!("{path} by {program} ({pid}): {state}, {total} so far")
-}
-
-fn fetch_row(file: &TransferResponse) -> [String; 6] {
-    let is_active = file.state == TransferState::InProgress;
-    let speed = format!("{}/s", size(file.speed_bytes_per_s));
-    let time_left = match file.left_s {
-        Some(left_s) if is_active => duration(left_s),
-        _ => String::new(),
-    };
-    let reason = prefixed(": ", file.reason.as_ref());
-    [
-        file.state.as_str().to_owned(),
-        format!("{} %", file.percent),
-        size(file.total_bytes),
-        if is_active { speed } else { String::new() },
-        time_left,
-        format!("{}{reason}", file.path),
-    ]
+    transfer_text::add_totals(&mut fields, list);
+    format!("{fields}{}", transfer_text::table(list, detail.max_rows))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_daemon::control::fetches::RemainingFetches;
     use larder_daemon::control::status::UnsentChanges;
 
     const SHORT: Detail = Detail {
         verbose: false,
-        max_fetches: 1,
+        max_rows: 1,
     };
-
-    fn fetch(state: TransferState, path: &str) -> TransferResponse {
-        let total_bytes = 4 << 20;
-        let speed_bytes_per_s = 1 << 20;
-        TransferResponse {
-            path: path.into(),
-            state,
-            percent: 50,
-            total_bytes,
-            speed_bytes_per_s,
-            left_s: Some(2),
-            ..TransferResponse::default()
-        }
-    }
-
-    #[test]
-    fn shows_fetch_totals_and_lists_only_active_fetches() {
-        let transfers = Transfers {
-            fetches: [
-                fetch(TransferState::InProgress, "/a"),
-                fetch(TransferState::Pending, "/b"),
-                fetch(TransferState::Completed, "/c"),
-            ]
-            .into(),
-            fetches_more: Some(1200),
-            fetches_left: RemainingFetches {
-                files: 1202,
-                left_bytes: 3 << 30,
-                speed_bytes_per_s: 1 << 20,
-                left_s: Some(3072),
-            },
-            ..Transfers::default()
-        };
-        let shown = with_transfers(Fields::default(), Some(&transfers), SHORT);
-        assert_eq!(
-            shown,
-            "Fetching  1,202 files, 3.0 GiB remaining at 1.0 MiB/s, 51 min 12 s left\n\n\
-             State   Done  Size     Speed      Left  File\n\
-             active  50 %  4.0 MiB  1.0 MiB/s  2 s   /a\n\
-             and 1,201 more\n"
-        );
-        let all = with_transfers(
-            Fields::default(),
-            Some(&transfers),
-            Detail {
-                verbose: true,
-                max_fetches: 9,
-            },
-        );
-        assert!(
-            all.contains("/c\n") && all.ends_with("and 1,200 more\n"),
-            "{all}"
-        );
-    }
-
-    #[test]
-    fn finished_fetches_are_not_counted() {
-        let transfers = Transfers {
-            fetches: vec![fetch(TransferState::InProgress, "/a")],
-            fetches_more: Some(1000),
-            fetches_left: RemainingFetches {
-                files: 1,
-                ..RemainingFetches::default()
-            },
-            ..Transfers::default()
-        };
-        let shown = with_transfers(Fields::default(), Some(&transfers), SHORT);
-        assert!(shown.ends_with("  /a\n"), "{shown}");
-    }
 
     #[test]
     fn folder_counts_as_published_once_all_changes_are_sent() {
