@@ -23,7 +23,7 @@ use larder_device_proto::{
     parse_cursor, parse_name, parse_number,
 };
 use larder_drive::Clock;
-use larder_rest_proto::{DeviceCommands, DeviceReport, TransferChange, TransferEntry};
+use larder_rest_proto::{TransferChange, TransferEntry};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -44,9 +44,16 @@ pub struct SharedConnections {
     chunks: Arc<ChunkConnections>,
     channels: Arc<Channels>,
     uploads: UploadTurns,
+    report_requests: watch::Sender<Option<u64>>,
 }
 
 impl SharedConnections {
+    /// Returns a receiver for the server's status report requests, each of which carries the number
+    /// of the notification stream that it arrived on.
+    pub fn report_requests(&self) -> watch::Receiver<Option<u64>> {
+        self.report_requests.subscribe()
+    }
+
     /// Closes the connections that are kept for later downloads.
     pub fn drop_idle(&self) {
         self.chunks.drop_idle();
@@ -106,6 +113,7 @@ impl HttpOrigin {
             chunk_connections: shared.chunks.clone(),
             channels: Some(shared.channels.clone()),
             uploads: Some(shared.uploads.sibling()),
+            report_requests: shared.report_requests.clone(),
             ..self
         }
     }
@@ -116,22 +124,6 @@ impl HttpOrigin {
             deadline: Some(deadline),
             ..self
         }
-    }
-
-    /// Returns a receiver for the server's status report requests, each of which carries the id of
-    /// the notification stream that it arrived on. Requests arrive only during [`Origin::wait`].
-    pub fn report_requests(&self) -> watch::Receiver<Option<u64>> {
-        self.report_requests.subscribe()
-    }
-
-    /// Sends a status report, and returns the user's pending commands.
-    ///
-    /// # Errors
-    /// The errors common to all [`Origin`] calls; `NotFound` if the stream that requested the
-    /// report has closed.
-    pub fn report(&self, report: &DeviceReport) -> Result<DeviceCommands> {
-        self.connection
-            .call(Method::PUT, "/api/devices/current/report", report)
     }
 
     /// Reports the progress or the outcome of a transfer to this device.

@@ -7,8 +7,8 @@ use http::{HeaderName, Method, header};
 use larder_core::Result;
 use larder_core::percent::encoded;
 use larder_rest_proto::{
-    ListPage, NewDownload, NewRunReport, NextRun, Project, RequestedDownload, TransferChange,
-    TransferEntry,
+    DeviceCommands, DeviceReport, ListPage, NewDownload, NewRunReport, NextRun, Project,
+    RequestedDownload, TransferChange, TransferEntry,
 };
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -21,6 +21,14 @@ const PAGE_SIZE: usize = 1000;
 const BRIEF_SESSION: HeaderName = HeaderName::from_static("larder-brief");
 
 impl ApiClient {
+    /// Sends this device's status report, and returns the user's pending commands.
+    ///
+    /// # Errors
+    /// `NotFound` if the stream that requested the report has closed; errors from the server.
+    pub fn report(&self, report: &DeviceReport) -> Result<DeviceCommands> {
+        self.call(Method::PUT, "/api/devices/current/report", report)
+    }
+
     /// Sends `request` as JSON, and decodes the response as [`ApiClient::json`] does.
     pub fn call<T: DeserializeOwned>(
         &self,

@@ -73,7 +73,6 @@ pub mod process;
 mod project_changes;
 pub mod qr;
 pub mod ready;
-mod reports;
 pub mod run;
 mod scheduler;
 pub mod sd_notify;

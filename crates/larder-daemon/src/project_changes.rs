@@ -1,15 +1,13 @@
 //! Keeps a running process up to date with its projects: their folders in a mount of all projects,
-//! and on a device, their status reports.
+//! and on a device, its status reports.
 
 use crate::control::handlers::RequestHandler;
-use crate::reports;
-use larder_core::ProjectNumber;
 use larder_device::device::Device;
+use larder_device::reports;
 use larder_store::workers::Activity;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 
 /// How often a device retries the projects that it could not open. It also asks for the user's
 /// projects then, because announcements do not pass a proxy without WebSockets.
@@ -17,9 +15,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Follows the projects until the task is aborted.
 pub async fn follow(handler: Arc<RequestHandler>) {
-    match handler.opened().device() {
+    match handler.opened().shared_device() {
         Some(device) => {
             tokio::join!(
+                reports::run(device.clone()),
                 follow_device(&handler, device),
                 poll_server(&handler, device)
             );
@@ -55,21 +54,7 @@ async fn follow_server(handler: &Arc<RequestHandler>) {
 /// Applies each change of a device's list of projects.
 async fn follow_device(handler: &Arc<RequestHandler>, device: &Device) {
     let mut changes = device.changes();
-    let mut tasks = JoinSet::new();
-    let mut reporting: BTreeMap<ProjectNumber, AbortHandle> = BTreeMap::new();
     loop {
-        let mut earlier = std::mem::take(&mut reporting);
-        for session in device.sessions() {
-            let number = session.number;
-            let task = earlier.remove(&number);
-            let task = task.unwrap_or_else(|| tasks.spawn(reports::run(handler.clone(), session)));
-            reporting.insert(number, task);
-        }
-        for closed in earlier.into_values() {
-            closed.abort();
-        }
-        while tasks.try_join_next().is_some() {}
-
         let handler = handler.clone();
         let _ = spawn_blocking(move || handler.update_projects()).await;
         if changes.changed().await.is_err() {

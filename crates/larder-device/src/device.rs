@@ -63,7 +63,7 @@ pub struct DeviceSettings {
 /// The projects of one drive on this machine.
 pub struct Device {
     data: PathBuf,
-    deps: DeviceDeps,
+    pub(crate) deps: DeviceDeps,
     state: Arc<RwLock<DeviceState>>,
     /// Held while the list of projects is changed or projects are opened, which may wait for the
     /// server. `state` is never locked for long.

@@ -12,6 +12,7 @@
 //! - `recent_login` caches a password login for a few minutes, for commands that require one.
 //! - `problems` lists what needs the user's attention, with `sent_marker` for unmounted drives.
 //! - `transfers` lists and controls everything that moves, and `paused_paths` stores its pauses.
+//! - `reports` sends the device's state to the server, and `wanted_files` fetches what it asks for.
 //! - `blocked_programs` lists the programs that may not download.
 //! - `desktop_thumbnails` shows the server's thumbnails in file managers.
 //! - `peer_server` serves chunks to peers on the same network.
@@ -31,7 +32,8 @@ mod peer_server;
 pub mod problems;
 pub mod project_url;
 mod recent_login;
+pub mod reports;
 pub mod sent_marker;
 pub mod session;
 pub mod transfers;
-pub mod wanted_files;
+mod wanted_files;

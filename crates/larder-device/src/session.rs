@@ -332,9 +332,9 @@ impl RemoteSession {
         self.pinner.as_ref().is_some_and(Pinner::is_idle)
     }
 
-    /// Returns true while there may be pinned files that have not been queued yet.
-    pub(crate) fn is_scanning_pins(&self) -> bool {
-        self.pinner.is_some() && !self.are_pins_queued()
+    /// Returns true if the mirror fetches files unasked, which a view of the past does not.
+    pub(crate) fn fetches_pins(&self) -> bool {
+        self.pinner.is_some()
     }
 
     /// Returns the current emblems of the project's files.

@@ -123,7 +123,7 @@ pub fn list(
     let mut unsent_changes = rows.iter().filter(|row| row.is_unsent_local_file()).count() as u64;
     let mut is_counting = false;
     for (session, root) in &scope.nodes {
-        is_counting |= session.is_scanning_pins();
+        is_counting |= session.fetches_pins() && !session.are_pins_queued();
         if *root == NodeId::ROOT {
             // Read the open files first, because closing a file moves its changes to the outbox.
             unsent_changes += session.drive.unpublished_files()?.len() as u64;

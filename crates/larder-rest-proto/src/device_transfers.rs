@@ -138,6 +138,38 @@ pub struct PausedPath {
     pub path: String,
 }
 
+impl TransferList {
+    /// Adds the list of another device process.
+    pub fn add(&mut self, other: Self) {
+        if other.mode == NetworkMode::Paused {
+            self.mode = other.mode;
+        }
+        self.transfers.extend(other.transfers);
+        self.up.add(other.up);
+        self.down.add(other.down);
+        self.paused.extend(other.paused);
+        self.unsent_changes = self.unsent_changes.saturating_add(other.unsent_changes);
+    }
+}
+
+impl TransferTotals {
+    fn add(&mut self, other: Self) {
+        self.left_s = match (self.files, other.files) {
+            (0, _) => other.left_s,
+            (_, 0) => self.left_s,
+            _ => self.left_s.zip(other.left_s).map(|(a, b)| a.max(b)),
+        };
+        self.files = self.files.saturating_add(other.files);
+        self.done_bytes = self.done_bytes.saturating_add(other.done_bytes);
+        self.total_bytes = self.total_bytes.saturating_add(other.total_bytes);
+        self.speed_bytes_per_s = self
+            .speed_bytes_per_s
+            .saturating_add(other.speed_bytes_per_s);
+        self.state = self.state.into_iter().chain(other.state).min();
+        self.is_counting |= other.is_counting;
+    }
+}
+
 impl DeviceTransfer {
     /// Returns true for the upload of a file outside the mounts that its receiver still lacks.
     /// Content that is served to a reader on request does not count.

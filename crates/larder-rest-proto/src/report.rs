@@ -1,43 +1,43 @@
-//! Status reports that a device sends for a project it has mounted or published, and the commands
-//! it receives in response. Both sides use these types, so any newly added field needs a default.
+//! Status reports that a device sends, and the commands it receives in response. Both sides use
+//! these types, so any newly added field needs a default.
 
-use larder_policy::TransferState;
+use crate::{DeviceTransfer, PausedPath, TransferList, TransferTarget};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// The maximum length of each list (conflicts, fetches and problems) in a report.
+/// The maximum length of each list in a report. Uploads and downloads count separately.
 pub const MAX_REPORTED_FILES: usize = 10;
 /// The maximum length of a string in a report, in bytes. Files with longer paths are counted but
 /// not listed.
 pub const MAX_REPORTED_TEXT_BYTES: usize = 512;
 
-/// The status of a device in one project.
+/// A device's response to a request for its state.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct DeviceReport {
     /// The number from the event that requested this report.
     pub number: u64,
+    #[serde(flatten)]
+    pub state: DeviceState,
+}
+
+/// The state of a device, across all its projects and folders.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct DeviceState {
     /// The operating system, such as `Debian GNU/Linux 13 (trixie)`.
     pub system: String,
     /// The size of the device's cache, which all projects share, in bytes.
     pub kept_bytes: u64,
     /// The free disk space on the device, in bytes.
     pub free_bytes: u64,
-    /// The number of local changes that have not been uploaded yet, including files that are still
-    /// being written.
-    pub unsent: u64,
-    /// True if the device's transfers are paused.
-    pub paused: bool,
+    /// Up to 10 transfers in each direction, and the totals of all.
+    pub transfers: TransferList,
     /// The number of files that were changed both on this device and elsewhere.
     pub conflicts: u64,
     /// Up to 10 of the conflicting files.
     pub conflict_files: Vec<ReportedConflict>,
-    /// The number of files being downloaded.
-    pub fetches: u64,
-    /// Up to 10 of the files being downloaded.
-    pub fetch_files: Vec<ReportedFetch>,
     /// The 10 most urgent problems of the whole device.
-    #[serde(default)]
     pub problems: Vec<ReportedProblem>,
 }
 
@@ -55,6 +55,8 @@ pub struct ReportedProblem {
 /// A file that was changed both on a device and elsewhere.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ReportedConflict {
+    /// The ID of the project.
+    pub project: String,
     /// The ID of the conflict copy, for use in commands.
     pub id: String,
     /// The path of the file that holds the server's content.
@@ -63,31 +65,9 @@ pub struct ReportedConflict {
     pub copy: String,
 }
 
-/// A file that a device is downloading.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct ReportedFetch {
-    /// The file ID, for use in commands.
-    pub id: String,
-    /// The path in the project.
-    pub path: String,
-    /// The download status, with the same values as for transfers: `in_progress`, `pending` or
-    /// `paused`.
-    #[schema(value_type = String)]
-    pub status: TransferState,
-    /// True if the device is downloading the file because a sync rule pins it.
-    pub pinned: bool,
-    /// How many bytes of the file the device has.
-    pub bytes_transferred: u64,
-    /// The file size in bytes.
-    pub total_bytes: u64,
-    /// The average speed over the last ten seconds.
-    pub speed_bytes_per_sec: u64,
-}
-
-/// An action that a user can trigger on a device. `pause` and `resume` apply to everything or to
-/// the download of one file, and `cancel` cancels such a download. `free` frees the space used by
-/// content that does not have to stay on the device. `keep_local`, `keep_server` and `keep_both`
-/// resolve a conflict.
+/// An action that a user can trigger on a device. `pause`, `resume` and `cancel` apply to
+/// transfers. `free` frees the space used by content that does not have to stay on the device.
+/// `keep_local`, `keep_server` and `keep_both` resolve a conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DeviceAction {
@@ -108,12 +88,17 @@ pub enum DeviceAction {
 }
 
 /// A command for a device.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct DeviceCommand {
     /// The action to perform.
     pub action: DeviceAction,
-    /// The file ID, or null for the whole project.
-    pub file: Option<u64>,
+    /// A file or folder from the device's state. Without it, `pause`, `resume` and `free` apply to
+    /// the whole device.
+    pub target: Option<TransferTarget>,
+    /// Applies the action to the folder that is this many levels above the target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub levels_up: Option<u8>,
 }
 
 /// The response to a report. If it contains commands, the device executes them and then reports
@@ -123,10 +108,10 @@ pub struct DeviceCommands {
     /// The commands, oldest first. Each command is delivered only once.
     #[serde(deserialize_with = "known_commands")]
     pub commands: Vec<DeviceCommand>,
-    /// Up to 100 files that the device should fetch, most urgent first. Every response lists them
-    /// again.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub wanted: Vec<WantedFile>,
+    /// By project ID, up to 100 files that the device should fetch, most urgent first. Every
+    /// response lists them again.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub wanted: BTreeMap<String, Vec<WantedFile>>,
 }
 
 /// An unfinished transfer that was requested for a device with a priority.
@@ -154,32 +139,71 @@ fn known_commands<'de, D: Deserializer<'de>>(
         .collect())
 }
 
-impl DeviceReport {
+fn fits(text: &str) -> bool {
+    text.len() <= MAX_REPORTED_TEXT_BYTES
+}
+
+impl TransferTarget {
+    /// Returns true if the target is short enough for a report or a command.
+    pub fn is_within_limits(&self) -> bool {
+        match self {
+            Self::Node { project, node } => fits(project) && fits(node),
+            Self::Local { path } => fits(path),
+        }
+    }
+}
+
+impl DeviceTransfer {
+    /// Returns true if the strings are short enough for a report.
+    pub fn is_within_limits(&self) -> bool {
+        self.target.is_within_limits()
+            && fits(&self.path)
+            && self.reader.as_deref().is_none_or(fits)
+    }
+}
+
+impl PausedPath {
+    /// Returns true if the strings are short enough for a report.
+    pub fn is_within_limits(&self) -> bool {
+        self.target.is_within_limits() && fits(&self.path)
+    }
+}
+
+impl DeviceState {
+    /// Adds the state of a second data directory that uses the same login.
+    pub fn add(&mut self, other: Self) {
+        self.kept_bytes = self.kept_bytes.saturating_add(other.kept_bytes);
+        self.free_bytes = self.free_bytes.min(other.free_bytes);
+        self.transfers.add(other.transfers);
+        self.conflicts = self.conflicts.saturating_add(other.conflicts);
+        self.conflict_files.extend(other.conflict_files);
+        self.problems.extend(other.problems);
+    }
+
     /// Returns true if all lists and strings in the report are within their size limits.
     pub fn is_within_limits(&self) -> bool {
         let conflicts = self
             .conflict_files
             .iter()
-            .flat_map(|file| [&file.id, &file.path, &file.copy]);
-        let fetches = self
-            .fetch_files
-            .iter()
-            .flat_map(|file| [&file.id, &file.path]);
+            .flat_map(|file| [&file.project, &file.id, &file.path, &file.copy]);
         let problems = self
             .problems
             .iter()
             .flat_map(|problem| [&problem.code, &problem.summary, &problem.next_step]);
-        let mut texts = conflicts
-            .chain(fetches)
-            .chain(problems)
-            .chain([&self.system]);
+        let mut texts = conflicts.chain(problems).chain([&self.system]);
 
+        let TransferList {
+            transfers, paused, ..
+        } = &self.transfers;
         let lengths = [
             self.conflict_files.len(),
-            self.fetch_files.len(),
+            transfers.len().div_ceil(2),
+            paused.len(),
             self.problems.len(),
         ];
         lengths.iter().all(|len| *len <= MAX_REPORTED_FILES)
-            && texts.all(|text| text.len() <= MAX_REPORTED_TEXT_BYTES)
+            && texts.all(|text| fits(text))
+            && transfers.iter().all(|row| row.transfer.is_within_limits())
+            && paused.iter().all(PausedPath::is_within_limits)
     }
 }

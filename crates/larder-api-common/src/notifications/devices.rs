@@ -4,8 +4,7 @@
 //! device's status or has work for it. Reports and pending commands are kept in memory and dropped
 //! with their stream, so the limit on the number of streams also bounds their memory use.
 
-use larder_core::ProjectNumber;
-use larder_rest_proto::{DeviceCommand, DeviceReport};
+use larder_rest_proto::{DeviceCommand, DeviceReport, DeviceState};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +18,7 @@ const MAX_COMMANDS: usize = 16;
 /// How long to wait for a report before requesting it again.
 const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The open streams of all devices, across all projects. Clones refer to the same state.
+/// The open streams of all devices. Clones refer to the same state.
 #[derive(Clone, Default)]
 pub struct OnlineDevices(Arc<Mutex<StreamTable>>);
 
@@ -31,8 +30,7 @@ struct StreamTable {
 }
 
 struct StreamState {
-    project: ProjectNumber,
-    report: Option<DeviceReport>,
+    report: Option<DeviceState>,
     commands: Vec<DeviceCommand>,
     /// When a report was requested. `None` once the device has responded.
     requested_at: Option<Instant>,
@@ -50,13 +48,12 @@ pub(super) struct DeviceStream {
 
 impl OnlineDevices {
     /// Registers a stream for the device with this ID.
-    pub(super) fn add(&self, device: &str, project: ProjectNumber) -> DeviceStream {
+    pub(super) fn add(&self, device: &str) -> DeviceStream {
         let mut table = self.0.lock();
         table.last_number += 1;
         let key = (device.to_owned(), table.last_number);
         let wake = Arc::new(Notify::new());
         let stream = StreamState {
-            project,
             report: None,
             commands: Vec::new(),
             requested_at: None,
@@ -77,7 +74,7 @@ impl OnlineDevices {
     }
 
     /// Returns a device's most recent reports, and requests fresh ones.
-    pub fn reports(&self, device: &str) -> Vec<(ProjectNumber, DeviceReport)> {
+    pub fn reports(&self, device: &str) -> Vec<DeviceState> {
         let mut reports = Vec::new();
         for stream in self.0.lock().device_streams(device) {
             let is_awaiting_report = stream
@@ -87,26 +84,18 @@ impl OnlineDevices {
                 stream.request_report();
             }
             if let Some(report) = &stream.report {
-                reports.push((stream.project, report.clone()));
+                reports.push(report.clone());
             }
         }
         reports
     }
 
-    /// Queues a command for a device, for one project or for all of them. Returns false if no
-    /// stream accepted the command.
-    pub fn send_command(
-        &self,
-        device: &str,
-        project: Option<ProjectNumber>,
-        command: DeviceCommand,
-    ) -> bool {
+    /// Queues a command for a device. Returns false if no stream accepted the command.
+    pub fn send_command(&self, device: &str, command: &DeviceCommand) -> bool {
         let mut is_accepted = false;
         for stream in self.0.lock().device_streams(device) {
-            if project.is_none_or(|project| project == stream.project)
-                && stream.commands.len() < MAX_COMMANDS
-            {
-                stream.commands.push(command);
+            if stream.commands.len() < MAX_COMMANDS {
+                stream.commands.push(command.clone());
                 stream.request_report();
                 is_accepted = true;
             }
@@ -114,28 +103,21 @@ impl OnlineDevices {
         is_accepted
     }
 
-    /// Requests a report about `project`, so that the device learns from the response which files
-    /// to fetch.
-    pub fn request_report(&self, device: &str, project: ProjectNumber) {
+    /// Requests a report, so that the device learns from the response which files to fetch.
+    pub fn request_report(&self, device: &str) {
         for stream in self.0.lock().device_streams(device) {
-            if stream.project == project {
-                stream.request_report();
-            }
+            stream.request_report();
         }
     }
 
-    /// Stores a report, and returns the project and the queued commands of its stream. Returns
+    /// Stores a report, and returns the queued commands of its stream. Returns
     /// `None` if the device has no stream with the stream number that the report quotes.
-    pub fn store_report(
-        &self,
-        device: &str,
-        report: DeviceReport,
-    ) -> Option<(ProjectNumber, Vec<DeviceCommand>)> {
+    pub fn store_report(&self, device: &str, report: DeviceReport) -> Option<Vec<DeviceCommand>> {
         let mut table = self.0.lock();
         let stream = table.streams.get_mut(&(device.to_owned(), report.number))?;
-        stream.report = Some(report);
+        stream.report = Some(report.state);
         stream.requested_at = None;
-        Some((stream.project, std::mem::take(&mut stream.commands)))
+        Some(std::mem::take(&mut stream.commands))
     }
 }
 

@@ -148,7 +148,7 @@ impl Listener {
             && token.kind == TokenKind::Device
         {
             let devices = &self.project.api.streams().devices;
-            self.device_stream = Some(devices.add(&token.id, self.project.number));
+            self.device_stream = Some(devices.add(&token.id));
         }
         self
     }

@@ -246,15 +246,15 @@ fn format_response(response: &PushResponse, verbose: bool) -> String {
     fields.add_each("Not stored", response.not_stored.iter().flatten());
     add_device_problems(&mut fields, &response.device_problems);
 
-    let mut tables = String::new();
-    for list in &response.transfers {
+    let mut table = String::new();
+    if let Some(list) = &response.transfers {
         transfer_text::add_totals(&mut fields, list);
-        tables += &transfer_text::table(list, transfer_text::MAX_ROWS);
+        table = transfer_text::table(list, transfer_text::MAX_ROWS);
     }
 
     let is_sent = response.unsent.is_all_sent() && response.device_problems.is_empty();
     format!(
-        "{}{fields}{tables}",
+        "{}{fields}{table}",
         if is_sent { "All changes sent\n" } else { "" }
     )
 }

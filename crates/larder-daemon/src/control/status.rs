@@ -216,9 +216,9 @@ pub struct PushResponse {
     /// The problems of the mirror, as in [`StatusResponse`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub device_problems: Vec<DeviceProblem>,
-    /// The transfers of each device that has uploads left.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub transfers: Vec<TransferList>,
+    /// The transfers, while there are unsent changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transfers: Option<TransferList>,
 }
 
 impl PushResponse {
@@ -237,7 +237,9 @@ impl PushResponse {
         }
         self.unsent.add(other.unsent);
         self.device_problems.extend(other.device_problems);
-        self.transfers.extend(other.transfers);
+        if let Some(other) = other.transfers {
+            self.transfers.get_or_insert_default().add(other);
+        }
     }
 }
 
@@ -575,7 +577,7 @@ impl RequestHandler {
             response.unsent.changes += unsent_local_files(device);
         }
         if response.unsent.changes > 0 {
-            response.transfers.push(self.transfers(selected, None)?);
+            response.transfers = Some(self.transfers(selected, None)?);
         }
         response.device_problems = self.device_problems(selected);
         combine_failures(failures, &response.unsent.being_written)?;

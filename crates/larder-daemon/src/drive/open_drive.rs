@@ -60,7 +60,7 @@ pub struct OpenDrive {
     /// The server's user and project services, opened on first use.
     services: Mutex<Option<Arc<Services>>>,
     /// The mirrored projects. `None` on a server.
-    device: Option<Device>,
+    device: Option<Arc<Device>>,
     /// The account that a server's mounts make changes as.
     pub(super) owner: OwnerAccount,
     /// Keeps the backup up to date. Only set in a long-running process.
@@ -176,7 +176,11 @@ impl OpenDrive {
                     conflicts: settings.conflicts,
                     fetch_pinned: settings.fetch_pinned,
                 };
-                Some(Device::open(origin, &settings, maintenance.clone())?)
+                Some(Arc::new(Device::open(
+                    origin,
+                    &settings,
+                    maintenance.clone(),
+                )?))
             }
             None => None,
         };
@@ -508,6 +512,11 @@ impl OpenDrive {
 
     /// Returns the mirrored projects, or `None` on a server.
     pub fn device(&self) -> Option<&Device> {
+        self.device.as_deref()
+    }
+
+    /// Like [`OpenDrive::device`], for a task that has to own the device.
+    pub(crate) fn shared_device(&self) -> Option<&Arc<Device>> {
         self.device.as_ref()
     }
 

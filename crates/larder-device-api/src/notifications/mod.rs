@@ -91,16 +91,9 @@ fn announce_wanted_files(service: &Service, caller: &Caller) -> Result<()> {
     let Some(device) = caller.token() else {
         return Ok(());
     };
-    let wanted = service
-        .services()
-        .transfers()
-        .wanted_by(caller, service.number)?;
+    let wanted = service.services().transfers().wanted_by(caller)?;
     if !wanted.is_empty() {
-        service
-            .api
-            .streams()
-            .devices
-            .request_report(&device.id, service.number);
+        service.api.streams().devices.request_report(&device.id);
     }
     Ok(())
 }

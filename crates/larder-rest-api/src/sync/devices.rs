@@ -1,7 +1,7 @@
 //! The status of devices, and remote commands for them.
 //!
-//! Only a device's own user can see its reports, because they contain paths in projects. Likewise,
-//! only that user can send it commands.
+//! Only a device's own user can see its reports, because they contain paths and program names.
+//! Likewise, only that user can send it commands.
 
 use crate::call::ApiCall;
 use crate::page::PageRequest;
@@ -11,11 +11,11 @@ use larder_api_common::Failure;
 use larder_api_common::notifications::OnlineDevices;
 use larder_core::{Error, ErrorKind, Result};
 use larder_rest_proto::{
-    DeviceAction, DeviceCommand, DeviceCommands, DeviceReport, ReportedConflict, ReportedFetch,
-    ReportedProblem, time,
+    DeviceAction, DeviceCommand, DeviceCommands, DeviceReport, DeviceState, time,
 };
 use larder_services::{Caller, ProjectAction, Token, TokenKind};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// Maximum size of a report in bytes. This allows for the longest possible strings, with room for
@@ -37,7 +37,7 @@ pub(crate) struct Device {
     created_at: String,
     /// True for the device that sent the request.
     current: bool,
-    /// True while the device is connected and following a project's changes.
+    /// True while the device is connected.
     online: bool,
     /// When the device was last online, accurate to a few minutes. Null if it has never been
     /// online.
@@ -47,51 +47,6 @@ pub(crate) struct Device {
     /// which appears in later responses. Null before the first report, while the device is offline,
     /// and for other users.
     state: Option<DeviceState>,
-}
-
-/// A device's state, across all projects that it has mounted or published.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct DeviceState {
-    /// The operating system.
-    system: String,
-    /// The bytes stored on the device.
-    kept_bytes: u64,
-    /// The free space on the device's disk, in bytes.
-    free_bytes: u64,
-    /// The number of changes that the device has not sent yet.
-    unsent: u64,
-    /// True if any of the device's transfers are paused.
-    paused: bool,
-    /// The number of files that were changed both on the device and elsewhere.
-    conflicts: u64,
-    /// The number of files that the device is fetching.
-    fetches: u64,
-    /// Whatever needs the user's attention on the device.
-    problems: Vec<ReportedProblem>,
-    /// The projects, each with a sample of those files.
-    projects: Vec<ProjectOnDevice>,
-}
-
-/// What a device reports about one project.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct ProjectOnDevice {
-    /// The ID of the project.
-    id: String,
-    /// Up to 10 files that were changed both on the device and elsewhere.
-    conflicts: Vec<ReportedConflict>,
-    /// Up to 10 files that the device is fetching.
-    fetches: Vec<ReportedFetch>,
-}
-
-/// A command for a device.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct NewDeviceCommand {
-    action: DeviceAction,
-    /// The ID or name of the project. Defaults to all projects.
-    project: Option<String>,
-    /// The ID of a fetch or conflict in `project`, as reported by the device.
-    file: Option<String>,
 }
 
 /// Lists the devices of the user in the query. By default, lists the calling user's devices, or all
@@ -128,40 +83,27 @@ pub(crate) fn get(call: &ApiCall) -> HandlerResult {
 
 /// Sends a command to an online device.
 pub(crate) fn send_command(call: &ApiCall) -> HandlerResult {
-    let NewDeviceCommand {
-        action,
-        project,
-        file,
-    } = call.json()?;
+    let command: DeviceCommand = call.json()?;
     let caller = call.require_caller()?;
     let device = device(call)?;
     if device.user != caller.user {
         return Err(Error::denied("only a device's own user may send it commands").into());
     }
 
-    let file = file.map(|id| id.parse::<u64>()).transpose();
-    let file = file.map_err(|_| Failure::invalid("file", "expected a file ID"))?;
-    let works_without_file = matches!(
-        action,
+    let works_without_target = matches!(
+        command.action,
         DeviceAction::Pause | DeviceAction::Resume | DeviceAction::Free
     );
-    if file.is_none() && !works_without_file {
-        return Err(Failure::invalid("file", "missing"));
-    }
-    if file.is_some() && project.is_none() {
-        return Err(Failure::invalid("project", "missing"));
+    match &command.target {
+        None if !works_without_target => return Err(Failure::invalid("target", "missing")),
+        Some(target) if !target.is_within_limits() => {
+            return Err(Failure::invalid("target", "expected at most 512 bytes"));
+        }
+        _ => {}
     }
 
-    let project = match project {
-        Some(project) => {
-            let access = call.services.access();
-            let handle = access.open_project(caller, &project, ProjectAction::Read)?;
-            Some(handle.number)
-        }
-        None => None,
-    };
     if let Some(online) = online(call) {
-        let is_sent = online.send_command(&device.id, project, DeviceCommand { action, file });
+        let is_sent = online.send_command(&device.id, &command);
         if is_sent {
             return Ok(Reply::empty());
         }
@@ -178,23 +120,31 @@ pub(crate) fn send_command(call: &ApiCall) -> HandlerResult {
 /// Receives the calling device's report, and returns the commands and wanted files for it.
 pub(crate) fn report(call: &ApiCall) -> HandlerResult {
     let report: DeviceReport = call.json()?;
-    if !report.is_within_limits() {
+    if !report.state.is_within_limits() {
         return Err(Failure::invalid(
             "body",
             "expected at most 10 files per list, and 512 bytes per string",
         ));
     }
 
-    let stream = match (online(call), call.require_caller()?.token()) {
+    let caller = call.require_caller()?;
+    let commands = match (online(call), caller.token()) {
         (Some(online), Some(device)) => online.store_report(&device.id, report),
         _ => None,
     };
-    let (project, commands) =
-        stream.ok_or_else(|| Error::not_found("this report was not requested"))?;
-    let wanted = call
-        .services
-        .transfers()
-        .wanted_by(call.require_caller()?, project)?;
+    let commands = commands.ok_or_else(|| Error::not_found("this report was not requested"))?;
+
+    let services = &call.services;
+    let mut wanted = BTreeMap::new();
+    for (project, files) in services.transfers().wanted_by(caller)? {
+        if services
+            .access()
+            .still_permits(caller, project, ProjectAction::Read)
+            && let Some(id) = services.projects().project_id(project)?
+        {
+            wanted.insert(id, files);
+        }
+    }
     Ok(Reply::ok(&DeviceCommands { commands, wanted }))
 }
 
@@ -231,15 +181,10 @@ fn describe(call: &ApiCall, caller: &Caller, device: Token) -> Result<Device> {
         Some(online) if device.user == caller.user => online.reports(&device.id),
         _ => Vec::new(),
     };
-    let mut state = None;
-    for (project, report) in reports {
-        let Some(project) = call.services.projects().project_id(project)? else {
-            continue;
-        };
+    let state = reports.into_iter().reduce(|mut state, other| {
+        state.add(other);
         state
-            .get_or_insert_with(|| DeviceState::empty(&report))
-            .add_project(project, report);
-    }
+    });
 
     Ok(Device {
         current: caller.token().is_some_and(|own| own.id == device.id),
@@ -251,40 +196,4 @@ fn describe(call: &ApiCall, caller: &Caller, device: Token) -> Result<Device> {
         last_seen_at: last_seen.map(time::rfc3339),
         state,
     })
-}
-
-impl DeviceState {
-    /// Returns the machine-wide part of `report`, with no projects added yet.
-    fn empty(report: &DeviceReport) -> Self {
-        Self {
-            system: report.system.clone(),
-            kept_bytes: 0,
-            free_bytes: report.free_bytes,
-            unsent: 0,
-            paused: false,
-            conflicts: 0,
-            fetches: 0,
-            problems: Vec::new(),
-            projects: Vec::new(),
-        }
-    }
-
-    fn add_project(&mut self, id: String, report: DeviceReport) {
-        self.kept_bytes = self.kept_bytes.max(report.kept_bytes);
-        self.free_bytes = self.free_bytes.min(report.free_bytes);
-        self.unsent = self.unsent.saturating_add(report.unsent);
-        self.paused |= report.paused;
-        self.conflicts = self.conflicts.saturating_add(report.conflicts);
-        self.fetches = self.fetches.saturating_add(report.fetches);
-        for problem in report.problems {
-            if !self.problems.contains(&problem) {
-                self.problems.push(problem);
-            }
-        }
-        self.projects.push(ProjectOnDevice {
-            id,
-            conflicts: report.conflict_files,
-            fetches: report.fetch_files,
-        });
-    }
 }

@@ -145,7 +145,7 @@ pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
         "Tells one of the caller's online devices to pause, resume, free space or resolve a \
              conflict.",
     )
-    .takes::<devices::NewDeviceCommand>(),
+    .takes::<messages::DeviceCommand>(),
     Endpoint::new("PUT", "/api/devices/current/report", User, devices::report)
         .summary(
             "Receives a requested status report from the calling device, and returns its pending \

@@ -145,11 +145,7 @@ pub(super) fn wake_receiver(call: &ApiCall, transfer: &Transfer) {
         && let Some(rest) = &call.api
         && let Some(device) = &transfer.device
     {
-        rest.state
-            .api
-            .streams()
-            .devices
-            .request_report(device, transfer.project);
+        rest.state.api.streams().devices.request_report(device);
     }
 }
 

@@ -34,6 +34,7 @@ use larder_store::Durability;
 use larder_store::catalog::{RecordCursor, RecordRange};
 use progress::RunningTransfers;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// How long a transfer stays open after its last change.
@@ -167,39 +168,43 @@ impl Transfers {
         Ok(RecordPage { items, next })
     }
 
-    /// Returns the files in `project` that the calling device should fetch, most urgent first.
+    /// Returns the files that the calling device should fetch, by project and most urgent first.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
-    pub fn wanted_by(&self, caller: &Caller, project: ProjectNumber) -> Result<Vec<WantedFile>> {
+    pub fn wanted_by(&self, caller: &Caller) -> Result<BTreeMap<ProjectNumber, Vec<WantedFile>>> {
         let Some(device) = caller.token() else {
-            return Ok(Vec::new());
+            return Ok(BTreeMap::new());
         };
         let range = RecordRange::StartsWith(Transfer::user_prefix(&caller.user));
         let all: Vec<Versioned<Transfer>> = self.records.all(Some(Transfer::BY_USER), &range)?;
 
-        let mut wanted = Vec::new();
+        let mut wanted: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for stored in all {
             let transfer = stored.record;
             let state = transfer.file.state();
             if let Some(priority) = transfer.priority
-                && transfer.project == project
                 && transfer.device.as_ref() == Some(&device.id)
                 && !state.is_finished()
                 && !has_passed(&self.home, transfer.expires_at)
             {
-                wanted.push(WantedFile {
-                    transfer_id: transfer.id(),
-                    file: transfer.node.0,
-                    path: transfer.path,
-                    priority,
-                    paused: state == TransferState::Paused,
-                });
+                wanted
+                    .entry(transfer.project)
+                    .or_default()
+                    .push(WantedFile {
+                        transfer_id: transfer.id(),
+                        file: transfer.node.0,
+                        path: transfer.path,
+                        priority,
+                        paused: state == TransferState::Paused,
+                    });
             }
         }
 
-        wanted.sort_by_key(|file| (file.paused, Reverse(file.priority)));
-        wanted.truncate(MAX_WANTED_FILES);
+        for files in wanted.values_mut() {
+            files.sort_by_key(|file| (file.paused, Reverse(file.priority)));
+            files.truncate(MAX_WANTED_FILES);
+        }
         Ok(wanted)
     }
 

@@ -121,13 +121,13 @@ fn fetch_on_a_device_is_paused_resumed_canceled_and_restarted() {
     );
     let device_status = || {
         let devices = get(world.server(), "/api/devices");
-        devices["items"][0]["state"]["projects"][0]["fetches"][0]["status"].clone()
+        devices["items"][0]["state"]["transfers"]["transfers"][0]["state"].clone()
     };
     for (command, on_server, on_device) in [
         ("pause", "paused", Some("paused")),
-        ("resume", "in_progress", Some("in_progress")),
+        ("resume", "in_progress", Some("active")),
         ("cancel", "cancelled", None),
-        ("request", "in_progress", Some("in_progress")),
+        ("request", "in_progress", Some("active")),
     ] {
         client.write(format!("{command}\n").as_bytes());
         let is_applied =

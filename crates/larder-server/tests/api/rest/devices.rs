@@ -7,6 +7,7 @@ use larder_api_common::{ApiSettings, Body};
 use larder_core::NodeId;
 use larder_policy::Timetable;
 use larder_rest_api::{UserLimits, UserLimitsHandle};
+use larder_rest_proto::TransferList;
 use larder_services::Caller;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -73,9 +74,9 @@ fn requested_report(world: &World, stream: &mut Body) -> Value {
         .expect("the server asks for a report");
     json!({
         "number": number.trim().parse::<u64>().expect("the value is a number"),
-        "system": "Debian", "kept_bytes": 5, "free_bytes": 7, "unsent": 2, "paused": false,
-        "conflicts": 1, "conflict_files": [{ "id": "9", "path": "a", "copy": "a (conflict)" }],
-        "fetches": 0, "fetch_files": [],
+        "system": "Debian", "kept_bytes": 5, "free_bytes": 7, "problems": [], "conflicts": 1,
+        "conflict_files": [{ "project": "p", "id": "9", "path": "a", "copy": "a (conflict)" }],
+        "transfers": TransferList { unsent_changes: 2, ..TransferList::default() },
     })
 }
 
@@ -103,13 +104,14 @@ fn a_device_reports_to_its_user_while_it_is_online() {
     }
     let (_, combined_state) = state(&ed);
     assert_eq!(
-        ["kept_bytes", "free_bytes", "unsent", "conflicts"].map(|name| &combined_state[name]),
-        [5, 7, 4, 2],
-        "the projects share one cache"
+        ["kept_bytes", "free_bytes", "conflicts"].map(|name| &combined_state[name]),
+        [10, 7, 2],
+        "each stream is a data directory with its own cache"
     );
+    assert_eq!(combined_state["transfers"]["unsent_changes"], 4);
     assert_eq!(
-        combined_state["projects"][0]["conflicts"],
-        reports[0]["conflict_files"]
+        combined_state["conflict_files"][0],
+        reports[0]["conflict_files"][0]
     );
     assert_eq!(
         ok(&world, &ed, "GET /api/devices", Value::Null)["items"][0]["state"],
@@ -153,18 +155,22 @@ fn commands_reach_a_device_exactly_once() {
     send_command(&admin, pause()).assert_problem(403, "denied");
     send_command(&ed, json!({ "action": "keep_local" })).assert_problem(400, "invalid");
     send_command(&ed, json!({ "action": "cancel", "file": "9" })).assert_problem(400, "invalid");
+    let long = json!({ "kind": "local", "path": "/".repeat(513) });
+    send_command(&ed, json!({ "action": "pause", "target": long })).assert_problem(400, "invalid");
+
+    let target = json!({ "kind": "node", "project": "home", "node": "9" });
     ok(&world, &ed, &line, pause());
     ok(
         &world,
         &ed,
         &line,
-        json!({ "action": "cancel", "project": "home", "file": "9" }),
+        json!({ "action": "cancel", "target": target }),
     );
     let report = requested_report(&world, &mut stream);
     let commands = || ok(&world, &laptop.caller, REPORT, report.clone())["commands"].clone();
     assert_eq!(
         commands(),
-        json!([{ "action": "pause", "file": null }, { "action": "cancel", "file": 9 }])
+        json!([{ "action": "pause", "target": null }, { "action": "cancel", "target": target }])
     );
     assert_eq!(commands(), json!([]));
     let accepted = (0..20)

@@ -54,7 +54,8 @@ fn parses_responses_from_a_newer_release() {
         commands,
         [DeviceCommand {
             action: DeviceAction::Pause,
-            file: None
+            target: None,
+            levels_up: None
         }]
     );
 }
