@@ -131,7 +131,7 @@ test("a device's problem is shown with a next step until it is solved", async ({
   const problems = page.getByRole("region", { name: "Needs your attention" });
   await expect(problems).toContainText("project Club is no longer available");
   await expect(problems.getByRole("code").first()).toContainText("larder export");
-  await expect(problems.getByRole("listitem"), "every project reports the same list").toHaveCount(1);
+  await expect(problems.getByRole("listitem")).toHaveCount(1);
   await expectAccessible(page);
 
   await server.send("POST", `${project}/restore`, { by: anna });
@@ -156,14 +156,44 @@ test("a device's speed can be limited, and a fetch paused, resumed and canceled"
   const fetchState = async () => (await laptop.ask("status", video)).fetches[0].state;
   // Without the limit, the transfer would finish before the page shows it.
   await laptop.ask("fetch", video);
-  await button(page, "Pause: Videos/film.bin").click();
+  await button(page, "Pause: home/Videos/film.bin").click();
   await expect.poll(fetchState).toBe("paused");
-  await button(page, "Resume: Videos/film.bin").click();
+  await button(page, "Resume: home/Videos/film.bin").click();
   await expect.poll(fetchState).toBe("active");
   await expectAccessible(page);
-  await button(page, "Cancel: Videos/film.bin").click();
+  await button(page, "Cancel: home/Videos/film.bin").click();
   await expect.poll(fetchState).toBe("cancelled");
   await expect(page.getByText("Nothing at the moment.")).toBeVisible();
+  expectNoFaults(page);
+});
+
+test("an upload shows its progress, and can be paused singly and with its folder", async ({
+  laptop,
+  page,
+}) => {
+  await laptop.ask("limit", laptop.folder, "--up", "300KiB/s");
+  await writeFile(laptop.path("Trip/Raw/clip.bin"), randomBytes(30_000_000));
+  const clip = "home/Trip/Raw/clip.bin";
+  const uploadState = async () => (await laptop.ask("transfers")).up.state;
+  const card = page.getByRole("region", { name: "Transfers" });
+  await expect(card).toContainText("1 file to upload");
+  await expect(card).toContainText(/Upload · Saved · .* of 30 MB · .*B\/s · .* left/);
+  await expect(button(page, `Cancel: ${clip}`), "the device has the only copy").toHaveCount(0);
+
+  await button(page, `Pause: ${clip}`).press("Enter");
+  await expect(button(page, `Resume: ${clip}`)).toBeFocused();
+  expect(await uploadState()).toBe("paused");
+  await page.keyboard.press("Enter");
+  await expect.poll(uploadState).toBe("active");
+
+  await button(page, `Pause a folder: ${clip}`).click();
+  await page.getByRole("menuitem", { name: "Pause everything in “Trip”" }).click();
+  await expect.poll(uploadState).toBe("paused");
+  await expectAccessible(page);
+  await button(page, "Resume: home/Trip").click();
+  await laptop.ask("limit", laptop.folder, "--up", "off");
+  await expect(card).toContainText("Nothing at the moment.");
+  await expect(page.getByText("All changes sent")).toBeVisible();
   expectNoFaults(page);
 });
 

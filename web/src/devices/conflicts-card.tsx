@@ -15,10 +15,7 @@ const texts = () => featureTexts().devices.conflictsCard;
 const RESOLUTIONS = ["keep_local", "keep_server", "keep_both"] as const;
 
 export function ConflictsCard(props: { device: string; state: Device["state"] }) {
-  const conflictList = () =>
-    props.state?.projects.flatMap(({ id, conflicts }) =>
-      conflicts.map((conflict) => ({ ...conflict, project: id })),
-    ) ?? [];
+  const conflictList = () => props.state?.conflict_files ?? [];
   return (
     <Show when={conflictList().length}>
       <Card title={texts().title} note={texts().note}>
@@ -39,8 +36,7 @@ export function ConflictsCard(props: { device: string; state: Device["state"] })
                       attempt(() =>
                         sendDeviceCommand(props.device, {
                           action,
-                          project: conflict().project,
-                          file: conflict().id,
+                          target: { kind: "node", project: conflict().project, node: conflict().id },
                         }),
                       )
                     }

@@ -37,8 +37,8 @@ function DeviceDetails(props: { token: Token }) {
   const { id } = untrack(() => props.token);
   const device = createPoll(() => api.get("/api/devices/{id}", { params: { id } }));
   const state = () => device()?.state;
-  const togglePause = () =>
-    attempt(() => sendDeviceCommand(id, { action: state()!.paused ? "resume" : "pause" }));
+  const isPaused = () => state()?.transfers.mode === "paused";
+  const togglePause = () => attempt(() => sendDeviceCommand(id, { action: isPaused() ? "resume" : "pause" }));
   const freeSpace = () =>
     attempt(() => sendDeviceCommand(id, { action: "free" }).then(() => showToast(texts().freeing)));
   const remove = () => openRemoveDialog(props.token, () => navigate(pageUrl("devices")));
@@ -77,8 +77,8 @@ function DeviceDetails(props: { token: Token }) {
           <small class="muted fill-row">{state()?.system}</small>
           <span class="row">
             <button class="btn" disabled={!state()} onClick={togglePause}>
-              <Icon name={state()?.paused ? "play" : "pause"} />
-              {state()?.paused ? texts().resume : texts().pause}
+              <Icon name={isPaused() ? "play" : "pause"} />
+              {isPaused() ? texts().resume : texts().pause}
             </button>
             <button class="btn" disabled={!state()} onClick={freeSpace}>
               <Icon name="cloud" />

@@ -23,7 +23,7 @@ export async function loadDevices(): Promise<Device[]> {
 }
 
 /** Sends a command to a device. The result shows up in the device's state. */
-export async function sendDeviceCommand(device: string, body: Schemas["NewDeviceCommand"]) {
+export async function sendDeviceCommand(device: string, body: Schemas["DeviceCommand"]) {
   await api.post("/api/devices/{id}/commands", { params: { id: device }, body });
 }
 

@@ -20,14 +20,14 @@ export function StatusTags(props: { device: Device }) {
       <Show when={props.device.state}>
         {(state) => (
           <>
-            <Show when={state().paused}>
+            <Show when={state().transfers.mode === "paused"}>
               <Tag icon="pause" text={texts().paused} class="attention" />
             </Show>
-            <Show when={!state().unsent && !state().problems.length}>
+            <Show when={!state().transfers.unsent_changes && !state().problems.length}>
               <Tag icon="check" text={texts().sent} class="good" />
             </Show>
-            <Show when={state().unsent}>
-              <Tag icon="upload" text={texts().unsent(state().unsent)} class="attention" />
+            <Show when={state().transfers.unsent_changes}>
+              <Tag icon="upload" text={texts().unsent(state().transfers.unsent_changes)} class="attention" />
             </Show>
             <Show when={state().conflicts}>
               <Tag icon="warning" text={texts().conflicts(state().conflicts)} class="attention" />

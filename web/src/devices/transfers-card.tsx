@@ -1,116 +1,108 @@
-// Transfers to the user that are in progress: downloads requested by clients, and fetches by devices.
+// The transfers that the user's devices report, in both directions, and downloads requested by clients.
 
-import { Index, Show } from "solid-js";
-import { api } from "../api/client";
-import type { Device, Schemas } from "../api/types";
-import { formatSize } from "../format";
-import { projects } from "../layout/projects";
+import { For, Index, Show, createMemo } from "solid-js";
+import type { Device } from "../api/types";
 import { Card } from "../components/card";
-import { Icon, type IconName } from "../components/icon";
+import { Icon } from "../components/icon";
+import { openMenu } from "../components/menu";
 import { attempt } from "../components/toasts";
-import { me } from "../session/session";
 import { featureTexts } from "../i18n/features";
-import { sendDeviceCommand } from "./devices";
 import { createPoll } from "./poll";
+import { deviceRows, loadClientRows, totalsOf, unlistedCount, type Action, type Row } from "./transfers";
 
 const texts = () => featureTexts().devices.transfersCard;
 
-type Action = "pause" | "resume" | "cancel";
-
-interface Transfer extends Omit<Schemas["ReportedFetch"], "pinned"> {
-  /** The ID of the receiving device. */
-  device_id?: string | null;
-  /** True if a pin rule requires the transfer. The rule would restart the transfer if it were canceled. */
-  pinned?: boolean;
-  change: (action: Action) => Promise<unknown>;
-}
-
-/** With `deviceId`, shows only the transfers to that device. */
+/** With `deviceId`, shows only the transfers of that device. */
 export function TransfersCard(props: { devices: Device[]; deviceId?: string }) {
-  const downloads = createPoll(async () =>
-    (await Promise.all(projects().map(({ id }) => downloadsIn(id)))).flat(),
-  );
-  const fetches = () => props.devices.flatMap(fetchesOf);
-  const allTransfers = () =>
-    [...(downloads() ?? []), ...fetches()].filter(
-      (transfer) => !props.deviceId || transfer.device_id === props.deviceId,
-    );
-  const hiddenCount = () =>
-    props.devices.reduce((sum, { state }) => sum + (state?.fetches ?? 0), 0) - fetches().length;
-  const receiver = (transfer: Transfer) =>
-    props.devices.find(({ id }) => id === transfer.device_id && !props.deviceId)?.name;
+  const clientRows = createPoll(loadClientRows);
+  // Rows keep their elements between polls, so that the focus stays with its file.
+  const rows = createMemo(() => {
+    const all = [...props.devices.flatMap(deviceRows), ...(clientRows() ?? [])];
+    const shown = all.filter((row) => !props.deviceId || row.device === props.deviceId);
+    return new Map(shown.map((row) => [row.key, row]));
+  });
+  const unlisted = () => props.devices.reduce((sum, device) => sum + unlistedCount(device), 0);
+  const describe = ({ device, details }: Pick<Row, "device" | "details">) => {
+    const name = props.deviceId ? undefined : props.devices.find(({ id }) => id === device)?.name;
+    return [name, ...details].filter(Boolean).join(" · ");
+  };
+  const isUnknown = () => props.deviceId && !props.devices[0]?.state;
   return (
     <Card title={texts().title}>
-      <Index each={allTransfers()} fallback={<li class="muted">{texts().none}</li>}>
-        {(transfer) => <TransferRow transfer={transfer()} receiver={receiver(transfer())} />}
+      <Index each={props.devices.flatMap(totalsOf)}>
+        {(totals) => (
+          <li>
+            <span class="grow lines">
+              <strong>{totals().title}</strong>
+              <small class="muted">{describe(totals())}</small>
+            </span>
+          </li>
+        )}
       </Index>
-      <Show when={hiddenCount() > 0}>
-        <li class="muted">{texts().more(hiddenCount())}</li>
+      <For each={[...rows().keys()]}>
+        {(key) => (
+          <Show when={rows().get(key)}>{(row) => <TransferRow row={row()} details={describe(row())} />}</Show>
+        )}
+      </For>
+      <Show when={unlisted() > 0}>
+        <li class="muted">{texts().more(unlisted())}</li>
+      </Show>
+      <Show when={!rows().size && !unlisted()}>
+        <li class="muted">{isUnknown() ? texts().unknown : texts().none}</li>
       </Show>
     </Card>
   );
 }
 
-/** Returns the user's unfinished downloads among the most recent ones in a project. */
-async function downloadsIn(project: string): Promise<Transfer[]> {
-  const { items } = await api.get("/api/projects/{project}/transfers", { params: { project } });
-  return items
-    .filter((transfer) => transfer.user === me()?.user && !transfer.completed_at)
-    .map((transfer) => ({
-      ...transfer,
-      change: (action) =>
-        api.patch("/api/projects/{project}/transfers/{id}", {
-          params: { project, id: transfer.id },
-          body: { action },
-        }),
+const ACTION_ICONS = { pause: "pause", resume: "play", cancel: "close" } as const;
+
+function TransferRow(props: { row: Row; details: string }) {
+  const label = (text: string) => `${text}: ${props.row.path}`;
+  const run = (row: Row, action: Action, levelsUp?: number) =>
+    attempt(async () => void (await row.change(action, levelsUp)));
+  const chooseFolder = (event: MouseEvent) => {
+    // The file may finish while the menu is open.
+    const row = props.row;
+    const commands = row.folders.map((name, index) => ({
+      name: texts().pauseNamed(name),
+      icon: ACTION_ICONS.pause,
+      run: () => run(row, "pause", index + 1),
     }));
-}
-
-function fetchesOf({ id, state }: Device): Transfer[] {
-  return (state?.projects ?? []).flatMap((project) =>
-    project.fetches.map((transfer) => ({
-      ...transfer,
-      device_id: id,
-      change: (action) => sendDeviceCommand(id, { action, project: project.id, file: transfer.id }),
-    })),
-  );
-}
-
-function TransferRow(props: { transfer: Transfer; receiver?: string }) {
-  const isPaused = () => props.transfer.status === "paused";
-  const details = () => {
-    const { status, bytes_transferred, total_bytes, speed_bytes_per_sec } = props.transfer;
-    const speed =
-      status === "paused" || status === "pending" ? texts()[status] : `${formatSize(speed_bytes_per_sec)}/s`;
-    return [
-      props.receiver,
-      texts().part(formatSize(bytes_transferred), formatSize(total_bytes)),
-      speed,
-    ].filter(Boolean);
+    openMenu(event, texts().pauseFolder, commands);
   };
-  const ActionButton = (command: { action: Action; icon: IconName }) => (
-    <button
-      class="btn icon"
-      aria-label={`${texts()[command.action]}: ${props.transfer.path}`}
-      onClick={() => attempt(async () => void (await props.transfer.change(command.action)))}
-    >
-      <Icon name={command.icon} />
-    </button>
-  );
   return (
-    <li>
+    <li class="device-transfer">
+      <Icon name={props.row.icon} />
       <span class="grow lines">
-        <span class="truncate">{props.transfer.path}</span>
-        <progress
-          aria-label={props.transfer.path}
-          value={props.transfer.bytes_transferred / (props.transfer.total_bytes || 1)}
-        />
-        <small class="muted">{details().join(" · ")}</small>
+        <span>{props.row.path}</span>
+        <Show when={props.row.progress !== undefined}>
+          <progress aria-label={props.row.path} value={props.row.progress ?? 0} />
+        </Show>
+        <small class="muted">{props.details}</small>
       </span>
-      <ActionButton action={isPaused() ? "resume" : "pause"} icon={isPaused() ? "play" : "pause"} />
-      <Show when={!props.transfer.pinned}>
-        <ActionButton action="cancel" icon="close" />
-      </Show>
+      <span class="row">
+        <Index each={props.row.actions}>
+          {(action) => (
+            <button
+              class="btn icon"
+              aria-label={label(texts()[action()])}
+              onClick={() => run(props.row, action())}
+            >
+              <Icon name={ACTION_ICONS[action()]} />
+            </button>
+          )}
+        </Index>
+        <Show when={props.row.folders.length}>
+          <button
+            class="btn icon"
+            aria-haspopup="menu"
+            aria-label={label(texts().pauseFolder)}
+            onClick={chooseFolder}
+          >
+            <Icon name="more" />
+          </button>
+        </Show>
+      </span>
     </li>
   );
 }
