@@ -10,7 +10,7 @@ use larder_core::{Error, NodeId, ProjectNumber, Result};
 use larder_device_proto::WireLimits;
 use larder_drive::{Drive, Stoppable, Worker};
 use larder_policy::auto_rate::{AutoRate, LineSample};
-use larder_policy::{Gate, NetworkMode, Rate, Timetable};
+use larder_policy::{Direction, Gate, NetworkMode, Rate, Speed, Timetable};
 use larder_store::Op;
 use larder_store::workers;
 use larder_system::clock;
@@ -46,6 +46,8 @@ pub struct Limiter {
     gate: watch::Sender<Gate>,
     gate_listeners: Mutex<Vec<GateListener>>,
     read_priority: ReadPriority,
+    /// On a device, the measured speed of each [`Direction`].
+    speeds: [Mutex<Speed>; 2],
     changed: Notify,
     /// Notified after the current rates have been applied.
     applied: watch::Sender<()>,
@@ -100,6 +102,7 @@ impl Limiter {
             gate: watch::Sender::default(),
             gate_listeners: Mutex::default(),
             read_priority: ReadPriority::default(),
+            speeds: Default::default(),
             changed: Notify::new(),
             applied: watch::Sender::default(),
             update_lock: Mutex::default(),
@@ -107,6 +110,18 @@ impl Limiter {
         };
         limiter.apply();
         Arc::new(limiter)
+    }
+
+    /// Records that a device has transferred `bytes`.
+    pub fn record_transferred(&self, direction: Direction, bytes: u64) {
+        let mut speed = self.speeds[direction as usize].lock();
+        speed.record(clock::tick(), bytes);
+    }
+
+    /// Returns the average speed of all transfers of a device over the last ten seconds.
+    pub fn speed_bytes_per_s(&self, direction: Direction) -> u64 {
+        let speed = self.speeds[direction as usize].lock();
+        speed.bytes_per_s(clock::tick()) as u64
     }
 
     /// Returns the top-level limits for each direction.

@@ -9,7 +9,7 @@ use larder_client::{Flow, RateLimiter, StreamLimiter};
 use larder_core::ProjectNumber;
 use larder_device_proto::WireLimits;
 use larder_policy::auto_rate::LineSample;
-use larder_policy::{StreamClass, Tick};
+use larder_policy::{Direction, StreamClass, Tick};
 use larder_system::clock::tick;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -50,6 +50,10 @@ impl RateLimiter for BandwidthMeter {
         let share = StreamShare::new(fetch_limit.clone());
         Box::new(Stream {
             share,
+            direction: match flow {
+                Flow::Up | Flow::BackgroundUp => Direction::Up,
+                Flow::Down(_) => Direction::Down,
+            },
             limiter: limiter.clone(),
             max_burst_bytes: usize::MAX,
             download_project: matches!(flow, Flow::Down(Some(_))).then_some(*project),
@@ -70,6 +74,7 @@ impl RateLimiter for BandwidthMeter {
 /// Rate-limits the bytes of one call.
 struct Stream {
     share: StreamShare,
+    direction: Direction,
     limiter: Arc<Limiter>,
     max_burst_bytes: usize,
     /// The project, if the stream downloads a file's content.
@@ -121,6 +126,8 @@ impl StreamLimiter for Stream {
 
     fn record_transferred(&mut self, bytes: usize) {
         self.share.record_transferred(bytes);
+        self.limiter
+            .record_transferred(self.direction, bytes as u64);
         self.turn = None;
         if let (Some(project), Some(since)) = (self.download_project, self.reading_since) {
             let priority = self.limiter.read_priority();

@@ -10,7 +10,7 @@ use larder_bandwidth::limit_table::ModeChoice;
 use larder_core::{Error, NodeId, Result, existing};
 use larder_device_proto::{escape_bytes, unescape_bytes};
 use larder_drive::fetch::FetchCommand;
-use larder_policy::{NetworkMode, TransferState};
+use larder_policy::{Direction, Gate, Hold, NetworkMode, TransferState};
 use larder_rest_proto::{
     DeviceTransfer, ListedTransfer, PausedPath, TransferActivity, TransferCause, TransferDirection,
     TransferList, TransferTarget, TransferTotals,
@@ -131,11 +131,17 @@ pub fn list(
         }
     }
 
-    let network = Network {
-        mode: device.network_mode(),
+    let limiter = device.limiter();
+    let mut network = Network {
+        gate: limiter.gate(),
         is_offline: device.connection_failure().is_some(),
-        is_outside_window: device.limiter().uploads_resume_at().is_some(),
+        ..Network::default()
     };
+    if target.is_none() {
+        network.up_bytes_per_s = limiter.speed_bytes_per_s(Direction::Up);
+        network.down_bytes_per_s = limiter.speed_bytes_per_s(Direction::Down);
+    }
+
     let mut list = summarize(rows, &network, max_rows);
     list.unsent_changes = unsent_changes;
     if is_counting && list.down.files > 0 {
@@ -242,35 +248,35 @@ fn downloads(session: &RemoteSession, root: NodeId) -> Result<Vec<DeviceTransfer
 /// The conditions that apply to all transfers of a device.
 #[derive(Default)]
 struct Network {
-    mode: NetworkMode,
+    gate: Gate,
     is_offline: bool,
-    is_outside_window: bool,
+    up_bytes_per_s: u64,
+    down_bytes_per_s: u64,
 }
 
 impl Network {
     /// Returns the state of `row`, or the reason for which the device holds it up. `is_syncing` is
-    /// true if a synced file is moving. On a metered network, only a single `larder sync` does that.
+    /// true if a synced file is moving. When metered, only a single `larder sync` does that.
     fn state_of(&self, row: &DeviceTransfer, is_syncing: bool) -> TransferActivity {
         use TransferCause::{Copy, Fetch, Peer, Pin, Publish, Read, Receive, Save, Send, Sync};
-        let runs_when_metered = match row.cause {
+        let is_explicit = match row.cause {
             Read | Copy | Send | Receive => true,
             Sync => is_syncing,
             Save | Fetch | Pin | Publish | Peer => false,
         };
+        let direction = match row.direction {
+            TransferDirection::Up => Direction::Up,
+            TransferDirection::Down => Direction::Down,
+        };
 
-        if !row.state.is_running() {
-            row.state
-        } else if self.mode == NetworkMode::Paused {
-            TransferActivity::Paused
-        } else if self.mode == NetworkMode::Metered && !runs_when_metered {
-            TransferActivity::Metered
-        } else if self.is_outside_window && row.direction == TransferDirection::Up {
-            TransferActivity::OutsideWindow
-        } else if self.is_offline && row.speed_bytes_per_s == 0 {
+        match self.gate.hold(direction, is_explicit) {
+            _ if !row.state.is_running() => row.state,
+            Some(Hold::Paused) => TransferActivity::Paused,
+            Some(Hold::Metered) => TransferActivity::Metered,
+            Some(Hold::OutsideWindow) => TransferActivity::OutsideWindow,
             // Peers can keep a transfer moving without the server.
-            TransferActivity::Offline
-        } else {
-            row.state
+            None if self.is_offline && row.speed_bytes_per_s == 0 => TransferActivity::Offline,
+            None => row.state,
         }
     }
 }
@@ -292,15 +298,15 @@ fn summarize(mut rows: Vec<DeviceTransfer>, network: &Network, max_rows: usize) 
         .into_iter()
         .partition(|row| row.direction == TransferDirection::Up);
     let mut list = TransferList {
-        mode: network.mode,
-        up: totals(&up),
-        down: totals(&down),
+        mode: network.gate.mode,
+        up: totals(&up, network.up_bytes_per_s),
+        down: totals(&down, network.down_bytes_per_s),
         ..TransferList::default()
     };
 
     for rows in [up, down] {
         for transfer in rows.into_iter().take(max_rows) {
-            let left_s = totals(std::slice::from_ref(&transfer)).left_s;
+            let left_s = totals(std::slice::from_ref(&transfer), 0).left_s;
             list.transfers.push(ListedTransfer { transfer, left_s });
         }
     }
@@ -308,12 +314,20 @@ fn summarize(mut rows: Vec<DeviceTransfer>, network: &Network, max_rows: usize) 
     list
 }
 
-fn totals(rows: &[DeviceTransfer]) -> TransferTotals {
+/// Adds up sorted rows, which share a line that is measured at `line_bytes_per_s`.
+fn totals(rows: &[DeviceTransfer], line_bytes_per_s: u64) -> TransferTotals {
     let sum =
         |amount: fn(&DeviceTransfer) -> u64| rows.iter().map(amount).fold(0, u64::saturating_add);
     let done_bytes = sum(|row| row.done_bytes);
     let total_bytes = sum(|row| row.total_bytes);
-    let speed_bytes_per_s = sum(|row| row.speed_bytes_per_s);
+
+    // Small files are gone before they have a speed of their own.
+    let mut state = rows.first().map(|row| row.state);
+    let mut speed_bytes_per_s = sum(|row| row.speed_bytes_per_s);
+    if rows.len() > 1 && rows[0].state.is_running() && line_bytes_per_s > speed_bytes_per_s {
+        state = Some(TransferActivity::Active);
+        speed_bytes_per_s = line_bytes_per_s;
+    }
 
     let will_finish = speed_bytes_per_s > 0 && rows.iter().all(|row| row.state.is_running());
     let left_bytes = total_bytes.saturating_sub(done_bytes);
@@ -323,7 +337,7 @@ fn totals(rows: &[DeviceTransfer]) -> TransferTotals {
         total_bytes,
         speed_bytes_per_s,
         left_s: will_finish.then(|| left_bytes.div_ceil(speed_bytes_per_s)),
-        state: rows.first().map(|row| row.state),
+        state,
         is_counting: false,
     }
 }
@@ -436,12 +450,25 @@ mod tests {
     }
 
     #[test]
+    fn time_left_for_small_files_follows_the_line() {
+        assert_eq!(totals(&vec![row(Save, Queued); 10], 400).left_s, Some(2));
+        assert_eq!(
+            totals(&vec![row(Save, Paused); 10], 400).speed_bytes_per_s,
+            0
+        );
+    }
+
+    #[test]
     fn rows_say_why_the_device_holds_them_up() {
-        let states = |mode, is_offline, is_outside_window| {
+        let states = |mode, is_offline, is_outside_window: bool| {
+            let uploads_resume_at = is_outside_window.then_some(larder_core::Timestamp(1));
             let network = Network {
-                mode,
+                gate: Gate {
+                    mode,
+                    uploads_resume_at,
+                },
                 is_offline,
-                is_outside_window,
+                ..Network::default()
             };
             [
                 (Save, Queued),

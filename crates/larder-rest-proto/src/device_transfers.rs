@@ -124,7 +124,7 @@ pub struct TransferTotals {
     /// The seconds until all files are done. Null if that is unknown, for example because one of
     /// them is paused.
     pub left_s: Option<u64>,
-    /// The state of the first transfer, or null if there is none.
+    /// `active` if content is moving, and otherwise the state of the first transfer, if any.
     pub state: Option<TransferActivity>,
     /// True if more pinned files may follow, which have not been counted yet.
     pub is_counting: bool,
