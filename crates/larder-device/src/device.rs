@@ -429,11 +429,21 @@ impl Device {
             return;
         }
 
-        let threads = missing.len().min(MAX_OPENING_THREADS);
-        // Each project records its own failure.
-        let _ = larder_sync::parallel_for_each("larder-open", threads, missing.iter(), |known| {
-            self.open_project(known, *settings);
-            Ok(())
+        let queue = Mutex::new(missing.iter());
+        let next = || queue.lock().next();
+        let open = || {
+            while let Some(known) = next() {
+                self.open_project(known, *settings);
+            }
+        };
+        // This thread only waits, because it may be running async code, which cannot make calls.
+        std::thread::scope(|scope| {
+            for _ in 0..missing.len().min(MAX_OPENING_THREADS) {
+                let thread = std::thread::Builder::new().name("larder-open".into());
+                if thread.spawn_scoped(scope, open).is_err() {
+                    open();
+                }
+            }
         });
         self.changes.send_replace(());
     }
