@@ -7,11 +7,14 @@ use super::{escape, progress};
 use larder_core::{Error, ErrorKind, Result};
 use larder_daemon::config::options::GlobalOptions;
 use larder_daemon::config::{Config, StoreSettings, logging};
-use larder_daemon::control::client::decode;
-use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::control::client::{self, decode};
+use larder_daemon::control::protocol::{ControlRequest, FoldersRequest};
 use larder_daemon::control::publication;
 use larder_device::credentials::RegisteredServer;
+use larder_device::folders;
 use larder_device::problems::{self, DeviceProblem};
+use larder_rest_proto::DeviceFolder;
+use larder_system::data_directory::is_device;
 use larder_system::paths::is_set_up;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -153,9 +156,54 @@ impl CliContext {
     /// # Errors
     /// Errors from [`CliContext::resolve`].
     pub fn store_at(&self, path: &Path) -> Result<StoreSettings> {
-        match target::drive_at(path)? {
+        match self.drive_at(path)? {
             Some(data) => self.store_in(Some(data)),
             None => Ok(self.resolve(path)?.0),
+        }
+    }
+
+    /// Like [`target::drive_at`], but also finds the device that has a local folder at or above
+    /// `path`. Does not touch that folder, which may hang.
+    pub fn drive_at(&self, path: &Path) -> Result<Option<PathBuf>> {
+        let mounted = target::drive_at(path)?;
+        if mounted.is_some()
+            || self
+                .target(path)
+                .is_ok_and(|target| target.source.is_some())
+        {
+            return Ok(mounted);
+        }
+
+        let path = target::normalize(&target::absolute(path)?)
+            .display()
+            .to_string();
+        let devices = match self.options.data {
+            Some(_) => vec![self.store()?.data],
+            None => target::login_devices()
+                .into_iter()
+                .map(|(data, _)| data)
+                .collect(),
+        };
+        for data in devices.into_iter().filter(|data| is_device(data)) {
+            let folders = self.folders_of(&self.store_in(Some(data.clone()))?)?;
+            if folders
+                .iter()
+                .any(|folder| Path::new(&path).starts_with(&folder.local_path))
+            {
+                return Ok(Some(data));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Describes the local folders of a device, without starting its process or opening its store.
+    pub fn folders_of(&self, store: &StoreSettings) -> Result<Vec<DeviceFolder>> {
+        let request = ControlRequest::Folders {
+            request: FoldersRequest::List,
+        };
+        match client::send_to_running(store, &request)? {
+            Some(response) => decode(&response),
+            None => Ok(folders::without_process(&store.data)),
         }
     }
 
@@ -261,10 +309,12 @@ impl CliContext {
         let mounted = target::devices().unwrap_or_default();
         let mut servers = RegisteredServer::registered_urls();
         servers.retain(|url| !mounted.iter().any(|(data, _)| target::mirrors(data, url)));
-        servers
-            .iter()
-            .filter_map(|url| problems::of_unmounted(url))
-            .collect()
+        let mut found = Vec::new();
+        for url in &servers {
+            found.extend(problems::of_unmounted(url));
+            found.extend(problems::of_stopped_folders(url));
+        }
+        found
     }
 
     /// Like [`CliContext::sources`], but skips the default drive and stopped devices.

@@ -70,7 +70,17 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
     (
         "Keep a folder in sync",
-        "larder sync ~/Documents home/docs --watch",
+        "larder sync ~/Documents home/docs --keep",
+    ),
+    ("Show the state of each folder", "larder folders list"),
+    (
+        "Approve a folder that was added in the web app",
+        "larder folders approve ID",
+    ),
+    ("Stop syncing a folder", "larder folders remove ~/Documents"),
+    (
+        "Run the folders after a reboot, from cron",
+        "larder folders start",
     ),
     (
         "Make a large folder available to the team project",
@@ -329,14 +339,6 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Suspend a schedule", "larder admin schedule disable ID"),
     ("Reactivate a schedule", "larder admin schedule enable ID"),
     ("Delete a schedule", "larder admin schedule remove ID"),
-    (
-        "Approve a schedule that was created in the web app",
-        "larder admin schedule allow ID",
-    ),
-    (
-        "Run due schedules from cron",
-        "larder admin schedule serve --once",
-    ),
     (
         "Cancel the fetches of a folder",
         "larder admin cancel ~/Larder/photos/2026",

@@ -17,7 +17,9 @@ pub const GROUPS: [(&str, &[&str]); 8] = [
     ),
     (
         "Work with files",
-        &["copy", "send", "receive", "sync", "publish", "search"],
+        &[
+            "copy", "send", "receive", "sync", "publish", "folders", "search",
+        ],
     ),
     (
         "Recover files",

@@ -6,7 +6,7 @@
 //! - `commands` has one module per command, with its arguments and implementation. `api` has the
 //!   commands that use a server's REST API, and `backup` has `larder backup`.
 //! - `context` holds the state that all commands share. `target` and `project_path` resolve
-//!   arguments to a drive or server.
+//!   arguments to a drive or server, and `device_process` starts a device's process.
 //! - `output`, `progress`, `screen`, `prompt` and `failure` write to the terminal, and `escape`
 //!   sanitizes untrusted text for them.
 //! - `help` and `examples` lay out `larder --help`.
@@ -16,6 +16,7 @@ mod api;
 mod backup;
 mod commands;
 mod context;
+mod device_process;
 mod escape;
 mod examples;
 mod failure;
@@ -62,6 +63,7 @@ use commands::emblems::EmblemsArgs;
 use commands::events::EventsArgs;
 use commands::export::ExportArgs;
 use commands::fetch::FetchArgs;
+use commands::folders::FoldersArgs;
 use commands::forget::ForgetArgs;
 use commands::free::FreeArgs;
 use commands::history::{DeletedArgs, RestoreArgs, VersionsArgs};
@@ -131,6 +133,7 @@ enum EverydayCommand {
     Receive(ReceiveArgs),
     Sync(SyncArgs),
     Publish(PublishArgs),
+    Folders(FoldersArgs),
     Search(SearchArgs),
     Versions(VersionsArgs),
     Deleted(DeletedArgs),
@@ -289,6 +292,7 @@ impl EverydayCommand {
             EverydayCommand::Receive(args) => args.run(context),
             EverydayCommand::Sync(args) => args.run(context),
             EverydayCommand::Publish(args) => args.run(context),
+            EverydayCommand::Folders(args) => args.run(context),
             EverydayCommand::Search(args) => args.run(context),
             EverydayCommand::Versions(args) => args.run(context),
             EverydayCommand::Deleted(args) => args.run(context),

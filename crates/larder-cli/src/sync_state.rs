@@ -1,8 +1,9 @@
 //! Locates the state that `larder sync` and `larder copy` keep on this machine.
 
 use crate::context::CliContext;
-use larder_core::{ChunkId, Result};
+use larder_core::Result;
 use larder_daemon::config::options::ServerOptions;
+use larder_device::folders::pair;
 use larder_sync::SharedIds;
 use larder_sync::folder::OwnFiles;
 use larder_system::{data_directory, paths};
@@ -37,7 +38,6 @@ pub fn own_files(context: &CliContext) -> OwnFiles {
 /// Returns the pool of IDs for new nodes in `project` for the login with the ID `login`. All of its
 /// synced folders and uploads share the pool.
 pub fn shared_ids(context: &CliContext, login: &str, project: &str) -> Result<SharedIds> {
-    let name = ChunkId::from_body(format!("{login}\0{project}").as_bytes()).prefix();
     let state_root = state_directory(context).ok_or_else(paths::no_home_error)?;
-    Ok(SharedIds::new(state_root.join(format!("ids-{name:016x}"))))
+    Ok(pair::shared_ids(&state_root, login, project))
 }

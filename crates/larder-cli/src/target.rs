@@ -363,7 +363,7 @@ pub fn remotes_or_stopped() -> Result<Vec<(PathBuf, PathBuf)>> {
 }
 
 /// Returns the data directory and the server's address for each login's device, running or not.
-fn login_devices() -> Vec<(PathBuf, PathBuf)> {
+pub fn login_devices() -> Vec<(PathBuf, PathBuf)> {
     let mut devices = Vec::new();
     for url in RegisteredServer::registered_urls() {
         if let Ok(login) = RegisteredServer::load(&url)
@@ -536,7 +536,7 @@ pub fn last_server(url: Option<&str>, as_json: bool) -> Result<RegisteredServer>
 
 /// Removes `.` and `..` from a path. It does not access the file system, because the file may be
 /// gone.
-fn normalize(path: &Path) -> PathBuf {
+pub fn normalize(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for component in path.components() {
         match component {

@@ -10,7 +10,6 @@
 //!   what to fetch or when to retry. [`CountedOrigin`] adds metrics, and [`Peers`] fetches chunks
 //!   from other devices.
 //! - [`transfer`] uploads and downloads files and folders without a mirror.
-//! - [`scheduled`] runs this device's schedules.
 //! - [`room`] sends files from one person to another.
 //!
 //! # Example
@@ -55,7 +54,6 @@ mod response;
 mod response_timeout;
 mod rest;
 pub mod room;
-pub mod scheduled;
 mod server;
 mod socket;
 mod state_file;

@@ -8,7 +8,7 @@ use larder_core::Result;
 use larder_core::percent::encoded;
 use larder_rest_proto::{
     DeviceCommands, DeviceReport, ListPage, NewDownload, NewRunReport, NextRun, Project,
-    RequestedDownload, TransferChange, TransferEntry,
+    RequestedDownload, ScheduleEntry, TransferChange, TransferEntry,
 };
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -83,11 +83,31 @@ impl ApiClient {
         self.call(Method::PATCH, &path, change)
     }
 
-    pub(crate) fn claim_run(&self) -> Result<NextRun> {
+    /// Returns the schedules of the device with this ID. All of a user's schedules fit on one page.
+    pub fn schedules_of(&self, device_id: &str) -> Result<Vec<ScheduleEntry>> {
+        let path = format!("/api/schedules?limit={PAGE_SIZE}");
+        let mut page: ListPage<ScheduleEntry> = self.json(Method::GET, &path, Vec::new())?;
+        page.items
+            .retain(|schedule| schedule.device_id.as_deref() == Some(device_id));
+        Ok(page.items)
+    }
+
+    /// Removes a schedule.
+    pub fn remove_schedule(&self, id: &str) -> Result<IgnoredAny> {
+        self.json(
+            Method::DELETE,
+            &format!("/api/schedules/{}", encoded(id)),
+            Vec::new(),
+        )
+    }
+
+    /// Claims this device's next scheduled run, if one is due.
+    pub fn claim_run(&self) -> Result<NextRun> {
         self.json(Method::POST, "/api/devices/current/runs", Vec::new())
     }
 
-    pub(crate) fn report_run(&self, schedule: &str, report: &NewRunReport) -> Result<IgnoredAny> {
+    /// Reports on a scheduled run. Fails with `NotFound` if the run was canceled.
+    pub fn report_run(&self, schedule: &str, report: &NewRunReport) -> Result<IgnoredAny> {
         self.call(
             Method::POST,
             &format!("/api/schedules/{schedule}/reports"),

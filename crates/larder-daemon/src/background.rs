@@ -11,7 +11,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Child, Command, ExitCode, Stdio};
 
 /// Environment variable that marks the child.
 const CHILD_ENV_VAR: &str = "LARDER_DAEMON_CHILD";
@@ -49,6 +49,40 @@ pub fn start() -> Result<ExitCode> {
     let status = child.wait().map_err(io_error)?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(ExitCode::from(code.unwrap_or(1)))
+}
+
+/// Starts `command` as a background child, and waits until it is ready or has exited. The child
+/// keeps running at least until the result is dropped, so that the caller can give it work.
+///
+/// # Errors
+/// `Unavailable` if the child has failed, in which case it has printed the reason.
+pub fn start_for_command(command: &mut Command) -> Result<Child> {
+    let io_error = |e| Error::io("starting the background process", e);
+    command
+        .env(CHILD_ENV_VAR, "1")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut child = command.spawn().map_err(io_error)?;
+
+    let stdout = child.stdout.take().expect("the output is piped");
+    let output = std::io::read_to_string(stdout).map_err(io_error)?;
+    if !output.lines().any(is_ready_line) && !child.wait().map_err(io_error)?.success() {
+        return Err(Error::unavailable("the background process did not start"));
+    }
+    Ok(child)
+}
+
+/// Keeps `guard` until the parent has dropped the result of [`start_for_command`], or has died.
+pub(crate) fn keep_for_parent(guard: impl Send + 'static) -> Result<()> {
+    let wait = move || {
+        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        drop(guard);
+    };
+    let thread = std::thread::Builder::new().name("larder-parent".to_owned());
+    thread
+        .spawn(wait)
+        .map(drop)
+        .map_err(|e| Error::io("starting a thread", e))
 }
 
 /// Returns true if `line` is the final line that a process prints once it is ready, in text or JSON

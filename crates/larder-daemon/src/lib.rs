@@ -43,6 +43,8 @@
 //!     http: Some(config.server(&ServerOptions::default())?),
 //!     mount: None,
 //!     publish: None,
+//!     own_files: config.own_files(&common, &ServerOptions::default()),
+//!     may_vacate: false,
 //!     admin_password: None,
 //!     command_prefix: "larder".to_owned(),
 //!     json: false,

@@ -10,7 +10,8 @@ use larder_core::{Error, ErrorKind, Result};
 use larder_device::credentials::RegisteredServer;
 use larder_device::desktop_thumbnails::{self, MOUNT_POINTS_FILE};
 use larder_device::device::{Device, DeviceProject, PEERS_FOLDER};
-use larder_device::known_projects::MIRRORS_FILE;
+use larder_device::folders::FOLDERS_FILE;
+use larder_device::known_projects::{KnownProjects, MIRRORS_FILE};
 use larder_device::login::remove_device;
 use larder_device::paused_paths::PAUSED_FILE;
 use larder_device::project_url::device_directory;
@@ -26,7 +27,7 @@ use std::{fs, io};
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// What a device stores in its data directory. The origin file comes last, so that the remains of
 /// an interrupted removal still have an owner.
-const CACHE_ENTRIES: [&str; 16] = [
+const CACHE_ENTRIES: [&str; 17] = [
     "segments",
     "index",
     "staging",
@@ -39,6 +40,7 @@ const CACHE_ENTRIES: [&str; 16] = [
     "larder.log",
     MIRRORS_FILE,
     PAUSED_FILE,
+    FOLDERS_FILE,
     MOUNT_POINTS_FILE,
     sent_marker::FILE_NAME,
     "lock",
@@ -113,7 +115,9 @@ pub fn log_out(login: &RegisteredServer, caches: &[StoreSettings]) -> Result<Log
 /// Removes a cache, or returns why it has to stay.
 fn remove_cache(login: &RegisteredServer, cache: &StoreSettings) -> Result<()> {
     let data = &cache.data;
-    if login.check().is_err() {
+    // A device that has only synced folders caches nothing.
+    let is_empty = KnownProjects::read(data).is_ok_and(|known| known.projects.is_empty());
+    if !is_empty && login.check().is_err() {
         return Err(Error::unavailable(if sent_marker::exists(data) {
             "all changes were sent, but the server has not confirmed that it still has them"
         } else {

@@ -219,6 +219,13 @@ impl Ready {
             suggestions.push("open the first URL in a browser".to_owned());
         }
 
+        if suggestions.is_empty() {
+            suggestions.push(format!(
+                "list the folders with `{} folders`",
+                self.command_prefix
+            ));
+        }
+
         let mut lines = vec![format!("Next     {}", suggestions.join(", or "))];
         if let Some(url) = &self.url {
             lines.push(format!(

@@ -6,13 +6,14 @@
 use super::http_server::{self, HttpServer};
 use super::ready::Ready;
 use super::signals::{Signals, WakeReason};
-use super::{maintenance, sd_notify};
+use super::{background, maintenance, sd_notify};
 use crate::config::StoreSettings;
 use crate::config::audited::audited_settings;
 use crate::config::listen_record;
 use crate::config::server::ServerSettings;
 use crate::control::handlers::{DaemonDeps, RequestHandler};
 use crate::control::{client, rest, server};
+use crate::drive::mount_table;
 use crate::drive::mounts::{
     Mounts, create_mount_point, protect_mount_point, remount_dead_mounts, warn_about_dead_mounts,
 };
@@ -21,10 +22,12 @@ use crate::drive::shown_folders;
 use crate::metrics::Metrics;
 use crate::notify::{self, Notifier};
 use larder_core::{Error, ErrorKind, Result};
+use larder_device::folders::MachineSettings;
 use larder_drive::{Stoppable, Worker};
 use larder_server::listener::HttpListener;
 use larder_server::tls::CertificateSource;
 use larder_store::workers;
+use larder_sync::folder::OwnFiles;
 use larder_sync::{PublishSettings, UnsentFiles};
 use larder_system::source::{MountSource, Scope};
 use larder_system::tls::Tls;
@@ -42,8 +45,6 @@ use tokio::time::Instant;
 /// command occupies one. The fair thread pools for the API, WebDAV and share links run up to 224
 /// jobs at a time, and up to 224 more jobs may be paused while still occupying a thread.
 const MAX_BLOCKING_THREADS: usize = 512;
-/// How often a mount-only process checks whether its mount still exists.
-const MOUNT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// At shutdown, how long saving the open files in a mount of a server's project may wait for
 /// missing data to be fetched. If the data does not arrive, the changes are still saved, in a file
 /// next to the original. Together with the wait for applications that are using the mount, this
@@ -71,6 +72,10 @@ pub struct DaemonPlan {
     pub mount: Option<MountPlan>,
     /// The local folder to publish, if any.
     pub publish: Option<PublishSettings>,
+    /// The files that a device's folders leave out.
+    pub own_files: OwnFiles,
+    /// Whether the process obeys a request to vacate the drive while it only runs folders.
+    pub may_vacate: bool,
     /// Password for the first user. With `None`, one is generated.
     pub admin_password: Option<String>,
     /// The prefix for commands that target this drive, such as `larder --data DIR`.
@@ -107,8 +112,8 @@ pub struct MountPlan {
     pub is_optional: bool,
 }
 
-/// Runs `plan` until a termination signal arrives or, for a mount-only process, until its mount is
-/// gone.
+/// Runs `plan` until a termination signal arrives or, unless the process is a server, until it has
+/// no mounts, folders or commands left.
 pub fn run(plan: DaemonPlan) -> Result<()> {
     let runtime = runtime()?;
     let outcome = runtime.block_on(serve(plan));
@@ -246,6 +251,21 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     ready.backup = opened.backup().map(|(_, backup)| (*backup).clone());
 
     let is_server = http_server.is_some();
+    if let Some(device) = opened.device() {
+        device.start_folders(MachineSettings {
+            own_files: plan.own_files.with([data.clone()]),
+            use_peers: plan.store.peer_port.is_some(),
+            mount_points: || {
+                Ok(mount_table::all()?
+                    .into_iter()
+                    .map(|mount| mount.dir)
+                    .collect())
+            },
+        })?;
+        if background::is_child() && plan.mount.is_none() {
+            background::keep_for_parent(mounts.keep_alive()?)?;
+        }
+    }
     let control_socket = server::listen(&data)?;
     let deps = DaemonDeps {
         address: http_server.as_ref().map(|http_server| http_server.address),
@@ -259,7 +279,8 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
             .as_ref()
             .map(|http_server| http_server.health.clone()),
         mounts,
-        is_mount_only: !is_server && !publishes,
+        may_vacate: plan.may_vacate,
+        exits_when_unused: !is_server && !publishes,
         metrics,
     };
     let handler = Arc::new(RequestHandler::for_daemon(opened, deps));
@@ -585,12 +606,7 @@ impl Daemon {
     /// Returns when the process should exit. SIGHUP reloads the certificate, or a device's list of
     /// projects.
     pub(super) async fn wait_for_stop(&self, signals: &mut Signals) {
-        let is_mount_only = self
-            .handler
-            .daemon()
-            .is_some_and(|daemon| daemon.is_mount_only);
-        let mut checks = tokio::time::interval(MOUNT_CHECK_INTERVAL);
-        loop {
+        while !self.handler.should_exit() {
             tokio::select! {
                 wake_reason = signals.receive() => {
                     if wake_reason == WakeReason::Stop {
@@ -601,11 +617,7 @@ impl Daemon {
                         device.request_list();
                     }
                 }
-                _ = checks.tick(), if is_mount_only => {
-                    if self.handler.should_exit() {
-                        return;
-                    }
-                }
+                () = self.handler.work_ended() => {}
             }
         }
     }

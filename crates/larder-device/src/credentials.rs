@@ -15,14 +15,13 @@
 
 use crate::certificates::parse_trust_anchors;
 use larder_client::save_json;
-use larder_client::scheduled::DeviceFolders;
 use larder_client::{ApiClient, Credentials, HttpOrigin, RateLimiter};
 use larder_core::{ChunkId, Error, Result};
 use larder_device_proto::WireDrive;
 use larder_rest_proto::ChangedPassword;
 use larder_rest_proto::NewPassword;
 use larder_store::log::Disk;
-use larder_system::paths::{config_directory, home, logins_directory};
+use larder_system::paths::logins_directory;
 use larder_system::public_url::{PublicUrl, is_this_machine};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -240,17 +239,6 @@ impl RegisteredServer {
         self.connection()?
             .json::<Value>(http::Method::GET, "/api/projects", Vec::new())
             .map(|_| ())
-    }
-
-    /// Returns the local directories that are needed to run the server's schedules on this machine.
-    pub fn folders(&self) -> Result<DeviceFolders> {
-        let config_dir =
-            config_directory().ok_or_else(|| Error::invalid("this user has no home directory"))?;
-        Ok(DeviceFolders {
-            server: self.url.clone(),
-            config_dir,
-            home: home(),
-        })
     }
 
     /// Logs out of any saved password session, and deletes the saved login.

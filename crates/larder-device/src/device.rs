@@ -9,6 +9,7 @@
 //! as a problem, and the others keep working.
 
 use crate::credentials::fetch_drive;
+use crate::folders::{self, FolderEnv, Folders, MachineSettings};
 use crate::known_projects::{KnownProject, KnownProjects, ProjectState};
 use crate::meter::BandwidthMeter;
 use crate::origin_file::OriginFile;
@@ -73,6 +74,7 @@ pub struct Device {
     listing: Mutex<()>,
     evictor: Evictor,
     paused_paths: PausedPaths,
+    folders: Arc<Folders>,
     /// Set once peer-to-peer transfers are enabled. `None` if no port could be opened.
     peer_listener: OnceLock<Option<PeerServer>>,
     changes: watch::Sender<()>,
@@ -166,6 +168,7 @@ impl Device {
 
         let device = Self {
             paused_paths: PausedPaths::open(&data, &local_transfers)?,
+            folders: Folders::open(&data, activity.clone()),
             data,
             state,
             settings: Mutex::new(MirrorSettings {
@@ -248,6 +251,24 @@ impl Device {
     /// Returns the signal that transfers or problems may have changed, which wakes idle views.
     pub fn activity(&self) -> &watch::Sender<()> {
         &self.deps.activity
+    }
+
+    /// Returns the ordinary local folders.
+    pub fn folders(&self) -> &Arc<Folders> {
+        &self.folders
+    }
+
+    /// Starts running the folders. A command that opens the device for a moment does not call this.
+    pub fn start_folders(&self, machine: MachineSettings) -> Result<()> {
+        let deps = &self.deps;
+        let env = FolderEnv {
+            login: deps.login.clone(),
+            client: deps.login.guarded_sibling(&deps.client, |_| true),
+            limiter: deps.limiter.clone(),
+            transfers: deps.local_transfers.clone(),
+            machine,
+        };
+        folders::start(&self.folders, env)
     }
 
     /// Returns the counters of all projects' calls to the server.
@@ -676,6 +697,7 @@ impl Device {
     /// Stops syncing, and cancels every wait for the server.
     pub fn stop(&self) {
         self.is_stopped.store(true, Ordering::SeqCst);
+        self.folders.stop();
         // The evictor stops first, because fetches may be waiting for free space.
         self.evictor.stop();
         if let Some(Some(listener)) = self.peer_listener.get() {

@@ -3,6 +3,7 @@
 //!
 //! - `device` holds everything that the projects of one drive share, and `session` keeps one of
 //!   them in sync. `meter` applies the rate limits.
+//! - `folders` runs the ordinary local folders, and their schedules.
 //! - `origin_file` and `known_projects` record which server and projects a data directory mirrors,
 //!   and `project_url` finds that directory for a URL.
 //! - `discovery` resolves an address to a server, and `login` registers this machine with that
@@ -23,6 +24,7 @@ pub mod credentials;
 pub mod desktop_thumbnails;
 pub mod device;
 pub mod discovery;
+pub mod folders;
 pub mod known_projects;
 pub mod login;
 pub mod meter;

@@ -5,12 +5,15 @@
 
 use crate::credentials::RegisteredServer;
 use crate::device::{Device, DeviceProject};
+use crate::folders;
+use crate::known_projects::KnownProjects;
 use crate::known_projects::MAX_PROJECTS;
 use crate::project_url::device_directory;
 use crate::sent_marker;
 use crate::session::RemoteSession;
 use larder_core::{DrivePath, ErrorKind, NodeId, ProjectNumber, Result};
 use larder_drive::fetch::Download;
+use larder_rest_proto::{DeviceFolder, FolderState};
 use larder_sync::conflict::conflicts_below;
 use larder_sync::{FeedFailure, PushStatus};
 use larder_system::shell::shell_quote;
@@ -38,8 +41,8 @@ pub struct DeviceProblem {
     /// The name of the project, unless the problem is the whole device's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// What the problem is about, depending on the code: the server's URL, a mount point, a
-    /// program's name, or the path of the first file in conflict.
+    /// What the problem is about, depending on the code: the server's URL, a mount point, a local
+    /// folder, a program's name, or the path of the first file in conflict.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
     /// The number of conflicts or rejected changes.
@@ -82,6 +85,14 @@ pub enum DeviceProblemCode {
     Held,
     /// The server did not accept a change, which is now in a recovery folder.
     Rejected,
+    /// A local folder is stuck, or its last run has failed.
+    FolderFailed,
+    /// No process is running a local folder.
+    FolderStopped,
+    /// A folder that was added elsewhere waits for approval on this device.
+    FolderUnapproved,
+    /// A local folder has never been synced.
+    FolderNeverRan,
     /// A file was changed in two places.
     Conflict,
     /// The server has been unreachable for an hour.
@@ -109,6 +120,10 @@ impl DeviceProblemCode {
             Self::QuotaFull => "quota full",
             Self::Held => "changes held",
             Self::Rejected => "change rejected",
+            Self::FolderFailed => "folder stuck",
+            Self::FolderStopped => "folder stopped",
+            Self::FolderUnapproved => "approval needed",
+            Self::FolderNeverRan => "never synced",
             Self::Conflict => "conflict",
             Self::Unreachable => "no server",
             Self::Unsent => "uploads stuck",
@@ -188,8 +203,44 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
         ));
     }
 
+    if only.is_none() {
+        problems.extend(device.folders().list().iter().filter_map(of_folder));
+    }
+
     problems.sort_by_key(|problem| problem.code);
     problems
+}
+
+/// Returns the problem of a local folder, if its state needs the user.
+pub fn of_folder(folder: &DeviceFolder) -> Option<DeviceProblem> {
+    let code = match folder.state {
+        FolderState::Failed => DeviceProblemCode::FolderFailed,
+        FolderState::Stopped => DeviceProblemCode::FolderStopped,
+        FolderState::Unapproved => DeviceProblemCode::FolderUnapproved,
+        FolderState::NeverRan => DeviceProblemCode::FolderNeverRan,
+        FolderState::Waiting
+        | FolderState::Paused
+        | FolderState::Syncing
+        | FolderState::Disabled
+        | FolderState::Scheduled
+        | FolderState::UpToDate => return None,
+    };
+    let summary = format!("{} is {}", folder.local_path, folder.state_text());
+    let next_step = folder.next_step.clone().unwrap_or_default();
+    Some(DeviceProblem::new(code, summary, next_step).about(&folder.local_path))
+}
+
+/// Returns the problems of the folders of a device whose process is not running. `server` is the
+/// URL that identifies its login.
+pub fn of_stopped_folders(server: &str) -> Vec<DeviceProblem> {
+    let login = RegisteredServer::load(server).ok();
+    let Some(data) = login.as_ref().and_then(device_directory) else {
+        return Vec::new();
+    };
+    folders::without_process(&data)
+        .iter()
+        .filter_map(of_folder)
+        .collect()
 }
 
 /// Returns the problem of a drive that is not mounted, unless all its changes are known to have
@@ -197,7 +248,8 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
 pub fn of_unmounted(server: &str) -> Option<DeviceProblem> {
     let login = RegisteredServer::load(server).ok()?;
     let data = device_directory(&login)?;
-    if !data.exists() || sent_marker::exists(&data) {
+    let was_never_mounted = KnownProjects::read(&data).is_ok_and(|known| known.projects.is_empty());
+    if was_never_mounted || sent_marker::exists(&data) {
         return None;
     }
 

@@ -148,6 +148,8 @@ pub struct FuseOptions {
     pub threads: usize,
     /// Request metrics, which several mounts may share.
     pub requests: Arc<RequestMetrics>,
+    /// Is woken when the connection has closed, for example after umount(8).
+    pub on_close: Option<std::task::Waker>,
 }
 
 impl FuseOptions {
@@ -170,6 +172,7 @@ impl Default for FuseOptions {
             source,
             allow_other: is_root,
             default_permissions: true,
+            on_close: None,
             allow_idmap: false,
             read_only: false,
             suid: false,

@@ -175,6 +175,7 @@ fn serve(
     }
 
     let closed = Arc::new(ClosedFlag::default());
+    let on_close = options.on_close.clone();
     let closed_flag = closed.clone();
     let session_views = views.clone();
     let session_supervisor = supervisor.clone();
@@ -194,6 +195,9 @@ fn serve(
             mount_stack::remove_dead_mounts(&path);
         }
         closed_flag.set();
+        if let Some(waker) = on_close {
+            waker.wake();
+        }
     })?;
 
     Ok(FuseMount {

@@ -32,6 +32,7 @@
     reason = "doc comments become the API description, where some fields need none"
 )]
 
+mod device_folders;
 mod device_transfers;
 mod files;
 mod history;
@@ -50,8 +51,9 @@ mod users;
 pub mod words;
 
 pub use {
-    device_transfers::*, files::*, history::*, progress::*, projects::*, report::*, rooms::*,
-    schedules::*, shares::*, space::*, tokens::*, transfers::*, uploads::*, users::*,
+    device_folders::*, device_transfers::*, files::*, history::*, progress::*, projects::*,
+    report::*, rooms::*, schedules::*, shares::*, space::*, tokens::*, transfers::*, uploads::*,
+    users::*,
 };
 
 use serde::{Deserialize, Serialize};

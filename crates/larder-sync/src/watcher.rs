@@ -182,6 +182,11 @@ impl FolderChanges {
         }
     }
 
+    /// Returns true if [`FolderChanges::wait`] has changes to return.
+    pub fn has_pending(&self) -> bool {
+        self.state.lock().times.is_some()
+    }
+
     fn handle_event(&self, event: notify::Result<Event>) {
         let mut state = self.state.lock();
         match event {
@@ -264,7 +269,7 @@ impl FolderChanges {
     }
 
     /// Stops watching, so that current and future waits return immediately.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         self.state.lock().is_stopped = true;
         self.changed.notify_all();
     }

@@ -70,14 +70,14 @@ fn units_pass_systemd_analyze() {
     copy_unit("larder-mount@.service", &user);
     let project = folder.path().join("larder@.service");
     copy_unit("larder@.service", &project);
-    let schedules = folder.path().join("larder-schedules.service");
-    copy_unit("larder-schedules.service", &schedules);
+    let folders = folder.path().join("larder-device@.service");
+    copy_unit("larder-device@.service", &folders);
     let user_flag: &[&str] = &["--user"];
     let units = [
         (&[][..], &system),
         (user_flag, &user),
         (user_flag, &project),
-        (user_flag, &schedules),
+        (user_flag, &folders),
     ];
     for (arguments, unit) in units {
         let output = verify(arguments, unit);

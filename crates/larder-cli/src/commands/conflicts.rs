@@ -3,7 +3,7 @@
 //! `control::conflicts` handles mounts, and `sync::pairs` handles synced folders. A *pair* is a
 //! local folder together with the folder on a server that it is synced with.
 
-use super::sync::pairs::SyncPair;
+use super::sync::pairs;
 use crate::context::CliContext;
 use crate::output::Table;
 use crate::{escape, progress, target};
@@ -13,6 +13,7 @@ use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client::decode;
 use larder_daemon::control::conflicts::ConflictResponse;
 use larder_daemon::control::protocol::ControlRequest;
+use larder_device::folders::pair::SyncPair;
 use larder_device::origin_file::OriginFile;
 use larder_device_proto::SplitProject;
 use larder_sync::conflict::Keep;
@@ -63,7 +64,7 @@ impl From<KeepArg> for Keep {
 impl ConflictsArgs {
     /// Lists the conflicts, or resolves one.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let pairs = SyncPair::all(context);
+        let pairs = pairs::all(context);
         let synced = self.path.as_ref().and_then(|path| {
             let path = std::fs::canonicalize(path).ok()?;
             let pair = pairs.iter().find(|pair| path.starts_with(&pair.local))?;
@@ -72,7 +73,7 @@ impl ConflictsArgs {
 
         let Some(keep) = self.keep.map(Keep::from) else {
             let conflicts = match synced {
-                Some((pair, path)) => json!(pair.conflicts(&path)),
+                Some((pair, path)) => json!(pairs::conflicts(pair, &path)),
                 None => self.list(context, &pairs)?,
             };
             context.show(&conflicts, |conflicts: Vec<ConflictResponse>| {
@@ -82,7 +83,7 @@ impl ConflictsArgs {
         };
 
         let response = if let Some((pair, path)) = synced {
-            json!(pair.resolve_conflict(&path, keep)?)
+            json!(pairs::resolve_conflict(pair, &path, keep)?)
         } else {
             let (store, path) = context.resolve_on_device(self.path.as_deref())?;
             let request = ControlRequest::Conflicts {
@@ -120,7 +121,9 @@ impl ConflictsArgs {
             )?;
         }
         if self.path.is_none() {
-            let synced = pairs.iter().flat_map(|pair| pair.conflicts(&pair.local));
+            let synced = pairs
+                .iter()
+                .flat_map(|pair| pairs::conflicts(pair, &pair.local));
             conflicts.extend(synced.map(|conflict| json!(conflict)));
         }
         Ok(Value::Array(conflicts))
@@ -265,8 +268,13 @@ mod tests {
         let data = tempfile::tempdir().expect("the temporary folder is created");
         let mut context = CliContext::default();
         context.options.data = Some(data.path().to_owned());
-        let pair = SyncPair::new(&context, "https://host", "home/notes", Path::new("/notes"));
-        let pairs = [pair.expect("the data directory is known")];
+        let pair = SyncPair::new(
+            data.path(),
+            "https://host",
+            "home/notes",
+            Path::new("/notes"),
+        );
+        let pairs = [pair];
         let list = || {
             ConflictsArgs {
                 path: None,

@@ -120,6 +120,13 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
     mounts.retain(|mount| should_check(mount, is_root));
     findings.extend(mounts.iter().map(|mount| check_mount(settings, mount)));
 
+    if is_single_drive && mounts.is_empty() {
+        for problem in &status.device_problems {
+            let message = format!("{}. {}", problem.summary, problem.next_step);
+            findings.push(Finding::problem(problem.code.label(), message));
+        }
+    }
+
     // The mounts of a device share its problems.
     mounts.sort_by_key(|mount| (mount.data(), !mount.shows_all_projects()));
     mounts.dedup_by_key(|mount| mount.data());

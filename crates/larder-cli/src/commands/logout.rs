@@ -1,15 +1,17 @@
 //! `larder logout`: logs this machine out of a server, and says which of its files stay.
 
-use super::sync::pairs::SyncPair;
+use super::mount::autostart;
+use super::sync::pairs;
 use crate::context::CliContext;
 use crate::output::Fields;
 use crate::{escape, target};
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::config::StoreSettings;
-use larder_daemon::control::publication;
+use larder_daemon::control::{client, publication};
 use larder_daemon::logout::{KeptDirectory, LogoutReport, log_out};
 use larder_device::credentials::{RegisteredServer, parse_server_url};
+use larder_device::folders::pair::SyncPair;
 use larder_device::origin_file::check_device_format;
 use larder_device::project_url::{device_directory, is_device_of};
 use larder_system::shell::shell_quote;
@@ -91,12 +93,16 @@ impl Logout {
     /// `Conflict` while a folder is using the login; `Unsupported` if another version of Larder
     /// wrote its cache; disk errors.
     pub fn run(context: &CliContext, login: &RegisteredServer) -> Result<Self> {
-        let mut pairs = SyncPair::all(context);
+        let mut pairs = pairs::all(context);
         pairs.retain(|pair| pair.belongs_to(login.id()));
         let published = publications(context, login);
-        check_unused(login, &pairs, &published)?;
+        let caches = caches(context, login)?;
+        check_unused(context, login, &caches, &pairs, &published)?;
 
-        let report = log_out(login, &caches(context, login)?)?;
+        let report = log_out(login, &caches)?;
+        for cache in &caches {
+            autostart::disable_folders(&cache.data);
+        }
 
         let synced = pairs.into_iter().map(|pair| (pair.data, pair.local));
         let folders = synced.chain(published).map(|(data, dir)| KeptFolder {
@@ -179,7 +185,9 @@ fn caches(context: &CliContext, login: &RegisteredServer) -> Result<Vec<StoreSet
 
 /// Fails if a mount, a synced folder or a published folder is using `login`.
 fn check_unused(
+    context: &CliContext,
     login: &RegisteredServer,
+    caches: &[StoreSettings],
     pairs: &[SyncPair],
     published: &[(PathBuf, PathBuf)],
 ) -> Result<()> {
@@ -195,6 +203,14 @@ fn check_unused(
     for pair in pairs.iter().filter(|pair| pair.is_running()) {
         dirs.push(pair.local.clone());
     }
+    for cache in caches {
+        if client::is_running(cache)? {
+            let folders = context.folders_of(cache)?.into_iter();
+            dirs.extend(folders.map(|folder| PathBuf::from(folder.local_path)));
+        }
+    }
+    dirs.sort();
+    dirs.dedup();
     if dirs.is_empty() {
         return Ok(());
     }
@@ -206,6 +222,12 @@ fn check_unused(
         login.address(),
         dirs.join(", ")
     );
-    let hint = "unmount the folder, or stop its `larder sync` or `larder publish`, and try again";
+    let hint = match caches.last() {
+        Some(cache) => format!(
+            "run `larder stop --data {}`, and try again",
+            shell_quote(&cache.data.to_string_lossy())
+        ),
+        None => "unmount the folder, and try again".to_owned(),
+    };
     Err(Error::conflict(message).with_hint(hint))
 }

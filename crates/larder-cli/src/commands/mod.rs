@@ -15,6 +15,7 @@ pub mod emblems;
 pub mod events;
 pub mod export;
 pub mod fetch;
+pub mod folders;
 pub mod forget;
 pub mod free;
 pub mod history;

@@ -12,7 +12,7 @@ use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::publication::published_folder;
 use larder_daemon::control::status::{PushResponse, UnsentChanges};
 use larder_device::problems::{DeviceProblem, DeviceProblemCode};
-use larder_rest_proto::{DeviceTransfer, TransferList};
+use larder_rest_proto::{DeviceFolder, DeviceTransfer, TransferList};
 use larder_sync::HeldChanges;
 use larder_system::clock::tick;
 use serde_json::json;
@@ -106,7 +106,9 @@ impl PushArgs {
         let has_skipped_project = combined.device_problems.iter().any(|problem| {
             matches!(
                 problem.code,
-                DeviceProblemCode::ProjectUnavailable | DeviceProblemCode::NotMounted
+                DeviceProblemCode::ProjectUnavailable
+                    | DeviceProblemCode::NotMounted
+                    | DeviceProblemCode::FolderStopped
             )
         });
         let needs_user = combined.held.is_some() || combined.unsent.project_gone;
@@ -232,6 +234,22 @@ fn announce_wait(store: &StoreSettings) -> Result<()> {
     Ok(())
 }
 
+/// Adds a field for each local folder. The reason of a problem is left to the list of problems.
+pub fn add_folders(fields: &mut Fields, folders: &[DeviceFolder]) {
+    for folder in folders {
+        let DeviceFolder {
+            local_path,
+            remote_path,
+            ..
+        } = folder;
+        let state = match folder.next_step {
+            Some(_) => folder.state.to_string(),
+            None => folder.state_text(),
+        };
+        fields.add("Folder", format!("{local_path} ({remote_path}): {state}"));
+    }
+}
+
 fn format_response(response: &PushResponse, verbose: bool) -> String {
     let mut fields = Fields::default();
     if let Some(held) = &response.held {
@@ -243,6 +261,7 @@ fn format_response(response: &PushResponse, verbose: bool) -> String {
         );
     }
     add_changes(&mut fields, &response.unsent, verbose);
+    add_folders(&mut fields, &response.unsent.folders);
     fields.add_each("Not stored", response.not_stored.iter().flatten());
     add_device_problems(&mut fields, &response.device_problems);
 

@@ -2,6 +2,7 @@
 //! `larder publish` also use `base_plan`.
 
 use crate::context::CliContext;
+use crate::sync_state::own_files;
 use crate::{escape, prompt};
 use larder_core::{Error, Result};
 use larder_daemon::backup::start;
@@ -120,6 +121,8 @@ pub fn base_plan(context: &CliContext, store: StoreSettings) -> DaemonPlan {
         http: None,
         mount: None,
         publish: None,
+        own_files: own_files(context),
+        may_vacate: false,
         admin_password: None,
         command_prefix,
         json: context.options.json,

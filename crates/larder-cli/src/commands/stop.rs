@@ -9,6 +9,7 @@ use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::StatusResponse;
 use larder_daemon::drive::instance_lock;
+use larder_system::data_directory::is_device;
 use larder_system::paths::SERVICE_DATA;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::retry_on_intr;
@@ -24,11 +25,11 @@ const EXIT_TIMEOUT: Timespec = Timespec {
     tv_nsec: 0,
 };
 
-/// Stop the server that runs on this machine
+/// Stop the server on this machine, or else its mounts and folders
 ///
 /// The server unmounts the drive and writes all data to disk, and this command waits until it has
 /// exited. If the system service runs the server, the service is stopped until the next boot. Exits
-/// with status 1 if no server is running.
+/// with status 1 if nothing is running.
 #[derive(Args, Debug)]
 pub struct StopArgs {}
 
@@ -39,7 +40,7 @@ impl StopArgs {
     /// `NotFound` if no server is running; `Unavailable` if it does not exit in time; errors from
     /// systemd.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let store = context.store()?;
+        let store = context.store_or_mount()?;
         let service = Unit::System(SERVICE);
         if store.data == Path::new(SERVICE_DATA) && service.is_active() {
             service.control(&["stop"])?;
@@ -56,10 +57,12 @@ impl StopArgs {
         }
 
         let data = store.data.display().to_string();
-        context.print(
-            &format!("Stopped the server for {data}"),
-            &json!({ "stopped": true, "data": data }),
-        );
+        let line = if is_device(&store.data) {
+            format!("Stopped the mounts and folders of {data}")
+        } else {
+            format!("Stopped the server for {data}")
+        };
+        context.print(&line, &json!({ "stopped": true, "data": data }));
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -3,7 +3,7 @@
 
 use super::handlers::RequestHandler;
 use super::handover::{self, Handover};
-use super::protocol::{ControlReply, ControlRequest, encode, parse_error_kind, request_line};
+use super::protocol::{ControlReply, ControlRequest, FoldersRequest, encode, request_line};
 use super::server::{self, socket_path};
 use super::status::StatusResponse;
 use crate::config::StoreSettings;
@@ -238,6 +238,19 @@ pub fn subscribe(
     Ok(Some(()))
 }
 
+/// Sends `request` over `stream`, passes on its progress and events, and returns the response.
+pub fn stream_request(
+    mut stream: &UnixStream,
+    request: &ControlRequest,
+    progress: &dyn Fn(TaskProgress),
+    on_event: &mut dyn FnMut(&Value) -> bool,
+) -> Result<Value> {
+    stream
+        .write_all(&request_line(request, None))
+        .map_err(connection_error)?;
+    read_replies(stream, progress, on_event)
+}
+
 /// Like [`send_to_running`], but waits for a process that is starting or shutting down, and retries
 /// if the process dies before responding. The request must be idempotent.
 pub fn request_with_retry(
@@ -329,7 +342,8 @@ fn sleep_briefly() {
     std::thread::sleep(POLL_INTERVAL);
 }
 
-fn connect(settings: &StoreSettings) -> Result<Option<UnixStream>> {
+/// Connects to the process that has the drive open, if there is one.
+pub fn connect(settings: &StoreSettings) -> Result<Option<UnixStream>> {
     match server::connect(&settings.data) {
         Ok(stream) => Ok(Some(stream)),
         Err(e)
@@ -379,7 +393,14 @@ fn is_read_only(request: &ControlRequest) -> bool {
     use ControlRequest::{Emblems, Metrics, Push, Status, Why, WhyFetched};
     matches!(
         request,
-        Status { .. } | Emblems { .. } | Metrics | Push { .. } | Why { .. } | WhyFetched { .. }
+        ControlRequest::Folders {
+            request: FoldersRequest::List | FoldersRequest::Refresh
+        } | Status { .. }
+            | Emblems { .. }
+            | Metrics
+            | Push { .. }
+            | Why { .. }
+            | WhyFetched { .. }
     )
 }
 
@@ -428,9 +449,9 @@ fn connection_error(error: io::Error) -> Error {
     })
 }
 
-/// Returns true for a disconnect reported by [`connection_error`], as opposed to an error response
+/// Returns true for a disconnect of the control socket, as opposed to an error response
 /// from the server.
-fn is_disconnect(error: &Error) -> bool {
+pub fn is_disconnect(error: &Error) -> bool {
     error.kind() == ErrorKind::Unavailable
         && error
             .source()
@@ -460,20 +481,11 @@ fn read_replies(
                 }
             }
             ControlReply::Done(value) => return Ok(value),
-            ControlReply::Failed {
-                kind,
-                code,
-                message,
-                mut hint,
-            } => {
-                if code == Some(ErrorCode::UnknownCommand) {
-                    hint = Some(RESTART_HINT.to_owned());
-                }
-                let kind = parse_error_kind(&kind);
-                let error = Error::new(kind, message).with_code(code.unwrap_or(kind.into()));
-                return Err(match hint {
-                    Some(hint) => error.with_hint(hint),
-                    None => error,
+            failed @ ControlReply::Failed { .. } => {
+                let error = failed.into_error().expect("the reply is a failure");
+                return Err(match error.code() {
+                    ErrorCode::UnknownCommand => error.with_hint(RESTART_HINT),
+                    _ => error,
                 });
             }
         }

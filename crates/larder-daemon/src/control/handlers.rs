@@ -53,8 +53,10 @@ pub struct DaemonDeps {
     pub health: Option<Arc<Health>>,
     /// The FUSE mounts served by this process.
     pub mounts: Mounts,
-    /// True if the process only serves mounts, and therefore exits when the last one is unmounted.
-    pub is_mount_only: bool,
+    /// True if the process exits once it has no mounts, folders or commands.
+    pub exits_when_unused: bool,
+    /// True if the process obeys [`ControlRequest::Vacate`].
+    pub may_vacate: bool,
     /// The process's Prometheus metrics.
     pub metrics: Arc<Metrics>,
 }
@@ -174,6 +176,12 @@ impl RequestHandler {
                 encode(self.control_transfers(selected, command, path.as_ref()))
             }
             ControlRequest::Transfers { path } => encode(self.transfers(selected, path.as_ref())),
+            ControlRequest::Folders { request } => self.manage_folders(request),
+            ControlRequest::Sync { .. } => Err(not_running_error("cannot sync")),
+            ControlRequest::Vacate => {
+                let is_exiting = self.exit_if_unused(|daemon| daemon.may_vacate);
+                Ok(json!(is_exiting.then(std::process::id)))
+            }
             ControlRequest::Forget => encode(self.forget(selected)),
             ControlRequest::ReloadBlockedPrograms => {
                 encode(fetches::reload_blocked_programs(&self.sessions(None)?))
@@ -431,12 +439,31 @@ impl RequestHandler {
         Ok(total)
     }
 
-    /// Returns true if this process is exiting because its last mount is gone. After that, no
-    /// mounts can be added.
+    /// Returns true if this process is exiting because it has no mounts, folders or commands left.
+    /// After that, none can be added.
     pub fn should_exit(&self) -> bool {
+        let device = self.opened.device();
+        self.exit_if_unused(|_| device.is_none_or(|device| device.folders().is_empty()))
+    }
+
+    fn exit_if_unused(&self, may_exit: impl FnOnce(&DaemonDeps) -> bool) -> bool {
         match &self.daemon {
-            Some(daemon) if daemon.is_mount_only => daemon.mounts.shut_down_if_empty(),
+            Some(daemon) if daemon.exits_when_unused => {
+                daemon.mounts.shut_down_if_empty(|| may_exit(daemon))
+            }
             _ => false,
+        }
+    }
+
+    /// Waits until the result of [`RequestHandler::should_exit`] may have changed.
+    pub(crate) async fn work_ended(&self) {
+        match (self.mounts(), self.opened.device()) {
+            (Some(mounts), Some(device)) => tokio::select! {
+                () = mounts.released() => {}
+                () = device.folders().list_changed() => {}
+            },
+            (Some(mounts), None) => mounts.released().await,
+            (None, _) => std::future::pending().await,
         }
     }
 }

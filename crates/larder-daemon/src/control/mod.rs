@@ -8,6 +8,7 @@
 //!   `residency` (`larder free` and `admin why`), `rules`, `store` and `transfers`.
 //! - `events` streams a drive's events, and `emblems` lists the states that file managers show.
 //! - `publication` finds the processes that publish local folders.
+//! - `folders` manages a device's local folders, and runs `larder sync`.
 //! - `handover` passes a mount created by root to an unprivileged server.
 //! - `workers` lets tests wait for the background workers.
 
@@ -17,6 +18,7 @@ pub mod conflicts;
 pub mod emblems;
 pub mod events;
 pub mod fetches;
+pub mod folders;
 pub mod handlers;
 pub mod handover;
 pub mod limits;

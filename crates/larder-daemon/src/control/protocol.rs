@@ -10,6 +10,7 @@ use larder_bandwidth::accounts::LimitTarget;
 use larder_bandwidth::limit_table::{LimitTexts, ModeChoice};
 use larder_core::{Error, ErrorCode, ErrorKind, Result};
 use larder_device::device::SystemEvent;
+use larder_device::folders::{Folder, RunOptions};
 use larder_drive::fetch::FetchCommand;
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::selective_sync::RulesChange;
@@ -92,6 +93,22 @@ pub enum ControlRequest {
         /// The file or folder whose transfers are meant, or `None` for all.
         path: Option<TransferPath>,
     },
+    /// List or change a device's local folders.
+    Folders {
+        /// The action to take.
+        request: FoldersRequest,
+    },
+    /// Sync a local folder, and stream [`ControlReply::Event`]s about it. The client interrupts the
+    /// run by closing its side of the connection.
+    Sync {
+        /// The folder, which need not be stored.
+        folder: Box<Folder>,
+        /// The options of this run.
+        options: RunOptions,
+    },
+    /// Exit if the process only runs stored folders, so that the client can open the drive with its
+    /// own settings and take them over. The response is the PID if the process exits.
+    Vacate,
     /// Delete the selected project from a device, if it is gone or cannot be opened.
     Forget,
     /// Reread the list of programs that may not download.
@@ -229,6 +246,20 @@ pub enum TransferPath {
     Drive(Vec<u8>),
     /// An absolute path outside the mounts.
     Local(#[serde(with = "json_path")] PathBuf),
+}
+
+/// A request about a device's local folders.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FoldersRequest {
+    /// Describe the folders.
+    List,
+    /// Have the device ask the server for its schedules now.
+    Refresh,
+    /// Store a folder.
+    Add(Box<Folder>),
+    /// Remove a stored folder. The response is the PID if the process now exits.
+    Remove(Box<Folder>),
 }
 
 /// A store maintenance request.
@@ -384,6 +415,25 @@ pub enum ControlReply {
 }
 
 impl ControlReply {
+    /// Returns the error that a [`ControlReply::Failed`] carries.
+    pub fn into_error(self) -> Option<Error> {
+        let Self::Failed {
+            kind,
+            code,
+            message,
+            hint,
+        } = self
+        else {
+            return None;
+        };
+        let kind = parse_error_kind(&kind);
+        let error = Error::new(kind, message).with_code(code.unwrap_or(kind.into()));
+        Some(match hint {
+            Some(hint) => error.with_hint(hint),
+            None => error,
+        })
+    }
+
     /// Converts a request's result to the final reply.
     pub fn from_result(outcome: Result<Value>) -> ControlReply {
         match outcome {

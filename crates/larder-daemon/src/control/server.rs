@@ -6,6 +6,7 @@
 //! own user and root, and only root may hand over a mount.
 
 use super::events::{self, DriveEvent, EventSubscription};
+use super::folders;
 use super::handlers::RequestHandler;
 use super::handover;
 use super::protocol::{self, BackupRequest, ControlReply, ControlRequest};
@@ -37,8 +38,9 @@ const MAX_REQUEST_BYTES: usize = 256 << 10;
 const READ_BUFFER_BYTES: usize = 4096;
 /// How long a client has to send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of concurrent commands.
-const MAX_COMMANDS: usize = 32;
+/// Maximum number of concurrent commands. Those that stay connected have lower limits of their
+/// own, so that `status` always gets through.
+const MAX_COMMANDS: usize = 128;
 /// Maximum number of event subscriptions. Each one lasts until its client disconnects.
 const MAX_SUBSCRIBERS: usize = 16;
 /// Number of events that can be queued for writing before the producer blocks.
@@ -245,6 +247,19 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
             .await;
         let final_reply = write_outcome(&mut writer, outcome.map(|()| Value::Null));
         return tokio::time::timeout(FINAL_REPLY_TIMEOUT, final_reply).await?;
+    }
+
+    if let ControlRequest::Sync { folder, options } = request {
+        let run = folders::sync(
+            &state.handler,
+            *folder,
+            options,
+            reader,
+            &mut writer,
+            state.stop,
+        );
+        let outcome = run.instrument(span).await;
+        return write_outcome(&mut writer, outcome.map(|()| Value::Null)).await;
     }
 
     let handler = state.handler.clone();

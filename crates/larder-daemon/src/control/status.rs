@@ -21,7 +21,7 @@ use larder_drive::{Audience, Drive, LocalState, is_in_tree};
 use larder_policy::Tick;
 use larder_policy::transfer::percent_of;
 use larder_rest_api::{ServerProblem, describe_space};
-use larder_rest_proto::{SpaceUsage, TransferList};
+use larder_rest_proto::{DeviceFolder, SpaceUsage, TransferList};
 use larder_services::HOME;
 use larder_sync::{HeldChanges, PublishStatus};
 use larder_system::clock::tick;
@@ -99,6 +99,9 @@ pub struct StatusResponse {
     /// The local folder that a mirror publishes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub published: Option<PublishStatus>,
+    /// A device's ordinary local folders.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub folders: Vec<DeviceFolder>,
     /// The folders that a server shows in place, by path.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub shown: BTreeMap<PathBuf, PublishStatus>,
@@ -181,12 +184,18 @@ pub struct UnsentChanges {
     /// True if the server no longer has the project, or no longer shows it to this user.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub project_gone: bool,
+    /// The local folders that are not known to be in sync.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub folders: Vec<DeviceFolder>,
 }
 
 impl UnsentChanges {
     /// Returns true if the server has all changes.
     pub fn is_all_sent(&self) -> bool {
-        self.changes == 0 && self.being_written.is_empty() && !self.project_gone
+        self.changes == 0
+            && self.being_written.is_empty()
+            && !self.project_gone
+            && self.folders.is_empty()
     }
 
     fn add(&mut self, other: Self) {
@@ -197,6 +206,7 @@ impl UnsentChanges {
         self.rejected += other.rejected;
         self.conflicts += other.conflicts;
         self.recovered += other.recovered;
+        self.folders.extend(other.folders);
         self.project_gone |= other.project_gone;
     }
 }
@@ -449,6 +459,9 @@ impl RequestHandler {
             let unsent = status.unsent.get_or_insert_default();
             if selected.is_none() {
                 unsent.changes += unsent_local_files(device);
+                status.folders = device.folders().list();
+                unsent.folders.clone_from(&status.folders);
+                unsent.folders.retain(|folder| !folder.state.is_settled());
             }
         }
         Ok(status)
@@ -574,6 +587,13 @@ impl RequestHandler {
         }
 
         if selected.is_none() {
+            if wait.is_zero() {
+                response.unsent.folders = device.folders().flush(FLUSH_TIMEOUT);
+            } else {
+                let remaining = wait.saturating_sub(tick().since(started));
+                let unsettled = device.folders().flush(remaining);
+                failures.extend(unsettled.into_iter().map(folder_error));
+            }
             response.unsent.changes += unsent_local_files(device);
         }
         if response.unsent.changes > 0 {
@@ -675,6 +695,7 @@ impl<'a> CoveredProject<'a> {
             conflicts: status.conflicts,
             recovered: status.recovered,
             project_gone: session.is_project_gone() && self.is_shown,
+            folders: Vec::new(),
         })
     }
 
@@ -707,6 +728,15 @@ impl<'a> CoveredProject<'a> {
             });
         }
         combine_failures(failures, &[])
+    }
+}
+
+/// Returns the error of a push that has not brought `folder` in sync.
+fn folder_error(folder: DeviceFolder) -> Error {
+    let message = format!("{} is {}", folder.local_path, folder.state_text());
+    match folder.next_step {
+        Some(next_step) => Error::conflict(message).with_hint(next_step),
+        None => Error::unavailable(message),
     }
 }
 

@@ -16,7 +16,10 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Wake;
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// How long to wait for a mount to shut down after it was unmounted.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,6 +80,30 @@ pub struct Mounts {
     request_metrics: Arc<RequestMetrics>,
     /// Handles commands that users send through a mount.
     command_handler: FolderCommand,
+    users: Arc<Users>,
+}
+
+/// Tracks the commands that need the process, and announces when a command or mount has ended.
+#[derive(Default)]
+struct Users {
+    commands: AtomicUsize,
+    released: Notify,
+}
+
+impl Wake for Users {
+    fn wake(self: Arc<Self>) {
+        self.released.notify_one();
+    }
+}
+
+/// Keeps the process from exiting for lack of mounts.
+pub struct KeepAlive(Arc<Users>);
+
+impl Drop for KeepAlive {
+    fn drop(&mut self) {
+        self.0.commands.fetch_sub(1, Ordering::SeqCst);
+        self.0.released.notify_one();
+    }
 }
 
 #[derive(Default)]
@@ -85,8 +112,6 @@ struct MountState {
     /// The number of unmounts in progress. Applications that use a mount get a few seconds to
     /// finish, and then their writes are committed.
     unmounting: usize,
-    /// The number of mounts that are being added.
-    adding: usize,
     /// True if the process is shutting down and accepts no more mounts.
     is_shutting_down: bool,
 }
@@ -98,6 +123,7 @@ impl Drop for UnmountGuard<'_> {
     fn drop(&mut self) {
         self.0.state.lock().unmounting -= 1;
         self.0.unmounted.notify_all();
+        self.0.users.released.notify_one();
     }
 }
 
@@ -111,6 +137,7 @@ impl Mounts {
             changing: Mutex::default(),
             request_metrics: Arc::default(),
             command_handler,
+            users: Arc::default(),
         }
     }
 
@@ -190,12 +217,28 @@ impl Mounts {
 
     /// Runs `add`, and keeps the process from exiting for lack of mounts in the meantime.
     fn while_adding<T>(&self, add: impl FnOnce() -> Result<T>) -> Result<T> {
-        self.state.lock().adding += 1;
-        let changing = self.changing.lock();
-        let added = add();
-        drop(changing);
-        self.state.lock().adding -= 1;
-        added
+        let _alive = self.keep_alive()?;
+        let _changing = self.changing.lock();
+        add()
+    }
+
+    /// Keeps the process running until the result is dropped. Blocks while a mount is being made.
+    ///
+    /// # Errors
+    /// `Conflict` if the process is already shutting down.
+    pub fn keep_alive(&self) -> Result<KeepAlive> {
+        let state = self.state.lock();
+        if state.is_shutting_down {
+            return Err(shutting_down_error());
+        }
+        self.users.commands.fetch_add(1, Ordering::SeqCst);
+        Ok(KeepAlive(self.users.clone()))
+    }
+
+    /// Waits until the result of [`Mounts::shut_down_if_empty`] may have changed. Only one task may
+    /// wait.
+    pub async fn released(&self) {
+        self.users.released.notified().await;
     }
 
     /// Returns what a new mount shows, and its complete options.
@@ -207,6 +250,7 @@ impl Mounts {
         mut options: FuseOptions,
     ) -> Result<(MountContent, FuseOptions)> {
         options.requests = self.request_metrics.clone();
+        options.on_close = Some(self.users.clone().into());
         options.command = Some(self.command_handler);
         let content = opened.mount_content(scope, dir, &mut options)?;
         Ok((content, options))
@@ -237,8 +281,7 @@ impl Mounts {
         self.unmounted
             .wait_while(state, |state| state.unmounting > 0);
         if state.is_shutting_down {
-            let message = "the process that has the drive open is shutting down";
-            return Err(Error::conflict(message).with_hint("try again in a moment"));
+            return Err(shutting_down_error());
         }
         Ok(mount_points.into_iter().next())
     }
@@ -312,16 +355,18 @@ impl Mounts {
         mount_points
     }
 
-    /// If no mount is left, and none is being added or unmounted, starts shutting down and returns
+    /// If no mount or [`KeepAlive`] is left and `may_exit` agrees, starts shutting down and returns
     /// true. Once this has returned true, no more mounts can be added.
-    pub fn shut_down_if_empty(&self) -> bool {
+    pub fn shut_down_if_empty(&self, may_exit: impl FnOnce() -> bool) -> bool {
         let mut state = self.state.lock();
         // A mount may have been unmounted externally.
         state
             .mounts
             .retain(|_, mount| !mount.wait(Some(Duration::ZERO)));
-        if state.mounts.is_empty() && state.unmounting == 0 && state.adding == 0 {
+        let has_commands = self.users.commands.load(Ordering::SeqCst) > 0;
+        if state.mounts.is_empty() && state.unmounting == 0 && !has_commands && may_exit() {
             state.is_shutting_down = true;
+            self.users.released.notify_one();
         }
         state.is_shutting_down
     }
@@ -383,6 +428,11 @@ impl Mounts {
             .wait_while(&mut state, |state| state.unmounting > 0);
         outcome
     }
+}
+
+fn shutting_down_error() -> Error {
+    Error::conflict("the process that has the drive open is shutting down")
+        .with_hint("try again in a moment")
 }
 
 /// Parses and validates the options for a mount of `source` that root creates or changes.

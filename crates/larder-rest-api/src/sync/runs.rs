@@ -1,5 +1,5 @@
 //! Endpoints for the devices that run schedules: a device claims its next run, and then reports its
-//! progress. `larder admin schedule serve` is the client.
+//! progress. The device's process is the client.
 
 use super::schedules::describe;
 use crate::call::ApiCall;

@@ -73,6 +73,11 @@ impl OwnFiles {
         extended
     }
 
+    /// Returns the absolute paths of the items.
+    pub fn paths(&self) -> &BTreeSet<PathBuf> {
+        &self.paths
+    }
+
     /// Checks the path at which a walk starts.
     ///
     /// # Errors

@@ -8,14 +8,15 @@ use larder_policy::conflict::Side;
 use larder_policy::folder_sync::TreePath;
 use larder_policy::folder_sync::path::ancestors;
 use parking_lot::Mutex;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// Maximum number of attempts in a run for an item that keeps changing.
 const MAX_ATTEMPTS: u32 = 3;
 
 /// The summary of a run.
-#[derive(Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct SyncSummary {
     /// Files and folders that were created or changed on the server.
     pub sent: u64,
@@ -57,6 +58,21 @@ pub struct SyncSummary {
 }
 
 impl SyncSummary {
+    /// Adds the work that an earlier run has completed.
+    #[must_use]
+    pub fn after(mut self, earlier: Self) -> Self {
+        self.sent += earlier.sent;
+        self.received += earlier.received;
+        self.renamed += earlier.renamed;
+        self.deleted += earlier.deleted;
+        self.sent_bytes += earlier.sent_bytes;
+        self.received_bytes += earlier.received_bytes;
+        self.conflicts.extend(earlier.conflicts);
+        self.revived.extend(earlier.revived);
+        self.aliases.extend(earlier.aliases);
+        self
+    }
+
     /// Returns true if nothing had to be done.
     pub fn is_empty(&self) -> bool {
         let done = self.sent + self.received + self.renamed + self.deleted;

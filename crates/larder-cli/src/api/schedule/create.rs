@@ -1,6 +1,8 @@
 //! `larder admin schedule create`: schedules a folder sync on this device, or a server task.
 
 use super::{ApiServer, LAST_DAY_OF_MONTH, SCHEDULES_PATH, format_next_run, format_timing, login};
+use crate::commands::folders;
+use crate::commands::sync::resolution;
 use crate::context::CliContext;
 use crate::target::{absolute, check_outside_mounts};
 use clap::{Args, ValueEnum};
@@ -10,7 +12,6 @@ use larder_daemon::config::options::ConflictMode;
 use larder_daemon::control::client::decode;
 use larder_policy::schedule::ShortMonth;
 use larder_rest_proto::{DayOfWeek, NewSchedule, ScheduleEntry, ScheduleType, ServerTask};
-use larder_services::Resolution;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -119,7 +120,12 @@ impl CreateArgs {
         let created = server.request("POST", SCHEDULES_PATH, Some(json!(new_schedule)))?;
         if !self.is_task() {
             let entry: ScheduleEntry = decode(&created)?;
-            login(server)?.folders()?.set_allowed(&entry, true)?;
+            if let Err(error) = folders::approve(context, login(server)?, &entry) {
+                login(server)?
+                    .connection()?
+                    .remove_schedule(&entry.schedule_id)?;
+                return Err(error);
+            }
         }
 
         context.show_entry(&created, |schedule: ScheduleEntry| {
@@ -129,10 +135,6 @@ impl CreateArgs {
                 format_timing(&schedule),
                 format_next_run(&schedule)
             );
-            if schedule.task.is_none() {
-                text += "Keep `larder admin schedule serve` running on this device, or the \
-                         schedule will not run.\n";
-            }
             text
         })
     }
@@ -211,15 +213,6 @@ fn resolve_folder(dir: &Path) -> Result<String> {
 }
 
 /// Converts a conflict policy to its REST API equivalent.
-fn resolution(conflicts: ConflictMode) -> Resolution {
-    match conflicts {
-        ConflictMode::Both => Resolution::KeepBoth,
-        ConflictMode::Newest => Resolution::KeepNewest,
-        ConflictMode::Local => Resolution::KeepLocal,
-        ConflictMode::Server => Resolution::KeepServer,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,13 +1,13 @@
-//! `larder admin schedule`: manages schedules, and runs this device's schedules.
+//! `larder admin schedule`: manages schedules.
 
 mod create;
-mod serve;
 
 use super::api_server::{ApiObject, ApiServer, ServerOption};
 use super::token::all_tokens;
+use crate::commands::folders;
 use crate::context::CliContext;
 use crate::output::{Table, number, prefixed};
-use crate::target;
+use crate::{device_process, target};
 use clap::{Args, Subcommand};
 use create::CreateArgs;
 use larder_core::percent::encoded;
@@ -48,19 +48,6 @@ pub struct ScheduleArgs {
 /// Subcommands of `larder admin schedule`.
 #[derive(Subcommand, Debug)]
 enum ScheduleCommand {
-    #[command(flatten)]
-    Manage(ManageCommand),
-    /// Run this device's schedules as they become due, for all servers
-    Serve {
-        /// Run the schedules that are due now, then exit
-        #[arg(long)]
-        once: bool,
-    },
-}
-
-/// Subcommands that manage the schedules on one server.
-#[derive(Subcommand, Debug)]
-enum ManageCommand {
     Create(CreateArgs),
     /// List schedules with their next and last run
     List,
@@ -84,11 +71,6 @@ enum ManageCommand {
         /// Schedule ID
         id: String,
     },
-    /// Allow this device to run a schedule that was created elsewhere
-    Allow {
-        /// Schedule ID
-        id: String,
-    },
 }
 
 /// Summarizes a run: its error if it failed, and otherwise its first few nonzero counters.
@@ -107,7 +89,7 @@ pub(super) fn format_run_summary(result: &RunResult) -> String {
 }
 
 impl ScheduleArgs {
-    /// Lists or changes schedules, or runs this device's schedules.
+    /// Lists or changes schedules.
     ///
     /// # Errors
     /// `Invalid` for an invalid schedule; errors from the requests.
@@ -118,12 +100,8 @@ impl ScheduleArgs {
             code,
             command,
         } = self;
-        let command = match command {
-            ScheduleCommand::Serve { once } => return serve::run(context, url.as_deref(), once),
-            ScheduleCommand::Manage(command) => command,
-        };
 
-        let is_task = matches!(&command, ManageCommand::Create(create) if create.is_task());
+        let is_task = matches!(&command, ScheduleCommand::Create(create) if create.is_task());
         // Without a login, server tasks are the only schedules that can be managed.
         let of_server = of_server
             || is_task
@@ -143,33 +121,34 @@ impl ScheduleArgs {
             server = server.with_password();
         }
 
+        let device = match server.login() {
+            Some(login) if !of_server => Some(device_process::locate(context, login)?),
+            _ => None,
+        };
         match command {
-            ManageCommand::Create(create) => create.run(context, &server)?,
-            ManageCommand::List => {
+            ScheduleCommand::Create(create) => create.run(context, &server)?,
+            ScheduleCommand::List => {
                 let mut schedules = server.list(&list_path(of_server))?;
                 if !of_server {
                     add_device_names(&server, &mut schedules)?;
                 }
                 context.show(&json!(schedules), |_: Value| format_schedules(&schedules))?;
             }
-            ManageCommand::Run { id } => run_now(context, &server, &id)?,
-            ManageCommand::Disable { id } => set_enabled(context, &server, &id, false)?,
-            ManageCommand::Enable { id } => set_enabled(context, &server, &id, true)?,
-            ManageCommand::Remove { id } => {
-                // Look up a folder sync while it still exists, to disallow it on this device below.
-                let removed = if of_server {
-                    None
-                } else {
-                    find_schedule(&server, &id).ok()
-                };
+            ScheduleCommand::Run { id } => run_now(context, &server, &id)?,
+            ScheduleCommand::Disable { id } => set_enabled(context, &server, &id, false)?,
+            ScheduleCommand::Enable { id } => set_enabled(context, &server, &id, true)?,
+            ScheduleCommand::Remove { id } => {
                 let path = format!("{SCHEDULES_PATH}/{}", encoded(&id));
                 server.request("DELETE", &path, None)?;
-                if let (Some(login), Some(schedule)) = (server.login(), removed) {
-                    login.folders()?.set_allowed(&schedule, false)?;
+                if let Some(store) = &device {
+                    folders::remove_stored(store, |folder| folder.schedule_id() == Some(&id))?;
                 }
                 context.print(&format!("Removed {id}"), &json!({ "removed": id }));
             }
-            ManageCommand::Allow { id } => allow(context, &server, &id)?,
+        }
+
+        if let Some(store) = &device {
+            folders::refresh_schedules(store);
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -209,10 +188,7 @@ fn run_now(context: &CliContext, server: &ApiServer, id: &str) -> Result<()> {
     let changed = server.request("POST", &path, None)?;
     context.show_entry(&changed, |schedule: ScheduleEntry| match schedule.task {
         Some(_) => format!("{id} will run shortly\n"),
-        None => format!(
-            "{id} will run shortly, provided that its device is running \
-             `larder admin schedule serve`\n"
-        ),
+        None => format!("{id} will run shortly, provided that its device is online\n"),
     })
 }
 
@@ -232,31 +208,6 @@ fn login(server: &ApiServer) -> Result<&RegisteredServer> {
         Error::invalid(message)
             .with_hint("log in with `larder login URL`; --of-server only applies to server tasks")
     })
-}
-
-/// Looks up a folder schedule by ID.
-fn find_schedule(server: &ApiServer, id: &str) -> Result<ScheduleEntry> {
-    let schedules: Vec<ScheduleEntry> = server.list(SCHEDULES_PATH)?;
-    let found = schedules
-        .into_iter()
-        .find(|schedule| schedule.schedule_id == id);
-    found.ok_or_else(|| {
-        Error::not_found(format!("you have no schedule {id}"))
-            .with_hint("list schedules with `larder admin schedule list`")
-    })
-}
-
-/// Allows a schedule to run on this device, creating its folder if necessary.
-fn allow(context: &CliContext, server: &ApiServer, id: &str) -> Result<()> {
-    let folders = login(server)?.folders()?;
-    let schedule = find_schedule(server, id)?;
-    let path = folders.local_path(&schedule)?;
-    std::fs::create_dir_all(&path).map_err(|e| Error::io(path.display().to_string(), e))?;
-    folders.set_allowed(&schedule, true)?;
-    let path = path.display().to_string();
-    let line = format!("Allowed {id} to sync {path}");
-    context.print(&line, &json!({ "allowed": id, "local_path": path }));
-    Ok(())
 }
 
 fn format_schedules(schedules: &[ApiObject<ScheduleEntry>]) -> String {

@@ -1,9 +1,12 @@
 //! Mounts a server's projects whenever the user logs in to this machine, using the systemd user
-//! unit `larder@`, and reports the automatic mounts that are missing.
+//! unit `larder@`, and reports the automatic mounts that are missing. The unit `larder-device@`
+//! does the same for a device that has folders, but may have no mount.
 
 use crate::context::CliContext;
 use crate::systemd::{Unit, has_user_manager};
-use larder_core::{Error, Result, hex};
+use crate::{device_process, escape};
+use larder_core::{ChunkId, Error, Result, hex};
+use larder_daemon::config::StoreSettings;
 use larder_daemon::drive::mount_table;
 use larder_device::credentials::RegisteredServer;
 use larder_device::problems::{self, DeviceProblem, MissingMount};
@@ -21,6 +24,8 @@ pub const DEFAULT_FOLDER: &str = "Larder";
 const URL_ASSIGNMENT: &str = "LARDER_PROJECT=";
 /// Location of the environment files, relative to the home directory. See systemd/larder@.service.
 const SETTINGS_DIR: &str = ".config/larder/mounts";
+/// Like [`SETTINGS_DIR`], for systemd/larder-device@.service.
+const DEVICE_SETTINGS_DIR: &str = ".config/larder/devices";
 /// The extension of a file in [`SETTINGS_DIR`] whose mount systemd does not manage.
 const MANUAL_EXTENSION: &str = "manual";
 /// Where `systemctl --user enable` links the units, relative to the home directory. A status bar
@@ -92,6 +97,60 @@ pub fn enable(context: &CliContext, url: &str, dir: &Path) -> Result<Autostart> 
         &json!({ "ready": true, "mount": shown.to_string(), "unit": unit }),
     );
     Ok(Autostart::Mounted)
+}
+
+/// Runs the folders of a device whenever the user logs in to this machine, or says why not.
+pub fn enable_folders(context: &CliContext, store: &StoreSettings) {
+    if let Err(error) = try_enable_folders(context, store) {
+        eprintln!(
+            "larder: after a reboot, run `larder folders start`: {}",
+            escape::line(&error.to_string())
+        );
+    }
+}
+
+fn try_enable_folders(context: &CliContext, store: &StoreSettings) -> Result<()> {
+    if !Unit::User("larder-device@.service").exists() || !has_user_manager() {
+        return Err(Error::unsupported(
+            "the systemd units are not available (see \"Getting started\" in the manual)",
+        ));
+    }
+
+    let (unit, file) = device_unit(&store.data).ok_or_else(paths::no_home_error)?;
+    // The user may have added settings to an existing file.
+    if !file.exists() {
+        let mut text = String::new();
+        for (name, value) in device_process::environment(context, store)? {
+            let value = value
+                .to_string_lossy()
+                .replace('\\', "\\\\")
+                .replace('"', "\\\"");
+            text += &format!("{name}=\"{value}\"\n");
+        }
+        std::fs::create_dir_all(file.parent().expect("a joined path has a parent"))
+            .and_then(|()| std::fs::write(&file, text))
+            .map_err(|e| Error::io(file.display().to_string(), e))?;
+    }
+    Unit::User(&unit).control(&["enable", "--now"])
+}
+
+/// Undoes [`enable_folders`] for the data directory `data`. A running process is left alone.
+pub fn disable_folders(data: &Path) {
+    if let Some((unit, file)) = device_unit(data)
+        && file.exists()
+        && Unit::User(&unit).control(&["disable"]).is_ok()
+    {
+        let _ = std::fs::remove_file(file);
+    }
+}
+
+/// Returns the unit for the data directory `data`, and its environment file.
+fn device_unit(data: &Path) -> Option<(String, PathBuf)> {
+    let hash = ChunkId::from_body(data.as_os_str().as_encoded_bytes()).prefix();
+    let file = paths::home()?
+        .join(DEVICE_SETTINGS_DIR)
+        .join(format!("{hash:016x}.env"));
+    Some((format!("larder-device@{hash:016x}"), file))
 }
 
 /// Records the server URL in a mount's environment file, preserving other settings.

@@ -13,6 +13,7 @@ pub mod umount;
 
 use super::serve::base_plan;
 use crate::context::CliContext;
+use crate::device_process;
 use crate::target::{self, absolute};
 use autostart::Autostart;
 use clap::Args;
@@ -27,11 +28,12 @@ use larder_daemon::drive::mounts::{
 };
 use larder_daemon::run::{DaemonPlan, MountPlan};
 use larder_daemon::{background, sd_notify};
+use larder_device::folders;
 use larder_device::project_url::{ProjectUrl, prepare_all, server_root_url};
 use larder_drive::Clock;
 use larder_policy::point_in_time::split_project;
 use larder_sync::ConflictPolicy;
-use larder_system::data_directory::{has_unrelated_files, is_device};
+use larder_system::data_directory::{check_owner, has_unrelated_files, is_device};
 use larder_system::paths;
 use serde_json::json;
 use std::ffi::OsStr;
@@ -267,7 +269,17 @@ impl MountArgs {
             policy,
         };
         let mut attempts_left = MAX_MOUNT_ATTEMPTS;
+        let only_replaces = mount
+            .options
+            .iter()
+            .any(|option| option == REPLACE_DEAD_OPTION);
+        let has_folders = check_owner(&store.data).is_ok()
+            && folders::stored(&store.data).is_ok_and(|stored| !stored.is_empty());
         loop {
+            // A process that was started for the folders lacks this command's settings.
+            if has_folders && !only_replaces {
+                device_process::vacate(&store)?;
+            }
             let is_mounted_by_server = client::request_with_retry(&store, &request)?.is_some();
             if is_mounted_by_server {
                 let dir = mount.dir.display().to_string();
@@ -289,11 +301,7 @@ impl MountArgs {
             }
 
             // A command that only replaces a dead mount must not open the drive itself.
-            if mount
-                .options
-                .iter()
-                .any(|option| option == REPLACE_DEAD_OPTION)
-            {
+            if only_replaces {
                 return Err(Error::unavailable(format!(
                     "no server has {} open",
                     mount.source.display()
@@ -304,12 +312,22 @@ impl MountArgs {
             attempts_left -= 1;
             let plan = DaemonPlan {
                 mount: Some(mount.clone()),
+                may_vacate: !sd_notify::is_enabled(),
                 ..base_plan(context, store.clone())
             };
             match larder_daemon::start(plan, in_background) {
                 // Another process opened the drive in the meantime, so ask that process to mount
                 // it.
                 Err(error) if error.kind() == ErrorKind::Conflict && attempts_left > 0 => {}
+                Err(error) if has_folders => {
+                    // The folders must not stop with a failed mount, nor each time that systemd
+                    // retries it.
+                    let flags = Vec::from_iter(sd_notify::is_enabled().then_some("--stay"));
+                    if let Err(error) = device_process::start(context, &store, &flags) {
+                        tracing::warn!(%error, "cannot start the folders");
+                    }
+                    return Err(error);
+                }
                 result => return result,
             }
         }

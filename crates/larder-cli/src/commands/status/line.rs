@@ -6,7 +6,9 @@ use larder_daemon::control::status::StatusResponse;
 use larder_device::problems::DeviceProblemCode;
 use larder_policy::NetworkMode;
 use larder_policy::transfer::percent_of;
-use larder_rest_proto::{TransferActivity, TransferCause, TransferList, TransferTotals};
+use larder_rest_proto::{
+    FolderState, TransferActivity, TransferCause, TransferList, TransferTotals,
+};
 use std::collections::BTreeSet;
 
 /// Summarizes the combined activity of the drives, such as `↓ 2.1 MiB/s 37 % · ↑ 3 waiting`, or `✓`
@@ -25,6 +27,17 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
     }
     parts.extend(codes.iter().map(|code| code.label().to_owned()));
 
+    for state in [
+        FolderState::Syncing,
+        FolderState::Waiting,
+        FolderState::Paused,
+    ] {
+        let folders = statuses.iter().flat_map(|status| &status.folders);
+        let number = folders.filter(|folder| folder.state == state).count();
+        if number > 0 {
+            parts.push(format!("{} {state}", count(number as u64, "folder")));
+        }
+    }
     if dead_mounts > 0 {
         parts.push(count(dead_mounts as u64, "dead mount"));
     }

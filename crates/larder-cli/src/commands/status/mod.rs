@@ -115,7 +115,7 @@ impl StatusArgs {
         let Some(path) = &self.path else {
             return Ok((context.all_drives()?, drive_status));
         };
-        if let Some(data) = target::drive_at(path)? {
+        if let Some(data) = context.drive_at(path)? {
             return Ok((vec![context.store_in(Some(data))?], drive_status));
         }
 

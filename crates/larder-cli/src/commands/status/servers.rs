@@ -10,6 +10,7 @@ use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::StatusResponse;
 use larder_device::credentials::RegisteredServer;
+use larder_device::folders;
 use larder_device::problems::{self, DeviceProblem};
 use larder_device::project_url::device_directory;
 use serde::Serialize;
@@ -32,7 +33,7 @@ pub struct ServerState {
 
 /// Returns the status of every server that this machine is logged in to.
 pub fn all(context: &CliContext) -> Vec<ServerState> {
-    let mounted = target::devices().unwrap_or_default();
+    let mounted = target::all_mounts().unwrap_or_default();
 
     let mut states = Vec::new();
     for url in RegisteredServer::registered_urls() {
@@ -50,12 +51,26 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
 
         let mut status = if mounts.is_empty() {
             unmounted_status(context, &url).unwrap_or_else(|| StatusResponse {
-                device_problems: Vec::from_iter(problems::of_unmounted(&url)),
+                device_problems: problems::of_unmounted(&url)
+                    .into_iter()
+                    .chain(problems::of_stopped_folders(&url))
+                    .collect(),
                 ..StatusResponse::default()
             })
         } else {
             StatusResponse::default()
         };
+        // A running process asks the server itself.
+        if let (Ok(login), None) = (&server, &error)
+            && mounts.is_empty()
+            && !status.running
+        {
+            let stored = device_directory(login).and_then(|data| folders::stored(&data).ok());
+            let unapproved = folders::fetch_unapproved(login, &stored.unwrap_or_default());
+            status
+                .device_problems
+                .extend(unapproved.iter().flatten().filter_map(problems::of_folder));
+        }
         let may_have_unsent = mounts.is_empty() && problems::of_unmounted(&url).is_some();
         status
             .device_problems
@@ -93,6 +108,10 @@ pub fn mount_problems(context: &CliContext) -> Vec<DeviceProblem> {
         } else {
             problems::of_unmounted(&url)
         };
+
+        if !is_open {
+            found.extend(problems::of_stopped_folders(&url));
+        }
 
         let missing = autostart::missing(&url, unsent.is_some());
         if missing.is_empty() {

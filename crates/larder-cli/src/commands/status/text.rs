@@ -3,7 +3,7 @@
 
 use crate::backup;
 use crate::commands::limit::{mode, summary};
-use crate::commands::push::{add_changes, add_device_problems};
+use crate::commands::push::{add_changes, add_device_problems, add_folders};
 use crate::output::{self, Fields, Table, count, files, prefixed, size};
 use crate::transfer_text;
 use larder_client::PeersStatus;
@@ -107,6 +107,7 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
             .is_none_or(|unsent| unsent.changes == 0);
         fields.add("Published", format_publication(published, is_sent));
     }
+    add_folders(&mut fields, &status.folders);
     for (dir, shown) in &status.shown {
         let prefix = format!("{}: ", dir.display());
         // These folders are on the server itself, so no changes wait to be sent.

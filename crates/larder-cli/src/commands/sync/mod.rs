@@ -1,43 +1,30 @@
-//! `larder sync`: two-way sync between a local folder and a project folder, implemented by
-//! `larder_sync::folder`.
-//!
-//! - `pairs` tracks which folders have been synced, and handles their conflicts.
-//! - `watch` keeps syncing as changes happen.
+//! `larder sync`: two-way sync between a local folder and a project folder. The device's process
+//! does the work, and this command prints its results. `pairs` handles conflicts.
 
 pub mod pairs;
-mod watch;
 
+use super::folders;
 use crate::context::CliContext;
-use crate::escape;
-use crate::failure::exit_code;
-use crate::interruption;
+use crate::failure::{self, exit_code};
 use crate::output::{Table, count, size};
-use crate::progress;
-use crate::sync_state::{own_files, shared_ids};
-use crate::target;
+use crate::progress::Bar;
+use crate::{device_process, escape, interruption, target};
 use clap::Args;
-use larder_bandwidth::limit_table::{LimitTable, LimitTexts, RateLimits};
-use larder_bandwidth::limiter::{Limiter, LimiterStop};
-use larder_client::PeerSocket;
-use larder_client::{HttpOrigin, RateLimiter, Unlimited};
-use larder_core::{DrivePath, Error, ErrorKind, ProjectNumber, Result};
+use larder_core::{Error, ErrorKind, Result};
+use larder_daemon::config::StoreSettings;
 use larder_daemon::config::options::ConflictMode;
-use larder_device::meter::BandwidthMeter;
-use larder_device_proto::Origin;
-use larder_drive::{Clock, Worker};
-use larder_policy::conflict::Side;
-use larder_policy::folder_sync::{MaxDelete, Options, SyncAction, SyncPlan};
-use larder_services::HOME;
-use larder_sync::ChangedFolders;
-use larder_sync::folder::{FolderDeps, FolderSettings, FolderSync, Preview, SyncSummary};
-use larder_system::random;
-use pairs::{SyncPair, trash_folder_name};
-use serde_json::{Value, json};
+use larder_daemon::control::client;
+use larder_daemon::control::folders::SyncEvent;
+use larder_daemon::control::protocol::ControlRequest;
+use larder_device::folders::{FolderMode, RunKind, RunOptions, StoredPath, SyncOptions};
+use larder_rest_proto::Resolution;
+use larder_sync::folder::{OwnFiles, SyncSummary};
+use serde_json::Value;
+use std::net::Shutdown;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Child, ExitCode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 /// Sync a local folder with a project folder in both directions
 ///
@@ -54,7 +41,10 @@ pub struct SyncArgs {
     /// Server to use, which this machine must be logged in to [default: the only such server]
     #[arg(long, value_name = "URL")]
     server: Option<String>,
-    /// Keep running, and sync changes as they happen
+    /// Keep the folder in sync in the background, now and whenever you log in
+    #[arg(long, conflicts_with_all = ["watch", "dry_run", "start_over", "send_held", "exclude_from"])]
+    keep: bool,
+    /// Sync changes as they happen, until this command is stopped
     #[arg(long, conflicts_with = "dry_run")]
     watch: bool,
     /// How to resolve files that changed on both sides: keep-both (save the local version as a
@@ -90,238 +80,146 @@ pub struct SyncArgs {
     /// last run
     #[arg(long, help_heading = "Conflicts and deletions")]
     send_held: bool,
-    /// Download rate limit, such as 2MiB/s
-    #[arg(long, value_name = "RATE", help_heading = "Bandwidth")]
-    limit_down: Option<String>,
-    /// Upload rate limit, such as 500KiB/s, auto or off [default with --watch: auto]
-    #[arg(long, value_name = "RATE", help_heading = "Bandwidth")]
-    limit_up: Option<String>,
 }
 
 /// Maximum number of deferred files listed by name. An installer may write thousands.
 const MAX_DEFERRED_LISTED: usize = 20;
 
-/// The connection's rate limiter, and the thread that drives it.
-type RateLimiting = (Arc<dyn RateLimiter>, Option<Worker<LimiterStop>>);
-
 impl SyncArgs {
-    /// Syncs the folders and prints a summary. With `--watch`, keeps running until stopped.
+    /// Syncs the folders and prints a summary, or adds them to the device with `--keep`.
     ///
     /// # Errors
-    /// `Invalid` for bad arguments; `Denied` if this machine is not logged in; errors from
-    /// [`FolderSync::run`].
+    /// `Invalid` for bad arguments; `Denied` if this machine is not logged in; errors from the run.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let local = std::fs::canonicalize(&self.dir)
-            .map_err(|e| Error::io(self.dir.display().to_string(), e))?;
-        target::check_outside_mounts(&local)?;
-
-        let remote = self.remote.as_str();
-        let (project, folder) = remote.split_once('/').unwrap_or((remote, ""));
-        if project.is_empty() || remote.contains("://") {
-            let problem = format!(
-                "invalid folder {remote:?}: expected a project and a path, such as home/docs"
-            );
-            return Err(Error::invalid(problem).with_hint("for another server, add --server URL"));
-        }
-        let folder = DrivePath::parse(folder)?;
-
-        let server = target::server(self.server.as_deref())?;
-        // The limiter thread must live until the sync finishes.
-        let (rate_limiter, _limiter_worker) = self.rate_limiter()?;
-        let device_id = server.device_id.clone();
-        let is_same_device = move |id: &str| {
-            if id != device_id {
-                tracing::warn!("this machine has logged in as a new device; restart `larder sync`");
-            }
-            id == device_id
-        };
-        let client = server
-            .guarded_sibling(&server.connection()?, is_same_device)
-            .with_rate_limiter(rate_limiter);
-        let origin = Arc::new(HttpOrigin::new(client, project));
-        // The peer socket must also live until the sync finishes.
-        let _peers = if context.has_peers() {
-            Some(PeerSocket::start(&origin, None, random::jitter)?)
-        } else {
-            None
-        };
-
-        let id = if project == HOME {
-            HOME.to_owned()
-        } else {
-            origin.project_id()?
-        };
-        let pair = SyncPair::new(context, server.id(), &format!("{id}{folder}"), &local)?;
-        let deps = FolderDeps {
-            transfers: larder_sync::LocalTransfers::default(),
-            origin: origin.clone(),
-            ids: shared_ids(context, server.id(), &id)?,
-            project: id,
-            remote: folder,
-            local,
-            // If the exclude list were synced, other members could edit it.
-            own_files: own_files(context).with(self.exclude_from.clone()),
-            data_dir: pair.data.clone(),
-            clock: Clock::system(),
-            trash_folder_name,
-            random: random::fill,
-        };
-
-        let sync = FolderSync::open(deps, self.settings(server.device)?)?;
-
-        if self.dry_run {
-            let Preview { plan, warnings } = sync.preview()?;
-            for warning in warnings {
-                eprintln!("Warning: {}", escape::line(&warning));
-            }
-            context.show(&steps(&plan), |_: Value| format_plan(&plan))?;
-            return Ok(ExitCode::SUCCESS);
-        }
-        if pair.has_other_device(&server.device_id) && !self.send_held {
-            if self.start_over {
-                // Such a run has no preview, and uploads every file that differs.
-                return Err(held_error("local changes").with_hint(
-                    "check the local files, and add --send-held to upload all that differ from \
-                     the server's",
-                ));
-            }
-            check_nothing_to_send(&sync.preview()?.plan)?;
-        }
-        pair.save(&server.device_id)?;
-        if self.watch {
-            watch::run(context, &sync, &origin, &pair.local)?;
-            return Ok(ExitCode::SUCCESS);
-        }
-
-        let to_cancel = origin.clone();
-        let was_interrupted =
-            interruption::cancel_on_signal(Box::new(move || to_cancel.shut_down()))?;
-        let outcome = progress::show_during(|report| sync.run(ChangedFolders::All, report));
-        let summary = match outcome {
-            Ok(summary) => summary,
-            Err(error) => {
-                let partial_summary = sync.take_interrupted();
-                if !partial_summary.is_empty() {
-                    print_summary(context, &partial_summary);
-                }
-                if was_interrupted.load(Ordering::Relaxed) {
-                    return Err(Error::unavailable(
-                        "interrupted: run the command again to resume",
-                    ));
-                }
-                return Err(error);
-            }
-        };
-
-        print_summary(context, &summary);
-        if summary.needs_user() {
-            return Ok(ExitCode::FAILURE);
-        }
-        let has_deferred = !summary.waiting.is_empty();
-        Ok(if has_deferred {
-            ExitCode::from(exit_code(ErrorKind::Unavailable))
-        } else {
-            ExitCode::SUCCESS
-        })
-    }
-
-    fn settings(&self, device: String) -> Result<FolderSettings> {
-        let excluded = match &self.exclude_from {
-            Some(file) => std::fs::read_to_string(file).map_err(|e| {
-                Error::invalid(format!("--exclude-from: {}", file.display())).with_source(e)
-            })?,
-            None => String::new(),
-        };
-
-        let policy = self.resolve.unwrap_or_default().into();
-        Ok(FolderSettings {
-            options: Options {
-                policy,
-                sync_deletions: !self.keep_deleted,
-                device,
-                ..Options::default()
-            },
-            max_delete: MaxDelete {
-                percent: self.max_delete,
-            },
+        let login = target::server(self.server.as_deref())?;
+        let mode = FolderMode::Sync(SyncOptions {
+            resolve: self.resolve.map(resolution),
+            keep_deleted: self.keep_deleted,
+            max_delete: self.max_delete,
             is_selective: self.selective,
-            excluded,
             with_xattrs: self.xattrs,
-            start_over: self.start_over,
-            quiet_period: if self.watch {
-                watch::QUIET_PERIOD
-            } else {
-                Duration::ZERO
+            ..folders::sync_options(context)?
+        });
+        let mut folder = folders::resolve(context, &login, &self.dir, &self.remote, mode)?;
+        if self.keep {
+            folders::add(context, &login, &folder)?;
+            folders::print_added(context, &folder);
+            return Ok(ExitCode::SUCCESS);
+        }
+
+        let mut options = RunOptions {
+            kind: match (self.dry_run, self.watch) {
+                (true, _) => RunKind::Preview,
+                (false, true) => RunKind::Watch,
+                (false, false) => RunKind::Once,
             },
+            excluded: String::new(),
+            start_over: self.start_over,
+            send_held: self.send_held,
+        };
+        if let Some(file) = self.exclude_from {
+            options.excluded = std::fs::read_to_string(&file).map_err(|e| {
+                Error::invalid(format!("--exclude-from: {}", file.display())).with_source(e)
+            })?;
+            // If the exclude list were synced, other members could edit it.
+            let list = OwnFiles::new([file]);
+            folder
+                .own_files
+                .extend(list.paths().iter().cloned().map(StoredPath));
+        }
+
+        let store = device_process::store(context, &login)?;
+        let request = ControlRequest::Sync {
+            folder: Box::new(folder),
+            options,
+        };
+        device_process::reach(context, &store, |child| {
+            attach(context, &store, &request, child)
         })
     }
-
-    /// Returns the connection's rate limiter, and the thread that drives it.
-    ///
-    /// # Errors
-    /// `Invalid` for a malformed or zero limit; errors from starting a thread.
-    fn rate_limiter(&self) -> Result<RateLimiting> {
-        if self.limit_down.is_none() && self.limit_up.is_none() && !self.watch {
-            return Ok((Arc::new(Unlimited), None));
-        }
-        let texts = LimitTexts {
-            down: self.limit_down.clone(),
-            up: self.limit_up.clone(),
-            ..LimitTexts::default()
-        };
-        let global = RateLimits::parse(&texts)?;
-        if global.has_pauses() {
-            // A limit of 0 pauses transfers. `larder sync` cannot wait for such a pause to end, so
-            // the limit would have no effect.
-            let problem =
-                "`larder sync` does not support a limit of 0; only mounts and published folders do";
-            return Err(Error::invalid(problem)
-                .with_hint("to sync at set times, use `larder admin schedule`"));
-        }
-        let limiter = Limiter::new(LimitTable {
-            global,
-            ..LimitTable::default()
-        });
-        let worker = limiter.spawn()?;
-        let meter = BandwidthMeter {
-            limiter,
-            project: ProjectNumber::HOME,
-        };
-        Ok((Arc::new(meter), Some(worker)))
-    }
 }
 
-/// Fails if `plan` changes anything on the server. The previous device may have been revoked
-/// because of an attack, which the run would resume.
-fn check_nothing_to_send(plan: &SyncPlan) -> Result<()> {
-    let changes_server = |action: &&SyncAction| {
-        matches!(
-            action,
-            SyncAction::MakeFolder(Side::Remote, _)
-                | SyncAction::Copy(Side::Remote, _)
-                | SyncAction::Delete(Side::Remote, _)
-                | SyncAction::SetAside { .. }
-                | SyncAction::Rename {
-                    on: Side::Remote,
-                    ..
-                }
-        )
+/// Has the device's process execute `request`, and prints what it reports. Returns `None` if the
+/// process is exiting. `child` is that process if this command has started it.
+fn attach(
+    context: &CliContext,
+    store: &StoreSettings,
+    request: &ControlRequest,
+    mut child: Option<Child>,
+) -> Result<Option<ExitCode>> {
+    let Some(stream) = client::connect(store)?.map(Arc::new) else {
+        return Ok(None);
     };
-    let held = plan.actions.iter().filter(changes_server).count() as u64;
-    if held == 0 {
-        return Ok(());
-    }
 
-    Err(held_error(&count(held, "local change")))
+    let bar = Bar::default();
+    // Set once the run has started.
+    let mut was_interrupted = None;
+    let mut exiting_pid = None;
+    let mut code = ExitCode::SUCCESS;
+    let mut handle = |event: &Value| -> Result<()> {
+        bar.clear();
+        match client::decode(event)? {
+            SyncEvent::Started => {
+                drop(child.take());
+                let stream = stream.clone();
+                let cancel = move || {
+                    let _ = stream.shutdown(Shutdown::Write);
+                };
+                was_interrupted = Some(interruption::cancel_on_signal(Box::new(cancel))?);
+            }
+            SyncEvent::Warning(text) => eprintln!("Warning: {}", escape::line(&text)),
+            SyncEvent::Plan(steps) => context.show(&steps, |steps: Value| format_plan(&steps))?,
+            SyncEvent::Summary(summary) => {
+                print_summary(context, &summary);
+                if summary.needs_user() {
+                    code = ExitCode::FAILURE;
+                } else if !summary.waiting.is_empty() {
+                    code = ExitCode::from(exit_code(ErrorKind::Unavailable));
+                }
+            }
+            SyncEvent::Retrying(reply) => {
+                if let Some(error) = reply.into_error() {
+                    failure::report(&error, context.options.json);
+                }
+            }
+            SyncEvent::Exiting(pid) => exiting_pid = Some(pid),
+        }
+        Ok(())
+    };
+    let mut handled = Ok(());
+    let result = client::stream_request(&stream, request, &|step| bar.show(&step), &mut |event| {
+        handled = handle(event);
+        handled.is_ok()
+    });
+    bar.clear();
+    handled?;
+
+    // A script may unmount the disk or end its container next.
+    if exiting_pid.is_some() {
+        client::wait_for_exit(store, exiting_pid)?;
+    }
+    match (result, was_interrupted) {
+        (Ok(_), _) => Ok(Some(code)),
+        (Err(error), None) if device_process::is_exiting(&error) => Ok(None),
+        (Err(error), Some(flag))
+            if flag.load(Ordering::Relaxed) || client::is_disconnect(&error) =>
+        {
+            Err(Error::unavailable(
+                "interrupted: run the command again to resume",
+            ))
+        }
+        (Err(error), _) => Err(error),
+    }
 }
 
-fn held_error(changes: &str) -> Error {
-    let message = format!("{changes} held, because this machine has logged in as a new device");
-    Error::conflict(message).with_hint(
-        "list the changes with --dry-run, and add --send-held to upload them; to discard a change \
-         for good, delete the local file and add --start-over as well, which brings back all files \
-         that were deleted on only one side",
-    )
+/// Converts the value of `--resolve`.
+pub fn resolution(conflicts: ConflictMode) -> Resolution {
+    match conflicts {
+        ConflictMode::Both => Resolution::KeepBoth,
+        ConflictMode::Newest => Resolution::KeepNewest,
+        ConflictMode::Local => Resolution::KeepLocal,
+        ConflictMode::Server => Resolution::KeepServer,
+    }
 }
 
 /// Prints the summary of a run.
@@ -348,7 +246,11 @@ fn format_summary(summary: &SyncSummary) -> String {
         lines.push(format!(
             "Sent {sent} ({up}), received {received} ({down}), renamed {renamed}, deleted {deleted}"
         ));
-    } else if waiting.is_empty() && summary.warnings.is_empty() && summary.transferring.is_empty() {
+    } else if waiting.is_empty()
+        && summary.paused.is_empty()
+        && summary.warnings.is_empty()
+        && summary.transferring.is_empty()
+    {
         lines.push("Nothing to do".to_owned());
     }
     if let Some(path) = summary.transferring.first() {
@@ -361,6 +263,9 @@ fn format_summary(summary: &SyncSummary) -> String {
         });
     }
 
+    for path in summary.paused.iter().take(MAX_DEFERRED_LISTED) {
+        lines.push(format!("Paused: {path}"));
+    }
     for path in &summary.conflicts {
         lines.push(format!("Conflict, kept both versions: {path}"));
     }
@@ -415,42 +320,7 @@ fn format_summary(summary: &SyncSummary) -> String {
     lines.join("\n")
 }
 
-/// Returns the output of `--dry-run --json`.
-fn steps(plan: &SyncPlan) -> Value {
-    let text = |path: &[u8]| String::from_utf8_lossy(path).into_owned();
-    let mut steps = Vec::new();
-    for action in &plan.actions {
-        let (label, path, to) = match action {
-            SyncAction::Adopt(_) | SyncAction::Forget(_) => continue,
-            SyncAction::MakeFolder(Side::Remote, path) | SyncAction::Copy(Side::Remote, path) => {
-                ("send", path, None)
-            }
-            SyncAction::MakeFolder(Side::Local, path) | SyncAction::Copy(Side::Local, path) => {
-                ("receive", path, None)
-            }
-            SyncAction::Delete(Side::Remote, path) => ("delete at the server", path, None),
-            SyncAction::Delete(Side::Local, path) => ("delete here", path, None),
-            SyncAction::SetAside { path, to } => ("keep both", path, Some(to)),
-            SyncAction::Rename {
-                on: Side::Remote,
-                from,
-                to,
-                ..
-            } => ("rename at the server", from, Some(to)),
-            SyncAction::Rename {
-                on: Side::Local,
-                from,
-                to,
-                ..
-            } => ("rename here", from, Some(to)),
-        };
-        steps.push(json!({ "step": label, "path": text(path), "to": to.map(|to| text(to)) }));
-    }
-    Value::Array(steps)
-}
-
-fn format_plan(plan: &SyncPlan) -> String {
-    let steps = steps(plan);
+fn format_plan(steps: &Value) -> String {
     let steps = steps.as_array().map(Vec::as_slice).unwrap_or_default();
     if steps.is_empty() {
         return "Nothing to do\n".to_owned();
@@ -467,28 +337,9 @@ fn format_plan(plan: &SyncPlan) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
-
-    #[derive(Parser)]
-    struct TestCli {
-        #[command(flatten)]
-        sync: SyncArgs,
-    }
-
-    #[test]
-    fn rejects_a_limit_of_zero() {
-        for (limit, is_rejected) in [
-            ("0 mon-fri 08:00-18:00", true),
-            ("1M mon-fri 08:00-18:00", false),
-        ] {
-            let line = ["sync", "docs", "home/docs", "--limit-up", limit];
-            let result = TestCli::try_parse_from(line)
-                .expect("the arguments are valid")
-                .sync
-                .rate_limiter();
-            assert_eq!(result.is_err(), is_rejected, "{limit}");
-        }
-    }
+    use larder_device::folders::plan_steps;
+    use larder_policy::conflict::Side;
+    use larder_policy::folder_sync::{SyncAction, SyncPlan};
 
     #[test]
     fn summary_lists_files_that_need_attention() {
@@ -548,9 +399,12 @@ mod tests {
             ..SyncPlan::default()
         };
         assert_eq!(
-            format_plan(&plan),
+            format_plan(&plan_steps(&plan)),
             "Step         Path  New path\nrename here  a     b\nsend         a\n"
         );
-        assert_eq!(format_plan(&SyncPlan::default()), "Nothing to do\n");
+        assert_eq!(
+            format_plan(&plan_steps(&SyncPlan::default())),
+            "Nothing to do\n"
+        );
     }
 }

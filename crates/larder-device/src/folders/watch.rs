@@ -3,27 +3,26 @@
 //! `FolderSync` performs each run, and this module decides when to run. A background thread waits
 //! for changes on the server and reports them like local changes.
 
-use super::print_summary;
-use crate::context::CliContext;
-use crate::{failure, progress};
+use super::runner::{EventSink, FolderEnv, Outcome, RunEvent, Runner, stopped_error};
 use larder_client::HttpOrigin;
 use larder_core::{Cursor, Error, Result};
 use larder_device_proto::{Origin, WaitOutcome};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::Retry;
 use larder_policy::retry::MAX_SYNC_DELAY;
+use larder_store::workers;
 use larder_sync::folder::{FolderSync, SyncSummary, TIMES_DELAY};
 use larder_sync::{ChangedFolders, FolderChanges};
 use larder_system::clock::tick;
 use larder_system::random;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 /// A file modified within this period may still be incomplete.
-pub const QUIET_PERIOD: Duration = Duration::from_millis(800);
+pub(super) const QUIET_PERIOD: Duration = Duration::from_millis(800);
 /// Interval between full scans, which are needed because some file systems do not report changes.
 const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(600);
 /// Interval between full scans if some folders cannot be watched.
@@ -33,29 +32,33 @@ const MAX_BUSY_DELAY: Duration = Duration::from_secs(4);
 
 /// Syncs the folders once, and then again after every change.
 ///
-/// Prints a summary of the first run, and of each later run that changed something or has different
-/// warnings. Errors after the first run are printed and retried on the next change, because
+/// Sends a summary of the first run, and of each later run that changed something or has different
+/// warnings. Errors after the first run are sent and retried on the next change, because
 /// something that an application deletes often reappears a moment later.
 ///
 /// # Errors
 /// Errors from the first [`FolderSync::run`], except `Unavailable`; errors from starting a thread.
-pub fn run(
-    context: &CliContext,
+pub(super) fn run(
+    env: &FolderEnv,
+    runner: &Runner,
     sync: &FolderSync,
     origin: &Arc<HttpOrigin>,
-    local: &Path,
+    device_id: &str,
+    sink: &EventSink,
 ) -> Result<()> {
+    let local = &runner.folder.local;
     sync.transfer_in_background()?;
     let watcher = sync.watcher();
+    runner.follow(watcher.changes());
     let (_watch_thread, server) =
-        ServerWatch::start(origin, watcher.changes().clone(), local.to_owned())?;
+        ServerWatch::start(origin, watcher.changes().clone(), local.clone())?;
 
     let mut retry = Retry::new(MAX_SYNC_DELAY);
     let mut busy_backoff = Retry::new(MAX_BUSY_DELAY);
     let mut deferred_retry_delay = QUIET_PERIOD;
     let mut is_first = true;
     let mut last_output = LastOutput {
-        context,
+        sink,
         warnings: Vec::new(),
         transferring: BTreeSet::new(),
         error_text: String::new(),
@@ -63,15 +66,27 @@ pub fn run(
     let mut reported_changes = Some(ChangedFolders::All);
     let mut last_full_scan = tick();
 
-    loop {
+    while !runner.is_stopped() {
         let has_reported_changes = reported_changes.is_some();
+        let is_requested = runner.begin_run();
+        if is_requested {
+            reported_changes = Some(ChangedFolders::All);
+        }
         let changed = reported_changes.unwrap_or(ChangedFolders::Some(BTreeSet::new()));
         let is_full_scan = changed == ChangedFolders::All;
-        let outcome = if is_first {
-            progress::show_during(|report| sync.run(changed, report))
-        } else {
-            sync.run(changed, &|_| {})
-        };
+        // Starting again also replaces the watches, which a mount would have left behind.
+        env.check_location(local)?;
+        let outcome = sync.run(changed, &|progress| {
+            runner.record_progress();
+            if is_first {
+                sink(RunEvent::Progress(progress.clone()));
+            }
+        });
+        match &outcome {
+            _ if runner.is_stopped() => break,
+            Ok(summary) => runner.end_sync(summary),
+            Err(error) => runner.end_run(Outcome::from(error)),
+        }
         if is_full_scan {
             last_full_scan = tick();
         }
@@ -86,7 +101,7 @@ pub fn run(
         // The minimum delay before the next run, even if changes arrive.
         let min_delay = match outcome {
             Ok(summary) => {
-                last_output.print_summary(&summary, is_first);
+                last_output.send_summary(&summary, is_first);
                 if !summary.waiting.is_empty() {
                     // Retry the deferred files with a growing delay: a file that is being written
                     // is finished soon, but a lock may last for hours.
@@ -109,6 +124,8 @@ pub fn run(
                 }
                 delay_after_run(&mut busy_backoff, &summary, has_reported_changes)
             }
+            // The runner is woken when the hold ends.
+            Err(error) if error.is_held() => Duration::ZERO,
             Err(error) if error.is_transient() => {
                 if retry.failures() == 0 {
                     tracing::warn!(%error, "connection to the server lost");
@@ -120,8 +137,14 @@ pub fn run(
                 min_pause(&error, pause)
             }
             Err(error) if is_first => return Err(error),
+            // Changes from before a new login have to be reviewed, which happens at the start.
+            Err(_) if env.login.reload()?.device_id != device_id => {
+                return Err(Error::conflict(
+                    "this machine has logged in as a new device",
+                ));
+            }
             Err(error) => {
-                last_output.print_failure(&error);
+                last_output.send_failure(error);
                 pause = pause.min(UNWATCHED_SCAN_INTERVAL);
                 Duration::ZERO
             }
@@ -136,32 +159,33 @@ pub fn run(
             reported_changes = Some(ChangedFolders::All);
         }
     }
+    Err(stopped_error())
 }
 
 /// Remembers the last output, to avoid repeating it on every run.
 struct LastOutput<'a> {
-    context: &'a CliContext,
+    sink: &'a EventSink,
     warnings: Vec<String>,
     transferring: BTreeSet<String>,
     error_text: String,
 }
 
 impl LastOutput<'_> {
-    fn print_summary(&mut self, summary: &SyncSummary, is_first: bool) {
+    fn send_summary(&mut self, summary: &SyncSummary, is_first: bool) {
         let has_news = summary.warnings != self.warnings
             || !summary.transferring.is_subset(&self.transferring);
         if is_first || !summary.is_empty() || has_news {
-            print_summary(self.context, summary);
+            (self.sink)(RunEvent::Summary(Box::new(summary.clone())));
         }
         self.warnings.clone_from(&summary.warnings);
         self.transferring.clone_from(&summary.transferring);
         self.error_text.clear();
     }
 
-    fn print_failure(&mut self, error: &Error) {
+    fn send_failure(&mut self, error: Error) {
         let error_text = error.to_string();
         if error_text != self.error_text {
-            failure::report(error, self.context.options.json);
+            (self.sink)(RunEvent::Retrying(error));
             self.error_text = error_text;
         }
     }
@@ -236,7 +260,9 @@ impl ServerWatch {
                 changes.mark_changed(&local);
             }
         };
-        let worker = Worker::spawn("larder-watch", &server, listen)?;
+        let worker = Worker::spawn("larder-watch", &server, move |server| {
+            workers::idle(|| listen(server))
+        })?;
         Ok((worker, server))
     }
 }

@@ -1,0 +1,34 @@
+//! The ordinary local folders that a device keeps up to date. See `docs/design/folder-sync.md`.
+//!
+//! - `list` stores the folders that the user has chosen, and `service` gives each of them a thread.
+//! - `runner` is the handle of such a thread, and `status` describes a folder to the user.
+//! - `synced` syncs a folder once, and `watch` does so after every change. `pair` locates the
+//!   journal.
+//! - `schedules` follows the server's schedules, and reports their runs.
+
+mod list;
+pub mod pair;
+mod runner;
+mod schedules;
+mod service;
+mod status;
+mod synced;
+mod watch;
+
+pub use list::{Approval, FOLDERS_FILE, Folder, FolderMode, StoredPath, SyncOptions, stored};
+pub(crate) use runner::FolderEnv;
+pub use runner::{MachineSettings, RunEvent, Runner};
+pub use schedules::fetch_unapproved;
+pub use service::Folders;
+pub use status::without_process;
+pub use synced::{RunKind, RunOptions, plan_steps};
+
+use larder_core::Result;
+use std::sync::Arc;
+
+/// Starts the stored folders and the schedules.
+pub(crate) fn start(folders: &Arc<Folders>, env: FolderEnv) -> Result<()> {
+    let env = Arc::new(env);
+    folders.start(env.clone());
+    schedules::start(folders.clone(), env)
+}

@@ -1,0 +1,148 @@
+//! Locates the state of synced folders. A local folder and the remote folder that it is synced with
+//! are called a *pair*. The state is kept apart from the device's cache, and outlives a logout.
+
+use larder_client::save_json;
+use larder_core::{ChunkId, Result, Timestamp};
+use larder_device_proto::{escape_bytes, unescape_bytes};
+use larder_store::log::Disk;
+use larder_sync::SharedIds;
+use larder_sync::folder::is_syncing;
+use larder_system::time;
+use serde::{Deserialize, Serialize};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// The file that records a pair's two folders.
+const PAIR_FILE: &str = "pair.json";
+
+/// A local folder and the remote folder that it is synced with.
+pub struct SyncPair {
+    /// The pair's state directory.
+    pub data: PathBuf,
+    /// The local folder.
+    pub local: PathBuf,
+    remote: String,
+}
+
+/// The saved record of a pair.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct PairRecord {
+    /// The local folder, in which bytes that are not UTF-8 are written as `%XX`.
+    local: String,
+    /// The ID of the login, followed by the path of the remote folder.
+    remote: String,
+    /// The ID of the device that last synced the pair.
+    #[serde(default)]
+    device_id: String,
+}
+
+impl PairRecord {
+    fn read(data: &Path) -> Option<Self> {
+        serde_json::from_slice(&std::fs::read(data.join(PAIR_FILE)).ok()?).ok()
+    }
+}
+
+impl SyncPair {
+    /// Returns the pair formed by `local` and the folder `path` of the login with the ID `login`.
+    pub fn new(state_root: &Path, login: &str, path: &str, local: &Path) -> Self {
+        let remote = format!("{login}/{path}");
+        // The state directory is named after a hash of both folders.
+        let key = [remote.as_bytes(), local.as_os_str().as_bytes()].join(&b'\0');
+        let data = state_root.join(format!("{:016x}", ChunkId::from_body(&key).prefix()));
+        Self {
+            data,
+            local: local.to_owned(),
+            remote,
+        }
+    }
+
+    /// Returns true if the pair was last synced by another device than `device_id`.
+    pub fn has_other_device(&self, device_id: &str) -> bool {
+        PairRecord::read(&self.data).is_some_and(|saved| saved.device_id != device_id)
+    }
+
+    /// Saves the pair's record, unless it is unchanged.
+    pub fn save(&self, device_id: &str) -> Result<()> {
+        let local = escape_bytes(self.local.as_os_str().as_bytes());
+        let record = PairRecord {
+            local,
+            remote: self.remote.clone(),
+            device_id: device_id.to_owned(),
+        };
+        if PairRecord::read(&self.data).is_some_and(|saved| saved == record) {
+            return Ok(());
+        }
+        save_json(&Disk::new(self.data.clone(), None), PAIR_FILE, &record)
+    }
+
+    /// Returns all pairs in `state_root`.
+    pub fn all(state_root: &Path) -> Vec<Self> {
+        let Ok(entries) = std::fs::read_dir(state_root) else {
+            return Vec::new();
+        };
+        let read = |data: PathBuf| {
+            let record = PairRecord::read(&data)?;
+            let local = PathBuf::from(OsStr::from_bytes(&unescape_bytes(&record.local).ok()?));
+            Some(Self {
+                data,
+                local,
+                remote: record.remote,
+            })
+        };
+        entries
+            .flatten()
+            .filter_map(|entry| read(entry.path()))
+            .collect()
+    }
+
+    /// Returns true if the pair belongs to the login with the ID `login`.
+    pub fn belongs_to(&self, login: &str) -> bool {
+        let path = self.remote.strip_prefix(login);
+        path.is_some_and(|path| path.starts_with('/'))
+    }
+
+    /// Returns true if a process is currently syncing this folder.
+    pub fn is_running(&self) -> bool {
+        is_syncing(&self.data)
+    }
+}
+
+/// Returns the name of the trash subfolder for files removed at time `at`.
+pub fn trash_folder_name(at: Timestamp) -> String {
+    time::to_local(&time::rfc3339(at)).replace(':', "")
+}
+
+/// Returns the pool of IDs for new nodes in `project` for the login with the ID `login`. All of its
+/// synced folders and uploads share the pool.
+pub fn shared_ids(state_root: &Path, login: &str, project: &str) -> SharedIds {
+    let name = ChunkId::from_body(format!("{login}\0{project}").as_bytes()).prefix();
+    SharedIds::new(state_root.join(format!("ids-{name:016x}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::MetadataExt;
+
+    #[test]
+    fn unchanged_pair_is_not_rewritten() {
+        let data = tempfile::tempdir().expect("the temporary folder is created");
+        let pair = |remote: &str| SyncPair {
+            data: data.path().to_owned(),
+            local: "/home/anna/notes".into(),
+            remote: remote.to_owned(),
+        };
+        // Each write replaces the file, which gives it a new inode.
+        let inodes = ["https://host/a", "https://host/a", "https://host/b"].map(|remote| {
+            pair(remote).save("device").expect("the pair is saved");
+            std::fs::metadata(data.path().join(PAIR_FILE))
+                .expect("the file exists")
+                .ino()
+        });
+        assert!(
+            inodes[0] == inodes[1] && inodes[1] != inodes[2],
+            "{inodes:?}"
+        );
+    }
+}
