@@ -64,6 +64,8 @@ pub(super) struct LocalRoot {
     path: PathBuf,
     dir: OwnedFd,
     stat: EntryStat,
+    /// Whether paths may lead into other file systems.
+    pub(super) may_cross_mounts: bool,
     /// The name of this run's trash subfolder.
     pub(super) trash_name: String,
     /// Total size of the items that this run has moved to the trash.
@@ -104,6 +106,7 @@ impl LocalRoot {
             path: path.to_owned(),
             dir,
             stat,
+            may_cross_mounts: false,
             trash_name,
             trashed_bytes: AtomicU64::new(0),
             probe_lock: Mutex::default(),
@@ -212,15 +215,19 @@ impl LocalRoot {
         let mut names = disk_path
             .split(|byte| *byte == b'/')
             .filter(|name| !name.is_empty());
-        let first = fs::openat(
-            &self.dir,
-            names.next().unwrap_or(b"."),
-            flags,
-            Mode::empty(),
-        )?;
-        names.try_fold(first, |folder, name| {
-            Ok(fs::openat(&folder, name, flags, Mode::empty())?)
-        })
+        let open = |parent: &OwnedFd, name: &[u8]| {
+            let folder = fs::openat(parent, name, flags, Mode::empty())?;
+            // The other file system may be a mount that this very process serves.
+            if !self.may_cross_mounts && !self.is_same_file_system(&EntryStat::read(&folder)?) {
+                return Err(io::Error::new(
+                    io::ErrorKind::CrossesDevices,
+                    "something is mounted there",
+                ));
+            }
+            Ok(folder)
+        };
+        let first = open(&self.dir, names.next().unwrap_or(b"."))?;
+        names.try_fold(first, |folder, name| open(&folder, name))
     }
 
     /// Opens the folder `path` and lists its names. Fails rather than returning a partial listing.

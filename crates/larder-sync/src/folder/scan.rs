@@ -232,17 +232,14 @@ impl Scanner<'_> {
         let recursive = descend == Descend::All || is_newly_watched;
         let (dir, names) = match self.root.names(folder) {
             Ok(listed) => listed,
+            // The items that a mount hides must not count as deleted.
+            Err(e) if e.kind() == std::io::ErrorKind::CrossesDevices => return (Vec::new(), scan),
             Err(e) => {
                 scan.record_unreadable(folder.to_vec(), e);
                 return (Vec::new(), scan);
             }
         };
-        let Some(stat) = EntryStat::read(&dir)
-            .ok()
-            .filter(|stat| self.root.is_same_file_system(stat))
-        else {
-            // Another file system is mounted here. The items that it hides must not count as
-            // deleted.
+        let Ok(stat) = EntryStat::read(&dir) else {
             return (Vec::new(), scan);
         };
         let base = self.journal.synced(folder);

@@ -189,19 +189,14 @@ impl LocalTree {
     /// # Errors
     /// `Unsupported` if something is mounted over the folder, or any error from reading it.
     pub(crate) fn entries(&self, folder: &[u8], filter: &Filter) -> Result<FolderListing> {
-        let (dir, names) = self
-            .root
-            .names(folder)
-            .map_err(|e| LocalRoot::io_error(folder, e))?;
-        let Some(dir_stat) = EntryStat::read(&dir)
-            .ok()
-            .filter(|found| self.root.is_same_file_system(found))
-        else {
-            let folder = String::from_utf8_lossy(folder);
-            return Err(Error::unsupported(format!(
-                "{folder}: something is mounted there"
-            )));
+        let io_error = |e: std::io::Error| match e.kind() {
+            std::io::ErrorKind::CrossesDevices => {
+                Error::unsupported(format!("{}: {e}", String::from_utf8_lossy(folder)))
+            }
+            _ => LocalRoot::io_error(folder, e),
         };
+        let (dir, names) = self.root.names(folder).map_err(io_error)?;
+        let dir_stat = EntryStat::read(&dir).map_err(io_error)?;
         // An excluded folder may have been moved here since the parent was listed.
         if filter.own_files.contains_inode(&dir_stat) {
             return Ok(FolderListing::default());

@@ -174,7 +174,8 @@ impl<'a> Upload<'a> {
         check: Option<MoveCheck<'_>>,
     ) -> Result<Self> {
         let unused_trash_name = String::new();
-        let root = LocalRoot::open(Path::new("/"), unused_trash_name, Arc::default())?;
+        let mut root = LocalRoot::open(Path::new("/"), unused_trash_name, Arc::default())?;
+        root.may_cross_mounts = true;
         let is_move = check.is_some();
         // This is a stack, so the sources are pushed in reverse.
         let mut found = Vec::new();
