@@ -2,6 +2,7 @@
 //! server, a watchdog for mounts, a mounted drive, a server with devices and a simple HTTP client.
 #![allow(dead_code, reason = "each test binary uses only some of it")]
 
+pub mod background;
 pub mod cgroup;
 pub mod disk;
 pub mod export;

@@ -1,5 +1,6 @@
 //! Runs the `larder` binary the way users do.
 
+use super::background::DeviceProcesses;
 use super::cgroup::MemoryGroup;
 use super::http::Client;
 use super::namespace::Namespace;
@@ -111,6 +112,8 @@ impl Drop for LineProcess {
 /// servers started in it.
 pub struct TestEnv {
     folder: PathBuf,
+    /// The processes that commands have started for folders.
+    pub background: DeviceProcesses,
     watchdog: Option<Watchdog>,
     arguments: Vec<String>,
     /// The port that servers listen on; 0 for any free port.
@@ -138,6 +141,7 @@ impl TestEnv {
         std::fs::create_dir(folder.path().join("home")).expect("the home directory is created");
         TestEnv {
             folder: folder.path().to_path_buf(),
+            background: DeviceProcesses(folder.path().to_path_buf()),
             watchdog: None,
             arguments: Vec::new(),
             port: 0,

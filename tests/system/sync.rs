@@ -7,6 +7,7 @@ mod bisync;
 mod caseless_disk;
 mod durable;
 mod fat_names;
+mod kept;
 mod kills;
 mod names;
 mod overlay;
@@ -455,7 +456,12 @@ fn a_long_run_shows_its_progress_on_a_terminal() {
         larder_testkit::Random::seeded().bytes(3 << 20),
     )
     .expect("it is written");
-    let slow = device.command(&["--limit-up", "1MiB/s"]);
+    device.sync(&["--dry-run"]);
+    device
+        .env
+        .run(&["limit", "--up", "1MiB/s"], TIMEOUT_SECS)
+        .ok();
+    let slow = device.command(&[]);
     let output = process::run(&mut process::on_terminal(&slow), TIMEOUT_SECS).ok();
     assert!(output.stdout.contains("Syncing"), "{output}");
 }

@@ -488,6 +488,10 @@ fn logout_revokes_access_unless_a_folder_is_in_use() {
     watching.line(60);
     assert_rejected();
     drop(watching);
+    assert!(crate::support::eventually(|| device
+        .background
+        .ids()
+        .is_empty()));
 
     let listed = || env.json(&["access", "list"], 60).as_array().map(Vec::len);
     assert_eq!(listed(), Some(1));

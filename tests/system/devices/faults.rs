@@ -366,9 +366,12 @@ fn changes_of_a_revoked_device_are_held_after_a_new_login() {
             .run(&[&["admin", "schedule"], arguments].concat(), 60)
     };
     schedule(&["create", &folder_text, "home/synced", "--every", "change"]).ok();
-    schedule(&["serve", "--once"]);
-    let runs = schedule(&["list", "--json"]);
-    assert!(runs.stdout.contains("1 local change held"), "{runs}");
+    let runs = || schedule(&["list", "--json"]);
+    assert!(
+        eventually(|| runs().stdout.contains("1 local change held")),
+        "{}",
+        runs()
+    );
 
     let held = world.device.run(&sync, 60);
     assert!(held.stderr.contains("1 local change held"), "{held}");

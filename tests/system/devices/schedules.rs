@@ -2,8 +2,7 @@
 //! device.
 
 use crate::support::http::{Client, JSON};
-use crate::support::process::signal;
-use crate::support::server::{LineProcess, TestEnv};
+use crate::support::server::TestEnv;
 use crate::support::{eventually, missing_requirement, skip};
 use larder_drive::Clock;
 use serde_json::{Value, json};
@@ -75,6 +74,18 @@ fn content(client: &mut Client, path: &str) -> Option<String> {
     (response.status == 200).then(|| response.text())
 }
 
+/// Calls `trigger`, and waits for the end of a run. `larder folders` makes the device poll at once.
+fn run_after(server: &TestEnv, device: &TestEnv, trigger: impl FnOnce()) {
+    let finished = || {
+        let log = server.json(&["admin", "audit"], 60).to_string();
+        log.matches("\"schedule-run\"").count() + log.matches("\"schedule-failed\"").count()
+    };
+    let before = finished();
+    trigger();
+    device.run(&["folders"], 60).ok();
+    assert!(eventually(|| finished() > before));
+}
+
 #[test]
 fn a_device_syncs_its_folders_on_schedule() {
     if let Some(reason) = missing_requirement(false, &["cc"]) {
@@ -98,14 +109,10 @@ fn a_device_syncs_its_folders_on_schedule() {
             60,
         )
     };
-    let run_due = || {
-        device
-            .run(&["admin", "schedule", "serve", "--once"], 60)
-            .ok()
-    };
     let options = ["--zone", "UTC", "--resolve", "keep-newest"];
     create("nightly", &[&options[..], &["--at", &far_time()]].concat());
-    run_due();
+    let problem = || device.json(&["status"], 60)["device_problems"][0]["code"].clone();
+    assert_eq!(problem(), "folder_never_ran");
     assert_eq!(
         content(&mut client, "/dav/home/nightly/letter"),
         None,
@@ -113,8 +120,8 @@ fn a_device_syncs_its_folders_on_schedule() {
     );
     // Logging in again keeps the device's identity, and with it the schedule.
     device.log_in(server.address());
-    clock.set(SECS_PER_DAY);
-    run_due();
+    run_after(&env, &device, || clock.set(SECS_PER_DAY));
+    assert_eq!(problem(), Value::Null);
     assert_eq!(
         content(&mut client, "/dav/home/nightly/letter").as_deref(),
         Some("dear")
@@ -129,8 +136,6 @@ fn a_device_syncs_its_folders_on_schedule() {
     assert!(listed[0]["device"].is_string(), "{listed}");
 
     create("live", &["--every", "change"]);
-    let serving = LineProcess::start(&mut device.command(&["admin", "schedule", "serve"]));
-    assert!(serving.line(60).starts_with("Ready"));
     let exists = |path: &str| content(&mut server.client(), path).is_some();
     assert!(eventually(|| exists("/dav/home/live/letter")));
     // The initial run may still be in progress, and pick up the first file.
@@ -141,8 +146,7 @@ fn a_device_syncs_its_folders_on_schedule() {
             "{name} was not synced"
         );
     }
-    signal(serving.id(), libc::SIGTERM);
-    assert!(serving.exit_status().success());
+    device.run(&["stop"], 60).ok();
     assert!(server.stop().success());
     env.assert_no_panic();
 }
@@ -192,8 +196,9 @@ fn scheduled_sync_covers_only_the_enabled_folders() {
             &[JSON],
             body.to_string().as_bytes(),
         );
-        server.client().ok("POST", &runs, &[], b"");
-        device.run(&["admin", "schedule", "serve", "--once"], 60);
+        run_after(&env, &device, || {
+            server.client().ok("POST", &runs, &[], b"");
+        });
         ["file", "a/file", "b/file"].map(|file| local.join(file).exists())
     };
     assert_eq!(sync_only("/work/a"), [false, true, false]);
@@ -214,4 +219,9 @@ fn scheduled_sync_covers_only_the_enabled_folders() {
         false,
         "a run that skips everything says so"
     );
+
+    // The failure outlasts a restart.
+    device.background.kill();
+    device.run(&["folders", "start"], 60).ok();
+    assert_eq!(device.json(&["folders"], 60)[0]["state"], "failed");
 }

@@ -10,7 +10,6 @@ use larder_testkit::Random;
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -127,8 +126,8 @@ fn contents(device: &Device) -> Contents {
     contents
 }
 
-/// Starts a run and kills it, either in the middle of a request or at a random moment. Returns
-/// false if the run finished first.
+/// Starts a run and kills the device's process, either in the middle of a request or at a random
+/// moment. Returns false if the run finished first.
 fn kill_run(device: &Device, proxy: &Proxy, random: &mut Random, in_request: bool) -> bool {
     if in_request {
         proxy.pause_sending_at(Some(proxy.bytes_to_server() + random.below(MAX_SENT_BYTES)));
@@ -144,16 +143,13 @@ fn kill_run(device: &Device, proxy: &Proxy, random: &mut Random, in_request: boo
     } else {
         !run.exits_within(Duration::from_millis(random.below(MAX_LIFETIME_MS)))
     };
-    let is_killed = is_running && {
-        run.kill();
-        // The run may have exited on its own in the meantime.
-        run.finish(TIMEOUT_SECS)
-            .status
-            .and_then(|status| status.signal())
-            == Some(libc::SIGKILL)
-    };
+    if is_running {
+        device.env.background.kill();
+    }
     proxy.pause_sending_at(None);
-    is_killed
+
+    // The run may have ended in the meantime, or not have begun yet.
+    is_running && run.finish(TIMEOUT_SECS).stderr.contains("interrupted")
 }
 
 #[test]

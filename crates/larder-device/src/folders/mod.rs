@@ -13,6 +13,8 @@ mod schedules;
 mod service;
 mod status;
 mod synced;
+#[cfg(test)]
+mod tests;
 mod watch;
 
 pub use list::{Approval, FOLDERS_FILE, Folder, FolderMode, StoredPath, SyncOptions, stored};

@@ -172,7 +172,11 @@ impl Client {
             if start.elapsed() > RUN_TIMEOUT {
                 child.kill()?;
             }
-            max_mib = max_mib.max(peak_mib(child.id()));
+            // `larder sync` starts the device's process, which does the work.
+            let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", child.id()));
+            let children = children.unwrap_or_default();
+            let ids = children.split_whitespace().filter_map(|id| id.parse().ok());
+            max_mib = max_mib.max(ids.chain([child.id()]).map(peak_mib).sum());
             sleep(POLL_INTERVAL);
         };
         let seconds = start.elapsed().as_secs_f64();

@@ -1,0 +1,196 @@
+//! Tests `larder sync --keep`, and the process that runs a device's folders.
+
+use super::{DAV, Device, TIMEOUT_SECS};
+use crate::support::disk::text;
+use crate::support::eventually;
+use crate::support::http::JSON;
+use crate::support::mount::can_mount;
+use crate::support::process::ProcessOutput;
+use crate::support::server::{Server, TestEnv};
+use serde_json::{Value, json};
+use std::fs;
+
+impl Device {
+    fn larder(&self, arguments: &[&str]) -> ProcessOutput {
+        self.env.run(arguments, TIMEOUT_SECS)
+    }
+
+    fn push(&self) -> ProcessOutput {
+        self.larder(&["push", "--wait", "--timeout", "60"])
+    }
+
+    fn problem(&self) -> Value {
+        self.env.json(&["status"], TIMEOUT_SECS)["device_problems"][0]["code"].clone()
+    }
+}
+
+fn has(server: &Server, name: &str) -> bool {
+    let response = server
+        .client()
+        .send("GET", &format!("{DAV}/{name}"), &[], b"");
+    response.expect("the server responds").status == 200
+}
+
+#[test]
+fn a_folder_is_synced_or_a_problem_until_it_is_removed() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let folder = device.path("");
+    device.sync(&["--keep"]);
+    device.write("a", "a");
+    device.push().ok();
+    assert!(has(&server, "a"));
+
+    device.larder(&["stop"]).ok();
+    device.write("b", "b");
+    assert_eq!(device.problem(), "folder_stopped");
+    assert_eq!(device.push().code(), 1);
+    assert!(!has(&server, "b"), "opening the store has run the folder");
+    device.larder(&["folders", "start"]).ok();
+    device.push().ok();
+    assert!(has(&server, "b"));
+
+    device.larder(&["folders", "remove", text(&folder)]).ok();
+    assert!(eventually(|| device.env.background.ids().is_empty()));
+    assert_eq!(device.env.json(&["folders"], TIMEOUT_SECS), json!([]));
+    assert_eq!(device.run(&[]).ok().stdout, "Nothing to do\n");
+    assert!(eventually(|| device.env.background.ids().is_empty()));
+}
+
+#[test]
+fn a_stuck_folder_is_a_problem_until_a_single_run_repairs_it() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    device.sync(&["--keep"]);
+    device.write("a", "a");
+    device.push().ok();
+
+    server
+        .client()
+        .ok("MOVE", DAV, &[("Destination", "/dav/home/moved")], b"");
+    device.write("b", "b");
+    assert_eq!(device.push().code(), 1);
+    assert_eq!(device.problem(), "folder_failed");
+    for command in [&["status", text(&device.path("b"))][..], &["doctor"]] {
+        let output = device.larder(command);
+        assert!(
+            output.stdout.contains("no longer has the folder"),
+            "{output}"
+        );
+        assert!(!output.stdout.contains("all sent"), "{output}");
+    }
+    assert_eq!(
+        device.larder(&["status", "--line"]).stdout,
+        "folder stuck\n"
+    );
+
+    device.sync(&["--start-over"]);
+    device.write("c", "c");
+    device.push().ok();
+    assert!(has(&server, "b") && has(&server, "c"));
+    assert_eq!(device.problem(), Value::Null);
+}
+
+#[test]
+fn a_folder_from_another_machine_waits_for_approval() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    device.write("a", "a");
+    let other = device.env.path("other");
+    fs::create_dir(&other).expect("the folder is created");
+    device
+        .larder(&["sync", "--keep", text(&other), "home/other"])
+        .ok();
+
+    let body = json!({
+        "device_id": env.json(&["access", "list"], TIMEOUT_SECS)[0]["id"],
+        "schedule_type": "on_change",
+        "local_path": device.path(""),
+        "remote_path": super::REMOTE,
+    });
+    let created = server
+        .client()
+        .ok(
+            "POST",
+            "/api/schedules",
+            &[JSON],
+            body.to_string().as_bytes(),
+        )
+        .json();
+    let id = created["id"].as_str().expect("there is an id");
+    let listed = device.larder(&["folders"]).ok();
+    assert!(
+        listed
+            .stdout
+            .contains(&format!("larder folders approve {id}")),
+        "{listed}"
+    );
+    assert!(eventually(|| device.problem() == "folder_unapproved"));
+    assert_eq!(device.push().code(), 1);
+    assert!(!has(&server, "a"));
+
+    device.larder(&["folders", "approve", id]).ok();
+    device.push().ok();
+    assert!(has(&server, "a"));
+    device.larder(&["folders", "remove", id]).ok();
+    assert_eq!(
+        device
+            .env
+            .json(&["admin", "schedule", "list"], TIMEOUT_SECS),
+        json!([])
+    );
+}
+
+#[test]
+fn a_later_mount_takes_the_folders_over_and_is_never_synced() {
+    if !can_mount() {
+        return;
+    }
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device {
+        env: TestEnv::new().with_mount(TIMEOUT_SECS),
+    };
+    device.env.log_in(server.address());
+    // This folder contains the mount point.
+    let top = device.env.path("");
+    fs::write(top.join(".larderignore"), "larder.log\n").expect("the file is written");
+    device
+        .larder(&["sync", "--keep", text(&top), super::REMOTE])
+        .ok();
+    device.push().ok();
+
+    let url = format!("http://{}/home", server.address());
+    assert_ne!(
+        device
+            .larder(&["mount", &url, text(&top.join("home"))])
+            .code(),
+        0
+    );
+    device.push().ok();
+
+    let mount = device
+        .env
+        .mount_home(server.address())
+        .expect("the project is mounted");
+    assert_eq!(
+        device.env.json(&["status"], TIMEOUT_SECS)["pid"],
+        mount.id()
+    );
+    server
+        .client()
+        .ok("MKCOL", &format!("{DAV}/mount/new"), &[], b"");
+    assert_eq!(device.push().code(), 1);
+    assert!(!device.env.mount_point().join("new").exists());
+    assert!(!has(&server, "mount/docs/.larderignore"));
+
+    device
+        .larder(&["umount", text(&device.env.mount_point())])
+        .ok();
+    fs::write(top.join("a"), "a").expect("the file is written");
+    assert!(eventually(|| has(&server, "a")));
+    assert!(mount.stop().success());
+}
