@@ -11,8 +11,9 @@ use crate::wanted_files::WantedFiles;
 use larder_core::{DrivePath, Error, Result};
 use larder_drive::fetch::FetchCommand;
 use larder_rest_proto::{
-    DeviceAction, DeviceCommand, DeviceCommands, DeviceReport, DeviceState, MAX_REPORTED_FILES,
-    MAX_REPORTED_TEXT_BYTES, PausedPath, ReportedConflict, ReportedProblem, TransferTarget,
+    DeviceAction, DeviceCommand, DeviceCommands, DeviceFolder, DeviceReport, DeviceState,
+    MAX_REPORTED_FILES, MAX_REPORTED_FOLDERS, MAX_REPORTED_TEXT_BYTES, PausedPath,
+    ReportedConflict, ReportedProblem, TransferTarget,
 };
 use larder_store::workers::Activity;
 use larder_sync::conflict::{ConflictPaths, Keep, conflicts_below, resolve_conflict};
@@ -20,6 +21,7 @@ use larder_system::actor;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// After a report, pause for this many times as long as the report took. The pause only becomes
@@ -27,6 +29,8 @@ use tokio::time::Instant;
 const PAUSE_FACTOR: u32 = 3;
 /// Maximum number of rounds of reports and commands per request.
 const MAX_ROUNDS: usize = 16;
+/// How soon a device asks for its schedules after a report.
+const SCHEDULES_DELAY: Duration = Duration::from_secs(3);
 /// The file that names the operating system. Source: os-release(5).
 const OS_RELEASE: &str = "/etc/os-release";
 
@@ -133,6 +137,14 @@ fn current_state(device: &Device) -> Result<DeviceState> {
         conflict_files.extend(reported.take(MAX_REPORTED_FILES - conflict_files.len()));
     }
 
+    // Someone is looking at the device in the web app, and may add or change a schedule there.
+    device.folders().refresh_schedules(SCHEDULES_DELAY);
+    let mut folders = device.folders().list();
+    if folders.len() > MAX_REPORTED_FOLDERS {
+        folders.sort_by_key(|folder| folder.state);
+        folders.truncate(MAX_REPORTED_FOLDERS);
+    }
+
     let maintenance = &device.deps.maintenance;
     let problems = problems::list(device, None).into_iter();
     Ok(DeviceState {
@@ -146,6 +158,7 @@ fn current_state(device: &Device) -> Result<DeviceState> {
         transfers: list,
         conflicts,
         conflict_files,
+        folders: folders.into_iter().map(reported_folder).collect(),
         problems: problems
             .take(MAX_REPORTED_FILES)
             .map(reported_problem)
@@ -203,6 +216,8 @@ fn resolve(device: &Device, target: &TransferTarget, levels_up: u8) -> Result<Tr
             .iter()
             .filter_map(|row| local_path(&row.target)),
     );
+    let folders = device.folders().list().into_iter();
+    reported.extend(folders.map(|folder| PathBuf::from(folder.local_path)));
     local_path(target)
         .and_then(|path| reported_ancestor(&path, levels_up, &reported).map(local_target))
         .ok_or_else(|| Error::not_found("nothing is being transferred at this path"))
@@ -216,9 +231,22 @@ fn reported_ancestor<'a>(path: &'a Path, levels_up: u8, reported: &[PathBuf]) ->
     is_reported.then_some(ancestor)
 }
 
+fn shortened(text: &str) -> String {
+    text[..text.floor_char_boundary(MAX_REPORTED_TEXT_BYTES)].to_owned()
+}
+
+fn reported_folder(folder: DeviceFolder) -> DeviceFolder {
+    DeviceFolder {
+        local_path: shortened(&folder.local_path),
+        remote_path: shortened(&folder.remote_path),
+        reason: folder.reason.as_deref().map(shortened),
+        // The report's problems have it.
+        next_step: None,
+        ..folder
+    }
+}
+
 fn reported_problem(problem: DeviceProblem) -> ReportedProblem {
-    let shortened =
-        |text: &str| text[..text.floor_char_boundary(MAX_REPORTED_TEXT_BYTES)].to_owned();
     let code = serde_json::json!(problem.code);
     ReportedProblem {
         code: code.as_str().unwrap_or_default().to_owned(),

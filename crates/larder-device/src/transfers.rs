@@ -107,6 +107,19 @@ impl Scope {
     }
 }
 
+/// Counts the local folders at, below or above `root` that may have unsent changes. A folder that is
+/// stuck, for example, has no transfers to show for them.
+pub fn unsettled_folders(device: &Device, root: &Path) -> u64 {
+    let mut count = 0;
+    for folder in device.folders().list() {
+        let local = Path::new(&folder.local_path);
+        if !folder.state.is_settled() && (local.starts_with(root) || root.starts_with(local)) {
+            count += 1;
+        }
+    }
+    count
+}
+
 /// Returns the transfers at or below `target`, or else those of the whole device. At most
 /// `max_rows` are listed for each direction, but the totals cover all of them.
 ///
@@ -121,6 +134,11 @@ pub fn list(
     let rows = scope.rows(device)?;
 
     let mut unsent_changes = rows.iter().filter(|row| row.is_unsent_local_file()).count() as u64;
+    if let Some(root) = &scope.local
+        && unsent_changes == 0
+    {
+        unsent_changes = unsettled_folders(device, root);
+    }
     let mut is_counting = false;
     for (session, root) in &scope.nodes {
         is_counting |= session.fetches_pins() && !session.are_pins_queued();

@@ -1,6 +1,7 @@
 //! Status reports that a device sends, and the commands it receives in response. Both sides use
 //! these types, so any newly added field needs a default.
 
+use crate::device_folders::{DeviceFolder, MAX_REPORTED_FOLDERS};
 use crate::{DeviceTransfer, PausedPath, TransferList, TransferTarget};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -37,6 +38,9 @@ pub struct DeviceState {
     pub conflicts: u64,
     /// Up to 10 of the conflicting files.
     pub conflict_files: Vec<ReportedConflict>,
+    /// Up to 20 synced and published folders.
+    #[serde(default)]
+    pub folders: Vec<DeviceFolder>,
     /// The 10 most urgent problems of the whole device.
     pub problems: Vec<ReportedProblem>,
 }
@@ -177,6 +181,7 @@ impl DeviceState {
         self.transfers.add(other.transfers);
         self.conflicts = self.conflicts.saturating_add(other.conflicts);
         self.conflict_files.extend(other.conflict_files);
+        self.folders.extend(other.folders);
         self.problems.extend(other.problems);
     }
 
@@ -190,7 +195,17 @@ impl DeviceState {
             .problems
             .iter()
             .flat_map(|problem| [&problem.code, &problem.summary, &problem.next_step]);
-        let mut texts = conflicts.chain(problems).chain([&self.system]);
+        let folders = self.folders.iter().flat_map(|folder| {
+            let optional = [&folder.schedule_id, &folder.reason, &folder.next_step];
+            optional
+                .into_iter()
+                .flatten()
+                .chain([&folder.local_path, &folder.remote_path])
+        });
+        let mut texts = conflicts
+            .chain(problems)
+            .chain(folders)
+            .chain([&self.system]);
 
         let TransferList {
             transfers, paused, ..
@@ -202,6 +217,7 @@ impl DeviceState {
             self.problems.len(),
         ];
         lengths.iter().all(|len| *len <= MAX_REPORTED_FILES)
+            && self.folders.len() <= MAX_REPORTED_FOLDERS
             && texts.all(|text| fits(text))
             && transfers.iter().all(|row| row.transfer.is_within_limits())
             && paused.iter().all(PausedPath::is_within_limits)

@@ -432,7 +432,7 @@ pub struct MountPolicy {
 }
 
 /// How to resolve a file that changed on both sides.
-// The aliases are the REST API's spellings, which a schedule passes to `larder sync`.
+// The aliases are the REST API's spellings, which a folder's problem passes to `larder sync`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ConflictMode {

@@ -12,7 +12,7 @@ use crate::drive::projects::OpenProject;
 use larder_core::{DrivePath, Name, NodeId, ProjectNumber, Result};
 use larder_device::device::Device;
 use larder_device::problems::{self, DeviceProblem};
-use larder_device::transfers::{node_target, unsent_local_files};
+use larder_device::transfers::{node_target, unsent_local_files, unsettled_folders};
 use larder_drive::fetch::FileFetch;
 use larder_drive::{CommitEvent, Frontend, Subscription};
 use larder_policy::NetworkMode;
@@ -22,6 +22,7 @@ use larder_system::clock::tick;
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -432,7 +433,7 @@ impl ReportedState {
 fn push_event(device: &Device, only: Option<ProjectNumber>) -> Result<PushEvent> {
     let mut total = PushEvent::default();
     if only.is_none() {
-        total.changes = unsent_local_files(device);
+        total.changes = unsent_local_files(device).max(unsettled_folders(device, Path::new("/")));
     }
     for session in device.sessions() {
         if only.is_none_or(|only| only == session.number) {

@@ -286,6 +286,16 @@ impl Runner {
         }
     }
 
+    /// Like [`Runner::record_progress`]. Once content moves, the folder is no longer waiting.
+    pub(super) fn record_step(&self, progress: &TaskProgress) {
+        self.record_progress();
+        let mut state = self.state.lock();
+        if progress.done > 0 && state.waiting_since.is_some() {
+            state.waiting_since = None;
+            state.outcome = None;
+        }
+    }
+
     /// Records the end of a run that has compared both sides.
     pub(super) fn end_sync(&self, summary: &SyncSummary) {
         let mut counts = RunOutcome::from_response(&json!(summary)).counts;

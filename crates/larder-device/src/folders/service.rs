@@ -9,7 +9,7 @@ use super::status;
 use super::synced::{self, RunKind, RunOptions};
 use larder_core::{Error, ErrorKind, Result};
 use larder_policy::{Direction, Retry};
-use larder_rest_proto::{DeviceFolder, FolderState};
+use larder_rest_proto::{DeviceFolder, DeviceTransfer, FolderState};
 use larder_store::workers;
 use larder_sync::ControlListener;
 use larder_system::random;
@@ -385,19 +385,12 @@ impl Folders {
         if let Some(failure) = &self.list_failure {
             folders.push(status::unreadable_list(&self.data, failure));
         }
-        let now = Instant::now();
-        for runner in &runners {
-            let seems_hung = runner.state.lock().seems_hung(now);
-            if seems_hung && is_throttled(env, runner) {
-                runner.record_progress();
-            }
-            if !entries
+        for runner in runners.iter().filter(|runner| !runner.is_stopped()) {
+            let is_stored = entries
                 .iter()
-                .any(|entry| entry.folder.is_same_pair(&runner.folder))
-                && !runner.is_stopped()
-            {
-                let run = runner.state.lock();
-                folders.push(status::running(&runner.folder, run.has_run, &run, now));
+                .any(|entry| entry.folder.is_same_pair(&runner.folder));
+            if !is_stored {
+                folders.push(describe(env, &runner.folder, false, runner));
             }
         }
         for entry in &entries {
@@ -405,9 +398,7 @@ impl Folders {
                 .iter()
                 .rfind(|runner| runner.folder.is_same_pair(&entry.folder));
             folders.push(match runner {
-                Some(runner) => {
-                    status::running(&entry.folder, entry.has_run, &runner.state.lock(), now)
-                }
+                Some(runner) => describe(env, &entry.folder, entry.has_run, runner),
                 None => status::between_runs(entry),
             });
         }
@@ -433,8 +424,10 @@ impl Folders {
             });
             let mut folders = self.list();
             folders.retain(|folder| !folder.state.is_settled());
-            let may_settle = folders.iter().any(|folder| {
-                is_retrying || matches!(folder.state, FolderState::Syncing | FolderState::Waiting)
+            let may_settle = folders.iter().any(|folder| match folder.state {
+                FolderState::Syncing | FolderState::Waiting => true,
+                FolderState::Failed | FolderState::NeverRan => is_retrying,
+                _ => false,
             });
 
             let remaining = timeout.saturating_sub(started.elapsed());
@@ -468,16 +461,32 @@ impl Folders {
     }
 }
 
-/// Returns true if a limit or a pause explains why a run has reported no progress.
-fn is_throttled(env: &FolderEnv, runner: &Runner) -> bool {
+/// Describes a folder that `runner` works on. A limit or a pause may explain a lack of progress.
+fn describe(env: &FolderEnv, folder: &Folder, has_run: bool, runner: &Runner) -> DeviceFolder {
     // A watched folder ends its run when it is held, whereas a single run waits.
-    let is_held = runner.trigger != Trigger::Change
-        && env.limiter.gate().hold(Direction::Up, false).is_some();
-    let local = runner.folder.local.to_string_lossy();
-    let mut transfers = env.transfers.list().into_iter();
-    is_held
-        || transfers
-            .any(|file| file.speed_bytes_per_s > 0 && Path::new(&file.path).starts_with(&*local))
+    let hold = match runner.trigger {
+        Trigger::Change => None,
+        trigger => env
+            .limiter
+            .gate()
+            .hold(Direction::Up, trigger == Trigger::Command),
+    };
+    let is_moving = |file: &DeviceTransfer| {
+        file.speed_bytes_per_s > 0 && Path::new(&file.path).starts_with(&folder.local)
+    };
+    let now = Instant::now();
+    let seems_hung = runner.state.lock().seems_hung(now);
+    if seems_hung && (hold.is_some() || env.transfers.list().iter().any(is_moving)) {
+        runner.record_progress();
+    }
+
+    let run = runner.state.lock();
+    let mut described = status::running(folder, has_run || run.has_run, &run, now);
+    if let (FolderState::Syncing, Some(hold)) = (described.state, hold) {
+        described.state = FolderState::Paused;
+        described.reason = Some(hold.error().to_string());
+    }
+    described
 }
 
 /// Runs `work`, and records its error or panic. A stored folder that is watched is then retried.

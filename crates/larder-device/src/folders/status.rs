@@ -141,11 +141,7 @@ fn retry_command(folder: &Folder) -> String {
     // The name may belong to another project by now.
     let remote = format!("{}{}", folder.project, folder.remote);
     let local = folder.local.to_string_lossy();
-    let mut command = format!(
-        "larder sync {} {}",
-        shell_quote(&local),
-        shell_quote(&remote)
-    );
+    let mut command = "larder sync".to_owned();
 
     for (flag, is_set) in [
         (" --keep-deleted", options.keep_deleted),
@@ -162,7 +158,7 @@ fn retry_command(folder: &Folder) -> String {
     if let Some(percent) = options.max_delete {
         command += &format!(" --max-delete {percent}");
     }
-    command
+    format!("{command} {} {}", shell_quote(&local), shell_quote(&remote))
 }
 
 /// Turns an error's hint into a sentence.

@@ -147,7 +147,7 @@ fn run_once(runner: &Runner, sync: &FolderSync, sink: &EventSink) -> Result<()> 
     let mut total = SyncSummary::default();
     let result = loop {
         let outcome = sync.run(ChangedFolders::All, &|progress| {
-            runner.record_progress();
+            runner.record_step(progress);
             sink(RunEvent::Progress(progress.clone()));
         });
         let was_paused = !total.paused.is_empty();

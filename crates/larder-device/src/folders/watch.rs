@@ -77,7 +77,7 @@ pub(super) fn run(
         // Starting again also replaces the watches, which a mount would have left behind.
         env.check_location(local)?;
         let outcome = sync.run(changed, &|progress| {
-            runner.record_progress();
+            runner.record_step(progress);
             if is_first {
                 sink(RunEvent::Progress(progress.clone()));
             }
