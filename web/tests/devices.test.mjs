@@ -69,13 +69,16 @@ test("a new computer appears automatically, and can exclude a folder", async ({
 
   await page.getByRole("button", { name: "Add", exact: true }).click();
   await page.getByLabel("Folder on the device").fill("~/Scans");
+  await page.getByLabel("Project folder").fill("Scans");
   await page.getByRole("combobox", { name: "How often" }).selectOption("Once a week");
   await expectAccessible(page);
   await page.getByRole("button", { name: "Sync" }).click();
-  await expect(page.getByText(/larder admin schedule allow [0-9a-f]{16}/)).toBeVisible();
+  await expect(page.getByRole("dialog").getByText(/larder folders approve [0-9a-f]{16}/)).toBeVisible();
   await page.keyboard.press("Escape");
   await expect(page.getByText("Every Sunday at 02:00")).toBeVisible();
-  await page.getByRole("switch", { name: "On: ~/Scans" }).click();
-  await expect(page.getByRole("switch", { name: "On: ~/Scans", checked: false })).toBeVisible();
+  await expect(page.getByText("Never synced")).toBeVisible();
+  await page.getByRole("button", { name: "Actions: ~/Scans" }).click();
+  await page.getByRole("menuitem", { name: "Turn off" }).click();
+  await expect(page.getByText("Off", { exact: true })).toBeVisible();
   expectNoFaults(page);
 });

@@ -24,6 +24,7 @@ export type Role = Member["role"];
 export type Token = Schemas["TokenEntry"];
 /** A computer that runs Larder, with its last reported state. */
 export type Device = Schemas["Device"];
+export type DeviceFolder = Schemas["DeviceFolder"];
 /** How a device stores a folder. */
 export type Placement = Schemas["FolderPlacement"];
 export type Schedule = Schemas["ScheduleEntry"];

@@ -91,7 +91,7 @@ function DeviceDetails(props: { token: Token }) {
         <div class="cols">
           <div class="stack">
             <FoldersCard device={id} state={state()} />
-            <SchedulesCard device={id} />
+            <SchedulesCard device={id} state={state()} />
           </div>
           <div class="stack">
             <SpeedCard device={id} />

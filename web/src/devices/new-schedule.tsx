@@ -15,7 +15,7 @@ type Frequency = "daily" | "weekly" | "on_change";
 
 export function NewScheduleDialog(props: { device: string; onClose: () => void; onAdded: () => void }) {
   const [project, setProject] = createSignal(projects()[0]?.name ?? "");
-  const [frequency, setFrequency] = createSignal<Frequency>("daily");
+  const [frequency, setFrequency] = createSignal<Frequency>("on_change");
   const [day, setDay] = createSignal("sunday");
   /** The ID of the schedule, once it has been created. */
   const [createdId, setCreatedId] = createSignal<string>();
@@ -25,7 +25,7 @@ export function NewScheduleDialog(props: { device: string; onClose: () => void; 
       schedule_type: frequency(),
       device_id: props.device,
       local_path: field("local"),
-      remote_path: [project(), field("folder")].filter(Boolean).join("/"),
+      remote_path: [project(), ...field("folder").split("/")].filter(Boolean).join("/"),
       time_of_day: frequency() === "on_change" ? undefined : field("time"),
       day_of_week: frequency() === "weekly" ? day() : undefined,
       time_zone: Intl.DateTimeFormat().resolvedOptions().timeZone,
@@ -39,13 +39,18 @@ export function NewScheduleDialog(props: { device: string; onClose: () => void; 
     <Dialog title={texts().title} onClose={props.onClose}>
       <Show when={createdId()}>
         <p>{texts().allow}</p>
-        <CopyField label={texts().allowCommand} text={`larder admin schedule allow ${createdId()}`} />
-        <p>{texts().runs}</p>
-        <CopyField label={texts().allowCommand} text="systemctl --user enable --now larder-schedules" />
+        <CopyField label={texts().allowCommand} text={`larder folders approve ${createdId()}`} />
       </Show>
       <Show when={!createdId()}>
         <Form submitLabel={texts().add} onSubmit={add}>
-          <Field label={texts().local} name="local" value="~/" required autofocus autocomplete="off" />
+          <Field
+            label={texts().local}
+            name="local"
+            placeholder="~/Documents"
+            required
+            autofocus
+            autocomplete="off"
+          />
           <div class="row">
             <span class="grow">{texts().project}</span>
             <Select
@@ -55,13 +60,13 @@ export function NewScheduleDialog(props: { device: string; onClose: () => void; 
               onChange={setProject}
             />
           </div>
-          <Field label={texts().folder} name="folder" autocomplete="off" />
+          <Field label={texts().folder} name="folder" required autocomplete="off" />
           <div class="row">
             <span class="grow">{texts().frequency}</span>
             <Select
               label={texts().frequency}
               value={frequency()}
-              options={(["daily", "weekly", "on_change"] as const).map(
+              options={(["on_change", "daily", "weekly"] as const).map(
                 (value) => [value, texts()[value]] as const,
               )}
               onChange={setFrequency}

@@ -726,6 +726,10 @@ export const features = {
       note: "Run the commands on the device.",
       codes: {
         login_needed: "Login needed",
+        folder_failed: "A folder is not in sync",
+        folder_stopped: "A folder is stopped",
+        folder_unapproved: "A folder needs approval",
+        folder_never_ran: "A folder was never synced",
         project_gone: "A project is gone",
         project_unavailable: "A project cannot be opened",
         disk_full: "A disk is full",
@@ -795,7 +799,7 @@ export const features = {
     newSchedule: {
       title: "Sync a folder",
       project: "Project",
-      folder: "Project folder (blank for all)",
+      folder: "Project folder (/ for all)",
       local: "Folder on the device",
       frequency: "How often",
       daily: "Every day",
@@ -808,7 +812,6 @@ export const features = {
       allow:
         "Now approve this on the device, so that a stolen password cannot expose its folders. Run this there:",
       allowCommand: "command",
-      runs: "Start it with this command. It then runs while you’re logged in on the device:",
     },
     schedulesCard: {
       title: "Synced folders",
@@ -820,13 +823,27 @@ export const features = {
       monthly: (day: number, time: string) =>
         day < 0 ? `On the last day of each month at ${time}` : `On day ${day} of each month at ${time}`,
       changed: "After each change",
-      failed: (why: string) => `The last run failed: ${why}`,
       ran: (time: string) => `Last run: ${time}`,
-      runs: "Running",
-      enabled: "On",
       more: "Actions",
       run: "Run now",
       remove: "Remove",
+      enable: "Turn on",
+      disable: "Turn off",
+      approve: "To approve it, run this on the device:",
+      offline: "Folders that were added on the device appear while it is online.",
+      states: {
+        failed: "Not in sync",
+        unapproved: "Needs approval",
+        stopped: "Stopped",
+        never_ran: "Never synced",
+        waiting: "Waiting",
+        paused: "Paused",
+        syncing: "Syncing",
+        disabled: "Off",
+        scheduled: "Scheduled",
+        up_to_date: "Up to date",
+        unknown: "State unknown",
+      },
     },
     status: {
       online: "Online",
