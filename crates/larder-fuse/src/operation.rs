@@ -18,7 +18,7 @@ use crate::view::{Access, View};
 use crate::views::Views;
 use bytes::Bytes;
 use fuser::{Errno, INodeNo, Request};
-use larder_core::Error;
+use larder_core::{Error, ErrorKind};
 use larder_drive::fetch::ReadContext;
 use larder_drive::{Actor, FileOffset, Inode, Mount, StartedRead};
 use std::any::Any;
@@ -433,32 +433,25 @@ impl Dispatcher {
         request: ReadRequest,
         reply: impl FnOnce(Result<Vec<Bytes>, Errno>) + Send + 'static,
     ) {
-        let ReadRequest {
-            at: FileOffset { handle, offset },
-            len,
-        } = request;
+        let FileOffset { handle, offset } = request.at;
         let context = op.context();
 
         let started = op.begin(|| {
             op.view
                 .mount
-                .start_read(handle, offset, len, context)
+                .start_read(handle, offset, request.len, context)
                 .map_err(errno::from_read_error)
         });
         match started {
             Ok(StartedRead::Done(parts)) => reply(op.run(|| Ok(parts))),
             Ok(StartedRead::Partial(read)) => {
-                read.fetch_missing(context, move |parts| {
+                read.fetch_missing(move |parts| {
                     reply(op.run(|| parts.map_err(errno::from_read_error)))
                 });
             }
-            Ok(StartedRead::Blocked) => self.dispatch(op, move |view, op| {
-                reply(op.run(|| {
-                    view.mount
-                        .read_with_context(handle, offset, len, context)
-                        .map_err(errno::from_read_error)
-                }));
-            }),
+            Ok(StartedRead::Blocked) => {
+                self.dispatch(op, move |_, op| read_blocking(op, request, reply))
+            }
             Err(failure) => reply(op.run(|| Err(failure))),
         }
         self.finish();
@@ -499,6 +492,37 @@ impl Dispatcher {
         let view = op.view.clone();
         pool.run(Box::new(move || work(&view, op)));
     }
+}
+
+/// Runs a read that may block. During a pause, the read waits without a thread, and then runs again.
+fn read_blocking(
+    op: Operation,
+    request: ReadRequest,
+    reply: impl FnOnce(Result<Vec<Bytes>, Errno>) + Send + 'static,
+) {
+    let FileOffset { handle, offset } = request.at;
+    let view = op.view.clone();
+    let mut pause = None;
+    let outcome = op.begin(|| {
+        let read = view
+            .mount
+            .read_with_context(handle, offset, request.len, op.context());
+        if matches!(&read, Err(error) if error.kind() == ErrorKind::Unavailable) {
+            pause = view.mount.wait_for_resume(handle, op.context());
+        }
+        read.map_err(errno::from_read_error)
+    });
+
+    let Some(pause) = pause else {
+        return reply(op.run(|| outcome));
+    };
+    pause.fetch_missing(move |resumed| match resumed {
+        Ok(_) => {
+            let retry = Box::new(move || read_blocking(op, request, reply));
+            view.shared.content_pool.run(retry);
+        }
+        Err(error) => reply(op.run(|| Err(errno::from_read_error(error)))),
+    });
 }
 
 #[cfg(test)]

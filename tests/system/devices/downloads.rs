@@ -7,7 +7,7 @@ use crate::support::remote::{MIB, RemoteWorld, names};
 use crate::support::server::Server;
 use serde_json::Value;
 use std::fs::{self, File};
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 const FILM_BYTES: u64 = 24 * MIB;
@@ -121,4 +121,40 @@ fn blocking_a_program_ends_its_download() {
     assert_eq!(copy.program.wait().expect("cat exits").code(), Some(1));
     assert!(world.wait_until_idle() < FILM_BYTES);
     world.shut_down(copy.device);
+}
+
+#[test]
+fn an_idle_program_with_an_open_file_waits_through_a_pause() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    let device = world.mount();
+
+    // The first read of the large file also needs a page of its manifest.
+    for (name, bytes, is_device_paused) in [
+        ("small", MIB, true),
+        ("large", FILM_BYTES, true),
+        ("single", MIB, false),
+    ] {
+        let content = world.random_bytes(bytes);
+        world.put(name, &content);
+        assert!(eventually(|| world.file(name).exists()));
+        let path = world.file(name).display().to_string();
+        let target = if is_device_paused { "--all" } else { &path };
+        let file = File::open(&path).expect("the file opens");
+        world.device.run(&["pause", target], 60).ok();
+
+        let program = Command::new("cat")
+            .stdin(file)
+            .stdout(Stdio::piped())
+            .spawn();
+        assert!(
+            eventually(|| downloads(&world).to_string().contains("cat")),
+            "{name}"
+        );
+        world.device.run(&["resume", target], 60).ok();
+        let output = program.and_then(Child::wait_with_output).expect("cat runs");
+        assert!(output.stdout == content, "{name}");
+    }
+    world.shut_down(device);
 }

@@ -3,6 +3,7 @@
 
 use super::Fetcher;
 use super::downloads::is_at_or_below;
+use super::paused_paths::PausedPaths;
 use super::records::{self, FetchRecord};
 use super::requested_files::{JobUpdate, Phase};
 use super::residency::scan;
@@ -14,7 +15,7 @@ use larder_policy::{Amount, Direction, Gate, Hold, Tick};
 use larder_store::catalog::entries;
 use larder_store::{ChunkStore, Op};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 /// Maximum number of unfinished file requests. Each has a stored record, and together they use
@@ -79,7 +80,6 @@ impl Fetcher {
             return Err(rejection);
         }
 
-        self.update_paused_roots(command, root);
         let mut read_files = match command {
             FetchCommand::Pause => self.pause_downloads(root),
             FetchCommand::Resume => self.resume_downloads(root),
@@ -96,25 +96,20 @@ impl Fetcher {
         Ok(self.apply_to_files(command, requested_files.into_iter())? + read_files.len())
     }
 
-    /// Makes a pause of several files cover those that are queued later, until any other command
-    /// concerns that folder. The caller must hold the records lock.
-    fn update_paused_roots(&self, command: FetchCommand, root: NodeId) {
-        let shared = &*self.shared;
-        let is_within = |node, top| is_at_or_below(&*shared.catalog, node, top);
-        let mut roots = shared.scheduler.lock().requested.paused_roots.clone();
-
-        if command == FetchCommand::Pause {
-            let files = self
-                .unfinished()
-                .into_iter()
-                .filter(|id| is_within(*id, root));
-            if files.count() > 1 {
-                roots.insert(root);
+    /// Returns those of `files` that are at or below one of the [`PausedPaths`].
+    fn in_paused_paths<'a>(
+        &self,
+        files: impl Iterator<Item = &'a NodeId>,
+    ) -> Result<HashSet<NodeId>> {
+        let catalog = &*self.shared.catalog;
+        let paths = PausedPaths::load(catalog)?;
+        let mut paused = HashSet::new();
+        for id in files {
+            if paths.covers(catalog, *id)? {
+                paused.insert(*id);
             }
-        } else {
-            roots.retain(|other| !is_within(*other, root) && !is_within(root, *other));
         }
-        shared.scheduler.lock().requested.paused_roots = roots;
+        Ok(paused)
     }
 
     /// Applies a command to `files` and returns how many changed. The caller must hold the records
@@ -299,6 +294,7 @@ impl Fetcher {
         let _guard = shared.records.lock();
         let now = shared.now();
 
+        let paused = self.in_paused_paths(files_to_request.keys())?;
         let mut added = Vec::with_capacity(files_to_request.len());
         {
             let requested = &shared.scheduler.lock().requested;
@@ -308,7 +304,15 @@ impl Fetcher {
             for (order, id) in (requested.next_order..).zip(files_to_request.keys()) {
                 // A file that was already requested keeps its place in the order.
                 let order = requested.get(*id).map_or(order, |file| file.request.order);
-                added.push((*id, FetchRecord { order, ..request }));
+                let is_paused = paused.contains(id);
+                added.push((
+                    *id,
+                    FetchRecord {
+                        order,
+                        is_paused,
+                        ..request
+                    },
+                ));
             }
         }
 
@@ -319,8 +323,13 @@ impl Fetcher {
 
         let mut scheduler = shared.scheduler.lock();
         for (id, record) in added {
-            // A new request for a paused file resumes it.
-            scheduler.apply_command(shared.now(), FetchCommand::Resume, id);
+            // A new request resumes a paused fetch, unless its path is paused.
+            let command = if record.is_paused {
+                FetchCommand::Pause
+            } else {
+                FetchCommand::Resume
+            };
+            scheduler.apply_command(shared.now(), command, id);
             let Some(update) = scheduler.requested.replace_request(id, record, now) else {
                 let amounts = files_to_request.get(&id).copied().flatten();
                 scheduler.requested.add(id, record, amounts, now);

@@ -1,10 +1,11 @@
 //! Tracks what each program downloads by reading files, and holds its reads while the user has
 //! paused that download.
 //!
-//! A pause applies to the programs that are downloading at that moment, and ends when they exit. A
-//! program that opens the file later is not affected, so a forgotten pause never makes it hang. A
-//! held read has no job in the planner, and no deadline.
+//! A pause applies to the programs that are downloading at that moment or have the file open, and
+//! ends when they exit. A program that opens the file later is not affected, so a forgotten pause
+//! never makes it hang. A held read has no job in the planner, and no deadline.
 
+use super::paused_paths::PausedPaths;
 use super::readers::{PendingRead, Reader};
 use super::reading_process::{ReadContext, ReadingProcess};
 use super::{FetchState, Fetcher};
@@ -13,7 +14,7 @@ use larder_policy::{Speed, Tick};
 use larder_store::Catalog;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A program still counts as downloading for this long after its last chunk, because it processes
 /// the data between its reads.
@@ -164,6 +165,27 @@ impl Fetcher {
         downloads
     }
 
+    /// Holds the later reads of the files at or below `root` that are open now, until `root` is
+    /// resumed. For example, a player reads nothing while its buffer is full.
+    pub fn hold_open_files(&self, root: NodeId) {
+        let paused_since = &mut self.shared.scheduler.lock().paused_since;
+        if paused_since.len() < PausedPaths::MAX_LEN || root == NodeId::ROOT {
+            paused_since.insert(root, Instant::now());
+        }
+    }
+
+    /// Returns true if the reads of `file` by the reader in `context` wait for a resume.
+    pub(crate) fn holds_reads(&self, file: NodeId, context: ReadContext) -> bool {
+        let Ok(process) = self.shared.permitted_reader(context) else {
+            return false;
+        };
+        self.shared.apply_pauses(&Reader {
+            file,
+            context,
+            process,
+        })
+    }
+
     /// Holds the reads at or below `root` of the programs that are downloading there. Returns one
     /// file for each of these programs.
     pub(super) fn pause_downloads(&self, root: NodeId) -> Vec<NodeId> {
@@ -206,6 +228,13 @@ impl Fetcher {
     /// each of these programs.
     pub(super) fn resume_downloads(&self, root: NodeId) -> Vec<NodeId> {
         let shared = &*self.shared;
+        let paused_since = shared.scheduler.lock().paused_since.clone();
+        for id in paused_since.into_keys() {
+            if shared.is_within(id, root) {
+                shared.scheduler.lock().paused_since.remove(&id);
+            }
+        }
+
         let mut paused = self.downloads(root);
         paused.retain(|download| download.is_paused);
         let pids: Vec<u32> = paused.iter().map(|download| download.process.pid).collect();
@@ -258,17 +287,52 @@ impl FetchState {
         downloads
     }
 
-    /// Returns true if the user has paused this reader's file, or a folder above it. The caller
-    /// must not hold the scheduler lock, because this reads the catalog.
-    pub(super) fn is_download_paused(&self, reader: &Reader) -> bool {
-        let Some(pid) = reader.pid() else {
+    /// Returns true if the user has paused this reader's file, or a folder above it. A program that
+    /// was idle at that moment becomes paused now. The caller must not hold the scheduler lock,
+    /// because this reads the catalog.
+    pub(super) fn apply_pauses(&self, reader: &Reader) -> bool {
+        let Some(process) = &reader.process else {
             return false;
         };
-        let roots = match self.scheduler.lock().downloads.0.get(&pid) {
+        let roots = match self.scheduler.lock().downloads.0.get(&process.pid) {
             Some(program) => program.paused_roots.clone(),
-            None => return false,
+            None => Vec::new(),
         };
-        roots.iter().any(|root| self.is_within(reader.file, *root))
+        if roots.iter().any(|root| self.is_within(reader.file, *root)) {
+            return true;
+        }
+
+        let Some(root) = self.pause_since_open(reader) else {
+            return false;
+        };
+        if reader.context.has_exited(process) {
+            return false;
+        }
+        let mut scheduler = self.scheduler.lock();
+        let now = self.now();
+        let must_fail = scheduler.is_shut_down || now < scheduler.sleeps_until;
+        if must_fail || !scheduler.paused_since.contains_key(&root) {
+            return false;
+        }
+
+        scheduler.downloads.record(reader, 0, now);
+        if let Some(program) = scheduler.downloads.0.get_mut(&process.pid) {
+            program.paused_roots.push(root);
+        }
+        // This starts the timer that notices when the program exits.
+        self.pump(&mut scheduler);
+        true
+    }
+
+    /// Returns a node at or above the reader's file that was paused while the file was open. The
+    /// caller must not hold the scheduler lock.
+    pub(super) fn pause_since_open(&self, reader: &Reader) -> Option<NodeId> {
+        let opened_at = reader.context.opened_at?;
+        let paused_since = self.scheduler.lock().paused_since.clone();
+        paused_since
+            .into_iter()
+            .find(|(root, since)| opened_at <= *since && self.is_within(reader.file, *root))
+            .map(|(root, _)| root)
     }
 
     fn is_within(&self, file: NodeId, root: NodeId) -> bool {
@@ -277,7 +341,7 @@ impl FetchState {
 }
 
 /// Returns true if a node is `root` or below it.
-pub(super) fn is_at_or_below(catalog: &dyn Catalog, id: NodeId, root: NodeId) -> bool {
+pub fn is_at_or_below(catalog: &dyn Catalog, id: NodeId, root: NodeId) -> bool {
     let mut ancestor = id;
     for _ in 0..=name::MAX_PATH_DEPTH {
         if ancestor == root {

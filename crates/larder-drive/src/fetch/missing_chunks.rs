@@ -95,7 +95,7 @@ impl Fetcher {
             callback,
         };
         let upcoming = shared.filter_missing(missing.upcoming);
-        let was_paused = !is_blocking && shared.is_download_paused(&reader);
+        let was_paused = !is_blocking && shared.apply_pauses(&reader);
 
         // The download may have been resumed before the lock was taken.
         let mut scheduler = shared.scheduler.lock();
@@ -141,17 +141,18 @@ impl Fetcher {
         let Ok(process) = shared.permitted_reader(context) else {
             return;
         };
+        let reader = Reader {
+            file,
+            context,
+            process,
+        };
+        if shared.pause_since_open(&reader).is_some() {
+            return;
+        }
+
         let mut scheduler = shared.scheduler.lock();
         if !scheduler.is_shut_down && scheduler.read_rejection().is_none() {
-            shared.begin_read_ahead(
-                &mut scheduler,
-                Reader {
-                    file,
-                    context,
-                    process,
-                },
-                upcoming,
-            );
+            shared.begin_read_ahead(&mut scheduler, reader, upcoming);
             shared.pump(&mut scheduler);
         }
     }

@@ -17,6 +17,7 @@
 //! - `residency` determines how much of a file is local. `network_mode` stops fetches when network
 //!   use is restricted.
 //! - `focused_sync` exchanges a file's missing chunks with peers.
+//! - `paused_paths` lists the files and folders whose transfers are paused.
 //! - `pinned_files` requests the files that rules pin to this device.
 //! - `source` abstracts where chunks come from. On a server, the sources are the project's host
 //!   devices.
@@ -33,6 +34,7 @@ mod fetch_buffer;
 mod focused_sync;
 mod missing_chunks;
 mod network_mode;
+mod paused_paths;
 mod pinned_files;
 mod planner_feed;
 mod prefetcher;
@@ -48,9 +50,10 @@ mod source;
 
 pub use causes::{Cause, FetchReason};
 pub use commands::{FetchCommand, FetchSummary, GateSource, MAX_REQUESTED_FILES};
-pub use downloads::Download;
+pub use downloads::{Download, is_at_or_below};
 pub use fetch_buffer::PrefetchCounts;
 pub(crate) use missing_chunks::MissingChunks;
+pub use paused_paths::{Pause, PausedPaths};
 pub use pinned_files::PinOutcome;
 pub(crate) use prefetcher::FileReads;
 pub use progress::{FetchCounts, FetchReport, FileFetch};

@@ -17,12 +17,13 @@ impl Fetcher {
         self.shared.scheduler.lock().network_mode
     }
 
-    /// Sets the network mode. While it is paused, the programs that were downloading wait, and
-    /// other reads that need the server fail.
+    /// Sets the network mode. While it is paused, the programs that were downloading or had
+    /// the file open wait, and other reads that need the server fail.
     pub fn set_network_mode(&self, mode: NetworkMode) {
         let was_paused = self.network_mode() == NetworkMode::Paused;
         let is_paused = mode == NetworkMode::Paused;
         if is_paused && !was_paused {
+            self.hold_open_files(NodeId::ROOT);
             self.pause_downloads(NodeId::ROOT);
         }
         self.apply_network_mode(mode);

@@ -4,7 +4,7 @@
 
 use super::Fetcher;
 use super::commands::{FetchCommand, MAX_REQUESTED_FILES};
-use super::downloads::is_at_or_below;
+use super::paused_paths::PausedPaths;
 use super::records::FetchRecord;
 use super::residency;
 use larder_core::{ChunkId, NodeId, Result, existing};
@@ -36,21 +36,15 @@ impl Fetcher {
             return Ok(PinOutcome::Local);
         };
 
-        let paused_roots = shared.scheduler.lock().requested.paused_roots.clone();
-        let is_paused = paused_roots
-            .iter()
-            .any(|root| is_at_or_below(&*shared.catalog, id, *root));
+        // A command that follows a change of the paused paths must find this file.
+        let _guard = shared.records.lock();
+        let is_paused = PausedPaths::load(&*shared.catalog)?.covers(&*shared.catalog, id)?;
 
         let mut scheduler = shared.scheduler.lock();
         let now = shared.now();
         let requested = &mut scheduler.requested;
         if requested.get(id).is_some() {
             return Ok(PinOutcome::Fetching);
-        }
-        if requested.paused_roots != paused_roots {
-            // A pause or resume has come in between.
-            drop(scheduler);
-            return self.pin(id);
         }
         let queued = requested.waiting_with_priority(PRIORITY);
         let is_queue_full = queued.take(MAX_QUEUED).count() == MAX_QUEUED;

@@ -2,6 +2,7 @@
 //! local reads pay nothing for it.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 /// Programs that read whole trees and for which nothing should be fetched: builders of file name
 /// databases, desktop search indexers and thumbnailers.
@@ -72,6 +73,8 @@ pub trait ProcessLookup: Sync {
 #[derive(Clone, Copy, Default)]
 pub struct ReadContext {
     thread: Option<(u32, &'static dyn ProcessLookup)>,
+    /// When the reader opened the file, if it reads through a mount.
+    pub(super) opened_at: Option<Instant>,
 }
 
 impl ReadContext {
@@ -79,6 +82,15 @@ impl ReadContext {
     pub fn new(thread: u32, lookup: &'static dyn ProcessLookup) -> Self {
         Self {
             thread: (thread > 0).then_some((thread, lookup)),
+            opened_at: None,
+        }
+    }
+
+    /// Returns the context for reading a file that has been open since `opened_at`.
+    pub(crate) fn open_since(self, opened_at: Instant) -> Self {
+        Self {
+            opened_at: Some(opened_at),
+            ..self
         }
     }
 

@@ -98,8 +98,6 @@ pub(super) struct RequestedFiles {
     /// Indexed by priority.
     chunks_in_planner: [usize; MAX_PRIORITY as usize + 1],
     pub(super) next_order: u64,
-    /// The paused folders. Pinned files are queued in batches, and later batches start out paused.
-    pub(super) paused_roots: BTreeSet<NodeId>,
     /// True if a fetch has failed or was canceled since the pins were last scanned.
     pub(super) has_given_up: bool,
 }

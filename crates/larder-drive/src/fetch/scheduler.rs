@@ -34,6 +34,8 @@ pub(super) struct Scheduler {
     pub(super) has_lost_prefetches: bool,
     pub(super) requested: RequestedFiles,
     pub(super) downloads: Downloads,
+    /// When each file or folder was paused. Files that were open by then wait.
+    pub(super) paused_since: HashMap<NodeId, Instant>,
     pub(super) slices: RequestedSlices,
     pub(super) bandwidth_delay: BandwidthDelay,
     next_job: u64,
@@ -112,6 +114,7 @@ impl Scheduler {
             has_lost_prefetches: false,
             requested,
             downloads: Downloads::default(),
+            paused_since: HashMap::new(),
             slices: RequestedSlices::default(),
             bandwidth_delay: BandwidthDelay::default(),
             next_job: 0,

@@ -31,6 +31,7 @@ pub struct PartialRead {
     file: Arc<WorkingFile>,
     /// The node whose id must be used to request the chunks from the server.
     node: NodeId,
+    context: ReadContext,
     file_bytes: u64,
     parts: Vec<ReadPart>,
     missing: Chunks,
@@ -71,10 +72,9 @@ impl Mount {
         len: usize,
         context: ReadContext,
     ) -> Result<Vec<Bytes>> {
-        self.table
-            .handle(handle)?
-            .file
-            .read(to_range(offset, len), context)
+        let open = self.table.handle(handle)?;
+        let context = context.open_since(open.opened_at);
+        open.file.read(to_range(offset, len), context)
     }
 
     /// Starts a read like [`Mount::read_with_context`], but blocks only on the local disk.
@@ -88,10 +88,30 @@ impl Mount {
         len: usize,
         context: ReadContext,
     ) -> Result<StartedRead> {
-        self.table
-            .handle(handle)?
-            .file
-            .start_read(to_range(offset, len), context)
+        let open = self.table.handle(handle)?;
+        let context = context.open_since(open.opened_at);
+        open.file.start_read(to_range(offset, len), context)
+    }
+
+    /// Returns a read of no bytes that ends with the pause, if the reader in `context` has to wait
+    /// for one. A blocking read fails during a pause, and can be repeated after this read.
+    pub fn wait_for_resume(&self, handle: Handle, context: ReadContext) -> Option<PartialRead> {
+        let open = self.table.handle(handle).ok()?;
+        let context = context.open_since(open.opened_at);
+        let node = open.file.source_node();
+        let fetcher = open.file.shared.drive.contents().fetcher()?;
+        fetcher.holds_reads(node, context).then(|| PartialRead {
+            file: open.file.clone(),
+            node,
+            context,
+            file_bytes: 0,
+            parts: Vec::new(),
+            missing: Chunks::new(),
+            is_remote: true,
+            wants_slices: false,
+            upcoming: Chunks::new(),
+            _lease: None,
+        })
     }
 }
 
@@ -106,11 +126,7 @@ impl PartialRead {
     /// # Errors
     /// `callback` gets `Unavailable` if the server does not respond in time, `Denied` if the reader
     /// is a file indexer, or `Corrupt`.
-    pub fn fetch_missing(
-        mut self,
-        context: ReadContext,
-        callback: impl FnOnce(Result<Vec<Bytes>>) + Send + 'static,
-    ) {
+    pub fn fetch_missing(mut self, callback: impl FnOnce(Result<Vec<Bytes>>) + Send + 'static) {
         let drive = self.file.shared.drive.clone();
         let chunks = std::mem::take(&mut self.missing);
         let upcoming = std::mem::take(&mut self.upcoming);
@@ -120,7 +136,7 @@ impl PartialRead {
             chunks,
             parts: self.parts_to_slice(),
             upcoming,
-            context,
+            context: self.context,
         };
         let finish = move |bodies: Result<ChunkBodies>| {
             callback(bodies.and_then(|bodies| self.finish(&bodies)))
@@ -262,6 +278,7 @@ impl WorkingFile {
         let mut read = PartialRead {
             file: self.clone(),
             node: self.source_node(),
+            context,
             file_bytes,
             parts: Vec::with_capacity(fragments.len() + tail.len()),
             missing: Chunks::new(),

@@ -11,6 +11,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Instant;
 
 /// The number of shards, which is more than the number of threads that a mount uses.
 const SHARDS: usize = 32;
@@ -25,6 +26,7 @@ const MAX_CLOSED_FILES: usize = 1024;
 pub(super) struct OpenHandle {
     pub file: Arc<WorkingFile>,
     pub flags: OpenFlags,
+    pub opened_at: Instant,
     /// Set once a file descriptor of this handle has been closed.
     pub was_flushed: AtomicBool,
 }
@@ -472,6 +474,7 @@ impl OpenFileTable {
         let open = OpenHandle {
             file,
             flags,
+            opened_at: Instant::now(),
             was_flushed: AtomicBool::new(false),
         };
         let number = self.next_handle.fetch_add(1, Ordering::Relaxed);

@@ -138,9 +138,7 @@ impl Device {
             .expect("the read starts")
         {
             StartedRead::Done(parts) => sender.send(Ok(parts)).expect("received below"),
-            StartedRead::Partial(read) => {
-                read.fetch_missing(context, move |parts| _ = sender.send(parts))
-            }
+            StartedRead::Partial(read) => read.fetch_missing(move |parts| _ = sender.send(parts)),
             StartedRead::Blocked => panic!("the manifest is on this device"),
         }
         receiver
@@ -549,7 +547,7 @@ fn panicking_callback_does_not_affect_other_reads() {
             .start_read(device.handle, offset, CHUNK_BYTES, context)
             .expect("the read starts")
         {
-            StartedRead::Partial(read) => read.fetch_missing(context, |_| panic!("on purpose")),
+            StartedRead::Partial(read) => read.fetch_missing(|_| panic!("on purpose")),
             _ => panic!("the chunk is on the server"),
         }
     }
