@@ -4,6 +4,7 @@
 //! runs on a single thread, and never at the same time as a maintenance job.
 
 use crate::outbox::MirrorStore;
+use crate::residency::find_even_if_hidden;
 use larder_core::{ChunkId, DrivePath, Error, ErrorKind, MINUTE_NS, NodeId, NodeKind, Result};
 use larder_drive::maintenance::{Maintenance, MaintenanceLock};
 use larder_drive::{
@@ -178,7 +179,7 @@ impl Evictor {
             return Ok(FreeReport::default());
         };
 
-        let root = drive.resolve(path)?;
+        let root = find_even_if_hidden(drive, local_catalog, path)?;
         let device_rules = placements.current();
         let decision = device_rules.decide(path, root.kind);
         if decision.placement == Placement::Pinned {

@@ -31,10 +31,7 @@ impl PathResidency {
         device_rules: &DeviceRules,
         path: &DrivePath,
     ) -> Result<Self> {
-        let node = match existing(drive.resolve(path))? {
-            Some(node) => node,
-            None => find_hidden(catalog, path)?,
-        };
+        let node = find_even_if_hidden(drive, catalog, path)?;
         let decision = device_rules.decide(path, node.kind);
         let mut residency = Self {
             decision,
@@ -66,12 +63,20 @@ impl PathResidency {
 }
 
 /// Returns the node at `path`, even if the rules hide it.
-fn find_hidden(catalog: &dyn Catalog, path: &DrivePath) -> Result<Node> {
+pub(crate) fn find_even_if_hidden(
+    drive: &Drive,
+    catalog: &dyn Catalog,
+    path: &DrivePath,
+) -> Result<Node> {
+    if let Some(node) = existing(drive.resolve(path))? {
+        return Ok(node);
+    }
+
     let mut node = catalog.node(NodeId::ROOT)?;
     for name in path.names() {
         node = catalog
             .lookup(node.id, name)
-            .map_err(|_| Error::not_found(path.to_string()))?;
+            .map_err(|_| Error::not_found(format!("{path} does not exist")))?;
     }
     Ok(node)
 }

@@ -342,6 +342,25 @@ fn exclude_and_include_take_paths_on_this_machine() {
 }
 
 #[test]
+fn exclude_frees_the_cached_content() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    world.send("MKCOL", "Old", &[]);
+    world.put("Old/film", &world.random_bytes(MIB));
+    let device = world.mount();
+    let path = world.file("Old").display().to_string();
+    let local_bytes = || world.device.json(&["admin", "why", &path], 30)["local_bytes"].clone();
+    world.read("Old/film").expect("the file is read");
+    wait_until(&world, || local_bytes() == MIB);
+
+    world.device.run(&["exclude", &path], 30).ok();
+    assert_eq!(local_bytes(), 0);
+    world.device.run(&["free", &path], 30).ok();
+    world.shut_down(device);
+}
+
+#[test]
 fn rule_that_matches_nothing_is_pointed_out() {
     let Some(world) = RemoteWorld::new() else {
         return;

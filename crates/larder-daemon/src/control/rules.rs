@@ -179,14 +179,23 @@ impl<'a> RulesEditor<'a> {
     }
 }
 
-/// Hides a file or folder on this device.
+/// Hides a file or folder on this device, and frees its cached content. Unsent content stays.
 ///
 /// # Errors
 /// `NotFound` if the path does not exist, and errors from [`RulesEditor::change`].
 pub fn exclude(project: &OpenProject<'_>, path: &DrivePath) -> Result<RulesResponse> {
-    require_session(project, path)?.find_unfiltered(path)?;
+    let session = require_session(project, path)?;
+    session.find_unfiltered(path)?;
     let rule = Rule::for_path(path, Placement::Excluded)?;
-    RulesEditor::open(project, None)?.change(&RulesChange::Add(rule.to_string()))
+    let response = RulesEditor::open(project, None)?.change(&RulesChange::Add(rule.to_string()))?;
+
+    // The rule is in effect either way, and the content is evicted when the cache needs the space.
+    if let Some(device) = project.opened.device()
+        && let Err(error) = device.free(session, path)
+    {
+        tracing::warn!(%error, %path, "cannot free an excluded path");
+    }
+    Ok(response)
 }
 
 /// Shows an excluded file or folder on this device again. Removes the rules that exclude exactly
