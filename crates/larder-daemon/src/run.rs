@@ -529,6 +529,7 @@ impl Tasks {
                 changes,
                 files,
                 bytes,
+                ..
             }) => {
                 tracing::warn!(
                     changes,

@@ -9,12 +9,13 @@ use crate::session::RemoteSession;
 use larder_bandwidth::limit_table::ModeChoice;
 use larder_core::{Error, NodeId, Result, existing};
 use larder_device_proto::{escape_bytes, unescape_bytes};
-use larder_drive::fetch::FetchCommand;
+use larder_drive::fetch::{FetchCommand, is_at_or_below};
 use larder_policy::{Direction, Gate, Hold, NetworkMode, TransferState};
 use larder_rest_proto::{
     DeviceTransfer, ListedTransfer, PausedPath, TransferActivity, TransferCause, TransferDirection,
     TransferList, TransferTarget, TransferTotals,
 };
+use larder_sync::UploadState;
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -88,6 +89,7 @@ impl Scope {
             rows.retain(|row| local_path(&row.target).is_none_or(|path| path.starts_with(root)));
         }
         for (session, root) in &self.nodes {
+            rows.extend(uploads(session, *root)?);
             rows.extend(downloads(session, *root)?);
         }
         Ok(rows)
@@ -100,6 +102,14 @@ impl Scope {
             for path in device.local_transfers().paused() {
                 if path.starts_with(root) || root.starts_with(&path) {
                     paused.push(local_target(&path));
+                }
+            }
+        }
+        for (session, root) in &self.nodes {
+            let catalog = session.unfiltered_catalog();
+            for node in session.pusher.uploads().paused_nodes()? {
+                if is_at_or_below(catalog, node, *root) || is_at_or_below(catalog, *root, node) {
+                    paused.push(node_target(session, node));
                 }
             }
         }
@@ -199,6 +209,28 @@ fn shown_path(device: &Device, known: &KnownProjects, target: &TransferTarget) -
         Ok(path) => format!("{name}{path}"),
         Err(_) => format!("{name}/(removed file {node})"),
     })
+}
+
+/// Returns a row for each unsent file at or below `root`.
+fn uploads(session: &RemoteSession, root: NodeId) -> Result<Vec<DeviceTransfer>> {
+    let files = session.pusher.uploads().list(root)?;
+    let rows = files.into_iter().map(|file| DeviceTransfer {
+        direction: TransferDirection::Up,
+        cause: TransferCause::Save,
+        target: node_target(session, file.node),
+        path: String::new(),
+        reader: None,
+        done_bytes: file.done_bytes,
+        total_bytes: file.total_bytes,
+        speed_bytes_per_s: file.speed_bytes_per_s,
+        state: match file.state {
+            UploadState::Active => TransferActivity::Active,
+            UploadState::Queued => TransferActivity::Queued,
+            UploadState::Paused | UploadState::BehindPaused => TransferActivity::Paused,
+            UploadState::Blocked => TransferActivity::Blocked,
+        },
+    });
+    Ok(rows.collect())
 }
 
 /// Returns a row for each file at or below `root` that is being read or fetched.
@@ -402,6 +434,13 @@ pub fn control(
         None => {}
     }
     for (session, root) in &scope.nodes {
+        if command == FetchCommand::Pause {
+            session.pusher.uploads().pause(*root)?;
+        } else {
+            session.pusher.uploads().resume(*root)?;
+        }
+        session.pusher.retry_now();
+
         if let Some(fetcher) = session.drive.fetcher() {
             existing(fetcher.command(command, *root))?;
         }
@@ -428,8 +467,10 @@ fn not_canceled_error(has_transfers: bool) -> Error {
     if !has_transfers {
         return Error::not_found("nothing is being fetched at this path");
     }
-    Error::conflict("only fetches, `copy`, `send` and `receive` can be canceled")
-        .with_hint("hold the other transfers with `larder pause PATH`")
+    Error::conflict("only fetches, `copy`, `send` and `receive` can be canceled").with_hint(
+        "hold the other transfers with `larder pause PATH`, or end an upload by moving its \
+         file out of the drive",
+    )
 }
 
 #[cfg(test)]

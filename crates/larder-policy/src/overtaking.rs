@@ -155,7 +155,8 @@ fn files_to_leave_behind(outbox: &[Candidate], closed: &BTreeSet<NodeId>) -> BTr
     numbers
 }
 
-fn only_sets_attributes(entry: &QueuedEntry) -> bool {
+/// Returns true if an entry changes neither names nor content.
+pub fn only_sets_attributes(entry: &QueuedEntry) -> bool {
     entry
         .steps
         .iter()

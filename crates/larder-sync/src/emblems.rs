@@ -8,7 +8,8 @@ use crate::conflict::conflicts_below;
 use crate::outbox::KnownEntries;
 use larder_core::{DrivePath, Node, NodeId, Result, existing};
 use larder_drive::desktop_trash::is_device_trash;
-use larder_drive::{Drive, Fetcher, LocalState, Placement};
+use larder_drive::fetch::PausedPaths;
+use larder_drive::{Drive, Fetcher, LocalState, Placement, is_in_tree};
 use larder_policy::TransferState;
 use larder_store::catalog::{Catalog, entries};
 use serde::{Deserialize, Serialize};
@@ -31,7 +32,7 @@ pub enum Emblem {
     Pinned,
     /// It has changes that the server lacks.
     Unsent,
-    /// Its download is paused.
+    /// Its transfers are paused.
     Paused,
     /// It is being downloaded, or waiting for its turn.
     Downloading,
@@ -66,9 +67,21 @@ impl<'a> Emblems<'a> {
             visits_left: MAX_VISITED_NODES,
         };
 
+        let paused = PausedPaths::load(mirror.local())?;
+        for id in paused.requested() {
+            if is_in_tree(mirror.local(), id)? {
+                emblems.mark(id, Emblem::Paused)?;
+            }
+        }
+
         let mut unsent = mirror.store.dirty_nodes();
         for id in unsent.by_ref().take(MAX_VISITED_NODES) {
-            emblems.mark(id?, Emblem::Unsent)?;
+            let id = id?;
+            if paused.covers(mirror.local(), id)? {
+                emblems.mark(id, Emblem::Paused)?;
+            } else {
+                emblems.mark(id, Emblem::Unsent)?;
+            }
         }
         if unsent.next().is_some() {
             emblems.are_marks_complete = false;

@@ -80,7 +80,8 @@ pub use part_file::{PartFile, supports_syncfs};
 pub use pinner::Pinner;
 pub use publish::{Publication, PublishSettings, PublishStatus};
 pub use push::{
-    ConflictSettings, HeldChanges, PushStatus, Pusher, StepOutcome, UnsentFiles, Uploader,
+    ConflictSettings, FileUpload, HeldChanges, PushStatus, Pusher, StepOutcome, UnsentFiles,
+    UploadState, Uploader, Uploads,
 };
 pub use receiver::{ReceiveControl, Receiver};
 pub use residency::PathResidency;

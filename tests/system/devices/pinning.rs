@@ -290,10 +290,9 @@ fn pausing_a_pinned_folder_covers_the_files_that_are_queued_later() {
     let folder = world.file("kept").display().to_string();
     let run = |arguments: &[&str]| world.device.run(arguments, 30).ok().stdout;
     let paused_files = || {
-        run(&["status", &folder])
-            .to_lowercase()
-            .matches("paused")
-            .count()
+        let list = world.device.json(&["transfers", &folder], 30);
+        let rows = list["transfers"].as_array().into_iter().flatten();
+        rows.filter(|row| row["state"] == "paused").count()
     };
 
     run(&["limit", "--down", "8KiB/s"]);

@@ -8,6 +8,7 @@ pub mod deleted_folders;
 pub mod locks;
 pub mod names;
 pub mod open_files;
+pub mod pausing;
 pub mod restored;
 pub mod server_full;
 pub mod unmounting;

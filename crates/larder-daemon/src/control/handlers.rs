@@ -432,6 +432,7 @@ impl RequestHandler {
         for session in self.sessions(None)? {
             let remaining = FINAL_PUSH_TIMEOUT.saturating_sub(tick().since(started));
             let unsent = session.pusher.finish(remaining)?;
+            total.has_paused |= unsent.has_paused;
             total.changes += unsent.changes;
             total.files += unsent.files;
             total.bytes += unsent.bytes;

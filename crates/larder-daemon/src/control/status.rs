@@ -23,7 +23,7 @@ use larder_policy::transfer::percent_of;
 use larder_rest_api::{ServerProblem, describe_space};
 use larder_rest_proto::{DeviceFolder, SpaceUsage, TransferList};
 use larder_services::HOME;
-use larder_sync::{HeldChanges, PublishStatus};
+use larder_sync::{HeldChanges, PublishStatus, UploadState};
 use larder_system::clock::tick;
 use larder_system::json_path;
 use larder_system::time::rfc3339;
@@ -806,13 +806,22 @@ impl RequestHandler {
 
         let residency = drive.contents().residency(&node)?;
         let (local_state, _) = drive.local_state(&node)?;
-        let state = match local_state {
-            LocalState::NotStored => NOT_STORED,
-            LocalState::OnlineOnly => "Online-only",
-            LocalState::Partial => "Partly on this device",
-            LocalState::BeingWritten | LocalState::Pending | LocalState::Available => {
-                "Available on this device"
+        let uploads = match project.remote_session() {
+            Some(session) => session.pusher.uploads().list(node.id)?,
+            None => Vec::new(),
+        };
+        let state = match (local_state, uploads.first().map(|upload| upload.state)) {
+            (LocalState::NotStored, _) => NOT_STORED,
+            (_, Some(_)) if node.is_folder() => "Has files that are not on the server yet",
+            (_, Some(UploadState::Paused)) => "Not on the server yet: paused",
+            (_, Some(UploadState::BehindPaused)) => {
+                "Not on the server yet: waits for a paused file"
             }
+            (_, Some(_)) => "Not on the server yet",
+            (LocalState::OnlineOnly, None) => "Online-only",
+            (LocalState::Partial, None) => "Partly on this device",
+            (LocalState::Pending, None) => "Has changes that are not on the server yet",
+            (LocalState::BeingWritten | LocalState::Available, None) => "Available on this device",
         };
         let availability = LocalAvailability {
             local_bytes: residency.bytes,

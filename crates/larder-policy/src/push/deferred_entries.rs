@@ -83,6 +83,28 @@ impl DeferredEntries {
         entry.steps.iter().any(|step| self.blocks_step(step))
     }
 
+    /// Like [`DeferredEntries::blocks`], but lets a folder move ahead of the changes inside it,
+    /// which refer to the folder by its id.
+    pub fn blocks_folder_move(&self, entry: &QueuedEntry) -> bool {
+        let [
+            OutboxStep::Rename {
+                node,
+                from,
+                to,
+                over: None,
+            },
+        ] = &entry.steps[..]
+        else {
+            return self.blocks(entry);
+        };
+        self.has_moves
+            || self.attrs.contains(node)
+            || [from, to].iter().any(|name| self.names.contains(*name))
+            || [*node, from.0, to.0]
+                .iter()
+                .any(|id| self.modified_nodes.contains(id))
+    }
+
     fn blocks_step(&self, step: &OutboxStep) -> bool {
         let is_recursive_delete = matches!(
             step,

@@ -82,6 +82,13 @@ impl Mirror {
     /// Advances the reconciliation that follows a rejection by one batch. Returns true if there is
     /// nothing more to do for now.
     pub fn reconcile_some(&self) -> Result<bool> {
+        let is_early = false;
+        self.advance_reconcile(is_early)
+    }
+
+    /// Like [`Mirror::reconcile_some`]. If `is_early` is set, a comparison starts although earlier
+    /// entries are unsent. It is then repeated after those have been sent.
+    pub(crate) fn advance_reconcile(&self, is_early: bool) -> Result<bool> {
         if !self.store.queue_state()?.needs_reconcile {
             return Ok(true);
         }
@@ -94,7 +101,7 @@ impl Mirror {
             Some(progress) => progress,
             None => {
                 let marker = self.satisfiable_marker()?;
-                if marker.is_none() {
+                if marker.is_none() && !is_early {
                     return Ok(true);
                 }
                 *pending = None;

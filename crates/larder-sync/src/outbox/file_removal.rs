@@ -7,7 +7,7 @@ use super::{dirty, keys, queue, versions};
 use larder_core::{
     Attrs, Error, Location, ManifestRoot, NodeId, OutboxStep, QueuedEntry, Removal, Result,
 };
-use larder_store::catalog::RawTable;
+use larder_store::catalog::{RawTable, is_backup_name};
 use larder_store::kv_catalog::{Txn, decode, encode};
 use std::collections::BTreeSet;
 
@@ -101,6 +101,41 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
     let server_content = dropped.server_content.as_ref().and_then(Option::as_ref);
     record_unsent_removal(txn, id, server_content)?;
     Ok(dropped)
+}
+
+/// Keeps the content of a file that is about to be deleted from becoming a version, so that the
+/// deletion drops it. Earlier versions stay.
+pub(super) fn end_upload(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
+    let Some(flag) = dirty::node_flag(txn, id)? else {
+        return Ok(());
+    };
+
+    for number in (flag.last_entry.saturating_sub(MAX_SEARCH)..=flag.last_entry).rev() {
+        let Some(entry) = queue::get_entry(txn, number)? else {
+            continue;
+        };
+        match &entry.steps[..] {
+            // An editor is deleting its backup, so this is a save.
+            [OutboxStep::Rename { node, from, to, .. }]
+                if *node == id && from.0 == to.0 && is_backup_name(&to.1, &from.1) =>
+            {
+                break;
+            }
+            [step] if step.subject() == Some(id) && entry.has_content() => {
+                if matches!(
+                    versions::trailer(txn, number)?.fate,
+                    versions::Fate::Undecided
+                ) {
+                    versions::mark_expendable(txn, &entry)?;
+                }
+                if flag.count == 1 {
+                    break;
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Records that a file was removed before its content was sent. `server_content` is the file's

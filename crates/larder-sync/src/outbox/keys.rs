@@ -46,6 +46,8 @@ pub(super) const RECONCILE_MARKER: &[u8] = b"doubt";
 pub(super) const OPEN_NUMBERS: &[u8] = b"kept-back";
 /// Record key for the total size of the unsent versions, in JSON.
 pub(super) const VERSION_BYTES: &[u8] = b"version-bytes";
+/// Record key for the progress of the files whose upload was interrupted, in JSON.
+pub(crate) const PROGRESS: &[u8] = b"progress";
 /// Record key for the id under which the server knows this device.
 pub(crate) const DEVICE: &[u8] = b"device";
 /// Record key for the number below which entries belong to a previous device, in JSON. The outbox

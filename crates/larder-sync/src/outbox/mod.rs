@@ -6,6 +6,7 @@
 //!
 //! - `local` applies and queues a local change, and `file_removal` cancels entries that a deletion
 //!   makes unnecessary. `versions` decides which replaced content is sent nevertheless.
+//! - `pauses` makes a pause follow its file, and lets a deletion end an upload.
 //! - `queue` stores the entries, and `dirty` flags the names and nodes that they touch.
 //! - `server_state` applies the server's state to everything that is not dirty. `link_counts` and
 //!   `times` track where nodes differ from the server's, and `known_entries` tracks how much of
@@ -23,6 +24,7 @@ pub(crate) mod keys;
 mod known_entries;
 mod link_counts;
 mod local;
+pub(crate) mod pauses;
 mod queue;
 mod rewrite;
 mod server_state;
@@ -49,7 +51,7 @@ use larder_store::kv::KeyValue;
 use larder_store::kv_catalog::{OUTBOX_PREFIX, Transactional, Txn};
 use larder_store::{Catalog, Commit, Committed, Durability};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// A device's local catalog together with its outbox. All commits on a device go through this type.
 pub struct MirrorStore {
@@ -57,6 +59,8 @@ pub struct MirrorStore {
     /// A lower bound on all current and future entry numbers. Scans start here, because they would
     /// otherwise have to skip every entry acknowledged since the last checkpoint.
     first_queued: AtomicU64,
+    /// See [`MirrorStore::set_uploading`].
+    is_uploading: AtomicBool,
 }
 
 impl MirrorStore {
@@ -65,6 +69,7 @@ impl MirrorStore {
         Self {
             catalog,
             first_queued: AtomicU64::new(0),
+            is_uploading: AtomicBool::new(false),
         }
     }
 
@@ -77,8 +82,18 @@ impl MirrorStore {
     pub fn commit(&self, commit: Commit) -> Result<Committed> {
         self.catalog
             .transact(commit, &DeviceHooks, &mut |txn, ops| {
-                ops.into_iter().try_for_each(|op| local::apply(txn, op))
+                for op in ops {
+                    pauses::before_change(txn, &op, self.is_uploading.load(Ordering::Relaxed))?;
+                    local::apply(txn, op)?;
+                }
+                Ok(())
             })
+    }
+
+    /// Records whether uploads are running or paused, as opposed to idle or failing. Deleting a
+    /// large file then ends its upload, whereas a file that is deleted offline stays restorable.
+    pub(crate) fn set_uploading(&self, is_uploading: bool) {
+        self.is_uploading.store(is_uploading, Ordering::Relaxed);
     }
 
     /// Runs `edit` in a transaction and commits it, without queuing anything automatically.
@@ -119,6 +134,33 @@ impl MirrorStore {
             self.first_queued.fetch_max(first, Ordering::Relaxed);
         }
         Ok(entries)
+    }
+
+    /// Iterates over all entries. One that moves to the end meanwhile may appear twice.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = Result<QueuedEntry>> {
+        paginate(|last: Option<&QueuedEntry>| {
+            self.queued(last.map_or(0, |last| last.number + 1), PAGE_SIZE)
+        })
+    }
+
+    /// Returns true if the file that `entry` writes has been deleted, and need not be sent.
+    pub(crate) fn is_abandoned(&self, entry: &QueuedEntry) -> Result<bool> {
+        let [step] = &entry.steps[..] else {
+            return Ok(false);
+        };
+        let Some(file) = step.subject() else {
+            return Ok(false);
+        };
+        if existing(self.catalog.node(file))?.is_some_and(|node| node.nlink > 0) {
+            return Ok(false);
+        }
+
+        let stored = self.catalog.value(&keys::entry(entry.number))?;
+        Ok(stored.is_none()
+            || matches!(
+                versions::parse_trailer(stored).fate,
+                versions::Fate::Expendable
+            ))
     }
 
     /// Returns true if the content of entry `number` has been replaced, but is kept as a version.

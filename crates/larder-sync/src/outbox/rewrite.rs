@@ -287,7 +287,7 @@ fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
     let Some(id) = entry.steps.first().and_then(OutboxStep::subject) else {
         return Ok(());
     };
-    if cancel_if_removed(txn, &entry)? {
+    if cancel_if_removed(txn, &entry)? || drop_if_moved_and_removed(txn, &entry)? {
         return Ok(());
     }
 
@@ -392,6 +392,39 @@ fn cancel_if_removed(txn: &mut Txn<'_>, creation: &QueuedEntry) -> Result<bool> 
     }
     file_removal::cancel_creation(txn, own_entries)?;
     Ok(true)
+}
+
+/// Drops expendable content whose file has since been renamed or given attributes, and then
+/// deleted, as by emptying the trash. Returns true if the entry was dropped.
+fn drop_if_moved_and_removed(txn: &mut Txn<'_>, entry: &QueuedEntry) -> Result<bool> {
+    let [OutboxStep::Content { node, was, .. }] = &entry.steps[..] else {
+        return Ok(false);
+    };
+    if !matches!(
+        versions::trailer(txn, entry.number)?.fate,
+        versions::Fate::Expendable
+    ) {
+        return Ok(false);
+    }
+
+    let last_entry = dirty::node_flag(txn, *node)?.map(|flag| flag.last_entry);
+    let mut later = LaterEntries::touching(*node, entry.number, txn)?;
+    while let Some(mut next) = later.next(txn)? {
+        if let [removal] = &mut next.steps[..]
+            && removal.removed_file() == Some(*node)
+            && last_entry == Some(next.number)
+        {
+            removal.set_expected_removed_content(was.clone());
+            file_removal::record_unsent_removal(txn, *node, was.as_ref())?;
+            queue::save_entry(txn, &next)?;
+            queue::dequeue(txn, entry.clone())?;
+            return Ok(true);
+        }
+        if !is_own_change(&next, *node) || next.manifest_roots().next().is_some() {
+            break;
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the file that one of `entries` replaces at `at`, and removes that file from the entry.

@@ -39,7 +39,8 @@ pub(super) enum Fate {
     Undecided,
     /// The content is sent, and counts toward the total size of unsent versions.
     Kept { cost_bytes: u64 },
-    /// The content is dropped, because it cannot be sent and would block its replacement.
+    /// The content is dropped, because it cannot be sent and would block its replacement, or
+    /// because the user has deleted the file during its upload.
     Expendable,
 }
 

@@ -12,6 +12,8 @@
 //!
 //! See `docs/decisions/0420-push-point-in-time-snapshots.md`.
 
+use super::entry_facts::changed_folders;
+use super::paused::PausedEntries;
 use crate::outbox::MirrorStore;
 use larder_core::{NodeId, QueuedEntry, Result, existing};
 use larder_device_proto::{MAX_PUSH_ENTRIES, MAX_REQUEST_ENTRIES};
@@ -47,12 +49,13 @@ impl Batch {
     /// added to the cut.
     pub(super) fn next(
         outbox: &MirrorStore,
+        paused: &PausedEntries,
         schedule: &mut PushSchedule,
         now: Tick,
         max_len: usize,
     ) -> Result<Self> {
         loop {
-            let mut batch = Self::search(outbox, schedule, now)?;
+            let mut batch = Self::search(outbox, paused, schedule, now)?;
             batch.apply_size_limits(max_len);
             if batch.entries.is_empty() {
                 return Ok(batch);
@@ -66,7 +69,12 @@ impl Batch {
         }
     }
 
-    fn search(outbox: &MirrorStore, schedule: &mut PushSchedule, now: Tick) -> Result<Self> {
+    fn search(
+        outbox: &MirrorStore,
+        paused: &PausedEntries,
+        schedule: &mut PushSchedule,
+        now: Tick,
+    ) -> Result<Self> {
         let mut batch = Self::default();
         let mut waiting = DeferredEntries::default();
         let mut number = 0;
@@ -83,12 +91,12 @@ impl Batch {
                 is_last_page,
             };
             schedule.handle(now, listed);
-            seen += page.len();
             if let Some(last) = page.last() {
                 number = last.number + 1;
             }
 
-            page.retain(|entry| entry.number < end);
+            page.retain(|entry| entry.number < end && !paused.holds(entry));
+            seen += page.len();
             let held_back = &schedule.cut().held_back;
             for entry in page {
                 let is_held_back = !held_back.is_empty()
@@ -111,6 +119,9 @@ impl Batch {
             }
         }
 
+        if !batch.entries.is_empty() {
+            paused.keep_open(&mut batch.skipped);
+        }
         batch.blocked.clone_from(&batch.skipped);
         Ok(batch)
     }
@@ -141,6 +152,13 @@ impl Batch {
         if count > 0 {
             self.truncate(count);
         }
+    }
+
+    /// If the batch creates folders that depend on nothing else, leaves out all other entries.
+    pub(super) fn keep_new_folders(&mut self) {
+        self.keep_preferred(&|entry| {
+            matches!(&entry.steps[..], [OutboxStep::Create { node, .. }] if node.node.is_folder())
+        });
     }
 
     fn count_leading_additions(&self) -> usize {
@@ -209,30 +227,39 @@ impl Batch {
             [&goes_first, &deletes_nothing, &|_| true];
 
         for is_preferred in preferences {
-            let mut waiting = DeferredEntries::default();
-            let mut selected = Vec::new();
-            let mut others = Vec::new();
-            for entry in self.entries.drain(..) {
-                if is_preferred(&entry) && !waiting.blocks(&entry) {
-                    selected.push(entry);
-                } else {
-                    waiting.add(&entry);
-                    others.push(entry);
-                }
+            let has_found_any = self.keep_preferred(is_preferred);
+            if has_found_any {
+                break;
             }
-
-            if selected.is_empty() {
-                self.entries = others;
-                continue;
-            }
-            self.is_last &= others.is_empty();
-            self.skipped.extend(others.iter().map(|entry| entry.number));
-            self.entries = selected;
-            break;
         }
 
         self.truncate(max_len);
+    }
+
+    /// Keeps only the preferred entries that depend on no other entry. If there are none, changes
+    /// nothing and returns false.
+    fn keep_preferred(&mut self, is_preferred: &dyn Fn(&QueuedEntry) -> bool) -> bool {
+        let mut waiting = DeferredEntries::default();
+        let mut selected = Vec::new();
+        let mut others = Vec::new();
+        for entry in self.entries.drain(..) {
+            if is_preferred(&entry) && !waiting.blocks(&entry) {
+                selected.push(entry);
+            } else {
+                waiting.add(&entry);
+                others.push(entry);
+            }
+        }
+
+        if selected.is_empty() {
+            self.entries = others;
+            return false;
+        }
+        self.is_last &= others.is_empty();
+        self.skipped.extend(others.iter().map(|entry| entry.number));
+        self.entries = selected;
         self.skipped.sort_unstable();
+        true
     }
 }
 
@@ -333,25 +360,4 @@ fn is_addition(entry: &QueuedEntry) -> bool {
                 | OutboxStep::Xattr { .. }
         )
     })
-}
-
-/// Returns the folders in which an entry changes files.
-pub(super) fn changed_folders(entry: &QueuedEntry, outbox: &MirrorStore) -> Result<Vec<NodeId>> {
-    let mut folders = Vec::new();
-    for step in &entry.steps {
-        folders.extend(step.touched().names.into_iter().map(|(folder, _)| folder));
-        if let OutboxStep::Content { node, .. }
-        | OutboxStep::Attrs { node, .. }
-        | OutboxStep::Xattr { node, .. } = step
-        {
-            // A folder's times change along with its entries, so they count as a change in that
-            // folder.
-            match existing(outbox.catalog().node(*node))? {
-                Some(node) if node.is_folder() => folders.push(node.id),
-                Some(node) => folders.push(node.parent),
-                None => {}
-            }
-        }
-    }
-    Ok(folders)
 }

@@ -1,19 +1,22 @@
 //! Uploads the chunks that the server is missing. This happens before the entries that refer to
 //! them are pushed, because the server rejects an entry with missing chunks.
 
+use super::entry_facts::contents;
+use super::uploads::Uploads;
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Error, ErrorKind, KeepHosted, LazyManifest, ManifestEntry, ManifestRoot, QueuedEntry,
-    Result, chunker, existing,
+    ChunkId, Error, ErrorKind, KeepHosted, LazyManifest, ManifestRoot, NodeId, QueuedEntry, Result,
+    chunker, existing,
 };
 use larder_device_proto::{
     HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, Origin,
 };
+use larder_drive::fetch::PausedPaths;
 use larder_drive::{Drive, Fetcher};
 use larder_policy::Direction;
 use larder_store::catalog::HostedContent;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +27,19 @@ const REQUEST_TIME: Duration = Duration::from_secs(1);
 const MIN_ROUND_TRIPS_PER_REQUEST: u32 = 10;
 /// The size of an upload's first request, which measures the line.
 const FIRST_REQUEST_BYTES: usize = 1 << 20;
+/// How often deletions may interrupt claimed entries before any entry is acknowledged. A database
+/// that keeps deleting its segments would otherwise never be sent.
+const MAX_RESTARTS: u32 = 8;
+
+/// A chunk or manifest page that the server may lack.
+#[derive(Clone, Copy)]
+struct WantedChunk<'a> {
+    id: ChunkId,
+    entry: &'a QueuedEntry,
+    file: NodeId,
+    /// The bytes that the chunk adds to the file's progress.
+    progress_bytes: u64,
+}
 
 /// Returns true if an upload should stop for now.
 type YieldCheck<'a> = &'a mut dyn FnMut() -> Result<bool>;
@@ -39,6 +55,7 @@ struct Upload<'a> {
     /// The time that requests have taken since `should_yield` was last called.
     unchecked_time: Duration,
     has_yielded: bool,
+    has_sent: bool,
 }
 
 impl<'a> Upload<'a> {
@@ -50,6 +67,7 @@ impl<'a> Upload<'a> {
             should_yield,
             unchecked_time: Duration::ZERO,
             has_yielded: false,
+            has_sent: false,
         }
     }
 
@@ -84,21 +102,29 @@ pub(crate) fn fitting_request_bytes(
 pub(super) struct ChunkUploader {
     pub(super) drive: Arc<Drive>,
     pub(super) origin: Arc<dyn Origin>,
-    state: Mutex<UploadCounters>,
+    pub(super) uploads: Arc<Uploads>,
+    state: Mutex<UploaderState>,
 }
 
 #[derive(Default)]
-struct UploadCounters {
+struct UploaderState {
     stopped: bool,
     sent_bytes: u64,
     attempted_bytes: u64,
+    /// The pauses that the current batch has taken into account.
+    known_pauses: PausedPaths,
+    /// True if the last upload has failed only because of a pause or a deletion.
+    was_interrupted: bool,
+    /// See [`MAX_RESTARTS`].
+    restarts: u32,
 }
 
 impl ChunkUploader {
-    pub(super) fn new(drive: Arc<Drive>, origin: Arc<dyn Origin>) -> Self {
+    pub(super) fn new(drive: Arc<Drive>, origin: Arc<dyn Origin>, uploads: Arc<Uploads>) -> Self {
         Self {
             drive,
             origin,
+            uploads,
             state: Mutex::default(),
         }
     }
@@ -122,6 +148,25 @@ impl ChunkUploader {
         match gate.hold(Direction::Up, false) {
             Some(hold) => Err(hold.error()),
             None => Ok(()),
+        }
+    }
+
+    /// Records the pauses under which a batch was selected. Any change interrupts its upload.
+    pub(super) fn set_known_pauses(&self, paths: PausedPaths) {
+        self.state.lock().known_pauses = paths;
+    }
+
+    /// Returns true once after an upload has failed only because of a pause or a deletion.
+    pub(super) fn take_interruption(&self) -> bool {
+        std::mem::take(&mut self.state.lock().was_interrupted)
+    }
+
+    /// Records that the server has applied an entry.
+    pub(super) fn record_acknowledged(&self, entry: &QueuedEntry) {
+        self.state.lock().restarts = 0;
+        let mut progress = self.uploads.progress.lock();
+        for (file, _) in contents(entry) {
+            progress.files.remove(&file);
         }
     }
 
@@ -167,13 +212,30 @@ impl ChunkUploader {
             .max()
             .unwrap_or(0);
 
-        let mut candidates: Vec<ChunkId> = Vec::new();
+        let mut candidates = Vec::new();
         let mut hosted_files: BTreeMap<KeepHosted, Vec<HostedFile>> = BTreeMap::new();
         let mut upload = Upload::new(&*self.origin, Some(should_yield));
-        for manifest_root in entries.iter().flat_map(QueuedEntry::manifest_roots) {
+        let files = entries
+            .iter()
+            .flat_map(|entry| contents(entry).map(move |file| (entry, file)));
+        for (entry, (file, manifest_root)) in files {
             let content = self.hosted_content(manifest_root)?;
             let is_hosted = content.is_some();
-            self.add_chunks(manifest_root, is_hosted, &mut candidates)?;
+            let chunks = self.chunks_of(manifest_root, is_hosted)?;
+            let wanted_bytes = chunks.iter().map(|(_, bytes)| bytes).sum();
+            self.uploads
+                .progress
+                .lock()
+                .begin(file, manifest_root, wanted_bytes);
+            for (id, progress_bytes) in chunks {
+                candidates.push(WantedChunk {
+                    id,
+                    entry,
+                    file,
+                    progress_bytes,
+                });
+            }
+
             if let Some(HostedContent {
                 keep, hosts, hash, ..
             }) = content
@@ -224,22 +286,31 @@ impl ChunkUploader {
         }
 
         let mut upload = Upload::new(&*self.origin, None);
-        self.send(ids, &mut upload)?;
+        let file = contents(entry)
+            .next()
+            .map_or(NodeId::ROOT, |(file, _)| file);
+        let wanted = ids.iter().map(|&id| WantedChunk {
+            id,
+            entry,
+            file,
+            progress_bytes: 0,
+        });
+        self.send(&wanted.collect::<Vec<_>>(), &mut upload)?;
         match upload.read_error {
             Some(error) => Err(error),
             None => Ok(()),
         }
     }
 
-    /// Collects the ids of a file's manifest pages and, unless `is_hosted` is set, of its chunks. A
-    /// page that is missing locally was not created here, so the server already has that page and
-    /// all chunks below it.
-    fn add_chunks(
+    /// Returns a file's manifest pages and, unless `is_hosted` is set, its chunks, each with the
+    /// number of the file's bytes in it. A page that is missing locally was not created here, so
+    /// the server already has that page and all chunks below it.
+    fn chunks_of(
         &self,
         manifest_root: &ManifestRoot,
         is_hosted: bool,
-        candidates: &mut Vec<ChunkId>,
-    ) -> Result<()> {
+    ) -> Result<Vec<(ChunkId, u64)>> {
+        let mut chunks = Vec::new();
         let mut lazy_manifest = LazyManifest::new(manifest_root)?;
         let whole_file = 0..manifest_root.size_bytes;
         // Each call expands one level of pages.
@@ -247,47 +318,70 @@ impl ChunkUploader {
             lazy_manifest.expand_pages(&whole_file, |id| {
                 let page = existing(self.drive.chunks().get(id))?;
                 if page.is_some() {
-                    candidates.push(*id);
+                    chunks.push((*id, 0));
                 }
                 Ok(page)
             })?;
         }
         if !is_hosted {
-            candidates.extend(lazy_manifest.locate(0).filter_map(ManifestEntry::chunk));
+            let parts = lazy_manifest.locate(0);
+            chunks.extend(
+                parts.filter_map(|part| Some((part.chunk()?, part.located().extent.len_bytes))),
+            );
         }
-        Ok(())
+        Ok(chunks)
     }
 
-    /// Uploads the chunks in `ids` that the server is missing, and clears `ids`. `growth_bytes` is
+    /// Uploads the `wanted` chunks that the server is missing, and clears them. `growth_bytes` is
     /// the amount by which the files grow, and is used to check the quota.
     fn send_missing(
         &self,
-        ids: &mut Vec<ChunkId>,
+        wanted: &mut Vec<WantedChunk<'_>>,
         growth_bytes: u64,
         upload: &mut Upload<'_>,
     ) -> Result<()> {
-        ids.sort_unstable();
-        ids.dedup();
-        for ids in ids.chunks(MAX_MISSING_QUERY_IDS) {
+        for chunks in wanted.chunks(MAX_MISSING_QUERY_IDS) {
             if upload.has_yielded {
                 break;
             }
-            let missing = self.origin.missing(ids)?;
+            let mut ids: Vec<ChunkId> = chunks.iter().map(|chunk| chunk.id).collect();
+            ids.sort_unstable();
+            ids.dedup();
+            let mut missing_ids: HashSet<ChunkId> =
+                self.origin.missing(&ids)?.into_iter().collect();
+            self.uploads.mirror.store.set_uploading(true);
+
+            // Keep the order of the files, so that they finish one after the other.
+            let mut missing = Vec::new();
+            for chunk in chunks {
+                let is_first_use = missing_ids.remove(&chunk.id);
+                if is_first_use {
+                    missing.push(*chunk);
+                } else {
+                    self.uploads
+                        .progress
+                        .lock()
+                        .confirm(chunk.file, chunk.progress_bytes);
+                }
+            }
+
             // If the data fits in one request, a separate quota check is not worth the round trip.
             if !missing.is_empty() && growth_bytes > MAX_UPLOAD_BYTES as u64 {
                 self.origin.check_quota(growth_bytes)?;
             }
             self.send(&missing, upload)?;
         }
-        ids.clear();
+        wanted.clear();
         Ok(())
     }
 
     /// Uploads chunks in batches.
-    fn send(&self, ids: &[ChunkId], upload: &mut Upload<'_>) -> Result<()> {
+    fn send(&self, wanted: &[WantedChunk<'_>], upload: &mut Upload<'_>) -> Result<()> {
+        let mut chunks = Vec::new();
         let mut bodies: Vec<Bytes> = Vec::new();
         let mut bytes = 0;
-        for id in ids {
+        for chunk in wanted {
+            let id = &chunk.id;
             let body = match self.drive.chunks().get(id) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     let description =
@@ -305,30 +399,90 @@ impl ChunkUploader {
             };
 
             if bytes > 0 && bytes + body.len() > upload.request_bytes {
-                let started_at = self.drive.clock().monotonic();
-                self.send_request(&bodies, bytes)?;
-                upload.record_request(bytes, self.drive.clock().monotonic() - started_at)?;
+                let elapsed = self.send_request(&chunks, &bodies, upload)?;
+                upload.record_request(bytes, elapsed)?;
                 if upload.has_yielded {
-                    return Ok(());
+                    // An upload that yields after each request would never notice a deletion.
+                    return self.check_interruption(&chunks, upload);
                 }
+                chunks.clear();
                 bodies.clear();
                 bytes = 0;
             }
             bytes += body.len();
+            chunks.push(*chunk);
             bodies.push(body);
         }
-        self.send_request(&bodies, bytes)
+        if !bodies.is_empty() {
+            self.send_request(&chunks, &bodies, upload)?;
+        }
+        Ok(())
     }
 
-    fn send_request(&self, bodies: &[Bytes], bytes: usize) -> Result<()> {
-        if bodies.is_empty() {
-            return Ok(());
-        }
+    /// Sends the `bodies` of `chunks`, and returns how long that took.
+    fn send_request(
+        &self,
+        chunks: &[WantedChunk<'_>],
+        bodies: &[Bytes],
+        upload: &mut Upload<'_>,
+    ) -> Result<Duration> {
+        let _request = self.uploads.request_lock.lock();
         self.check_stopped()?;
         self.check_pause()?;
+        self.check_interruption(chunks, upload)?;
+
+        let bytes: usize = bodies.iter().map(Bytes::len).sum();
+        self.uploads.progress.lock().active = chunks.iter().map(|chunk| chunk.file).collect();
         self.state.lock().attempted_bytes += bytes as u64;
+        let started_at = self.drive.clock().monotonic();
         self.origin.upload(bodies)?;
+        let elapsed = self.drive.clock().monotonic() - started_at;
         self.state.lock().sent_bytes += bytes as u64;
+        upload.has_sent = true;
+
+        let mut progress = self.uploads.progress.lock();
+        progress.record_request(bytes, elapsed);
+        for chunk in chunks {
+            progress.confirm(chunk.file, chunk.progress_bytes);
+        }
+        Ok(elapsed)
+    }
+
+    fn check_interruption(&self, chunks: &[WantedChunk<'_>], upload: &Upload<'_>) -> Result<()> {
+        if self.should_interrupt(chunks, upload)? {
+            self.state.lock().was_interrupted = true;
+            return Err(Error::unavailable(
+                "a file was paused or deleted during its upload",
+            ));
+        }
         Ok(())
+    }
+
+    /// Returns true if the batch has to be selected again before `chunks` may be sent.
+    fn should_interrupt(&self, chunks: &[WantedChunk<'_>], upload: &Upload<'_>) -> Result<bool> {
+        let mirror = &self.uploads.mirror;
+        let paused = PausedPaths::load(mirror.local())?;
+        if paused != self.state.lock().known_pauses {
+            return Ok(true);
+        }
+
+        for same_file in chunks.chunk_by(|a, b| a.file == b.file) {
+            let WantedChunk { entry, file, .. } = same_file[0];
+            // The file may have been moved into a paused folder.
+            if entry.has_content() && paused.covers(mirror.local(), file)? {
+                return Ok(true);
+            }
+
+            // The first request is always sent, so that temporary files cannot starve the others.
+            if upload.has_sent && mirror.store.is_abandoned(entry)? {
+                let is_claimed = mirror.claimed(entry.number)?.is_some();
+                let mut state = self.state.lock();
+                if !is_claimed || state.restarts < MAX_RESTARTS {
+                    state.restarts += u32::from(is_claimed);
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 }

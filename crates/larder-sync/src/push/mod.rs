@@ -7,21 +7,26 @@
 //!
 //! - `uploader` sends one request per step and handles the response.
 //! - `batch` selects the entries for a request, and `claim` and `chunk_upload` upload their chunks.
-//! - `overtaking` sends small changes in the middle of a long upload.
+//! - `overtaking` sends small changes in the middle of a long upload, and `paused` finds the
+//!   entries that wait for a paused file. Both use `entry_facts`.
 //! - `superseded` avoids uploading superseded content, and `salvage` uploads what remains of
 //!   damaged content.
-//! - `arrivals` and `unsent` describe the pending changes for users.
+//! - `uploads`, `progress` and `unsent` describe the pending changes for users.
 //!
 //! See `docs/design/sync.md` and `docs/decisions/0111-devices-send-operations.md`.
 
 mod batch;
 mod chunk_upload;
 mod claim;
+mod entry_facts;
 mod overtaking;
+mod paused;
+mod progress;
 mod salvage;
 mod superseded;
 mod unsent;
 mod uploader;
+mod uploads;
 
 use crate::mirror::HELD_REASON;
 use crate::{ConflictPolicy, LabelFn, Mirror, SyncDeps};
@@ -37,6 +42,7 @@ use std::time::{Duration, Instant};
 pub use unsent::{HeldChanges, UnsentFiles};
 use uploader::Resolutions;
 pub use uploader::{StepOutcome, Uploader};
+pub use uploads::{FileUpload, UploadState, Uploads};
 
 /// How many times [`Pusher::wait`] retries saving files that could not be stored locally.
 const MAX_UNSAVED_RETRIES: u32 = 3;
@@ -172,6 +178,11 @@ impl Pusher {
         Ok(Self { shared, worker })
     }
 
+    /// Returns the list of uploads, and their controls.
+    pub fn uploads(&self) -> &Uploads {
+        &self.shared.chunk_upload.uploads
+    }
+
     /// Returns the state of the outbox.
     pub fn status(&self) -> Result<PushStatus> {
         let sent_bytes = self.shared.chunk_upload.sent_bytes();
@@ -193,6 +204,8 @@ impl Pusher {
         let is_held = self.shared.mirror.is_held()?;
         let (stall_kind, stall_reason) = if is_held {
             (None, Some(HELD_REASON.to_owned()))
+        } else if let Some(reason) = self.uploads().pause_reason()? {
+            (None, Some(reason))
         } else {
             state.stall.clone().unzip()
         };
@@ -228,9 +241,9 @@ impl Pusher {
             if is_sent && drive.unsaved().is_empty() {
                 return Ok(true);
             }
-            let is_held = self.shared.mirror.is_held()?;
+            let needs_user = self.needs_user()?;
             let has_given_up = is_sent && retries == MAX_UNSAVED_RETRIES;
-            if state.stopped || Instant::now() >= deadline || has_given_up || is_held {
+            if state.stopped || Instant::now() >= deadline || has_given_up || needs_user {
                 return Ok(false);
             }
 
@@ -257,7 +270,7 @@ impl Pusher {
         self.shared.task.wake();
         loop {
             let is_sent = self.shared.mirror.queue_state()?.len == 0;
-            let is_stalled = state.stall.is_some() || self.shared.mirror.is_held()?;
+            let is_stalled = state.stall.is_some() || self.needs_user()?;
             if is_sent || state.stopped || is_stalled {
                 return Ok(false);
             }
@@ -266,6 +279,11 @@ impl Pusher {
                 return Ok(true);
             }
         }
+    }
+
+    /// Returns true if the unsent changes are held or paused, so that waiting would not help.
+    fn needs_user(&self) -> Result<bool> {
+        Ok(self.shared.mirror.is_held()? || self.uploads().pause_reason()?.is_some())
     }
 
     /// Sends the held changes, or drops them if `discard` is set. See [`Mirror::set_device`].
@@ -396,7 +414,8 @@ impl PushTask {
 
                 // A reconciliation that could not start yet gets no notification when it can.
                 let queue = self.mirror.queue_state();
-                if queue.is_ok_and(|queue| !queue.needs_reconcile) {
+                let waits_for_resume = !uploader.paused.waiting.is_empty();
+                if waits_for_resume || queue.is_ok_and(|queue| !queue.needs_reconcile) {
                     Wait::Change(None)
                 } else {
                     Wait::Change(Some(now + RECHECK_INTERVAL))

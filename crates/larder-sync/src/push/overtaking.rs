@@ -1,14 +1,14 @@
 //! Interrupts a long upload for the small changes that [`larder_policy::overtaking`] selects. The
 //! next step resumes the upload, because the server keeps the chunks that it has received.
 
-use super::batch::{MAX_LOOKAHEAD, changed_folders};
+use super::batch::MAX_LOOKAHEAD;
+use super::entry_facts::{EntryFacts, changed_folders, drops_large_content};
+use super::paused::PausedEntries;
 use super::uploader::Uploader;
-use crate::self_contained::is_self_contained;
-use larder_core::{NodeId, OutboxStep, QueuedEntry, Result, chunker, existing, name};
+use larder_core::{NodeId, QueuedEntry, Result};
 use larder_device_proto::MAX_PUSH_ENTRIES;
 use larder_policy::overtaking::{Candidate, select};
 use larder_policy::push::PushEvent;
-use std::collections::HashMap;
 
 impl Uploader {
     /// Uploads the missing chunks of `entries`. Returns false if it has stopped early, because
@@ -42,7 +42,9 @@ impl Uploader {
         let skipped: Vec<u64> = numbers
             .filter(|number| !selected.contains(number))
             .collect();
-        self.mirror.claim_all(&skipped)?;
+        let mut open = skipped.clone();
+        self.paused.keep_open(&mut open);
+        self.mirror.claim_all(&open)?;
 
         // Applications may have written in between. Select again, from the outbox as it was at the
         // moment of the claim. Of the entries before that moment, only the skipped ones can change.
@@ -59,7 +61,7 @@ impl Uploader {
         }
         frozen.sort_by_key(|candidate| candidate.entry.number);
         let selected = select(&frozen, MAX_PUSH_ENTRIES);
-        if skipped.iter().any(|number| selected.contains(number)) {
+        if open.iter().any(|number| selected.contains(number)) {
             return Ok(Vec::new());
         }
 
@@ -74,7 +76,7 @@ impl Uploader {
         Ok(entries)
     }
 
-    /// Describes the whole outbox, or nothing if it is too long to examine.
+    /// Describes all entries but the paused ones, or nothing if the outbox is too long to examine.
     fn candidates(&self, uploading: &[QueuedEntry]) -> Result<Vec<Candidate>> {
         let mut candidates: Vec<Candidate> = Vec::new();
         if self.mirror.queue_state()?.len > MAX_LOOKAHEAD as u64 {
@@ -82,14 +84,15 @@ impl Uploader {
         }
 
         let end = self.mirror.queue_state()?.next_number;
-        let mut areas = HashMap::new();
+        let paused = PausedEntries::read(self.uploads.facts())?;
+        let mut facts = self.uploads.facts();
         let mut number = 0;
         while number < end {
             let page = self.mirror.store.queued(number, MAX_PUSH_ENTRIES)?;
             number = page.last().map_or(end, |last| last.number + 1);
-            for entry in page {
+            for entry in page.into_iter().filter(|entry| !paused.holds(entry)) {
                 let position = uploading.binary_search_by_key(&entry.number, |other| other.number);
-                candidates.push(self.describe(entry, position.is_ok(), &mut areas)?);
+                candidates.push(self.describe(entry, position.is_ok(), &mut facts)?);
             }
         }
 
@@ -100,50 +103,35 @@ impl Uploader {
     /// A copy by reference needs chunks that only the server has. Large content must not be deleted
     /// ahead of such a copy, because the server may keep no history.
     fn protect_sources_of_copies(&self, candidates: &mut [Candidate]) -> Result<()> {
-        let Some(last_deletion) = candidates.iter().rposition(drops_large_content) else {
+        let Some(last_deletion) = candidates
+            .iter()
+            .rposition(|one| drops_large_content(&one.entry))
+        else {
             return Ok(());
         };
 
         let mut follows_copy = false;
         for candidate in &mut candidates[..=last_deletion] {
             if follows_copy {
-                candidate.must_wait |= drops_large_content(candidate);
+                candidate.must_wait |= drops_large_content(&candidate.entry);
             } else {
-                follows_copy = self.needs_remote_chunks(&candidate.entry)?;
+                follows_copy = self.uploads.facts().needs_remote_chunks(&candidate.entry)?;
             }
         }
         Ok(())
-    }
-
-    fn needs_remote_chunks(&self, entry: &QueuedEntry) -> Result<bool> {
-        for step in &entry.steps {
-            if step.manifest_root().is_some()
-                && let Some(id) = step.subject()
-                && let Some(file) = existing(self.mirror.local().node(id))?
-                && self.drive().contents().residency(&file)?.bytes < file.size_bytes()
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     fn describe(
         &self,
         entry: QueuedEntry,
         is_uploading: bool,
-        known_areas: &mut HashMap<NodeId, Option<NodeId>>,
+        facts: &mut EntryFacts<'_>,
     ) -> Result<Candidate> {
         let mut must_wait =
             self.schedule.is_deferred(&entry) || self.schedule.lacks_space_for(&entry);
         let mut areas = Vec::new();
         for folder in changed_folders(&entry, &self.mirror.store)? {
-            let area = match known_areas.get(&folder) {
-                Some(area) => *area,
-                None => self.area_of(folder)?,
-            };
-            known_areas.insert(folder, area);
-
+            let area = facts.area_of(folder)?;
             must_wait |= area.is_none() || self.schedule.is_busy(folder, self.now);
             areas.push(area.unwrap_or(folder));
         }
@@ -154,68 +142,12 @@ impl Uploader {
         areas.dedup();
 
         Ok(Candidate {
-            is_self_contained: self.writes_self_contained_file(&entry)?,
-            may_move_folder: self.may_move_folder(&entry),
+            is_self_contained: facts.writes_self_contained_file(&entry)?,
+            may_move_folder: facts.may_move_folder(&entry),
             entry,
             areas,
             is_uploading,
             must_wait,
         })
     }
-
-    /// Returns the top-level folder at or above `folder`, or `None` if that is no longer known.
-    fn area_of(&self, mut folder: NodeId) -> Result<Option<NodeId>> {
-        for _ in 0..=name::MAX_PATH_DEPTH {
-            let Some(node) = existing(self.mirror.local().node(folder))? else {
-                break;
-            };
-            if folder == NodeId::ROOT || node.parent == NodeId::ROOT {
-                return Ok(Some(folder));
-            }
-            folder = node.parent;
-        }
-        Ok(None)
-    }
-
-    fn may_move_folder(&self, entry: &QueuedEntry) -> bool {
-        let is_file = |id| {
-            self.mirror
-                .local()
-                .node(id)
-                .is_ok_and(|node| !node.is_folder())
-        };
-        entry.steps.iter().any(|step| match step {
-            OutboxStep::Rename { node, over, .. } => {
-                let replaces_file = matches!(over, Some((_, Some(_))));
-                !replaces_file && !is_file(*node)
-            }
-            OutboxStep::Exchange { .. } => true,
-            _ => false,
-        })
-    }
-
-    fn writes_self_contained_file(&self, entry: &QueuedEntry) -> Result<bool> {
-        for step in &entry.steps {
-            let Some(id) = step.subject() else {
-                return Ok(false);
-            };
-            let name = existing(self.mirror.local().node(id))?.and_then(|node| node.name);
-            if !name.is_some_and(|name| is_self_contained(&name)) {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-}
-
-fn drops_large_content(candidate: &Candidate) -> bool {
-    candidate.entry.steps.iter().any(|step| match step {
-        OutboxStep::Unlink { was: Some(old), .. }
-        | OutboxStep::Content { was: Some(old), .. }
-        | OutboxStep::Rename {
-            over: Some((_, Some(old))),
-            ..
-        } => old.size_bytes >= chunker::MIN_BYTES as u64,
-        _ => false,
-    })
 }

@@ -19,9 +19,14 @@ const IDEMPOTENCY_WINDOW_NS: i64 = 29 * DAY_NS;
 impl Uploader {
     /// Sends entries of `batch` that have superseded content, without their chunks. Returns true if
     /// that changed the outbox, in which case the batch must be selected again.
-    pub(super) fn probe_superseded(&mut self, batch: &Batch) -> Result<bool> {
+    pub(super) fn probe_superseded(&mut self, batch: &mut Batch) -> Result<bool> {
+        let mut has_blocked_deletion = false;
         for entry in &batch.entries {
             if !self.is_superseded(entry)? {
+                continue;
+            }
+            if self.mirror.is_blocked(entry)? {
+                has_blocked_deletion |= self.mirror.store.is_abandoned(entry)?;
                 continue;
             }
             let is_handled = self.push_without_chunks(entry, None)?;
@@ -33,11 +38,33 @@ impl Uploader {
                 return Ok(true);
             }
         }
+
+        // For example, `rm -r` has deleted a new folder. The server needs the folder before it can
+        // say whether it has the files.
+        if has_blocked_deletion {
+            batch.keep_new_folders();
+        }
         Ok(false)
     }
 
-    /// Returns true if the entry's file has since been overwritten or deleted, the server may have
-    /// applied the entry, and the entry can be sent ahead of the others.
+    /// Cancels the claimed entries of files that were deleted in a folder that is still paused.
+    /// Returns true if that changed the outbox.
+    pub(super) fn probe_paused(&mut self) -> Result<bool> {
+        let before = self.mirror.queue_state()?.len;
+        for number in std::mem::take(&mut self.paused.abandoned) {
+            if let Some(entry) = self.mirror.claimed(number)?
+                && !self.schedule.is_deferred(&entry)
+                && self.is_superseded(&entry)?
+                && !self.mirror.is_blocked(&entry)?
+            {
+                self.push_without_chunks(&entry, None)?;
+            }
+        }
+        Ok(self.mirror.queue_state()?.len < before)
+    }
+
+    /// Returns true if the entry's file has since been overwritten or deleted, and the server may
+    /// have applied the entry.
     fn is_superseded(&self, entry: &QueuedEntry) -> Result<bool> {
         let [step] = &entry.steps[..] else {
             return Ok(false);
@@ -45,7 +72,7 @@ impl Uploader {
         let (Some(id), Some(manifest_root)) = (step.subject(), step.manifest_root()) else {
             return Ok(false);
         };
-        if manifest_root.size_bytes < MIN_PROBE_BYTES {
+        if manifest_root.size_bytes < MIN_PROBE_BYTES && !self.mirror.store.is_abandoned(entry)? {
             return Ok(false);
         }
 
@@ -67,6 +94,6 @@ impl Uploader {
         {
             return Ok(false);
         }
-        Ok(self.mirror.claimed(entry.number)?.is_some() && !self.mirror.is_blocked(entry)?)
+        Ok(self.mirror.claimed(entry.number)?.is_some())
     }
 }

@@ -1,6 +1,7 @@
 //! Summarizes the unsent changes for the user when a project is unmounted or its outbox is held.
 
 use super::Pusher;
+use super::paused::PausedEntries;
 use crate::Mirror;
 use larder_core::{NodeId, OutboxStep, Result};
 use larder_device_proto::MAX_PUSH_ENTRIES;
@@ -22,6 +23,8 @@ pub struct UnsentFiles {
     pub files: u64,
     /// The total size of these files, in bytes. The server may have parts of them.
     pub bytes: u64,
+    /// True if some of the files wait for a paused or trashed file, even after the next mount.
+    pub has_paused: bool,
 }
 
 /// What the held changes of a previous device would do on the server.
@@ -109,6 +112,9 @@ impl Pusher {
             changes,
             files: sizes.len() as u64,
             bytes: sizes.values().sum(),
+            has_paused: !PausedEntries::read(self.uploads().facts())?
+                .waiting
+                .is_empty(),
         })
     }
 }

@@ -4,8 +4,12 @@
 //! instructions. Rewrites for rejected entries come from `conflict`.
 
 use super::ConflictSettings;
-use super::batch::{Batch, changed_folders};
+use super::batch::Batch;
 use super::chunk_upload::ChunkUploader;
+use super::entry_facts::{changed_folders, contents};
+use super::paused::PausedEntries;
+use super::uploads::Uploads;
+use crate::outbox::ReconcileMarker;
 use crate::{ConflictPolicy, LabelFn, Mirror, MirrorPush, ResolveOptions, RetryStage, SyncDeps};
 use larder_core::{ChunkId, Error, ErrorKind, QueuedEntry, Result};
 use larder_device_proto::{MAX_PUSH_ENTRIES, PushRejection, RemoteChange};
@@ -39,9 +43,9 @@ const MAX_MISSING_CHUNK_REJECTIONS: u32 = 4096;
 pub enum StepOutcome {
     /// Entries were sent, and there may be more.
     Sent,
-    /// An entry was deferred, and there may be more to send.
+    /// An entry was deferred, paused or canceled, and there may be more to send.
     Skipped,
-    /// The outbox is empty.
+    /// The outbox is empty, apart from the entries that wait for a paused file.
     Idle,
     /// Pushes are paused, or the outbox [is held](Mirror::is_held).
     Paused,
@@ -74,6 +78,12 @@ pub(super) struct Resolutions {
 /// Pushes a mirror's outbox one step at a time, with the caller controlling the timing.
 /// [`crate::Pusher`] drives it in the background.
 pub struct Uploader {
+    /// The list of uploads, and their controls.
+    pub uploads: Arc<Uploads>,
+    /// The entries that the last batch has left out because of a pause.
+    pub(super) paused: PausedEntries,
+    /// The last reconciliation request that did not wait for the paused entries.
+    reconciled_early: ReconcileMarker,
     pub(super) chunk_upload: Arc<ChunkUploader>,
     pub(super) mirror: Arc<Mirror>,
     pub(super) resolutions: Arc<Mutex<Resolutions>>,
@@ -108,8 +118,12 @@ impl Uploader {
             ..
         } = deps;
         let ConflictSettings { label, policy } = settings;
+        let uploads = Arc::new(Uploads::new(drive.clone(), mirror.clone()));
         Self {
-            chunk_upload: Arc::new(ChunkUploader::new(drive, origin)),
+            chunk_upload: Arc::new(ChunkUploader::new(drive, origin, uploads.clone())),
+            uploads,
+            paused: PausedEntries::default(),
+            reconciled_early: ReconcileMarker::default(),
             mirror,
             resolutions: Arc::new(Mutex::new(Resolutions {
                 policy,
@@ -135,6 +149,10 @@ impl Uploader {
 
     /// Reports an event to the schedule.
     pub fn report(&mut self, event: PushEvent<'_>) {
+        if let PushEvent::Deferred(entry, _) | PushEvent::NoSpace(entry, ..) = &event {
+            let files = contents(entry).map(|(file, _)| file);
+            self.uploads.progress.lock().blocked.extend(files);
+        }
         self.schedule.handle(self.now, event);
     }
 
@@ -147,7 +165,24 @@ impl Uploader {
         self.now = Tick(0).after(now.saturating_duration_since(self.started_at));
         self.now_set_at = Instant::now();
         let sent_bytes = self.sent_bytes();
-        let outcome = self.try_step();
+        let mut outcome = self.try_step();
+        if self.chunk_upload.take_interruption() {
+            // Start a new cut, because a deletion can only cancel an entry in its own cut.
+            self.report(PushEvent::Reopened);
+            self.was_overtaken = false;
+            outcome = self.uploads.save_progress().map(|()| StepOutcome::Skipped);
+        }
+
+        self.uploads.progress.lock().active.clear();
+        match outcome {
+            Ok(StepOutcome::Idle) => self.mirror.store.set_uploading(false),
+            Ok(StepOutcome::Paused) | Err(_) => {
+                let is_paused = self.chunk_upload.check_pause().is_err();
+                self.mirror.store.set_uploading(is_paused);
+            }
+            Ok(_) => {}
+        }
+
         // Uploaded chunks stay on the server, so a large upload makes progress even if it is
         // interrupted repeatedly.
         if self.sent_bytes() > sent_bytes || matches!(outcome, Ok(StepOutcome::Sent)) {
@@ -187,12 +222,13 @@ impl Uploader {
                 }
             }
             StepOutcome::Idle | StepOutcome::Deferred(_) => {
-                let is_reconciled = self.mirror.reconcile_some()?;
+                let is_reconciled = self.reconcile_some(&outcome)?;
                 if !is_reconciled {
                     // Count this as progress, so that the next step follows without a delay.
                     return Ok(StepOutcome::Sent);
                 }
                 if matches!(outcome, StepOutcome::Idle) {
+                    self.uploads.record_idle(&self.paused)?;
                     self.rejections.clear();
                     self.report(PushEvent::Emptied);
                 }
@@ -200,6 +236,19 @@ impl Uploader {
             _ => {}
         }
         Ok(outcome)
+    }
+
+    /// Advances a reconciliation without waiting for paused entries, which may stay for weeks.
+    fn reconcile_some(&mut self, outcome: &StepOutcome) -> Result<bool> {
+        if self.paused.waiting.is_empty() || !matches!(outcome, StepOutcome::Idle) {
+            return self.mirror.reconcile_some();
+        }
+        let marker = self.mirror.store.latest_reconcile_marker()?;
+        let is_done = self
+            .mirror
+            .advance_reconcile(marker != self.reconciled_early)?;
+        self.reconciled_early = marker;
+        Ok(is_done)
     }
 
     /// Returns the time until the schedule has something to do.
@@ -236,8 +285,14 @@ impl Uploader {
     }
 
     pub(super) fn next_batch(&mut self) -> Result<Batch> {
+        self.paused = PausedEntries::read(self.uploads.facts())?;
+        self.uploads.prune_trashed(&mut self.paused)?;
+        self.chunk_upload
+            .set_known_pauses(self.paused.paths.clone());
+
         Batch::next(
             &self.mirror.store,
+            &self.paused,
             &mut self.schedule,
             self.now,
             self.max_batch_len,
@@ -247,6 +302,12 @@ impl Uploader {
     fn send_batch(&mut self) -> Result<StepOutcome> {
         let mut batch = self.next_batch()?;
         if batch.entries.is_empty() {
+            let has_outbox_changed =
+                self.chunk_upload.check_pause().is_ok() && self.probe_paused()?;
+            if has_outbox_changed {
+                return Ok(StepOutcome::Skipped);
+            }
+
             self.report(PushEvent::CutFinished);
             let is_idle = batch.skipped.is_empty() && self.schedule.wake_at().is_none();
             return Ok(if is_idle {
@@ -266,7 +327,7 @@ impl Uploader {
         }
 
         // A probe of a half-uploaded cut could apply one of its entries ahead of the others.
-        let has_outbox_changed = !is_resuming && self.probe_superseded(&batch)?;
+        let has_outbox_changed = !is_resuming && self.probe_superseded(&mut batch)?;
         if has_outbox_changed {
             return Ok(StepOutcome::Skipped);
         }
@@ -335,6 +396,7 @@ impl Uploader {
     pub(super) fn on_acknowledged(&mut self, entries: &[QueuedEntry]) {
         for entry in entries {
             self.rejections.remove(&entry.number);
+            self.chunk_upload.record_acknowledged(entry);
         }
         self.report(PushEvent::Acknowledged(entries));
     }

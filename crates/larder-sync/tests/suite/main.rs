@@ -8,6 +8,7 @@ mod full_server;
 mod mirror;
 mod order;
 mod overtaking;
+mod pausing;
 mod pinning;
 mod publishing;
 mod restored_server;

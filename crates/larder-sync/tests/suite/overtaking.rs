@@ -11,21 +11,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-const LARGE_BYTES: usize = 8 << 20;
+pub const LARGE_BYTES: usize = 8 << 20;
 
 /// A device on which each upload request takes a second.
-struct SlowDevice {
-    server: Arc<Server>,
-    device: Device,
+pub struct SlowDevice {
+    pub server: Arc<Server>,
+    pub device: Device,
     chunks: Arc<MemoryChunks>,
-    uploader: Uploader,
-    now: Instant,
+    pub uploader: Uploader,
+    pub now: Instant,
     random: Random,
 }
 
 impl SlowDevice {
     /// Creates a device that has sent a small file at each of the `paths`.
-    fn new(paths: &[&str]) -> Self {
+    pub fn new(paths: &[&str]) -> Self {
         let server = Server::new();
         server.stores_chunks.store(true, Ordering::Relaxed);
         let chunks = Arc::default();
@@ -55,7 +55,7 @@ impl SlowDevice {
     }
 
     /// Returns the location of `path`, and creates its folders.
-    fn locate(&self, path: &str) -> Location {
+    pub fn locate(&self, path: &str) -> Location {
         let (parent, name) = match path.rsplit_once('/') {
             Some((folder, name)) => (self.find_or_create(folder, NodeKind::Folder), name),
             None => (NodeId::ROOT, path),
@@ -63,7 +63,7 @@ impl SlowDevice {
         (parent, Name::new(name).expect("the name is valid"))
     }
 
-    fn find_or_create(&self, path: &str, kind: NodeKind) -> NodeId {
+    pub fn find_or_create(&self, path: &str, kind: NodeKind) -> NodeId {
         let (parent, name) = self.locate(path);
         let mirror = &self.device.deps.mirror;
         if let Ok(node) = mirror.lookup(parent, &name) {
@@ -89,7 +89,7 @@ impl SlowDevice {
         id
     }
 
-    fn save(&mut self, path: &str, bytes: usize) {
+    pub fn save(&mut self, path: &str, bytes: usize) {
         let mut manifest = Manifest::default();
         for body in self.random.bytes(bytes).chunks(256 << 10) {
             let id = ChunkId::from_body(body);
@@ -103,7 +103,7 @@ impl SlowDevice {
             .write(self.find_or_create(path, NodeKind::File), &root);
     }
 
-    fn rename(&self, from: &str, to: &str) {
+    pub fn rename(&self, from: &str, to: &str) {
         self.device.commit(Op::Rename {
             from: self.locate(from),
             to: self.locate(to),
@@ -111,7 +111,7 @@ impl SlowDevice {
         });
     }
 
-    fn remove(&self, path: &str) {
+    pub fn remove(&self, path: &str) {
         let (parent, name) = self.locate(path);
         self.device.commit(Op::Unlink {
             parent,
@@ -120,16 +120,16 @@ impl SlowDevice {
         });
     }
 
-    fn step(&mut self) -> StepOutcome {
+    pub fn step(&mut self) -> StepOutcome {
         self.now += Duration::from_secs(600);
         self.uploader.step(self.now)
     }
 
-    fn finish(&mut self) {
+    pub fn finish(&mut self) {
         assert!((0..20).any(|_| matches!(self.step(), StepOutcome::Idle)));
     }
 
-    fn sizes_on_server<const N: usize>(&self, paths: [&str; N]) -> [Option<usize>; N] {
+    pub fn sizes_on_server<const N: usize>(&self, paths: [&str; N]) -> [Option<usize>; N] {
         paths.map(|path| {
             let (parent, name) = self.locate(path);
             let node = self.server.catalog.lookup(parent, &name).ok()?;

@@ -86,13 +86,21 @@ fn format_unsent(
         changes,
         files,
         bytes,
+        has_paused,
     }: &UnsentFiles,
 ) -> String {
     let description = match files {
         0 => count(*changes, "change"),
         _ => format!("{}, {}", count(*files, "file"), size(*bytes)),
     };
-    format!("Not sent yet: {description}. Sending resumes when you mount the drive again\n")
+    let exception = if *has_paused {
+        ", except for paused files"
+    } else {
+        ""
+    };
+    format!(
+        "Not sent yet: {description}. Sending resumes when you mount the drive again{exception}\n"
+    )
 }
 
 /// Waits until the server has all changes of the mount at `dir`.

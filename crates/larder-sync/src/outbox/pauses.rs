@@ -1,0 +1,150 @@
+//! Keeps the [`PausedPaths`] current when files are saved, trashed and deleted, and lets a deletion
+//! end an upload.
+//!
+//! See `docs/decisions/0840-paused-and-deleted-uploads.md`.
+
+use super::{dirty, file_removal};
+use larder_core::{Location, Node, NodeId, Result, name};
+use larder_drive::fetch::{Pause, PausedPaths};
+use larder_drive::is_trash_name;
+use larder_store::catalog::{Op, RawTable, is_backup_name};
+use larder_store::kv_catalog::Txn;
+
+/// A deleted file of up to this size is still sent if it would otherwise not be restorable.
+pub(crate) const SHORT_UPLOAD_BYTES: u64 = 1 << 20;
+
+/// Changes the stored pauses.
+pub(crate) fn edit(
+    txn: &mut Txn<'_>,
+    change: impl FnOnce(&mut Txn<'_>, &mut PausedPaths) -> Result<()>,
+) -> Result<()> {
+    let before = PausedPaths::decode(txn.record(RawTable::PushState, PausedPaths::KEY)?)?;
+    let mut paused = before.clone();
+    change(txn, &mut paused)?;
+
+    if paused != before {
+        txn.apply(paused.to_op())?;
+    }
+    Ok(())
+}
+
+/// Prepares for the local change `op`. `is_uploading` is true if uploads are running or paused, as
+/// opposed to waiting for an unreachable server.
+pub(super) fn before_change(txn: &mut Txn<'_>, op: &Op, is_uploading: bool) -> Result<()> {
+    match op {
+        Op::Create { parent, name, node } => edit(txn, |txn, paused| {
+            take_vacated_name(txn, paused, node.id, &(*parent, name.clone()))
+        }),
+        Op::Rename { from, to, .. } => edit(txn, |txn, paused| {
+            before_rename(txn, paused, [from, to], is_uploading)
+        }),
+        Op::Unlink { parent, name, .. } => edit(txn, |txn, paused| {
+            let node = txn.lookup(*parent, name)?;
+            before_unlink(txn, paused, &node, is_uploading)
+        }),
+        _ => Ok(()),
+    }
+}
+
+fn before_rename(
+    txn: &Txn<'_>,
+    paused: &mut PausedPaths,
+    [from, to]: [&Location; 2],
+    is_uploading: bool,
+) -> Result<()> {
+    if paused.0.is_empty() && !is_uploading {
+        return Ok(());
+    }
+    let node = txn.lookup(from.0, &from.1)?;
+
+    if is_in_trash(txn, to.0)? {
+        let is_unsent_file = is_long_upload(&node) && dirty::node_flag(txn, node.id)?.is_some();
+        if (node.is_folder() || is_unsent_file)
+            && (is_uploading || paused.find(node.id, |id| txn.find_node(id))?.is_some())
+            && paused.0.len() < PausedPaths::MAX_LEN
+        {
+            paused.0.entry(node.id).or_insert(Pause::Trashed);
+        }
+        return Ok(());
+    }
+
+    match paused.0.get_mut(&node.id) {
+        Some(Pause::Trashed) => paused.remove(node.id),
+        Some(pause) if node.is_file() && is_backup_name(&to.1, &from.1) => {
+            *pause = Pause::MovedAside(from.clone());
+        }
+        Some(pause) => *pause = Pause::Requested,
+        None => {}
+    }
+
+    if let Some(replaced) = txn.entry(to.0, &to.1)?
+        && paused.requested().any(|id| id == replaced)
+    {
+        hand_over(txn, paused, replaced, node.id)?;
+    }
+    take_vacated_name(txn, paused, node.id, to)
+}
+
+fn before_unlink(
+    txn: &mut Txn<'_>,
+    paused: &mut PausedPaths,
+    node: &Node,
+    is_uploading: bool,
+) -> Result<()> {
+    let has_other_name = !node.is_folder() && node.nlink > 1;
+    if has_other_name || matches!(paused.0.get(&node.id), Some(Pause::ReplacedBy(_))) {
+        return Ok(());
+    }
+
+    let is_paused = paused.find(node.id, |id| txn.find_node(id))?.is_some();
+    if node.is_file() && (is_paused || (is_uploading && is_long_upload(node))) {
+        file_removal::end_upload(txn, node.id)?;
+    }
+    paused.remove(node.id);
+    Ok(())
+}
+
+/// Pauses the node `new` if an editor has moved a paused file away from its name `at`.
+fn take_vacated_name(
+    txn: &Txn<'_>,
+    paused: &mut PausedPaths,
+    new: NodeId,
+    at: &Location,
+) -> Result<()> {
+    let had_name = |pause: &Pause| matches!(pause, Pause::MovedAside(from) if from == at);
+    match paused.0.iter().find(|(_, pause)| had_name(pause)) {
+        Some((&old, _)) => hand_over(txn, paused, old, new),
+        None => Ok(()),
+    }
+}
+
+/// Moves the pause of `old` to the file that replaces it. Unsent earlier versions stay paused.
+fn hand_over(txn: &Txn<'_>, paused: &mut PausedPaths, old: NodeId, new: NodeId) -> Result<()> {
+    for (id, pause) in std::mem::take(&mut paused.0) {
+        if id != old && pause != Pause::ReplacedBy(old) {
+            paused.0.insert(id, pause);
+        } else if dirty::node_flag(txn, id)?.is_some() {
+            paused.0.insert(id, Pause::ReplacedBy(new));
+        }
+    }
+    paused.0.insert(new, Pause::Requested);
+    Ok(())
+}
+
+fn is_long_upload(node: &Node) -> bool {
+    node.size_bytes() > SHORT_UPLOAD_BYTES
+}
+
+/// Returns true if `folder` is part of a trash in the project's root.
+fn is_in_trash(txn: &Txn<'_>, mut folder: NodeId) -> Result<bool> {
+    for _ in 0..=name::MAX_PATH_DEPTH {
+        let Some(node) = txn.find_node(folder)? else {
+            break;
+        };
+        if folder == NodeId::ROOT || node.parent == NodeId::ROOT {
+            return Ok(node.name.is_some_and(|name| is_trash_name(name.as_bytes())));
+        }
+        folder = node.parent;
+    }
+    Ok(false)
+}

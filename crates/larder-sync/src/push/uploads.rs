@@ -1,0 +1,325 @@
+//! Lists, pauses and resumes a project's uploads. The state here is shared between the uploader and
+//! the threads that serve the user.
+
+use super::entry_facts::{EntryFacts, contents};
+use super::paused::{PausedEntries, Wait};
+use super::progress::Progress;
+use crate::Mirror;
+use crate::outbox::{QueueState, keys, pauses};
+use larder_core::{Error, NodeId, Result};
+use larder_drive::fetch::{Pause, PausedPaths, is_at_or_below};
+use larder_drive::{Drive, is_in_tree};
+use larder_store::Durability;
+use larder_store::catalog::RawTable;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// An outbox of up to this many entries is read again for each list.
+const SHORT_OUTBOX_LEN: u64 = 4096;
+/// A longer outbox that keeps changing is read again after this multiple of the time that it took.
+const RESCAN_FACTOR: u32 = 20;
+/// How long a pause waits for the request that is under way.
+const REQUEST_WAIT: Duration = Duration::from_secs(6);
+
+/// A file with content that the server lacks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FileUpload {
+    /// The file.
+    pub node: NodeId,
+    /// The bytes that the server is known to have.
+    pub done_bytes: u64,
+    /// The size of the file's newest content.
+    pub total_bytes: u64,
+    /// The file's share of the upload speed.
+    pub speed_bytes_per_s: u64,
+    /// What the upload is doing.
+    pub state: UploadState,
+    digest: [u8; 16],
+}
+
+/// What the upload of a file is doing, apart from the reasons that stop the whole device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UploadState {
+    /// Content is moving.
+    Active,
+    /// Other files go first.
+    Queued,
+    /// The file, or a folder above it, is paused or in the trash.
+    Paused,
+    /// The file must not arrive ahead of a paused file.
+    BehindPaused,
+    /// The server has rejected the file for now, or the outbox is held.
+    Blocked,
+}
+
+/// The uploads of a project.
+pub struct Uploads {
+    drive: Arc<Drive>,
+    pub(super) mirror: Arc<Mirror>,
+    pub(super) progress: Mutex<Progress>,
+    /// Held from the last check for a pause until the end of the request.
+    pub(super) request_lock: Mutex<()>,
+    last_scan: Mutex<Option<Scan>>,
+    /// The last state in which all entries were waiting for a pause, and the reason to show.
+    all_paused: Mutex<Option<(OutboxState, String)>>,
+}
+
+type OutboxState = (QueueState, PausedPaths);
+
+/// The unsent files, without their progress.
+struct Scan {
+    state: OutboxState,
+    files: Vec<FileUpload>,
+    fresh_until: Instant,
+}
+
+impl Uploads {
+    pub(super) fn new(drive: Arc<Drive>, mirror: Arc<Mirror>) -> Self {
+        // The progress is only displayed, so an unreadable record does no harm.
+        let stored = mirror.local().record(RawTable::PushState, keys::PROGRESS);
+        let mut progress = Progress::default();
+        progress.files = stored.and_then(keys::from_json).unwrap_or_default();
+
+        Self {
+            drive,
+            mirror,
+            progress: Mutex::new(progress),
+            request_lock: Mutex::default(),
+            last_scan: Mutex::default(),
+            all_paused: Mutex::default(),
+        }
+    }
+
+    pub(super) fn facts(&self) -> EntryFacts<'_> {
+        EntryFacts::new(&self.drive, &self.mirror)
+    }
+
+    fn state(&self) -> Result<OutboxState> {
+        let paths = PausedPaths::load(self.mirror.local())?;
+        Ok((self.mirror.queue_state()?, paths))
+    }
+
+    /// Returns the unsent files at or below `root`, oldest first. With thousands of files, the list
+    /// may be a few seconds old.
+    pub fn list(&self, root: NodeId) -> Result<Vec<FileUpload>> {
+        let mut files = self.unsent_files()?;
+        if root != NodeId::ROOT {
+            files.retain(|file| is_at_or_below(self.mirror.local(), file.node, root));
+        }
+
+        let is_held = self.mirror.is_held()?;
+        let progress = self.progress.lock().clone();
+        for file in &mut files {
+            let done_bytes = progress.done_bytes(file.node, file.digest);
+            file.done_bytes = done_bytes.min(file.total_bytes);
+            if file.state != UploadState::Queued {
+                continue;
+            }
+            if is_held || progress.blocked.contains(&file.node) {
+                file.state = UploadState::Blocked;
+            } else if progress.active.contains(&file.node) {
+                file.state = UploadState::Active;
+                file.speed_bytes_per_s =
+                    progress.bytes_per_s() as u64 / progress.active.len() as u64;
+            }
+        }
+        Ok(files)
+    }
+
+    fn unsent_files(&self) -> Result<Vec<FileUpload>> {
+        let mut last_scan = self.last_scan.lock();
+        let started_at = Instant::now();
+        let (queue, paths) = self.state()?;
+        if let Some(scan) = &*last_scan
+            && let (scanned_queue, scanned_paths) = &scan.state
+            && queue.len > SHORT_OUTBOX_LEN
+            && *scanned_paths == paths
+            && (*scanned_queue == queue || started_at < scan.fresh_until)
+        {
+            return Ok(scan.files.clone());
+        }
+
+        let paused = PausedEntries::read(self.facts())?;
+        let mut files = Vec::new();
+        let mut positions = HashMap::new();
+        for entry in self.mirror.store.entries() {
+            let entry = entry?;
+            let state = match paused.waiting.get(&entry.number) {
+                Some(Wait::Paused(_) | Wait::Trashed(_)) => UploadState::Paused,
+                Some(Wait::Behind) => UploadState::BehindPaused,
+                None => UploadState::Queued,
+            };
+            for (node, content) in contents(&entry) {
+                let file = FileUpload {
+                    node,
+                    done_bytes: 0,
+                    total_bytes: content.size_bytes,
+                    speed_bytes_per_s: 0,
+                    state,
+                    digest: content.digest(),
+                };
+                if let Some(&position) = positions.get(&node) {
+                    files[position] = file;
+                } else {
+                    positions.insert(node, files.len());
+                    files.push(file);
+                }
+            }
+        }
+
+        *last_scan = Some(Scan {
+            state: (queue, paths),
+            files: files.clone(),
+            fresh_until: started_at + RESCAN_FACTOR * started_at.elapsed(),
+        });
+        Ok(files)
+    }
+
+    /// Returns the files and folders that the user has paused, unless they have been deleted.
+    pub fn paused_nodes(&self) -> Result<Vec<NodeId>> {
+        let mut nodes = Vec::new();
+        for id in PausedPaths::load(self.mirror.local())?.requested() {
+            if is_in_tree(self.mirror.local(), id)? {
+                nodes.push(id);
+            }
+        }
+        Ok(nodes)
+    }
+
+    /// Pauses the file or folder `root`. The caller pauses the running fetches, and wakes the
+    /// pusher.
+    ///
+    /// # Errors
+    /// `Conflict` if too many paths are paused.
+    pub fn pause(&self, root: NodeId) -> Result<()> {
+        let has_uploads = !self.list(root)?.is_empty();
+        if let Some(fetcher) = self.drive.fetcher() {
+            fetcher.hold_open_files(root);
+
+            // The pause of a single download ends with that download, and holds no later saves.
+            let is_downloading =
+                fetcher.unfinished().contains(&root) || !fetcher.downloads(root).is_empty();
+            if is_downloading && !has_uploads && self.mirror.local().node(root)?.is_file() {
+                return Ok(());
+            }
+        }
+
+        self.edit_pauses(|paths| {
+            if paths.requested().count() >= PausedPaths::MAX_LEN {
+                let error = Error::conflict("too many files and folders are paused");
+                return Err(error.with_hint("resume some, and pause their folder instead"));
+            }
+            paths.0.insert(root, Pause::Requested);
+            Ok(())
+        })?;
+
+        if has_uploads {
+            let _no_request = self.request_lock.try_lock_for(REQUEST_WAIT);
+        }
+        Ok(())
+    }
+
+    /// Ends all pauses at or below `root`. The caller resumes the fetches, and wakes the pusher.
+    ///
+    /// # Errors
+    /// `Conflict` if a folder above `root` is paused, or if `root` only waits for a paused file.
+    pub fn resume(&self, root: NodeId) -> Result<()> {
+        let catalog = self.mirror.local();
+        let paths = PausedPaths::load(catalog)?;
+        let still_paused = |message: &str| {
+            Err(Error::conflict(message).with_hint("`larder transfers` lists the paused paths"))
+        };
+        if root != NodeId::ROOT {
+            if paths.covers(catalog, catalog.node(root)?.parent)? {
+                return still_paused("a folder above this path is still paused");
+            }
+            let is_behind =
+                |file: &FileUpload| file.node == root && file.state == UploadState::BehindPaused;
+            if self.list(root)?.iter().any(is_behind) {
+                return still_paused("this file waits for another file, which is still paused");
+            }
+        }
+
+        // Resuming a folder or the device must not upload what the user has thrown away.
+        let mut resumed: Vec<NodeId> = paths.requested().collect();
+        resumed.retain(|id| root == NodeId::ROOT || is_at_or_below(catalog, *id, root));
+        if paths.0.contains_key(&root) {
+            resumed.push(root);
+        }
+        self.end_pauses(&resumed)
+    }
+
+    /// Forgets the trashed nodes that have no upload to hold.
+    pub(super) fn prune_trashed(&self, paused: &mut PausedEntries) -> Result<()> {
+        let is_needless = |id: &NodeId, pause: &mut Pause| {
+            *pause == Pause::Trashed && !paused.unsent_in_trash.contains(id)
+        };
+        let needless = paused.paths.0.extract_if(.., is_needless);
+        self.end_pauses(&needless.map(|(id, _)| id).collect::<Vec<NodeId>>())
+    }
+
+    fn end_pauses(&self, nodes: &[NodeId]) -> Result<()> {
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        self.edit_pauses(|paths| {
+            for id in nodes {
+                paths.remove(*id);
+            }
+            Ok(())
+        })
+    }
+
+    fn edit_pauses(&self, change: impl FnOnce(&mut PausedPaths) -> Result<()>) -> Result<()> {
+        let store = &self.mirror.store;
+        store.edit(self.drive.now(), Durability::Power, |txn| {
+            pauses::edit(txn, |_, paths| change(paths))
+        })?;
+        Ok(())
+    }
+
+    /// Stores the progress, so that a paused file still shows it after a restart.
+    pub(super) fn save_progress(&self) -> Result<()> {
+        let record = keys::to_json(&self.progress.lock().files);
+        let store = &self.mirror.store;
+        store.edit(self.drive.now(), Durability::Process, |txn| {
+            txn.set_record(RawTable::PushState, keys::PROGRESS, Some(record))
+        })?;
+        Ok(())
+    }
+
+    /// Records that nothing is left to send but the `paused` entries.
+    pub(super) fn record_idle(&self, paused: &PausedEntries) -> Result<()> {
+        let path = |id| match self.drive.path_of(id) {
+            Ok(path) => path.to_string(),
+            Err(_) => "a deleted or excluded file".to_owned(),
+        };
+        let reason = paused.waiting.values().find_map(|wait| match *wait {
+            Wait::Paused(id) => Some(format!("{} is paused: run `larder resume`", path(id))),
+            Wait::Trashed(id) => Some(format!(
+                "{} was trashed before its upload ended, and waits until it leaves the trash",
+                path(id).rsplit('/').next().unwrap_or_default()
+            )),
+            Wait::Behind => None,
+        });
+
+        let queue = self.mirror.queue_state()?;
+        *self.all_paused.lock() = reason
+            .filter(|_| queue.len == paused.waiting.len() as u64)
+            .map(|reason| ((queue, paused.paths.clone()), reason));
+        if queue.len == 0 {
+            *self.progress.lock() = Progress::default();
+        }
+        Ok(())
+    }
+
+    /// Returns the reason if all unsent changes wait for paused or trashed files.
+    pub fn pause_reason(&self) -> Result<Option<String>> {
+        let Some((state, reason)) = self.all_paused.lock().clone() else {
+            return Ok(None);
+        };
+        Ok((state == self.state()?).then_some(reason))
+    }
+}
