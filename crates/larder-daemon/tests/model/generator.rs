@@ -103,6 +103,8 @@ const CLOCK_ERRORS: [i64; 7] = [0, 3, -3, 120, -120, 40 * 24 * 60, -40 * 24 * 60
 
 pub struct Generator {
     random: Random,
+    /// Chooses the pauses, in a history that has some. They do not use up the numbers of `random`.
+    pauses: Option<Random>,
     /// The laptops and synced folders.
     devices: Vec<Client>,
     /// The features, each with the device that it applies to.
@@ -138,7 +140,9 @@ impl Generator {
         }
 
         let steps = MIN_STEPS + random.below((MAX_STEPS - MIN_STEPS).into()) as u32;
+        let mut pauses = Random::new(!seed);
         Self {
+            pauses: pauses.one_in(3).then_some(pauses),
             features,
             focus: (devices[0], String::new()),
             devices,
@@ -156,6 +160,14 @@ impl Generator {
 
     /// Returns a step that suits the current state, or `None` at the end of the history.
     pub fn next_step(&mut self, world: &World) -> Option<Step> {
+        // A pause writes nothing, so it can share the number of the next step.
+        if let Some(operation) = self.pause() {
+            return Some(Step {
+                number: self.number + 1,
+                operation,
+            });
+        }
+
         self.number += 1;
         while self.number <= self.last_number {
             if let Some(operation) = self.large_upload(world).or_else(|| self.operation(world)) {
@@ -166,6 +178,20 @@ impl Generator {
             }
         }
         None
+    }
+
+    /// Sometimes pauses what a laptop is working on, or resumes it.
+    fn pause(&mut self) -> Option<Operation> {
+        let (Some(random), (Client::Laptop(user), path)) = (&mut self.pauses, &self.focus) else {
+            return None;
+        };
+        let event = match random.below(12) {
+            0 | 1 if path.contains('/') => LaptopEvent::Pause(path.clone()),
+            2 if path.contains('/') => LaptopEvent::Pause(parent(path).to_owned()),
+            3 => LaptopEvent::Resume,
+            _ => return None,
+        };
+        Some(Operation::Laptop(*user, event))
     }
 
     /// Uses five steps out of twelve to leave an upload half done, with changes sent ahead of it.

@@ -201,6 +201,17 @@ impl Laptop {
         }
     }
 
+    /// Resumes all files and folders. Returns true if any were paused.
+    pub fn resume(&self) -> Result<bool> {
+        let mut was_paused = false;
+        for replica in self.replicas.values() {
+            let uploads = &replica.uploader.uploads;
+            was_paused |= !uploads.paused_nodes()?.is_empty();
+            uploads.resume(NodeId::ROOT)?;
+        }
+        Ok(was_paused)
+    }
+
     /// Returns the projects that have unsent changes.
     pub fn unsent_projects(&self) -> Result<Vec<String>> {
         let mut projects = Vec::new();

@@ -88,6 +88,10 @@ pub enum LaptopEvent {
     /// Replaces the rules with one that pins this file or folder.
     Pin(String),
     ClearRules,
+    /// Pauses the uploads of a file or folder.
+    Pause(String),
+    /// Resumes all files and folders.
+    Resume,
     /// From now on, the cache is over its limit after every step.
     ShrinkCache,
     /// Writes a new file, and keeps it open.
@@ -244,6 +248,8 @@ impl fmt::Display for LaptopEvent {
             Self::Hide(path) => write!(f, "gets a rule that excludes {path}"),
             Self::Pin(path) => write!(f, "gets a rule that pins {path}"),
             Self::ClearRules => write!(f, "loses its rules"),
+            Self::Pause(path) => write!(f, "pauses {path}"),
+            Self::Resume => write!(f, "resumes its paused files"),
             Self::ShrinkCache => write!(f, "gets a tiny cache"),
             Self::Record(path) => write!(f, "writes {path} and keeps it open"),
             Self::Close => write!(f, "closes its open file"),

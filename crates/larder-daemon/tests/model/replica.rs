@@ -47,7 +47,7 @@ pub struct Replica {
     pub mount: Mount,
     pub deps: SyncDeps,
     origin: Arc<HttpOrigin>,
-    uploader: Uploader,
+    pub uploader: Uploader,
     started: Instant,
     /// The cache of all projects.
     chunks: Arc<LogStore>,

@@ -7,6 +7,7 @@ use crate::laptop::{Laptop, Rule};
 use crate::operation::{Client, Edit, LaptopEvent, SaveStyle, User};
 use crate::oracle::{Checked, Excuse, Invariant};
 use crate::tree::{Content, parent};
+use larder_core::NodeId;
 use larder_policy::NetworkMode;
 use larder_sync::StepOutcome;
 use std::time::Duration;
@@ -61,6 +62,7 @@ impl World {
                 return Ok(before != self.views[&client]);
             }
             LaptopEvent::Pin(path) if is_online => {
+                laptop.resume()?;
                 laptop.set_rule(Some(Rule::Pin(path.clone())))?;
                 self.check_exchange(client)?;
             }
@@ -68,6 +70,20 @@ impl World {
                 laptop.set_rule(None)?;
                 self.check_exchange(client)?;
             }
+            // The oracle expects pinned files to arrive with each sync.
+            LaptopEvent::Pause(path)
+                if before.has_path(path) && !matches!(laptop.rule, Some(Rule::Pin(_))) =>
+            {
+                let replica = laptop.replica(path);
+                let node = if path.contains('/') {
+                    replica.node(path)?.id
+                } else {
+                    NodeId::ROOT
+                };
+                replica.uploader.uploads.pause(node)?;
+                return Ok(!replica.uploader.uploads.list(node)?.is_empty());
+            }
+            LaptopEvent::Resume => return Ok(laptop.resume()?),
             LaptopEvent::ShrinkCache => {
                 laptop.has_small_cache = true;
                 return self.evict(user);

@@ -596,8 +596,8 @@ impl World {
         for user in User::ALL {
             self.close_document(Client::Laptop(user))?;
             self.close_document(Client::Folder(user))?;
-            use LaptopEvent::{ClearRules, Close, GoOnline, SendHeld};
-            for event in [GoOnline, ClearRules, Close, SendHeld] {
+            use LaptopEvent::{ClearRules, Close, GoOnline, Resume, SendHeld};
+            for event in [GoOnline, ClearRules, Close, SendHeld, Resume] {
                 self.laptop_event(user, &event, Content::Empty)?;
             }
         }
