@@ -172,17 +172,22 @@ impl World {
         files.into_iter().map(|(_, content)| content).collect()
     }
 
-    /// Restores a path. The caller decides what has to be back, whatever the server reports.
-    fn restore(&mut self, path: &str, point: RestorePoint) -> Checked {
+    /// Restores a path. Returns true if the server reports that everything is back.
+    fn restore(&mut self, path: &str, point: RestorePoint) -> Checked<bool> {
         let history = self.server.drive(path).history();
-        let outcome = match history.restore(&actor(User::Anna), &in_project(path), point, None) {
+        let restored = history.restore(&actor(User::Anna), &in_project(path), point, None);
+        let claims_success = restored
+            .as_ref()
+            .is_ok_and(|report| report.problems.count == 0);
+        let outcome = match restored {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Exists) => Ok(()),
             Err(error) if error.code() == ErrorCode::MovedToProject => Ok(()),
             restored => restored.map(drop),
         };
 
         let attempt = Attempt::at(path, &self.earlier_contents(path));
-        self.check_change(ADMIN, &attempt, outcome).map(drop)
+        self.check_change(ADMIN, &attempt, outcome)?;
+        Ok(claims_success)
     }
 
     /// Returns why a restore of `root` need not give `path` the state that it had before `step`.
@@ -234,14 +239,17 @@ impl World {
             return Ok(());
         }
         let before = self.tree.clone();
-        self.restore(path, RestorePoint::At(time))?;
+        let claims_success = self.restore(path, RestorePoint::At(time))?;
 
         let invariant = Invariant::RestoreReturnsThePast;
         for (file, content) in past.files_in(path) {
             let found = self.tree.files.get(file);
             let is_back = found == Some(&content);
             match self.restore_excuse(path, file, step) {
-                Some(excuse) if !is_back => invariant.excuse(excuse, file, content),
+                // The server has forgotten a purged file, but must report any other that it skips.
+                Some(excuse) if !is_back && (excuse == Excuse::Purged || !claims_success) => {
+                    invariant.excuse(excuse, file, content)
+                }
                 _ => invariant.check(is_back, || {
                     format!("{file} had {content:?}, but has {found:?} now")
                 })?,
@@ -268,7 +276,7 @@ impl World {
             return Ok(());
         };
         let (past, before) = (past.clone(), self.tree.clone());
-        self.restore(path, RestorePoint::Latest)?;
+        let claims_success = self.restore(path, RestorePoint::Latest)?;
 
         let mut rest = self.tree.clone();
         rest.files.retain(|file, _| !is_within(file, path));
@@ -282,7 +290,7 @@ impl World {
         let invariant = Invariant::RestoreReturnsThePast;
         let is_back = self.tree.has_path(path);
         match excuse {
-            Some(excuse) if !is_back => {
+            Some(excuse) if !is_back && !claims_success => {
                 invariant.excuse(excuse, path, past.files.get(path).copied())
             }
             _ => invariant.check(is_back, || format!("{path} is still deleted"))?,
