@@ -102,6 +102,7 @@ mod devices {
     mod schedules;
     mod times;
     mod torture;
+    mod transfer_sources;
 }
 mod workers {
     pub mod dav;

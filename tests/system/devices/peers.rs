@@ -49,7 +49,7 @@ fn server_bytes(device: &TestEnv) -> usize {
 
 /// Waits until a device knows the addresses of `count` peers.
 #[track_caller]
-fn wait_for_peers(device: &TestEnv, count: usize) {
+pub fn wait_for_peers(device: &TestEnv, count: usize) {
     let knows = || {
         status(device)["devices"]
             .to_string()
