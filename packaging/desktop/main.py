@@ -1,4 +1,4 @@
-"""Runs the agent or one action. `larder admin desktop run` starts this script."""
+"""Runs the agent, the launcher's window or one action. `larder admin desktop run` starts this script."""
 
 import sys
 
@@ -15,6 +15,10 @@ if action == "agent":
     from larder_desktop.agent import Agent
 
     sys.exit(Agent().run([]))
+elif action == "window":
+    from larder_desktop.launcher import Launcher
+
+    sys.exit(Launcher().run([]))
 else:
     from larder_desktop import actions
 

@@ -8,7 +8,7 @@ import subprocess
 
 from gi.repository import Gio, GLib
 
-from . import command, dialogs, mounts
+from . import command, dialogs, drives, mounts
 from .command import CommandError
 from .texts import has_text, text
 
@@ -18,6 +18,8 @@ MAX_LISTED = 8
 LINK_DAYS = 30
 SECOND_FACTOR_CODES = ("second-factor-required", "second-factor-wrong")
 LOGIN_CODES = ("recent-login-required", "invalid-credentials", *SECOND_FACTOR_CODES)
+# The actions that also apply outside the mounts, for example in a synced folder.
+TRANSFER_ACTIONS = ("pause", "resume", "pause-all", "resume-all")
 
 
 class Refused(Exception):
@@ -46,7 +48,7 @@ def run(name, arguments):
     try:
         if name in PROBLEM_ACTIONS:
             for_each(PROBLEM_ACTIONS[name], arguments)
-        elif paths := list(for_each(_in_mount, arguments).values()):
+        elif paths := list(for_each(_resolved if name in TRANSFER_ACTIONS else _in_mount, arguments).values()):
             _run_on_paths(name, paths, for_each)
     except dialogs.Canceled:
         pass
@@ -102,10 +104,14 @@ def _name(path):
     return GLib.filename_display_basename(path)
 
 
-def _in_mount(path):
+def _resolved(path):
     """Resolves the symbolic links that lead to `path`, but not a link that is the selected item."""
     folder, name = os.path.split(os.path.abspath(path))
-    path = os.path.join(os.path.realpath(folder), name)
+    return os.path.join(os.path.realpath(folder), name)
+
+
+def _in_mount(path):
+    path = _resolved(path)
     if not mounts.containing(path):
         raise Refused("outside")
     return path
@@ -153,27 +159,50 @@ def _free(path):
 
 
 def _pause(path):
-    return _unless_missing(lambda: command.run("pause", path))
+    # Dolphin offers this for every file, and a pause with no visible effect would be forgotten.
+    return any(listing["transfers"] for listing in _transfers(path)) and command.run("pause", path)
 
 
 def _resume(path):
-    mode = command.run("limit", path)["link"]
-    if mode == "paused":
-        dialogs.ask(text("resume-all"), ["continue"], default="continue")
-        return _resume_all(path)
+    for listing in _transfers(path):
+        if not listing["transfers"] and not listing["paused"]:
+            continue
+        if listing["mode"] == "paused":
+            dialogs.ask(text("resume-all"), ["continue"], default="continue")
+            return _resume_all(path)
 
-    report = _unless_missing(lambda: command.run("resume", path))
-    if report and not report["files"] and mode == "metered":
-        raise Refused("metered")
-    return report
+        above = [entry["path"] for entry in listing["paused"] if path.startswith(entry["path"] + "/")]
+        if above:
+            path = min(above, key=len)
+            dialogs.ask(text("resume-folder", name=_name(path)), ["continue"], default="continue")
+        elif not listing["paused"] and listing["mode"] == "metered":
+            raise Refused("metered")
+        return command.run("resume", path)
+    return None
+
+
+def _transfers(path):
+    """Returns a list of the transfers at `path` for each device that may have some."""
+    result = _unless_missing(lambda: command.run("transfers", path)) or []
+    return result if isinstance(result, list) else [result]
+
+
+def _data_directory(path):
+    """Returns the data directory of the device that has `path`, which may be that directory."""
+    if mount := mounts.containing(path):
+        return mount.data
+    for drive in drives.current():
+        if path == _resolved(drive.data) or drive.has_folder_above(path):
+            return drive.data
+    raise Refused("outside")
 
 
 def _pause_all(path):
-    return command.run("pause", "--data", mounts.containing(path).data)
+    return command.run("pause", "--data", _data_directory(path))
 
 
 def _resume_all(path):
-    return command.run("resume", "--data", mounts.containing(path).data)
+    return command.run("resume", "--data", _data_directory(path))
 
 
 def _open_page(url):

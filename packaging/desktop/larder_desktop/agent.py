@@ -1,10 +1,10 @@
-"""The program that runs throughout a desktop session, and follows the events of each mount."""
+"""The program that runs throughout a desktop session, and follows the events of each device."""
 
 import os
 
 from gi.repository import Gio, GLib
 
-from . import command, mounts, sidebar
+from . import command, drives, mounts, sidebar
 from .laptop import LogoutWarning, NetworkWatcher, SleepWatcher
 from .notifications import Notifications, Problem
 from .windows import WindowRefresher
@@ -14,6 +14,8 @@ FIRST_RETRY_DELAY = 1
 MAX_RETRY_DELAY = 60
 # How long a drive has to be mounted after the login, or to exit after an unmount, in seconds.
 SETTLE_DELAY = 20
+# The problems of a drive whose process is not running.
+STOPPED_CODES = ("not_mounted", "folder_stopped")
 
 
 class MountState:
@@ -51,10 +53,15 @@ class Agent(Gio.Application):
 
     def do_activate(self):
         """Runs whenever a command that is about to mount starts the agent. The mount may fail."""
+        self._update_mounts()
         self._check_status_later()
 
     def _update_mounts(self):
         current = mounts.current()
+        unmounted = {drive.data for drive in drives.current() if drive.folders}
+        unmounted -= {mount.data for mount in current}
+        current |= {mounts.Mount.missing(data) for data in unmounted}
+
         for mount in self._mounts.keys() - current:
             if stream := self._mounts.pop(mount).stream:
                 stream.close()
@@ -62,7 +69,7 @@ class Agent(Gio.Application):
 
         for mount in current - self._mounts.keys():
             self._mounts[mount] = MountState()
-            if mount.shows_all_projects:
+            if mount.path and mount.shows_all_projects:
                 GLib.idle_add(sidebar.add_place, mount.path)
 
         # A new mount may also have covered a dead one.
@@ -82,7 +89,7 @@ class Agent(Gio.Application):
             GLib.timeout_add_seconds(state.retry_delay, self._follow, mount)
             state.retry_delay = min(state.retry_delay * 2, MAX_RETRY_DELAY)
 
-        arguments = ["admin", "events", mount.path]
+        arguments = ["admin", "events", mount.path or f"--data={mount.data}"]
         state.stream = command.Stream(arguments, lambda event: self._on_event(mount, event), on_end)
 
     def _on_event(self, mount, event):
@@ -99,7 +106,7 @@ class Agent(Gio.Application):
         elif kind == "push":
             state.has_unsent = event["changes"] > 0
             self._publish()
-        elif kind in ("named", "unnamed", "content") and event["through"] != "mount":
+        elif kind in ("named", "unnamed", "content") and event["through"] != "mount" and mount.path:
             path = mount.path + event["path"]
             if kind != "content":
                 self._windows.refresh_listing(os.path.dirname(path))
@@ -120,7 +127,7 @@ class Agent(Gio.Application):
         entries = []
 
         def on_end():
-            self._status_problems = [entry for entry in entries if entry["code"] == "not_mounted"]
+            self._status_problems = [entry for entry in entries if entry["code"] in STOPPED_CODES]
             self._publish()
 
         command.Stream(["status", "--line"], lambda status: entries.extend(status["problems"]), on_end)
@@ -132,7 +139,8 @@ class Agent(Gio.Application):
                 # Several mounts of a device report the same problems, and a program is the same
                 # problem in all projects.
                 project = entry.get("project")
-                scope = entry["subject"] if entry["code"] == "bulk_download" else project
+                is_per_subject = entry["code"] == "bulk_download" or entry["code"].startswith("folder_")
+                scope = entry["subject"] if is_per_subject else project
                 problems[mount.data, entry["code"], scope] = Problem.parse(
                     entry, mount.project_folder(project)
                 )

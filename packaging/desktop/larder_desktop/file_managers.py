@@ -20,6 +20,16 @@ RELOAD_DELAY = 1000
 SELECTION_GRACE = 5
 
 
+def transfer_actions_for(emblems):
+    """Returns the actions that also apply in synced and published folders."""
+    actions = []
+    if emblems & {"downloading", "unsent"}:
+        actions.append("pause")
+    if "paused" in emblems:
+        actions.append("resume")
+    return actions
+
+
 def actions_for(emblems, is_device, is_one_file):
     """Returns the actions that apply to a selection with the set of `emblems`."""
     actions = []
@@ -29,10 +39,7 @@ def actions_for(emblems, is_device, is_one_file):
         actions.append("keep")
     if is_device:
         actions.append("free")
-    if "downloading" in emblems:
-        actions.append("pause")
-    if "paused" in emblems:
-        actions.append("resume")
+    actions += transfer_actions_for(emblems)
 
     actions.append("link")
     if is_one_file:
@@ -62,12 +69,15 @@ class Menus:
             return []
 
         is_one_file = len(files) == 1 and not files[0].is_directory()
-        actions = actions_for(emblems, folder.mode is not None, is_one_file)
+        if folder.is_mounted:
+            actions = actions_for(emblems, folder.mode is not None, is_one_file)
+        else:
+            actions = transfer_actions_for(emblems)
         return [self._item("selection", action, paths) for action in actions]
 
     def background_items(self, file):
         folder = self.folders.get(file.get_uri())
-        if folder is None:
+        if folder is None or not folder.is_mounted:
             return []
 
         actions = ["browse"]

@@ -6,7 +6,7 @@ from urllib.parse import quote, unquote
 
 from gi.repository import Gio, GLib
 
-from . import command, mounts
+from . import command, drives, mounts
 
 # The maximum number of folders to follow. Files in further folders get no emblem, rather than one
 # that would never be updated.
@@ -18,9 +18,11 @@ CLEANUP_INTERVAL = 10
 
 
 class Folder:
-    """A folder in a mount."""
+    """A folder in a mount, or in or directly above a synced or published folder."""
 
-    def __init__(self, uri, path):
+    def __init__(self, uri, path, is_mounted):
+        # Outside a mount, only the entries that have a transfer or a pause have an emblem.
+        self.is_mounted = is_mounted
         self.uri = uri
         # The local path, without symbolic links.
         self.path = path
@@ -59,22 +61,36 @@ class Folders:
         self._stream = None
         self._cleanup_timer = None
         self._last_outside = None
+        self._drives = []
+        self._drives_expire_at = 0
 
         self._mount_monitor = Gio.UnixMountMonitor.get()
         self._mount_monitor.connect("mounts-changed", self._on_mounts_changed)
 
     def get(self, uri):
-        """Returns a folder, and starts following it. Returns None if it is outside all mounts."""
+        """Returns a folder, and starts following it. Returns None if Larder has no part in it."""
         if uri in self._by_uri or uri == self._last_outside:
             return self._by_uri.get(uri)
 
         if uri.startswith("file:///") and len(self._by_uri) < MAX_FOLDERS:
             path = os.path.realpath(decode_name(uri.removeprefix("file://")))
             if mounts.containing(path):
-                return self._follow(Folder(uri, path))
+                return self._follow(Folder(uri, path, is_mounted=True))
+            if self._shows_local_folder(path):
+                return self._follow(Folder(uri, path, is_mounted=False))
 
         self._last_outside = uri
         return None
+
+    def _shows_local_folder(self, path):
+        if time.monotonic() >= self._drives_expire_at:
+            self._drives = drives.current()
+            self._drives_expire_at = time.monotonic() + CLEANUP_INTERVAL
+
+        return any(
+            drive.has_folder_above(path) or path in map(os.path.dirname, drive.folders)
+            for drive in self._drives
+        )
 
     def _follow(self, folder):
         # If an earlier folder has had no response, the mount is stuck and waiting would not help.
@@ -104,7 +120,7 @@ class Folders:
         emblems = folder.emblems or {}
         changes = {decode_name(name): emblem for name, emblem in message["emblems"].items()}
         removed = [name for name, emblem in changes.items() if emblem is None]
-        if folder.is_listed and not is_first:
+        if folder.is_mounted and folder.is_listed and not is_first:
             folder.renamed.update(removed, changes.keys() - emblems.keys())
 
         emblems.update(changes)

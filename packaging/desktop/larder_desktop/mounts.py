@@ -11,6 +11,11 @@ class Mount(NamedTuple):
     source: str
     path: str
 
+    @classmethod
+    def missing(cls, data):
+        """Stands in for the mount of a device that only has synced or published folders."""
+        return cls(f"{data}/@projects", "")
+
     @property
     def data(self):
         """The data directory, which identifies the device."""

@@ -101,7 +101,8 @@ class Notifications:
 def describe(problem):
     """Returns a heading and an explanation in the user's language, on one line each."""
     key = f"problem.{problem.code}" if has_text(f"problem.{problem.code}") else "problem.check_failed"
-    subject = problem.subject if problem.code == "not_mounted" else problem.subject.lstrip("/")
+    is_local = problem.code == "not_mounted" or problem.code.startswith("folder_")
+    subject = problem.subject if is_local else problem.subject.lstrip("/")
     if problem.count > 1:
         subject = text("and-more", first=subject, count=problem.count - 1)
     project = GLib.filename_display_name(os.path.basename(problem.folder))

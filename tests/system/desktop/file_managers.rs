@@ -140,7 +140,7 @@ pub fn a_window_shows_what_others_add_and_delete(program: &str) {
 
 /// Chooses `item` in the context menu of the file whose name is at `(x, y)`.
 #[track_caller]
-fn choose(desktop: &Desktop, program: &str, (x, y): (usize, usize), item: &str) {
+pub fn choose(desktop: &Desktop, program: &str, (x, y): (usize, usize), item: &str) {
     let open_menu = || {
         let click = format!("mousemove {x} {y} click 3");
         desktop.repeat_input(&click, || desktop.find("Properties").is_some());
@@ -187,10 +187,10 @@ pub fn each_menu_item_has_its_effect(program: &str) {
     desktop.sh("larder limit --down 8KiB/s");
     choose("Keep on this device");
     desktop.wait_for_output("larder status $D/docs", "zebra");
-    choose("Pause download");
+    choose("Pause transfer");
     desktop.wait_for_output("larder status $D/docs | grep -ci paused", "2");
     desktop.sh("larder limit --down off");
-    choose("Resume download");
+    choose("Resume transfer");
     wait_for_both("available");
     choose("Free up space");
     wait_for_both("online-only");

@@ -2,6 +2,7 @@
 
 mod agent;
 mod file_managers;
+mod launcher;
 mod screen;
 mod session;
 

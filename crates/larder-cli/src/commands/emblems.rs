@@ -1,5 +1,6 @@
 //! `larder admin emblems`: polls `control::emblems` for a file manager, and prints the changes.
 
+use super::transfers::Selection;
 use crate::context::CliContext;
 use crate::{output, target};
 use clap::Args;
@@ -8,12 +9,13 @@ use larder_daemon::control::client;
 use larder_daemon::control::emblems::FolderEmblems;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_drive::Clock;
+use larder_rest_proto::{TransferActivity, TransferDirection, TransferList};
 use larder_sync::Emblem;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -143,7 +145,7 @@ impl Folder {
             }
         };
         if source.is_none() {
-            return Err(Error::not_found("the folder is not in a mount"));
+            return transfer_emblems(context, &self.path).map(Some);
         }
 
         let request = ControlRequest::Emblems {
@@ -155,4 +157,43 @@ impl Folder {
             &request,
         )?)
     }
+}
+
+/// Returns the emblems in a folder outside the mounts, where only transfers and pauses have one.
+fn transfer_emblems(context: &CliContext, folder: &Path) -> Result<FolderEmblems> {
+    let Selection { devices, path } = Selection::new(context, Some(folder))?;
+    let request = ControlRequest::Transfers { path };
+
+    let mut marked = Vec::new();
+    for (store, _) in &devices {
+        let Some(response) = client::send_to_running(store, &request)? else {
+            continue;
+        };
+        let list: TransferList = client::decode(&response)?;
+        for transfer in list.transfers.into_iter().map(|row| row.transfer) {
+            let emblem = match (transfer.state, transfer.direction) {
+                (TransferActivity::Paused, _) => Emblem::Paused,
+                (_, TransferDirection::Up) => Emblem::Unsent,
+                (_, TransferDirection::Down) => Emblem::Downloading,
+            };
+            marked.push((transfer.path, emblem));
+        }
+        marked.extend(
+            list.paused
+                .into_iter()
+                .map(|paused| (paused.path, Emblem::Paused)),
+        );
+    }
+
+    // Active transfers come first, so they decide the emblem of a folder above them.
+    let mut result = FolderEmblems::default();
+    for (path, emblem) in marked {
+        if let Ok(relative) = Path::new(&path).strip_prefix(folder)
+            && let Some(name) = relative.iter().next()
+        {
+            let name = percent::encoded(&name.to_string_lossy());
+            result.emblems.entry(name).or_insert(emblem);
+        }
+    }
+    Ok(result)
 }

@@ -27,8 +27,8 @@ const EXTENSION: Files = embed!(".": "larder_extension.py");
 const AGENT_ENTRY: Files = embed!(".": "larder.desktop");
 const MODULES: Files = embed!("larder_desktop":
     "__init__.py", "actions.py", "agent.py", "bus.py", "command.py", "de.json", "dialogs.py",
-    "en.json", "file_managers.py", "folders.py", "laptop.py", "mounts.py", "notifications.py",
-    "sidebar.py", "texts.py", "windows.py"
+    "drives.py", "en.json", "file_managers.py", "folders.py", "laptop.py", "launcher.py",
+    "mounts.py", "notifications.py", "sidebar.py", "texts.py", "windows.py"
 );
 const EMBLEMS: Files = embed!("icons":
     "emblem-larder-cached.svg", "emblem-larder-conflict.svg", "emblem-larder-downloading.svg",
@@ -36,7 +36,7 @@ const EMBLEMS: Files = embed!("icons":
     "emblem-larder-pinned.svg", "emblem-larder-unsent.svg"
 );
 /// The folders below `XDG_DATA_HOME`, and their files.
-const DATA_FILES: [(&str, Files); 10] = [
+const DATA_FILES: [(&str, Files); 11] = [
     (CODE_FOLDER, embed!(".": "main.py")),
     ("larder-desktop/larder_desktop", MODULES),
     ("nautilus-python/extensions", EXTENSION),
@@ -45,6 +45,7 @@ const DATA_FILES: [(&str, Files); 10] = [
     ("thunarx-python/extensions", EXTENSION),
     ("kio/servicemenus", embed!(".": "larder-menu.desktop")),
     ("applications", AGENT_ENTRY),
+    ("applications", embed!(".": "org.larder.Transfers.desktop")),
     ("icons/hicolor/scalable/apps", embed!("icons": "larder.svg")),
     ("icons/hicolor/scalable/emblems", EMBLEMS),
 ];

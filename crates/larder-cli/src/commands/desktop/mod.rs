@@ -5,12 +5,15 @@ mod installation;
 mod packages;
 
 use crate::context::CliContext;
-use crate::output::Fields;
+use crate::output::{self, Fields};
 use clap::{Args, Subcommand};
 use installation::Installation;
 use larder_core::{Error, Result};
+use larder_device::credentials::RegisteredServer;
+use larder_device::folders;
+use larder_device::project_url::device_directory;
 use larder_system::paths::is_desktop_session;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
@@ -29,9 +32,12 @@ enum DesktopCommand {
     Install,
     /// Remove them, and keep `larder mount` from installing them again
     Remove,
-    /// Run a menu item, or the agent that shows notifications
+    /// List the logins and their local folders as JSON
+    #[command(hide = true)]
+    Drives,
+    /// Run a menu item, the window of transfers, or the agent that shows notifications
     Run {
-        /// `agent`, or an action such as keep, free, link or resolve
+        /// `agent`, `window`, or an action such as keep, free, link or resolve
         action: String,
         /// The files to act on
         arguments: Vec<OsString>,
@@ -65,6 +71,7 @@ impl DesktopArgs {
                 }
                 context.print(&line, &json!({ "installed": false }));
             }
+            DesktopCommand::Drives => output::print(&format!("{}\n", json!(drives()))),
             DesktopCommand::Run { action, arguments } => {
                 // The binary may have been upgraded since the last login.
                 if action == "agent" && !installation.is_disabled() {
@@ -98,6 +105,27 @@ pub fn set_up_for_mount() {
         }
         Err(error) => eprintln!("larder: cannot set up the desktop: {error}"),
     }
+}
+
+/// Describes each login. Leaves out what cannot be read, which `larder status` reports.
+fn drives() -> Vec<Value> {
+    let mut drives = Vec::new();
+    for url in RegisteredServer::registered_urls() {
+        let Ok(login) = RegisteredServer::load(&url) else {
+            continue;
+        };
+        let Some(data) = device_directory(&login) else {
+            continue;
+        };
+
+        let stored = folders::stored(&data).unwrap_or_default();
+        let paths: Vec<_> = stored
+            .iter()
+            .map(|folder| folder.local.to_string_lossy())
+            .collect();
+        drives.push(json!({ "url": url, "data": data.to_string_lossy(), "folders": paths }));
+    }
+    drives
 }
 
 fn describe(installation: &Installation, missing: &[&str]) -> String {
