@@ -31,7 +31,7 @@
 //! # Support
 //!
 //! - `counters` counts requests, connections and bytes.
-//! - `bandwidth` limits bandwidth, both for servers and for mounts.
+//! - `limits` connects the bandwidth limiter to the APIs.
 //! - `system` wraps operating system facilities.
 //!
 //! # Example

@@ -80,6 +80,18 @@ fn crates_depend_only_on_lower_ranks() {
     fail_on(problems);
 }
 
+/// Ranks rule out the rest of the server.
+#[test]
+fn the_device_does_not_depend_on_the_server() {
+    for name in ["larder-device", "larder-bandwidth", "larder-client"] {
+        let manifest = std::fs::read_to_string(root().join("crates").join(name).join("Cargo.toml"))
+            .expect("the manifest is read");
+        for server_crate in ["larder-services", "larder-api-common", "larder-dav"] {
+            assert!(!manifest.contains(server_crate), "{name}: {server_crate}");
+        }
+    }
+}
+
 #[test]
 fn every_dependency_has_a_comment() {
     let manifest =
