@@ -255,7 +255,7 @@ impl Access {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn own_projects(&self, user: &str) -> Result<OwnProjects> {
-        let version = self.records.access_version();
+        let version = self.records.projects_version();
         let found = self
             .own_projects
             .get_or_read(user, version, |user| self.read_own_projects(user))?;

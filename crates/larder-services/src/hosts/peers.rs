@@ -146,8 +146,10 @@ impl Caches {
         let mut projects = self.by_project.lock();
         if let Some(links) = projects.get_mut(&removed.project) {
             links.retain(|link| !Arc::ptr_eq(link, removed));
+            if links.is_empty() {
+                projects.remove(&removed.project);
+            }
         }
-        projects.retain(|_, links| !links.is_empty());
         drop(projects);
 
         self.notify_nearby(removed);

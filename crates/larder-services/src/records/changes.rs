@@ -1,5 +1,5 @@
 //! Collects record changes for one atomic commit. Any table that affects access rights must be
-//! listed in `affects_access`, or caches will keep stale permissions.
+//! listed in `affects_access`, or caches will keep stale permissions, and in `access_signals`.
 
 use super::{
     ABSENT_VERSION, AuditEntry, AuditEvent, BY_EXPIRY, GuardRecord, Stored, Versioned,
@@ -148,18 +148,22 @@ impl RecordChanges {
 
 /// Returns true if an operation may change access rights.
 pub(super) fn affects_access(op: &Op) -> bool {
-    let table = match op {
-        Op::Put(record) => record.table,
-        Op::Remove { table, .. } => *table,
-        _ => return false,
-    };
+    use RecordTable::{Accounts, Sessions, Shares, Tokens};
+    affects_projects(op) || matches!(table(op), Some(Accounts | Tokens | Sessions | Shares))
+}
+
+/// Returns true if an operation may change which projects a user has.
+pub(super) fn affects_projects(op: &Op) -> bool {
     matches!(
-        table,
-        RecordTable::Accounts
-            | RecordTable::Tokens
-            | RecordTable::Sessions
-            | RecordTable::Projects
-            | RecordTable::Members
-            | RecordTable::Shares
+        table(op),
+        Some(RecordTable::Projects | RecordTable::Members)
     )
+}
+
+fn table(op: &Op) -> Option<RecordTable> {
+    match op {
+        Op::Put(record) => Some(record.table),
+        Op::Remove { table, .. } => Some(*table),
+        _ => None,
+    }
 }

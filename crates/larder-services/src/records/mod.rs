@@ -10,6 +10,7 @@
 //! Users and memberships are all in the server's catalog, so that permissions can be checked
 //! without opening a project.
 
+mod access_signals;
 mod account;
 mod audit;
 mod audit_budget;
@@ -155,6 +156,10 @@ pub struct Records {
     access_version: Arc<AtomicU64>,
     /// Notifies subscribers after each commit that may have changed access rights.
     access_notifications: watch::Sender<()>,
+    /// The number of commits that may have changed projects or their members.
+    projects_version: Arc<AtomicU64>,
+    /// See [`Records::access_changes_in`].
+    project_signals: Arc<Mutex<HashMap<ProjectNumber, watch::Sender<()>>>>,
     changed_transfers_log: Arc<ChangedTransfers>,
     /// The uses that are newer than the stored [`LastUse`] records, by the key of the token or
     /// session.
@@ -198,6 +203,8 @@ impl Records {
             audit_budget: Arc::default(),
             access_version: Arc::default(),
             access_notifications: watch::Sender::default(),
+            projects_version: Arc::default(),
+            project_signals: Arc::default(),
             changed_transfers_log: Arc::default(),
             unstored_uses: Arc::default(),
         }
@@ -376,6 +383,8 @@ impl Records {
         let at = self.home.now();
         let (preconditions, ops) = changes.into_parts(|event| self.audit_entry(event, at));
         let affects_access = ops.iter().any(changes::affects_access);
+        let affects_projects = ops.iter().any(changes::affects_projects);
+        let affected = self.affected_by(&preconditions, &ops);
         let transfers = changed_transfers::transfer_changes(&ops);
 
         let outcome = self.catalog.commit(Commit {
@@ -390,8 +399,12 @@ impl Records {
         if affects_access {
             // Invalidate the caches even after an error, because a commit that failed to become
             // durable may still be visible.
+            if affects_projects {
+                self.projects_version.fetch_add(1, Ordering::Release);
+            }
             self.access_version.fetch_add(1, Ordering::Release);
             self.access_notifications.send_replace(());
+            self.signal_projects(affected);
         }
 
         let committed = outcome?;
@@ -486,6 +499,11 @@ impl Records {
     /// Only this process's changes are counted, since no other process has the data directory open.
     pub fn access_version(&self) -> u64 {
         self.access_version.load(Ordering::Acquire)
+    }
+
+    /// Like [`Records::access_version`], but counts only changes to projects and members.
+    pub(crate) fn projects_version(&self) -> u64 {
+        self.projects_version.load(Ordering::Acquire)
     }
 
     /// Returns a receiver that is notified after each increase of [`Records::access_version`].

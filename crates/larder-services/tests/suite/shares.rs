@@ -9,8 +9,8 @@ use larder_core::{DrivePath, ErrorCode, ErrorKind, Name, NodeId, Result, Role, T
 use larder_drive::{Actor, Drive, Frontend, WriteTarget};
 use larder_rest_proto::time::rfc3339;
 use larder_services::{
-    Caller, NewShare, ProjectAction, ProjectRecord, Scopes, ServerRole, Services, ShareKind,
-    ShareLink, ShareTarget, ShareUpdate, UserChange, retry,
+    Caller, NewShare, NewToken, ProjectAction, ProjectRecord, Scopes, ServerRole, Services,
+    ShareKind, ShareLink, ShareTarget, ShareUpdate, UserChange, retry,
 };
 use larder_store::catalog::{RecordTable, Unlink};
 use larder_store::{Durability, Op};
@@ -1199,5 +1199,39 @@ fn download_of_a_parcel_outlives_its_expiry_but_not_its_revocation() -> Result<(
     shares.remove_expired()?;
     assert!(shares.is_still_valid(&downloaded));
     assert!(!shares.is_still_valid(&revoked));
+    Ok(())
+}
+
+#[test]
+fn a_change_of_access_signals_only_the_projects_that_it_can_affect() -> Result<()> {
+    let (services, _) = services();
+    let [ann, ben] = users(&services, ["ann", "ben"]);
+    let projects = [(&ann, "photos"), (&ann, "work"), (&ben, "taxes")]
+        .map(|(owner, name)| add_project(&services, owner, name));
+    let photos = &projects[0].id;
+    write_files(&services, &ann, photos);
+    let mut signals = projects
+        .each_ref()
+        .map(|project| services.records().access_changes_in(project.number));
+    let mut signaled = || {
+        signals
+            .each_mut()
+            .map(|signal| signal.borrow_and_update().has_changed())
+    };
+
+    create_link(&services, &ann, photos, &new_share("a"))?;
+    let (device, _) = services
+        .tokens()
+        .create(&ben, NewToken::device("laptop"))?
+        .commit()?;
+    add_project(&services, &ann, "trip");
+    assert_eq!(signaled(), [false, false, false]);
+
+    set_role(&services, &ann, photos, "ben", Role::Editor)?;
+    assert_eq!(signaled(), [true, false, false]);
+    services.tokens().remove(&ben, &device.id)?;
+    assert_eq!(signaled(), [true, false, true]);
+    services.members().remove(&ann, photos, "ben")?;
+    assert_eq!(signaled(), [true, false, false]);
     Ok(())
 }
