@@ -115,8 +115,8 @@ pub(crate) struct ProjectState {
 }
 
 impl ProjectState {
-    fn init(drive: &Arc<Drive>, shared: &SharedState) -> Result<Arc<Self>> {
-        let notifications = CommitNotifier::new(drive, &shared.home);
+    fn init(number: ProjectNumber, drive: &Arc<Drive>, shared: &SharedState) -> Result<Arc<Self>> {
+        let notifications = CommitNotifier::new(number, drive, &shared.home, &shared.streams);
         let epochs = Epochs::begin(
             drive,
             &shared.start_position,
@@ -169,7 +169,7 @@ impl ProjectStates {
             streams,
             random,
         };
-        let home = ProjectState::init(home, &shared)?;
+        let home = ProjectState::init(ProjectNumber::HOME, home, &shared)?;
         shared.known_starts = home.epochs.starts();
         Ok(Self {
             home,
@@ -202,7 +202,7 @@ impl ProjectStates {
         if let Some(state) = self.find(handle) {
             return Ok(state);
         }
-        let state = ProjectState::init(handle.drive.present(), &self.shared)?;
+        let state = ProjectState::init(handle.number, handle.drive.present(), &self.shared)?;
         let mut others = self.others.write();
         if others.len() >= MAX_CACHED_PROJECTS {
             others.clear();

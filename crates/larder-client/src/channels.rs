@@ -1,31 +1,30 @@
 //! Carries the WebSockets of all projects of a device over one connection. See
 //! `crates/larder-device-proto/PROTOCOL.md` § Channels.
 
-use crate::connection::ApiClient;
+use crate::connection::{ApiClient, ResponseHead};
 use crate::socket::{
     ChannelEnd, ChannelFailure, Outgoing, Received, Socket, SocketReader, SocketWriter,
 };
-use larder_core::Result;
-use larder_device_proto::{
-    ChannelEvent, ChannelMessage, MAX_CHANNEL_MESSAGE_BYTES, PROJECTS_CHANGED,
-};
+use larder_core::{Error, Result};
+use larder_device_proto::{ChannelEvent, ChannelMessage, MAX_CHANNEL_MESSAGE_BYTES};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Instant;
-use tokio::sync::{Notify, mpsc};
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 /// The number of messages that may wait for the reader of a channel. A channel that falls further
 /// behind is closed, so that it cannot hold up the others.
 const MAX_QUEUED_MESSAGES: usize = 1024;
+/// How often a heartbeat of the connection is passed on to its channels. It wakes every project,
+/// and is needed only to keep peer lists from expiring after a week.
+const CHANNEL_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The shared connection of a device, which is opened on demand.
 #[derive(Default)]
 pub(crate) struct Channels {
     state: tokio::sync::Mutex<State>,
-    /// Notified when the server says that the user's projects may have changed.
-    pub(crate) projects_changed: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -37,8 +36,9 @@ enum State {
     Open(Connection),
 }
 
+/// An open connection.
 #[derive(Clone)]
-struct Connection {
+pub(crate) struct Connection {
     outgoing: mpsc::UnboundedSender<Outgoing>,
     table: Arc<Mutex<ChannelTable>>,
     failure: ChannelFailure,
@@ -59,10 +59,29 @@ impl Channels {
     /// # Errors
     /// `Unavailable` if the server cannot be reached.
     pub(crate) async fn open(&self, client: &ApiClient, path: &str) -> Result<Option<Socket>> {
-        let Some(connection) = self.connect(client).await? else {
-            return Ok(None);
-        };
+        match self.connect(client).await? {
+            Ok(connection) => Ok(Self::request(connection, client, path).await?.ok()),
+            Err(_rejection) => Ok(None),
+        }
+    }
 
+    /// Opens the connection, unless it is open.
+    ///
+    /// # Errors
+    /// The errors common to all calls.
+    pub(crate) async fn require_connection(&self, client: &ApiClient) -> Result<Connection> {
+        match self.connect(client).await? {
+            Ok(connection) => Ok(connection),
+            Err(head) => Err(Socket::rejection(client, head).await),
+        }
+    }
+
+    /// Asks for a channel on `connection`. The inner error is the server's rejection.
+    pub(crate) async fn request(
+        connection: Connection,
+        client: &ApiClient,
+        path: &str,
+    ) -> Result<Result<Socket>> {
         let (sender, mut incoming) = mpsc::channel(MAX_QUEUED_MESSAGES);
         let number = {
             let mut table = connection.table.lock();
@@ -81,29 +100,30 @@ impl Channels {
         // The first message is a heartbeat if the server accepts.
         let first = incoming.recv().await;
         match first {
-            Some(Received::Closed { .. }) => Ok(None),
+            Some(Received::Closed { is_denied: true }) => Ok(Err(Error::denied(
+                "this device has no access to the project",
+            ))),
+            Some(Received::Closed { is_denied: false }) => {
+                Ok(Err(Error::unavailable("the server rejected a channel")))
+            }
             None if connection.table.lock().has_received => Err(connection.failure.error(client)),
             // If nothing has ever arrived, the reader reports that, as for any silent WebSocket.
             Some(_) | None => {
                 if first.is_some() {
                     connection.deliver(number, Received::Heartbeat);
                 }
-                Ok(Some(Socket::over_channel(
-                    end,
-                    incoming,
-                    connection.failure,
-                )))
+                Ok(Ok(Socket::over_channel(end, incoming, connection.failure)))
             }
         }
     }
 
-    /// Returns the open connection, or `None` if it is rejected.
-    async fn connect(&self, client: &ApiClient) -> Result<Option<Connection>> {
+    /// Returns the open connection, or the response that rejects it.
+    async fn connect(&self, client: &ApiClient) -> Result<Result<Connection, ResponseHead>> {
         let started = Instant::now();
         let mut state = self.state.lock().await;
         match &*state {
             State::Open(connection) if !connection.outgoing.is_closed() => {
-                return Ok(Some(connection.clone()));
+                return Ok(Ok(connection.clone()));
             }
             // The callers that waited for that attempt share its result.
             State::TimedOut(at) if *at > started => return Err(client.server.timed_out()),
@@ -112,7 +132,7 @@ impl Channels {
 
         let socket = match Socket::open(client, "channels", &[], MAX_CHANNEL_MESSAGE_BYTES).await {
             Ok(Ok(socket)) => socket,
-            Ok(Err(_rejection)) => return Ok(None),
+            Ok(Err(head)) => return Ok(Err(head)),
             Err(error) => {
                 if error.is_timeout() {
                     client.record_silence();
@@ -132,11 +152,10 @@ impl Channels {
             client: client.detached(),
             table: connection.table.clone(),
             failure: connection.failure.clone(),
-            projects_changed: self.projects_changed.clone(),
         };
         client.runtime().spawn(task.run(socket, queued));
         *state = State::Open(connection.clone());
-        Ok(Some(connection))
+        Ok(Ok(connection))
     }
 }
 
@@ -162,7 +181,6 @@ struct ConnectionTask {
     client: ApiClient,
     table: Arc<Mutex<ChannelTable>>,
     failure: ChannelFailure,
-    projects_changed: Arc<Notify>,
 }
 
 impl ConnectionTask {
@@ -205,20 +223,20 @@ impl ConnectionTask {
     async fn read(&self, mut reader: SocketReader) -> Result<()> {
         // The channels that the server has accepted, which are the ones that get heartbeats.
         let mut accepted = Vec::new();
+        let mut forwarded_at = Instant::now();
         loop {
             let received = reader.receive(&self.client).await?;
             let mut table = self.table.lock();
             table.has_received = true;
 
             match received {
+                Received::Heartbeat if forwarded_at.elapsed() < CHANNEL_HEARTBEAT_INTERVAL => {}
                 Received::Heartbeat => {
+                    forwarded_at = Instant::now();
                     accepted.retain(|channel| table.channels.contains_key(channel));
                     for channel in &accepted {
                         table.deliver(*channel, Received::Heartbeat);
                     }
-                }
-                Received::Text(text) if text == PROJECTS_CHANGED => {
-                    self.projects_changed.notify_one()
                 }
                 Received::Text(_) => {}
                 Received::Binary(bytes) => {

@@ -6,7 +6,6 @@
 //! A rate limit can delay sending. Reading must continue in the meantime, because the server uses
 //! this connection to announce which peers have lost access.
 
-use crate::channels::Channels;
 use crate::origin::HttpOrigin;
 use crate::rate_limits::{Flow, ResponsePacer};
 use crate::socket::{Received, Socket, SocketReader, SocketWriter};
@@ -22,8 +21,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How often an idle device checks whether sending has been paused or resumed.
-const STATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the server may be silent before it is considered gone: three heartbeat intervals. Other
 /// sockets allow only one, but on this socket the server sends no heartbeats while it has no buffer
 /// space for the next chunk.
@@ -50,8 +47,8 @@ pub(crate) struct HostSession<'a> {
     pub(crate) origin: &'a HttpOrigin,
     /// The endpoint to connect to, relative to the project.
     pub(crate) path: &'a str,
-    /// The shared connection to use, if any.
-    pub(crate) channels: Option<&'a Channels>,
+    /// The channel that is already open for `path`, if any.
+    pub(crate) channel: Option<Socket>,
     pub(crate) read_chunk: ReadChunk<'a>,
     pub(crate) pause: CurrentPause<'a>,
     /// Adds any updates that the server does not have yet to a state message.
@@ -73,7 +70,7 @@ impl HttpOrigin {
             origin: self,
             path: "/holder",
             // A published folder sends a lot of data, which must not delay notifications.
-            channels: None,
+            channel: None,
             read_chunk,
             pause,
             add_updates: &mut |_| {},
@@ -93,11 +90,7 @@ impl HostSession<'_> {
         let connection = self.origin.connection();
         let max_message_bytes = MAX_PEER_LIST_BYTES.max(ChunkCall::MAX_BYTES);
         let path = self.origin.path(self.path);
-        let channel = match self.channels {
-            Some(channels) => channels.open(connection, &path).await?,
-            None => None,
-        };
-        let mut socket = match channel {
+        let mut socket = match self.channel.take() {
             Some(channel) => channel,
             None => match Socket::open(connection, &path, &[], max_message_bytes).await? {
                 Ok(socket) => socket,
@@ -148,9 +141,8 @@ impl HostSession<'_> {
             }
 
             let Some(message) = self.next_reply(calls) else {
-                // Recheck the state on either a wakeup or a timeout.
                 tokio::select! {
-                    _ = tokio::time::timeout(STATE_CHECK_INTERVAL, self.wake.notified()) => {}
+                    () = self.wake.notified() => {}
                     () = gate_changed => {}
                 }
                 continue;

@@ -3,13 +3,13 @@
 //!
 //! Sources: RFC 6455; WHATWG HTML, § 9.2 Server-sent events.
 
+use crate::channels::Channels;
 use crate::connection::{ApiClient, ApiRequest, CallOptions, ResponseStream};
 use crate::socket::{Received, Socket, SocketReader};
 use http::StatusCode;
 use larder_core::Result;
 use larder_device_proto::{WaitOutcome, WireNotification};
 use std::collections::VecDeque;
-use tokio::sync::watch;
 
 /// The media type of server-sent events.
 const EVENT_STREAM: &str = "text/event-stream";
@@ -45,6 +45,7 @@ impl NotificationStream {
     /// is set, uses server-sent events instead of a WebSocket.
     pub(crate) async fn open(
         connection: &ApiClient,
+        channels: Option<&Channels>,
         path: &str,
         rules_version: u64,
         use_sse: bool,
@@ -56,6 +57,11 @@ impl NotificationStream {
 
         let mut head = None;
         if !use_sse {
+            if let Some(channels) = channels
+                && let Some(channel) = channels.open(connection, path).await?
+            {
+                return Ok(Self::over_socket(channel, rules_version));
+            }
             match Socket::open(connection, path, &[], MAX_MESSAGE_BYTES).await? {
                 Ok(socket) => return Ok(Self::over_socket(socket, rules_version)),
                 // A proxy has rejected the upgrade, so request the event stream below.
@@ -85,7 +91,7 @@ impl NotificationStream {
     }
 
     /// Uses a WebSocket that was opened for a device whose rules have version `rules_version`.
-    pub(crate) fn over_socket(socket: Socket, rules_version: u64) -> Self {
+    fn over_socket(socket: Socket, rules_version: u64) -> Self {
         Self {
             transport: Transport::Socket(socket.reader),
             rules_version,
@@ -105,43 +111,31 @@ impl NotificationStream {
         !self.has_received
     }
 
-    /// Waits for the next notification that files or rules have changed. The server's requests for
-    /// a status report are forwarded to `report_requests`.
+    /// Waits for the next notification that files or rules have changed.
     ///
     /// # Cancel safety
     /// A notification that is being received may be lost.
-    pub(crate) async fn receive(
-        &mut self,
-        connection: &ApiClient,
-        report_requests: &watch::Sender<Option<u64>>,
-    ) -> Result<WaitOutcome> {
-        loop {
-            let WireNotification {
-                notifications,
-                rules,
-                report,
-            } = self.next_notification(connection).await?;
-            if report.is_some() {
-                report_requests.send_replace(report);
-            }
-            let rules_changed = rules.is_some();
-            let is_only_report = report.is_some() && notifications.is_none() && !rules_changed;
-            if is_only_report {
-                continue;
-            }
-
-            if let Some(version) = rules {
-                self.rules_version = version;
-            }
-            return Ok(WaitOutcome {
-                // A message with no known field also counts as a change.
-                has_changes: notifications.is_some() || !rules_changed,
-                rules_changed,
-            });
+    pub(crate) async fn receive(&mut self, connection: &ApiClient) -> Result<WaitOutcome> {
+        let WireNotification {
+            notifications,
+            rules,
+            ..
+        } = self.next_notification(connection).await?;
+        if let Some(version) = rules {
+            self.rules_version = version;
         }
+        Ok(WaitOutcome {
+            // A message with no known field also counts as a change.
+            has_changes: notifications.is_some() || rules.is_none(),
+            rules_changed: rules.is_some(),
+        })
     }
 
-    async fn next_notification(&mut self, connection: &ApiClient) -> Result<WireNotification> {
+    /// Waits for the next message other than a heartbeat.
+    pub(crate) async fn next_notification(
+        &mut self,
+        connection: &ApiClient,
+    ) -> Result<WireNotification> {
         let notification = match &mut self.transport {
             Transport::Socket(socket) => loop {
                 let received = socket.receive(connection).await?;
@@ -215,6 +209,7 @@ impl EventParser {
             match (&name[..], data.parse()) {
                 (b"rules", Ok(version)) => notification.rules = Some(version),
                 (b"report", Ok(number)) => notification.report = Some(number),
+                (b"device", _) => notification.device = serde_json::from_str(&data).ok(),
                 _ => notification.notifications = Some(data),
             }
             self.parsed.push_back(notification);

@@ -5,6 +5,7 @@ use crate::chunk_connection::{BINARY, ChunkConnections, ChunkFetch};
 use crate::connection::{ApiClient, ApiRequest, CallOptions};
 use crate::known_hosts::KnownHosts;
 use crate::notification_stream::NotificationStream;
+use crate::peer_thread::PeerGroup;
 use crate::peers::{FocusedSync, PeerFetch, Peers};
 use crate::server::has_media_type;
 use crate::upload_turns::UploadTurns;
@@ -42,27 +43,22 @@ pub(crate) const HOME_PROJECT: &str = "home";
 #[derive(Default)]
 pub struct SharedConnections {
     chunks: Arc<ChunkConnections>,
-    channels: Arc<Channels>,
+    pub(crate) channels: Arc<Channels>,
+    peer_group: Arc<PeerGroup>,
     uploads: UploadTurns,
-    report_requests: watch::Sender<Option<u64>>,
+    pub(crate) report_requests: watch::Sender<Option<u64>>,
 }
 
 impl SharedConnections {
-    /// Returns a receiver for the server's status report requests, each of which carries the number
-    /// of the notification stream that it arrived on.
-    pub fn report_requests(&self) -> watch::Receiver<Option<u64>> {
-        self.report_requests.subscribe()
-    }
-
     /// Closes the connections that are kept for later downloads.
     pub fn drop_idle(&self) {
         self.chunks.drop_idle();
     }
 
-    /// Waits until the server says that the user's projects may have changed. It does so only while
-    /// a project is waiting for notifications.
-    pub async fn projects_changed(&self) {
-        self.channels.projects_changed.notified().await;
+    /// Returns a receiver for the server's status report requests, each of which carries the id of
+    /// the [`DeviceNews`](crate::DeviceNews) stream that it arrived on.
+    pub fn report_requests(&self) -> watch::Receiver<Option<u64>> {
+        self.report_requests.subscribe()
     }
 }
 
@@ -76,6 +72,7 @@ pub struct HttpOrigin {
     pub(crate) uploads: Option<UploadTurns>,
     /// The peers that can serve chunks instead of the server.
     peers: Peers,
+    pub(crate) peer_group: Arc<PeerGroup>,
     known_hosts: KnownHosts,
     /// The name of the project, percent-encoded.
     project: String,
@@ -83,8 +80,6 @@ pub struct HttpOrigin {
     notification_stream: Mutex<Option<NotificationStream>>,
     /// True to use server-sent events for notifications, because nothing arrived over a WebSocket.
     use_sse: AtomicBool,
-    /// The id of the notification stream on which the server last requested a status report.
-    report_requests: watch::Sender<Option<u64>>,
     /// See [`HttpOrigin::with_deadline`].
     deadline: Option<Duration>,
 }
@@ -98,11 +93,11 @@ impl HttpOrigin {
             channels: None,
             uploads: None,
             peers: Peers::new(percent::encoded(project)),
+            peer_group: Arc::default(),
             known_hosts: KnownHosts::default(),
             project: percent::encoded(project),
             notification_stream: Mutex::new(None),
             use_sse: AtomicBool::new(false),
-            report_requests: watch::Sender::default(),
             deadline: None,
         }
     }
@@ -112,8 +107,8 @@ impl HttpOrigin {
         Self {
             chunk_connections: shared.chunks.clone(),
             channels: Some(shared.channels.clone()),
+            peer_group: shared.peer_group.clone(),
             uploads: Some(shared.uploads.sibling()),
-            report_requests: shared.report_requests.clone(),
             ..self
         }
     }
@@ -266,7 +261,7 @@ impl HttpOrigin {
         mut stream: NotificationStream,
         timeout: Duration,
     ) -> Result<WaitOutcome> {
-        let receive = stream.receive(&self.connection, &self.report_requests);
+        let receive = stream.receive(&self.connection);
         match tokio::time::timeout(timeout, receive).await {
             // Timed out without a change. Drop the stream, because `receive` is not cancel safe.
             Err(_) => Ok(WaitOutcome::default()),
@@ -589,17 +584,14 @@ impl Origin for HttpOrigin {
             let after = encode_cursor(after);
             let path = self.path(&format!("/news?after={after}&rules={rules_version}"));
             let use_sse = self.use_sse.load(Ordering::Relaxed);
-            let stream = match self.channels() {
-                Some(channels) if !use_sse => channels.open(&self.connection, &path).await?,
-                _ => None,
-            };
-            let stream = match stream {
-                Some(channel) => NotificationStream::over_socket(channel, rules_version),
-                None => {
-                    NotificationStream::open(&self.connection, &path, rules_version, use_sse)
-                        .await?
-                }
-            };
+            let stream = NotificationStream::open(
+                &self.connection,
+                self.channels(),
+                &path,
+                rules_version,
+                use_sse,
+            )
+            .await?;
             self.next_outcome(stream, timeout).await
         };
         self.connection.block_on(listen)

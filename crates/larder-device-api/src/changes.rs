@@ -7,7 +7,7 @@ use http::{Response, StatusCode};
 use larder_api_common::{Body, Failure, Query, response};
 use larder_core::{Error, ErrorCode, ErrorKind, Name, NodeId, Result, stop};
 use larder_device_proto::{QuotaSpace, WireChange, WireChanges, WireNode, WireSpace, escape_bytes};
-use larder_drive::{Drive, Usage};
+use larder_drive::{Audience, Drive, Usage};
 use larder_services::Caller;
 use larder_store::CatalogChange;
 use larder_store::catalog::Cursor;
@@ -69,7 +69,7 @@ fn changes_after(
                 changes,
                 cursor,
                 more,
-                space: space(service)?,
+                space: space(drive, service.usage_scope)?,
                 locks: Vec::new(),
             });
         }
@@ -81,16 +81,15 @@ fn changes_after(
 
 /// Returns the project's space usage if it has a quota. These are the same numbers that the
 /// device's user sees over WebDAV.
-fn space(service: &Service) -> Result<Option<WireSpace>> {
-    let drive = &service.drive;
-    if drive.quota().space(service.usage_scope)?.is_none() {
+pub(crate) fn space(drive: &Drive, audience: Audience) -> Result<Option<WireSpace>> {
+    if drive.quota().space(audience)?.is_none() {
         return Ok(None);
     }
     let Usage {
         used_bytes,
         available_bytes,
         ..
-    } = drive.quota().usage_for(service.usage_scope)?;
+    } = drive.quota().usage_for(audience)?;
     Ok(Some(
         QuotaSpace {
             used_bytes,

@@ -3,17 +3,15 @@
 //! Opening a channel is an ordinary request with the connection's credentials, so each channel is
 //! authorized and served exactly like a WebSocket of its own.
 
+use crate::notifications::all_projects;
 use crate::route::Route;
 use futures_util::future::BoxFuture;
-use http::{Request, Response, request};
+use http::{Request, Response, StatusCode, request};
 use larder_api_common::notifications::{
     CloseReason, PendingChannel, Received, Socket, Upgrade, upgrade_required,
 };
 use larder_api_common::{Api, Body, Failure, Incoming};
-use larder_core::{Name, ProjectNumber, Role};
-use larder_device_proto::{
-    ChannelEvent, ChannelMessage, MAX_CHANNEL_MESSAGE_BYTES, MAX_CHANNELS, PROJECTS_CHANGED,
-};
+use larder_device_proto::{ChannelEvent, ChannelMessage, MAX_CHANNEL_MESSAGE_BYTES, MAX_CHANNELS};
 use larder_services::Caller;
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -24,15 +22,15 @@ use tracing::Instrument;
 
 /// The path of the endpoint.
 pub(crate) const PATH: &str = "/api/v1/channels";
-/// The number of messages that can wait to be sent, besides each channel's closing message.
+/// The number of messages that can wait to be sent.
 const QUEUE_LEN: usize = 16;
 /// The maximum number of channels that a device may open between two heartbeats, because these
 /// requests bypass the rate limit.
-const MAX_OPENS_PER_HEARTBEAT: usize = 4 * MAX_CHANNELS;
+const MAX_OPENS_PER_HEARTBEAT: usize = 2 * MAX_CHANNELS;
 
-/// Handles a request of the device protocol, and discards the response.
+/// Handles a request of the device protocol, and returns the status of the response.
 pub(crate) type Handler =
-    Box<dyn Fn(Request<Incoming>, Caller) -> BoxFuture<'static, ()> + Send + Sync>;
+    Box<dyn Fn(Request<Incoming>, Caller) -> BoxFuture<'static, StatusCode> + Send + Sync>;
 
 /// Opens a connection for the channels of the calling device.
 ///
@@ -47,7 +45,7 @@ pub(crate) fn open(
     let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
     let slot = api.acquire_slot(&caller)?;
 
-    let (outgoing, queued) = mpsc::channel(MAX_CHANNELS + QUEUE_LEN);
+    let (outgoing, queued) = mpsc::channel(QUEUE_LEN);
     let mut connection = Connection {
         api: api.clone(),
         caller,
@@ -57,7 +55,6 @@ pub(crate) fn open(
         queued,
         undelivered: None,
         recent_opens: 0,
-        projects: None,
     };
     Ok(
         upgrade.open(api, MAX_CHANNEL_MESSAGE_BYTES, |mut socket| async move {
@@ -82,8 +79,6 @@ struct Connection {
     undelivered: Option<(mpsc::Sender<ChannelEvent>, ChannelEvent)>,
     /// The number of channels that were opened since the last heartbeat.
     recent_opens: usize,
-    /// The user's projects when the device was last told about them.
-    projects: Option<Vec<(ProjectNumber, Name, Role)>>,
 }
 
 impl Connection {
@@ -93,7 +88,7 @@ impl Connection {
         loop {
             tokio::select! {
                 // Cannot fail, because the `Services` owns the sender.
-                _ = access.changed() => self.check_access(socket).await?,
+                _ = access.changed() => self.check_caller()?,
                 Some(message) = self.queued.recv() => {
                     if let ChannelEvent::Close(_) = message.event {
                         self.channels.remove(&message.channel);
@@ -122,25 +117,6 @@ impl Connection {
         } else {
             Err(CloseReason::Close(CloseCode::Policy))
         }
-    }
-
-    /// Tells the device if its user's projects have changed.
-    async fn check_access(&mut self, socket: &mut Socket) -> Result<(), CloseReason> {
-        self.check_caller()?;
-        // The device also asks for its projects regularly, so an error is not worth a disconnect.
-        let Ok(visible) = self.api.services().access().visible_projects(&self.caller) else {
-            return Ok(());
-        };
-
-        let projects = visible
-            .iter()
-            .map(|project| (project.number, project.name.clone(), project.role));
-        let projects = Some(projects.collect());
-        if self.projects == projects {
-            return Ok(());
-        }
-        self.projects = projects;
-        socket.send(Message::text(PROJECTS_CHANGED)).await
     }
 
     async fn handle_message(
@@ -184,16 +160,30 @@ impl Connection {
         let mut request = Request::get(format!("/api/v1/{path}"))
             .body(Incoming::default())
             .ok()?;
-        let (route, _) = Route::parse(request.uri().path()).ok()?;
-        let is_allowed = matches!(route, Route::Notifications | Route::Peers);
+        let path = request.uri().path();
+        let is_allowed = path == all_projects::PATH
+            || matches!(
+                Route::parse(path),
+                Ok((Route::Notifications | Route::Peers, _))
+            );
         if !is_allowed || self.channels.len() >= MAX_CHANNELS {
             return None;
         }
 
-        let (pending, sender) = PendingChannel::new(number, &self.outgoing)?;
+        let (pending, sender) = PendingChannel::new(number, &self.outgoing);
         self.channels.insert(number, Some(sender));
-        request.extensions_mut().insert(pending);
-        tokio::spawn((self.handler)(request, self.caller.clone()).in_current_span());
+        request.extensions_mut().insert(pending.clone());
+
+        let response = (self.handler)(request, self.caller.clone());
+        let answer = async move {
+            if matches!(
+                response.await,
+                StatusCode::FORBIDDEN | StatusCode::NOT_FOUND
+            ) {
+                pending.deny();
+            }
+        };
+        tokio::spawn(answer.in_current_span());
         Some(())
     }
 }

@@ -33,6 +33,7 @@
 
 mod changes;
 mod channels;
+mod check;
 mod chunk_lists;
 mod chunks;
 mod commits;
@@ -61,6 +62,7 @@ use larder_api_common::{
 use larder_device_proto::{WireDrive, WireLimits};
 use larder_drive::Audience;
 use larder_services::{Caller, Credentials, ProjectAction};
+use notifications::all_projects;
 use ranges::RangeQuotas;
 use route::Route;
 use std::ops::Deref;
@@ -94,6 +96,17 @@ pub trait DeviceLimits: Send + Sync {
 
     /// Returns a receiver that is notified whenever any limit may have changed.
     fn changes(&self) -> watch::Receiver<()>;
+}
+
+/// Waits until the bandwidth limits may have changed.
+async fn limits_changed(changes: Option<&mut watch::Receiver<()>>) {
+    match changes {
+        // Cannot fail, because the stream keeps the sender alive.
+        Some(changes) => {
+            let _ = changes.changed().await;
+        }
+        None => std::future::pending().await,
+    }
 }
 
 /// The context of one request.
@@ -174,11 +187,20 @@ impl DeviceApi {
         body: Incoming,
         caller: Result<Caller, AuthError>,
     ) -> Result<Response<Body>, Failure> {
-        if head.uri.path() == channels::PATH {
-            return self.open_channels(head, caller);
-        }
-        if head.uri.path() == DRIVE_PATH {
-            return self.describe_drive(head, caller).await;
+        match head.uri.path() {
+            channels::PATH => return self.open_channels(head, caller),
+            DRIVE_PATH => return self.describe_drive(head, caller).await,
+            all_projects::PATH => {
+                Route::Notifications.check_method(&head.method)?;
+                let caller = check_credentials(caller, AcceptedCredentials::Token)?;
+                return all_projects::open(&self.api, self.limits.clone(), caller, head).await;
+            }
+            check::PATH => {
+                Route::Tree.check_method(&head.method)?;
+                let caller = check_credentials(caller, AcceptedCredentials::Token)?;
+                return check::check(&self.api, caller, head, body).await;
+            }
+            _ => {}
         }
 
         let (route, caller, service) = self.authorize(head, caller).await?;
@@ -264,7 +286,7 @@ impl DeviceApi {
         let this = self.clone();
         let handler: channels::Handler = Box::new(move |request, caller| {
             let this = this.clone();
-            Box::pin(async move { drop(this.handle(request, Ok(caller)).await) })
+            Box::pin(async move { this.handle(request, Ok(caller)).await.status() })
         });
         channels::open(&self.api, caller, head, handler)
     }

@@ -4,12 +4,11 @@
 use crate::MAX_HOST_MESSAGE_BYTES;
 use bytes::Bytes;
 
-/// The maximum number of open channels on one connection.
-pub const MAX_CHANNELS: usize = 256;
+/// The maximum number of open channels on one connection. A user has up to 1,000 projects, and
+/// each synced or published folder needs channels too.
+pub const MAX_CHANNELS: usize = 2048;
 /// The maximum size of an encoded [`ChannelMessage`], in bytes.
 pub const MAX_CHANNEL_MESSAGE_BYTES: usize = HEADER_BYTES + MAX_HOST_MESSAGE_BYTES;
-/// The text message with which the server says that the user's projects may have changed.
-pub const PROJECTS_CHANGED: &str = "projects";
 /// The size of a channel number and a type.
 const HEADER_BYTES: usize = 5;
 

@@ -34,6 +34,7 @@ mod chunk_slice;
 mod drive;
 mod entry;
 mod file_chunk;
+mod following;
 mod frame;
 #[cfg(fuzzing)]
 pub mod fuzzing;
@@ -50,13 +51,12 @@ mod step;
 mod text;
 
 pub use cancel::Cancel;
-pub use channels::{
-    ChannelEvent, ChannelMessage, MAX_CHANNEL_MESSAGE_BYTES, MAX_CHANNELS, PROJECTS_CHANGED,
-};
+pub use channels::{ChannelEvent, ChannelMessage, MAX_CHANNEL_MESSAGE_BYTES, MAX_CHANNELS};
 pub use chunk_slice::{ChunkSlice, SLICE_BYTES, SliceProver};
 pub use drive::WireDrive;
 pub use entry::{WireOutboxEntry, WireTimes};
 pub use file_chunk::FileChunk;
+pub use following::{MAX_CHECKED_PROJECTS, WireCheckRequest, WireDeviceNews, WirePosition};
 pub use frame::FrameHeader;
 pub use host::{
     ChunkCall, ChunkReply, HostedFile, MAX_HOST_MESSAGE_BYTES, MAX_HOSTED_FILES, SendingPause,
@@ -71,9 +71,10 @@ pub use locks::{
     DEVICE_LOCK_TIMEOUT_S, MAX_DEVICE_LOCKS, MAX_FEED_LOCKS, RemoteLock, WireLock, WireLockedFiles,
 };
 pub use messages::{
-    WireChange, WireChanges, WireIdRange, WireNotification, WirePage, WireProblem, WireProject,
-    WirePushRequest, WirePushResponse, WireRejection, WireResolvedPath, WireRulesUpdate, WireSpace,
-    WireSplits, WireSplitsRequest, WireTreeFolder, WireTreePage, WireTreeRequest,
+    WireChange, WireChanges, WireCheckResponse, WireIdRange, WireNotification, WirePage,
+    WireProblem, WireProject, WirePushRequest, WirePushResponse, WireRejection, WireResolvedPath,
+    WireRulesUpdate, WireSpace, WireSplits, WireSplitsRequest, WireTreeFolder, WireTreePage,
+    WireTreeRequest, WireUnchanged,
 };
 pub use node::{WireEntry, WireManifestRoot, WireNode};
 pub use origin::{

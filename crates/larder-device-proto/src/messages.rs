@@ -2,7 +2,9 @@
 //! examples. New fields must be optional, to stay compatible with other releases.
 
 use crate::text::parse_number;
-use crate::{QuotaSpace, SplitProject, WireEntry, WireLock, WireNode, WireOutboxEntry};
+use crate::{
+    QuotaSpace, SplitProject, WireDeviceNews, WireEntry, WireLock, WireNode, WireOutboxEntry,
+};
 use larder_core::Result;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -90,6 +92,24 @@ pub struct WireChanges {
     /// On the last page, the locks that block changes by this device.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<WireLock>,
+}
+
+/// The response to `POST /check`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WireCheckResponse {
+    /// The results for the first projects of the request. `None` means that the device has to read
+    /// the project's feed and rules.
+    pub unchanged: Vec<Option<WireUnchanged>>,
+}
+
+/// A project without changes, new rules or locks.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WireUnchanged {
+    /// The end of the change feed.
+    pub cursor: String,
+    /// The quota usage, if the project has a quota.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space: Option<WireSpace>,
 }
 
 /// The quota usage of a project.
@@ -225,6 +245,9 @@ pub struct WireNotification {
     /// notification stream, which the device quotes in its report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report: Option<u64>,
+    /// The changes to all projects. Set only on the stream that belongs to no project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device: Option<WireDeviceNews>,
 }
 
 /// An error response, in the problem details format of RFC 9457.

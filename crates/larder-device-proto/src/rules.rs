@@ -20,6 +20,12 @@ pub struct RulesRecord {
 }
 
 impl RulesRecord {
+    /// Identifies these rules. The version alone does not, because a server that was restored from
+    /// a backup uses version numbers again.
+    pub fn tag(&self) -> String {
+        format!("{}@{}", self.version, self.changed)
+    }
+
     /// Encodes the rules as a record.
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("plain values always serialize")

@@ -10,6 +10,7 @@
 
 use crate::credentials::fetch_drive;
 use crate::folders::{self, FolderEnv, Folders, MachineSettings};
+use crate::follower::DeviceFollower;
 use crate::known_projects::{KnownProject, KnownProjects, ProjectState};
 use crate::meter::BandwidthMeter;
 use crate::origin_file::OriginFile;
@@ -166,6 +167,14 @@ impl Device {
         let queued = activity.clone();
         local_transfers.set_queue_listener(move || queued.send_replace(()));
 
+        let connections = SharedConnections::default();
+        let meter = BandwidthMeter {
+            limiter: limiter.clone(),
+            project: ProjectNumber::HOME,
+        };
+        let follower =
+            DeviceFollower::start(&login, &client, &connections, meter, activity.clone())?;
+
         let device = Self {
             paused_paths: PausedPaths::open(&data, &local_transfers)?,
             folders: Folders::open(&data, activity.clone()),
@@ -190,7 +199,8 @@ impl Device {
                 capacity,
                 limiter,
                 client,
-                connections: SharedConnections::default(),
+                connections,
+                follower: Arc::new(follower),
                 calls: Arc::default(),
                 local_transfers,
                 activity,
@@ -387,6 +397,11 @@ impl Device {
         Ok(())
     }
 
+    /// Returns false while the server's announcements do not reach this device.
+    pub fn is_notified(&self) -> bool {
+        self.deps.follower.failure().is_none()
+    }
+
     /// Asks for [`Device::refresh_list`] to be called soon.
     pub fn request_list(&self) {
         self.list_requests.notify_one();
@@ -396,7 +411,7 @@ impl Device {
     pub async fn list_requested(&self) {
         tokio::select! {
             () = self.list_requests.notified() => {}
-            () = self.deps.connections.projects_changed() => {}
+            () = self.deps.follower.projects_changed() => {}
         }
     }
 
@@ -589,6 +604,9 @@ impl Device {
     /// counts only if there is no other.
     pub fn connection_failure(&self) -> Option<FeedFailure> {
         let mut sessions = self.sessions();
+        if sessions.is_empty() {
+            return self.deps.follower.failure();
+        }
         if sessions.iter().any(|session| !session.is_project_gone()) {
             sessions.retain(|session| !session.is_project_gone());
         }
@@ -650,6 +668,7 @@ impl Device {
     fn reconnect(&self) {
         self.deps.connections.drop_idle();
         self.deps.client.abandon_connections();
+        self.deps.follower.skip_backoff();
         for session in self.sessions() {
             session.reconnect_now();
         }
@@ -703,6 +722,7 @@ impl Device {
         if let Some(Some(listener)) = self.peer_listener.get() {
             listener.stop();
         }
+        self.deps.follower.stop();
         self.deps.client.shut_down();
         for session in self.sessions() {
             session.stop();

@@ -12,10 +12,6 @@ use std::path::Path;
 
 /// The file in the data directory that lists the projects.
 pub const MIRRORS_FILE: &str = "mirrors.json";
-/// The maximum number of the user's projects that a device mirrors unasked. Each costs threads and
-/// disk space, and the user does not control their number, because others can add the user to
-/// theirs.
-pub const MAX_PROJECTS: usize = 100;
 
 /// A project that a device mirrors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,8 +63,6 @@ impl KnownProject {
 pub struct KnownProjects {
     /// The projects, with those in the server's list first and in its order.
     pub projects: Vec<KnownProject>,
-    /// The number of the user's projects that exceed [`MAX_PROJECTS`].
-    pub skipped: usize,
     /// The highest project number so far.
     last_number: u32,
 }
@@ -146,15 +140,10 @@ impl KnownProjects {
         has_work: impl Fn(ProjectNumber) -> bool,
     ) {
         let mut unlisted = std::mem::take(&mut self.projects);
-        self.skipped = 0;
         for project in listed {
             let number = match unlisted.iter().position(|known| known.id == project.id) {
                 Some(index) => unlisted.remove(index).number,
-                None if self.projects.len() < MAX_PROJECTS => self.allocate_number(),
-                None => {
-                    self.skipped += 1;
-                    continue;
-                }
+                None => self.allocate_number(),
             };
             self.push(KnownProject {
                 number,
@@ -229,13 +218,13 @@ mod tests {
     }
 
     #[test]
-    fn other_people_cannot_make_a_device_mirror_any_number_of_projects() {
-        let listed: Vec<OwnProject> = (0..MAX_PROJECTS + 5)
+    fn a_device_mirrors_all_projects_of_its_user() {
+        let listed: Vec<OwnProject> = (0..1000)
             .map(|index| own(&index.to_string(), &index.to_string()))
             .collect();
         let mut known = KnownProjects::default();
         known.update(&listed, |_| false);
-        assert_eq!((known.projects.len(), known.skipped), (MAX_PROJECTS, 5));
+        assert_eq!(shown(&known).len(), 1000);
     }
 
     #[test]

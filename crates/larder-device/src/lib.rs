@@ -2,7 +2,7 @@
 //! `larder-sync` does the syncing, and `larder-client` talks to the server.
 //!
 //! - `device` holds everything that the projects of one drive share, and `session` keeps one of
-//!   them in sync. `meter` applies the rate limits.
+//!   them in sync. `follower` tells them about changes, and `meter` applies the rate limits.
 //! - `folders` runs the ordinary local folders, and their schedules.
 //! - `origin_file` and `known_projects` record which server and projects a data directory mirrors,
 //!   and `project_url` finds that directory for a URL.
@@ -25,6 +25,7 @@ pub mod desktop_thumbnails;
 pub mod device;
 pub mod discovery;
 pub mod folders;
+mod follower;
 pub mod known_projects;
 pub mod login;
 pub mod meter;

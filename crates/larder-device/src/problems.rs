@@ -7,7 +7,6 @@ use crate::credentials::RegisteredServer;
 use crate::device::{Device, DeviceProject};
 use crate::folders;
 use crate::known_projects::KnownProjects;
-use crate::known_projects::MAX_PROJECTS;
 use crate::project_url::device_directory;
 use crate::sent_marker;
 use crate::session::RemoteSession;
@@ -193,14 +192,6 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
             }
             problems.push(problem.in_project(&project.known.name));
         }
-    }
-
-    if known.skipped > 0 && only.is_none() {
-        problems.push(DeviceProblem::new(
-            DeviceProblemCode::ProjectUnavailable,
-            format!("only {MAX_PROJECTS} of your projects are on this device"),
-            "Leave the projects that you do not need, or mount the missing ones one by one.",
-        ));
     }
 
     if only.is_none() {

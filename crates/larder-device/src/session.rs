@@ -3,6 +3,7 @@
 
 use crate::blocked_programs::BlockedPrograms;
 use crate::credentials::RegisteredServer;
+use crate::follower::DeviceFollower;
 use crate::known_projects::KnownProject;
 use crate::meter::BandwidthMeter;
 use crate::peer_server::{PeerProject, PeerServer};
@@ -41,6 +42,7 @@ pub(crate) struct DeviceDeps {
     /// The client whose connections the projects use.
     pub client: ApiClient,
     pub connections: SharedConnections,
+    pub follower: Arc<DeviceFollower>,
     pub calls: Arc<CallMetrics>,
     pub local_transfers: LocalTransfers,
     /// Notified when transfers or problems may have changed.
@@ -82,7 +84,8 @@ pub struct RemoteSession {
     http: Arc<HttpOrigin>,
     /// A wrapper around `http` that counts calls.
     origin: Arc<CountedOrigin>,
-    follower: FeedFollower,
+    follower: Arc<FeedFollower>,
+    device_follower: Arc<DeviceFollower>,
     /// Sends local changes to the server.
     pub pusher: Pusher,
     /// Fetches files that are pinned by rules.
@@ -111,6 +114,7 @@ impl RemoteSession {
         let server = device.login.reload()?;
         let local_catalog = projects.other_catalog(number, own_drive.now())?;
 
+        let device_follower = device.follower.clone();
         let limiter = device.limiter.clone();
         let meter = BandwidthMeter {
             limiter: limiter.clone(),
@@ -195,7 +199,7 @@ impl RemoteSession {
         mirror.set_device(&server.device_id)?;
         mirror_cell.get_or_init(|| Arc::downgrade(&mirror));
 
-        let follower = FeedFollower::start(deps.clone())?;
+        let follower = device_follower.add(&project.id, deps.clone())?;
         let pusher = Pusher::start(
             deps.clone(),
             ConflictSettings {
@@ -225,6 +229,7 @@ impl RemoteSession {
             http,
             origin: counted,
             follower,
+            device_follower,
             pusher,
             pinner,
             limiter,
@@ -411,6 +416,7 @@ impl RemoteSession {
 
     /// Exchanges changes with the server now, if the mirror is waiting to try again.
     pub fn reconnect_now(&self) {
+        self.device_follower.skip_backoff();
         self.follower.skip_backoff();
         self.pusher.retry_now();
     }

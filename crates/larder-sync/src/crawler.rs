@@ -10,21 +10,28 @@ use larder_drive::{Stoppable, Worker};
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
 use larder_store::CatalogChange;
 use larder_store::catalog::entries;
-use larder_store::workers::WaitQueue;
+use larder_store::workers::{Pool, Task};
 use parking_lot::Mutex;
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
-/// Crawls the folders of a project on a dedicated thread until stopped.
+/// How long one project is crawled before the others get a turn.
+const TIME_SLICE: Duration = Duration::from_millis(50);
+
+static POOL: Pool = Pool::new("larder-walk", 2, 8);
+
+/// Crawls the folders of a project in the background until stopped.
 pub(crate) struct NamespaceCrawler {
+    shared: Arc<CrawlTask>,
     worker: Worker<CrawlTask>,
 }
 
 struct CrawlTask {
     mirror: Arc<Mirror>,
     state: Mutex<CrawlState>,
-    changed: WaitQueue,
+    task: Task,
 }
 
 #[derive(Default)]
@@ -38,6 +45,10 @@ struct CrawlState {
     /// The folders already listed. This guarantees termination, because folders can briefly form a
     /// cycle while changes arrive one at a time.
     seen: HashSet<NodeId>,
+    /// When the next attempt is due, after a failure.
+    retry_at: Option<Instant>,
+    /// True while the follower cannot reach the project, so that retries are pointless.
+    is_disconnected: bool,
     stopped: bool,
 }
 
@@ -61,7 +72,7 @@ impl NamespaceCrawler {
         let shared = Arc::new(CrawlTask {
             mirror: mirror.clone(),
             state,
-            changed: WaitQueue::new(),
+            task: Task::new(&POOL),
         });
         // The task owns the mirror, so a strong reference would form a cycle.
         let task = Arc::downgrade(&shared);
@@ -70,13 +81,28 @@ impl NamespaceCrawler {
                 task.add_folders(changes);
             }
         }));
-        let worker = Worker::spawn("larder-walk", &shared, move |shared: &CrawlTask| {
-            shared.run(jitter)
+
+        let mut retry = Retry::new(MAX_SYNC_DELAY);
+        let worker = Worker::attach(shared.task, &shared, move |shared: &CrawlTask| {
+            shared.run(&mut retry, &jitter)
         })?;
-        Ok(Self { worker })
+        shared.task.wake();
+        Ok(Self { shared, worker })
     }
 
-    /// Stops the thread. The caller must abort any server request in progress.
+    /// Suspends or resumes the retries after a failure.
+    pub(crate) fn set_connected(&self, is_connected: bool) {
+        let mut state = self.shared.state.lock();
+        let has_reconnected = is_connected && state.is_disconnected;
+        state.is_disconnected = !is_connected;
+
+        if has_reconnected && state.retry_at.is_some() {
+            state.retry_at = None;
+            self.shared.task.wake();
+        }
+    }
+
+    /// Stops crawling. The caller must abort any server request in progress.
     pub(crate) fn stop(&self) {
         self.worker.shut_down();
     }
@@ -85,7 +111,6 @@ impl NamespaceCrawler {
 impl Stoppable for CrawlTask {
     fn stop(&self) {
         self.state.lock().stopped = true;
-        self.changed.notify_all();
     }
 }
 
@@ -96,36 +121,40 @@ impl CrawlTask {
             CatalogChange::Linked { node, .. } => Some(*node),
             _ => None,
         });
-        self.state.lock().folders.extend(new_nodes);
-        self.changed.notify_all();
-    }
-
-    fn run(&self, jitter: impl Fn() -> u32) {
-        let mut retry = Retry::new(MAX_SYNC_DELAY);
-        while self.wait_for_work() {
-            let Err(error) = self.step() else {
-                retry.succeeded();
-                continue;
-            };
-            tracing::debug!(%error, "namespace crawl failed");
-            let mut state = self.state.lock();
-            self.changed.wait_while_for(
-                &mut state,
-                |state| !state.stopped,
-                retry.next_delay(jitter()),
-            );
-        }
-    }
-
-    /// Waits until a folder is queued. Returns false once the crawler is stopped.
-    fn wait_for_work(&self) -> bool {
         let mut state = self.state.lock();
-        if state.is_idle() {
-            self.mirror.is_crawled.store(true, Ordering::Release);
+        state.folders.extend(new_nodes);
+        if !state.is_idle() {
+            self.task.wake();
         }
-        self.changed
-            .wait_while(&mut state, |state| state.is_idle() && !state.stopped);
-        !state.stopped
+    }
+
+    /// Crawls for one time slice, and returns when to continue.
+    fn run(&self, retry: &mut Retry, jitter: impl Fn() -> u32) -> Option<Instant> {
+        let yield_at = Instant::now() + TIME_SLICE;
+        while Instant::now() < yield_at {
+            let mut state = self.state.lock();
+            if state.stopped {
+                return None;
+            }
+            if state.is_idle() {
+                self.mirror.is_crawled.store(true, Ordering::Release);
+                return None;
+            }
+            match state.retry_at {
+                Some(_) if state.is_disconnected => return None,
+                Some(at) if at > Instant::now() => return Some(at),
+                _ => state.retry_at = None,
+            }
+            drop(state);
+
+            if let Err(error) = self.step() {
+                tracing::debug!(%error, "namespace crawl failed");
+                self.state.lock().retry_at = Some(Instant::now() + retry.next_delay(jitter()));
+            } else {
+                retry.succeeded();
+            }
+        }
+        Some(yield_at)
     }
 
     /// Handles the next queued folder, or else the next batch of unlisted folders.
@@ -221,7 +250,7 @@ mod tests {
         CrawlTask {
             mirror,
             state: Mutex::default(),
-            changed: WaitQueue::new(),
+            task: Task::new(&POOL),
         }
     }
 

@@ -1,38 +1,55 @@
 //! Follows the server's change feed and applies it to the device's mirror. The follower also keeps
 //! requesting the initial range of node ids, if the server denied it when the mirror was opened.
 //! While it is connected, it applies the server's locks to the drive.
+//!
+//! A follower does not wait for notifications itself. The device receives them for all projects,
+//! and passes them on. An idle or disconnected project therefore has no thread and no timer.
 
 use crate::conflict::recover_lost_files;
 use crate::crawler::NamespaceCrawler;
 use crate::document_locks::DocumentLocks;
 use crate::{Mirror, SyncDeps};
 use larder_core::{Error, ErrorCode, ErrorKind, NodeId, Result, Timestamp};
+use larder_device_proto::{WirePosition, WireSpace, WireUnchanged, encode_cursor, parse_cursor};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::Tick;
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
 use larder_store::CatalogChange;
-use larder_store::workers::{self, WaitQueue};
+use larder_store::workers::{Pool, Task};
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Maximum number of changes applied in one commit.
 const CHANGES_PER_COMMIT: usize = 1000;
-/// How long to wait for a notification before polling the feed again.
-const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(300);
+/// The longest wait before asking whether a lock has expired.
+const MAX_LOCK_WAIT: Duration = Duration::from_secs(300);
 /// The shortest wait before asking whether a lock has expired.
 const MIN_LOCK_WAIT: Duration = Duration::from_secs(5);
 /// Maximum number of removed files and folders counted during reconciliation.
 const MAX_REMOVED_TRACKED: usize = 65_536;
 
-/// Follows a server's change feed on a dedicated thread until stopped.
+static FOLLOW_POOL: Pool = Pool::new("larder-follow", 2, 16);
+/// Reconciling can take minutes, so it must not occupy the threads of [`FOLLOW_POOL`].
+static RECONCILE_POOL: Pool = Pool::new("larder-compare", 1, 4);
+
+/// The source of a follower's notifications.
+pub trait FeedNotifier: Send + Sync {
+    /// Returns the time up to which all of the server's changes have been announced.
+    fn announced_until(&self) -> Option<Timestamp> {
+        None
+    }
+
+    /// Called when a follower has failed, or has recovered.
+    fn on_status_change(&self) {}
+}
+
+/// Reads a project's change feed whenever it is notified, until it is stopped.
 pub struct FeedFollower {
     shared: Arc<FollowTask>,
-    worker: Worker<FollowTask>,
-    /// The thread that requests the initial node ids, or `None` if the mirror already had ids.
-    id_worker: Option<Worker<FollowTask>>,
+    workers: [Worker<FollowTask>; 2],
 }
 
 /// A series of failed attempts to get the server's changes.
@@ -46,103 +63,221 @@ pub struct FeedFailure {
     pub since: Instant,
 }
 
+impl FeedFailure {
+    /// Describes an attempt that has failed with `error`, after the `earlier` failed attempts.
+    pub fn new(error: &Error, earlier: Option<&Self>) -> Self {
+        Self {
+            message: error.to_string(),
+            // An untrusted certificate has only the generic code. It usually means a captive
+            // portal, where logging in again would be the wrong advice.
+            needs_login: error.kind() == ErrorKind::Denied && error.code() != ErrorCode::Denied,
+            since: earlier.map_or_else(Instant::now, |earlier| earlier.since),
+        }
+    }
+}
+
 struct FollowTask {
     deps: SyncDeps,
+    notifier: Arc<dyn FeedNotifier>,
     crawler: NamespaceCrawler,
     document_locks: DocumentLocks,
-    stopped: Mutex<bool>,
-    wake: WaitQueue,
-    /// True if a failure of the current attempt should be retried without a delay.
-    skips_backoff: AtomicBool,
-    /// The number of times that the connection was lost.
-    disconnects: AtomicU64,
+    task: Task,
+    reconcile_task: Task,
+    state: Mutex<FollowState>,
+}
+
+#[derive(Default)]
+struct FollowState {
+    pending: Work,
+    /// True until the reconciling task has finished. The other task does nothing meanwhile.
+    is_reconciling: bool,
+    /// True from a failure of the notifications until the server answers again.
+    is_disconnected: bool,
+    stopped: bool,
+    backoff: Backoff,
+    id_backoff: Backoff,
+    /// When a lock is due to expire. The server announces neither expiry nor renewal.
+    locks_expire_at: Option<Instant>,
+    /// True if all changes that were announced have been applied.
+    is_current: bool,
     /// The time at which the mirror was last known to have all of the server's changes.
-    synced_at: Mutex<Option<Timestamp>>,
+    synced_at: Option<Timestamp>,
     /// `None` after a successful attempt to get changes.
-    failure: Mutex<Option<FeedFailure>>,
+    failure: Option<FeedFailure>,
+    /// The number of times that the connection was lost.
+    disconnects: u64,
     /// Why the last attempt to get the first ids failed; `None` after a success.
-    last_id_error: Mutex<Option<String>>,
+    last_id_error: Option<String>,
+}
+
+/// What a follower has to do.
+#[derive(Default)]
+struct Work {
+    reads_feed: bool,
+    reads_rules: bool,
+    /// A position, and the server's confirmation that nothing has changed since then.
+    unchanged: Option<(WirePosition, WireUnchanged)>,
+}
+
+impl Work {
+    const ALL: Self = Self {
+        reads_feed: true,
+        reads_rules: true,
+        unchanged: None,
+    };
+
+    fn is_empty(&self) -> bool {
+        !self.reads_feed && !self.reads_rules && self.unchanged.is_none()
+    }
+}
+
+/// The time of the next attempt after failures.
+pub struct Backoff {
+    retry: Retry,
+    until: Option<Instant>,
+}
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self {
+            retry: Retry::new(MAX_SYNC_DELAY),
+            until: None,
+        }
+    }
+}
+
+impl Backoff {
+    /// Records a failure, and returns when to try again. Honors any `Retry-After` in `error`.
+    pub fn failed(&mut self, error: Option<&Error>, jitter: u32) -> Instant {
+        // Any starting point will do, because only the distance to the deadline is needed.
+        let now = Tick::default();
+        let deadline = self
+            .retry
+            .failed(now, error.and_then(Error::retry_after), jitter);
+        *self.until.insert(Instant::now() + deadline.since(now))
+    }
+
+    /// Returns the time of the next attempt, unless it has come.
+    fn remaining(&self) -> Option<Instant> {
+        self.until.filter(|until| *until > Instant::now())
+    }
 }
 
 impl FeedFollower {
-    /// Starts applying the server's changes to the drive.
-    pub fn start(deps: SyncDeps) -> Result<Self> {
+    /// Starts a follower, which reads the feed and the rules once it is first notified.
+    pub fn start(deps: SyncDeps, notifier: Arc<dyn FeedNotifier>) -> Result<Self> {
         let drive = deps.drive.clone();
-        let crawler = NamespaceCrawler::start(&deps.mirror, move || drive.jitter())?;
-        let disconnects = AtomicU64::new(0);
         let shared = Arc::new(FollowTask {
+            crawler: NamespaceCrawler::start(&deps.mirror, move || drive.jitter())?,
             document_locks: DocumentLocks::start(deps.clone())?,
             deps,
-            crawler,
-            stopped: Mutex::new(false),
-            wake: WaitQueue::new(),
-            skips_backoff: AtomicBool::new(false),
-            disconnects,
-            synced_at: Mutex::default(),
-            failure: Mutex::default(),
-            last_id_error: Mutex::default(),
+            notifier,
+            task: Task::new(&FOLLOW_POOL),
+            reconcile_task: Task::new(&RECONCILE_POOL),
+            state: Mutex::new(FollowState {
+                pending: Work::ALL,
+                ..FollowState::default()
+            }),
         });
-        let worker = Worker::spawn("larder-follow", &shared, FollowTask::run)?;
-        let id_worker = if shared.deps.mirror.lacks_ids() {
-            Some(Worker::spawn(
-                "larder-ids",
-                &shared,
-                FollowTask::request_ids,
-            )?)
-        } else {
-            None
-        };
-        Ok(Self {
-            shared,
-            worker,
-            id_worker,
+
+        let workers = [
+            Worker::attach(shared.task, &shared, FollowTask::step)?,
+            Worker::attach(shared.reconcile_task, &shared, FollowTask::reconcile)?,
+        ];
+        Ok(Self { shared, workers })
+    }
+
+    /// Reads the feed, which may have new entries.
+    pub fn notify_changes(&self) {
+        self.shared.add_work(|work| work.reads_feed = true);
+    }
+
+    /// Reads the device's rules, unless they have this version already.
+    pub fn notify_rules(&self, version: u64) {
+        let placements = self.shared.deps.drive.placements();
+        if placements.is_some_and(|placements| placements.current().record.version != version) {
+            self.shared.add_work(|work| work.reads_rules = true);
+        }
+    }
+
+    /// Returns how far the project, whose ID is `id`, has been followed.
+    pub fn position(&self, id: &str) -> Result<WirePosition> {
+        let SyncDeps { drive, mirror, .. } = &self.shared.deps;
+        let rules = drive
+            .placements()
+            .map(|placements| placements.current().record.tag());
+        Ok(WirePosition {
+            id: id.to_owned(),
+            after: encode_cursor(&mirror.cursor()?),
+            rules: rules.unwrap_or_default(),
         })
     }
 
-    /// Retries immediately if the last attempt has failed or the current one fails. The error stays
-    /// until an attempt succeeds.
+    /// Applies the server's response to a check of `position`. An `unchanged` project needs no
+    /// request.
+    pub fn notify_checked(&self, position: WirePosition, unchanged: Option<WireUnchanged>) {
+        self.shared.add_work(|work| match unchanged {
+            Some(unchanged) => work.unchanged = Some((position, unchanged)),
+            None => *work = Work::ALL,
+        });
+    }
+
+    /// Records a failed attempt to get notifications. The follower rests until it is notified again.
+    pub fn notify_disconnected(&self, error: &Error) {
+        let mut state = self.shared.state.lock();
+        state.is_disconnected = true;
+        state.pending.unchanged = None;
+        self.shared.record_failure(&mut state, error);
+    }
+
+    /// Retries immediately if the last attempt has failed. The error stays until an attempt
+    /// succeeds.
     pub fn skip_backoff(&self) {
-        let _guard = self.shared.stopped.lock();
-        self.shared.skips_backoff.store(true, Ordering::Relaxed);
-        self.shared.wake.notify_all();
+        let mut state = self.shared.state.lock();
+        if state.backoff.until.is_some() || state.id_backoff.until.is_some() {
+            state.backoff.until = None;
+            state.id_backoff.until = None;
+            self.shared.task.wake();
+        }
     }
 
     /// Returns the number of times that the server connection has been lost.
     pub fn disconnects(&self) -> u64 {
-        self.shared.disconnects.load(Ordering::Relaxed)
+        self.shared.state.lock().disconnects
     }
 
     /// Returns when the drive was last known to be up to date with the server, or `None` if that
     /// has not happened since startup. While connected, this is at most five minutes ago.
     pub fn synced_at(&self) -> Option<Timestamp> {
-        *self.shared.synced_at.lock()
+        self.shared.synced_at(&self.shared.state.lock())
     }
 
     /// Returns why the last attempt to fetch the server's changes failed, or `None` after a
     /// success.
     pub fn failure(&self) -> Option<FeedFailure> {
-        self.shared.failure.lock().clone()
+        self.shared.state.lock().failure.clone()
     }
 
     /// Returns why the server has not granted the initial node ids, or `None` once it has. Without
     /// ids, the device rejects all changes.
     pub fn last_id_error(&self) -> Option<String> {
-        self.shared.last_id_error.lock().clone()
+        if !self.shared.deps.mirror.is_awaiting_ids() {
+            return None;
+        }
+        let state = self.shared.state.lock();
+        let failure = state.failure.as_ref().map(|failure| &failure.message);
+        state.last_id_error.as_ref().or(failure).cloned()
     }
 
-    /// Stops the threads and aborts all calls to the server.
+    /// Stops following, and aborts all calls to the server.
     pub fn stop(&self) {
-        self.worker.shut_down();
-        if let Some(id_worker) = &self.id_worker {
-            id_worker.shut_down();
-        }
+        self.workers.iter().for_each(Worker::shut_down);
     }
 }
 
 impl Stoppable for FollowTask {
     fn stop(&self) {
-        *self.stopped.lock() = true;
-        self.wake.notify_all();
+        self.state.lock().stopped = true;
         self.deps.origin.shut_down();
         self.crawler.stop();
         self.document_locks.stop();
@@ -150,146 +285,195 @@ impl Stoppable for FollowTask {
 }
 
 impl FollowTask {
-    fn run(&self) {
-        let mut retry = Retry::new(MAX_SYNC_DELAY);
-        let mut has_rules = false;
-        let mut is_rejected = false;
+    fn add_work(&self, add: impl FnOnce(&mut Work)) {
+        let mut state = self.state.lock();
+        add(&mut state.pending);
+        state.synced_at = self.synced_at(&state);
+        state.is_current = false;
 
-        while !*self.stopped.lock() {
-            self.skips_backoff.store(false, Ordering::Relaxed);
-            let Err(error) = self.follow(has_rules) else {
-                retry.succeeded();
-                has_rules = true;
-                is_rejected = false;
-                continue;
-            };
+        if state.is_disconnected || self.deps.mirror.is_project_gone() {
+            state.is_disconnected = false;
+            state.backoff = Backoff::default();
+        }
+        self.task.wake();
+    }
 
-            // Work has to go on while the device cannot learn that a lock was released.
-            self.deps.drive.locks().adopt(&[]);
-            self.document_locks.check(false);
-
-            has_rules = false;
-            self.record_failure(&error);
-            let mut stopped = self.stopped.lock();
-            if *stopped {
-                return;
-            }
-
-            let is_first_failure = retry.failures() == 0;
-            if is_first_failure {
-                self.disconnects.fetch_add(1, Ordering::Relaxed);
-            }
-            if let Some(fetcher) = self.deps.drive.fetcher() {
-                fetcher.record_unreachable(is_first_failure);
-                if error.is_timeout() {
-                    fetcher.record_unresponsive();
-                }
-            }
-
-            // Warn once per disconnect, and once more if the server then rejects this device, which
-            // means that it has to log in again.
-            let was_rejected = is_rejected;
-            is_rejected = error.kind() == ErrorKind::Denied;
-            if is_first_failure || (is_rejected && !was_rejected) {
-                tracing::warn!(%error, "connection to the server lost");
-            }
-
-            let delay = self.retry_delay(&mut retry, Some(&error));
-            if !self.skips_backoff.load(Ordering::Relaxed) {
-                self.wake.wait_for(&mut stopped, delay);
-            }
+    fn synced_at(&self, state: &FollowState) -> Option<Timestamp> {
+        if state.is_current {
+            state.synced_at.max(self.notifier.announced_until())
+        } else {
+            state.synced_at
         }
     }
 
-    fn record_failure(&self, error: &Error) {
-        // An untrusted certificate has only the generic code. It usually means a captive portal,
-        // where logging in again would be the wrong advice.
-        let needs_login = error.kind() == ErrorKind::Denied && error.code() != ErrorCode::Denied;
-
-        let mut failure = self.failure.lock();
-        let since = failure.as_ref().map_or_else(Instant::now, |old| old.since);
-        *failure = Some(FeedFailure {
-            message: error.to_string(),
-            needs_login,
-            since,
-        });
-    }
-
-    /// Applies all pending changes, then waits for more.
-    ///
-    /// Unless `has_rules` is set, this also fetches the rules, even if their version number is
-    /// unchanged. A server that was restored from a backup continues from an older version number,
-    /// so the number that this device knows may now refer to different rules.
-    fn follow(&self, has_rules: bool) -> Result<()> {
+    /// Does the pending work, and returns when to run again.
+    fn step(&self) -> Option<Instant> {
         let _span = tracing::debug_span!("follow").entered();
-        catch_up(&self.deps)?;
-        let timeout = self.apply_locks();
-        *self.synced_at.lock() = Some(self.deps.drive.now());
-        if !has_rules {
-            self.deps.refresh_rules()?;
+        let mut state = self.state.lock();
+        if state.stopped || state.is_disconnected || state.is_reconciling {
+            return None;
         }
-        *self.failure.lock() = None;
+        if let Some(retry_at) = state.backoff.remaining() {
+            return Some(retry_at);
+        }
+        let mut work = std::mem::take(&mut state.pending);
+        work.reads_feed |= state.locks_expire_at.is_some_and(|at| at <= Instant::now());
+        drop(state);
 
-        let rules_version = self
-            .deps
-            .drive
-            .placements()
-            .map_or(0, |placements| placements.current().record.version);
-        let cursor = self.deps.mirror.cursor()?;
-        let origin = &self.deps.origin;
-        let outcome = workers::idle(|| origin.wait(&cursor, rules_version, timeout))?;
-        if outcome.rules_changed {
-            self.deps.refresh_rules()?;
+        if !work.is_empty() {
+            match self.follow(&work) {
+                Ok(true) => self.record_success(),
+                // Other projects get a turn between the pages.
+                Ok(false) => {
+                    let mut state = self.state.lock();
+                    state.pending.reads_feed = true;
+                    state.pending.reads_rules |= work.reads_rules;
+                    return Some(Instant::now());
+                }
+                Err(error) if error.kind() == ErrorKind::Conflict => {
+                    self.state.lock().is_reconciling = true;
+                    self.reconcile_task.wake();
+                    return None;
+                }
+                Err(error) => return self.retry_later(&error),
+            }
         }
-        Ok(())
+
+        let deadlines = [self.request_ids(), self.state.lock().locks_expire_at];
+        deadlines.into_iter().flatten().min()
     }
 
-    /// Applies the server's locks, and returns how long to wait for a notification. The wait ends
-    /// when a lock is due to expire, because the server announces neither expiry nor renewal.
-    fn apply_locks(&self) -> Duration {
+    /// Applies a page of changes. After the last page, also fetches the rules, and returns true.
+    fn follow(&self, work: &Work) -> Result<bool> {
+        let mirror = &self.deps.mirror;
+        let is_unchanged = match &work.unchanged {
+            Some((position, unchanged)) if !work.reads_feed => mirror.skip_unchanged(
+                &parse_cursor(&position.after)?,
+                parse_cursor(&unchanged.cursor)?,
+                unchanged
+                    .space
+                    .as_ref()
+                    .map(WireSpace::decode)
+                    .transpose()?,
+            )?,
+            _ => false,
+        };
+
+        if !is_unchanged {
+            let (_, more) = mirror.follow(CHANGES_PER_COMMIT)?;
+            if more {
+                return Ok(false);
+            }
+            mirror.is_recovering.store(false, Ordering::Relaxed);
+        }
+        if work.reads_rules {
+            self.deps.refresh_rules()?;
+        }
+        Ok(true)
+    }
+
+    /// Catches up although the feed cannot continue from the mirror's cursor.
+    fn reconcile(&self) -> Option<Instant> {
+        let _span = tracing::debug_span!("follow").entered();
+        match catch_up(&self.deps).and_then(|()| self.deps.refresh_rules()) {
+            Ok(()) => self.record_success(),
+            Err(error) => {
+                self.retry_later(&error);
+            }
+        }
+
+        self.state.lock().is_reconciling = false;
+        self.task.wake();
+        None
+    }
+
+    /// Records that the feed has been read to its end, and applies the server's locks.
+    fn record_success(&self) {
+        let mut state = self.state.lock();
+        state.backoff = Backoff::default();
+        state.synced_at = Some(self.deps.drive.now());
+        if state.is_disconnected {
+            return;
+        }
+
         let locks = self.deps.mirror.remote_locks.lock().clone();
         self.deps.drive.locks().adopt(&locks);
         self.document_locks.check(true);
+        self.crawler.set_connected(true);
+        let remaining_s = locks.iter().map(|lock| lock.remaining_s).min();
+        state.locks_expire_at = remaining_s.map(|seconds| {
+            Instant::now() + Duration::from_secs(seconds.into()).clamp(MIN_LOCK_WAIT, MAX_LOCK_WAIT)
+        });
 
-        match locks.iter().map(|lock| lock.remaining_s).min() {
-            Some(seconds) => {
-                Duration::from_secs(seconds.into()).clamp(MIN_LOCK_WAIT, NOTIFICATION_TIMEOUT)
-            }
-            None => NOTIFICATION_TIMEOUT,
+        state.is_current = state.pending.is_empty();
+        if state.failure.is_some() {
+            state.failure = None;
+            self.notifier.on_status_change();
         }
     }
 
-    /// Retries until the server grants the initial node ids. Polling is needed because the feed
-    /// does not report when they become available.
-    fn request_ids(&self) {
-        let mut retry = Retry::new(MAX_SYNC_DELAY);
-        loop {
-            // For a read-only user, this succeeds without getting ids. The loop then keeps polling,
-            // because the user may get write access later.
-            let rejection = self.deps.mirror.require_ids().err();
-            *self.last_id_error.lock() = rejection.as_ref().map(Error::to_string);
-            let mut stopped = self.stopped.lock();
-            if *stopped || !self.deps.mirror.lacks_ids() {
-                return;
-            }
-            self.wake.wait_for(
-                &mut stopped,
-                self.retry_delay(&mut retry, rejection.as_ref()),
-            );
+    /// Records that a request has failed, and returns when to try again.
+    fn retry_later(&self, error: &Error) -> Option<Instant> {
+        let mut state = self.state.lock();
+        if state.stopped {
+            return None;
         }
+        if state.failure.is_none() {
+            tracing::warn!(%error, "cannot get the server's changes");
+        }
+        state.pending = Work::ALL;
+        self.record_failure(&mut state, error);
+
+        let retry_at = state.backoff.failed(Some(error), self.deps.drive.jitter());
+        // The server announces a project that comes back.
+        let is_gone = error.kind() == ErrorKind::NotFound && self.deps.mirror.is_project_gone();
+        if is_gone { None } else { Some(retry_at) }
     }
 
-    /// Returns the delay before the next attempt, honoring any `Retry-After` in `error`.
-    fn retry_delay(&self, retry: &mut Retry, error: Option<&Error>) -> Duration {
-        // Any starting point will do, because only the distance to the deadline is needed.
-        let now = Tick::default();
-        retry
-            .failed(
-                now,
-                error.and_then(Error::retry_after),
-                self.deps.drive.jitter(),
-            )
-            .since(now)
+    fn record_failure(&self, state: &mut FollowState, error: &Error) {
+        let is_first = state.failure.is_none();
+        state.failure = Some(FeedFailure::new(error, state.failure.as_ref()));
+        state.synced_at = self.synced_at(state);
+        state.is_current = false;
+
+        if is_first {
+            state.disconnects += 1;
+            // Work has to go on while the device cannot learn that a lock was released.
+            self.deps.drive.locks().adopt(&[]);
+            self.document_locks.check(false);
+            self.crawler.set_connected(false);
+        }
+        if let Some(fetcher) = self.deps.drive.fetcher() {
+            fetcher.record_unreachable(is_first);
+            if error.is_timeout() {
+                fetcher.record_unresponsive();
+            }
+        }
+        self.notifier.on_status_change();
+    }
+
+    /// Requests the initial node ids if they are missing, and returns when to try again. Polling is
+    /// needed because the feed does not report when they become available.
+    fn request_ids(&self) -> Option<Instant> {
+        let mirror = &self.deps.mirror;
+        if !mirror.is_awaiting_ids() {
+            return None;
+        }
+        if let Some(retry_at) = self.state.lock().id_backoff.remaining() {
+            return Some(retry_at);
+        }
+
+        let rejection = mirror.require_ids().err();
+        let mut state = self.state.lock();
+        state.last_id_error = rejection.as_ref().map(Error::to_string);
+        if !mirror.is_awaiting_ids() {
+            return None;
+        }
+        Some(
+            state
+                .id_backoff
+                .failed(rejection.as_ref(), self.deps.drive.jitter()),
+        )
     }
 }
 

@@ -71,7 +71,7 @@ pub use conflict::{ConflictPolicy, ResolveOptions, RetryStage};
 pub use download::Download;
 pub use emblems::{Emblem, Emblems};
 pub use evictor::{CachedProject, Evictor};
-pub use follower::{FeedFailure, FeedFollower, catch_up};
+pub use follower::{Backoff, FeedFailure, FeedFollower, FeedNotifier, catch_up};
 pub use last_copies::find_last_copy;
 pub use local_transfers::{ControlListener, LocalTransfer, LocalTransfers, TransferControl};
 pub use mirror::{Mirror, MirrorPush};

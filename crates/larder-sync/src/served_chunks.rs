@@ -12,15 +12,16 @@ use crate::publish::{FindChunk, published_files};
 use bytes::Bytes;
 use larder_core::{ChunkId, NodeId, ProjectNumber, Result};
 use larder_device_proto::{SendingPause, SliceCipher, SliceRequest, file_marker};
-use larder_drive::Drive;
 use larder_drive::maintenance::Maintenance;
+use larder_drive::{Drive, Subscription};
 use larder_policy::peers::BloomFilter;
 use larder_store::log::LogStore;
 use larder_store::projects::ReceivedChunks;
 use larder_store::{ChunkStore, KvCatalog, Projects};
 use parking_lot::Mutex;
 use std::collections::HashSet;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// The project whose chunks are served.
@@ -45,6 +46,28 @@ pub struct ServedChunks {
     list: Mutex<ChunkList>,
     /// Locked while the list is being rebuilt.
     last_attempt: Mutex<Option<ListAttempt>>,
+    activity: Arc<ProjectActivity>,
+    _subscription: Subscription,
+}
+
+/// Counts the events in this project that may make its list stale.
+#[derive(Default)]
+struct ProjectActivity {
+    count: AtomicU64,
+    listener: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl ProjectActivity {
+    fn record(&self) {
+        self.count.fetch_add(1, Ordering::SeqCst);
+        self.notify();
+    }
+
+    fn notify(&self) {
+        if let Some(listener) = self.listener.get() {
+            listener();
+        }
+    }
 }
 
 #[derive(Default)]
@@ -61,9 +84,9 @@ struct ListAttempt {
     /// The state of the store before the attempt.
     change_token: ChangeToken,
     finished_at: Instant,
-    /// How long it would take to rebuild the lists of all projects, because a write to any project
-    /// makes them all look stale.
     duration: Duration,
+    /// False if the attempt failed, or withheld chunks that may be served later.
+    is_complete: bool,
 }
 
 /// Changes whenever the list may have become stale.
@@ -73,6 +96,7 @@ struct ChangeToken {
     log_bytes: Option<u64>,
     /// The list omits leased chunks, and releasing a lease writes nothing to the log.
     lease_release_count: u64,
+    activity_count: u64,
 }
 
 impl ServedChunks {
@@ -85,6 +109,15 @@ impl ServedChunks {
         random: fn(&mut [u8]),
     ) -> Self {
         let find_published = publication.map(Publication::finder);
+        let activity = Arc::<ProjectActivity>::default();
+        let on_chunks = activity.clone();
+        project
+            .received
+            .set_listener(Box::new(move || on_chunks.record()));
+        let on_commit = activity.clone();
+        let subscribers = project.drive.subscribers();
+        let _subscription = subscribers.subscribe(Box::new(move |_| on_commit.record()), None);
+
         Self {
             store: jobs.store.clone(),
             projects: jobs.projects.clone(),
@@ -93,6 +126,8 @@ impl ServedChunks {
             random,
             list: Mutex::default(),
             last_attempt: Mutex::default(),
+            activity,
+            _subscription,
         }
     }
 
@@ -119,12 +154,13 @@ impl ServedChunks {
             .binary_search(&id.prefix())
             .is_ok();
         // The chunk may have been evicted or be corrupt. The peer then tries another source.
-        if is_listed
-            && self.is_received(id)
-            && let Ok(body) = self.store.get(id)
-        {
-            buffer.extend_from_slice(&body);
-        } else if let Some(find) = &self.find_published {
+        if is_listed && self.is_received(id) {
+            match self.store.get(id) {
+                Ok(body) => return buffer.extend_from_slice(&body),
+                Err(_) => self.activity.record(),
+            }
+        }
+        if let Some(find) = &self.find_published {
             find(file, id, buffer);
         }
     }
@@ -151,6 +187,21 @@ impl ServedChunks {
         self.list.lock().bloom_filter.clone()
     }
 
+    /// Registers `listener`, which is called when the list has changed or is no longer
+    /// [settled](Self::is_settled). It must not block.
+    pub fn set_listener(&self, listener: Box<dyn Fn() + Send + Sync>) {
+        self.activity.listener.get_or_init(|| listener);
+    }
+
+    /// Returns true if no chunk can join the list until something happens in this project. An
+    /// evicted chunk stays on a settled list until it is requested.
+    pub fn is_settled(&self) -> bool {
+        let count = self.activity.count.load(Ordering::SeqCst);
+        let last_attempt = self.last_attempt.try_lock().and_then(|last| *last);
+        last_attempt
+            .is_some_and(|last| last.is_complete && last.change_token.activity_count == count)
+    }
+
     /// Returns true if the list should be rebuilt: it may be stale, no rebuild is running, and at
     /// least `idle_factor` times the duration of the last rebuild has passed. This check is cheap.
     pub fn is_refresh_due(&self, idle_factor: u32) -> bool {
@@ -175,16 +226,17 @@ impl ServedChunks {
         // stale. A flush that writes anything therefore costs one more rebuild.
         let change_token = self.change_token();
         self.project.received.flush();
-        match self.ids() {
-            Ok(ids) => self.replace_list(&ids),
+        let listed = self.ids();
+        match &listed {
+            Ok((ids, _)) => self.replace_list(ids),
             Err(error) => tracing::debug!(%error, "failed to list chunks"),
         }
 
-        let project_count = self.projects.numbers().unwrap_or_default().len().max(1);
         *last_attempt = Some(ListAttempt {
             change_token,
             finished_at: Instant::now(),
-            duration: start.elapsed() * project_count as u32,
+            duration: start.elapsed(),
+            is_complete: matches!(listed, Ok((_, true))),
         });
     }
 
@@ -192,6 +244,7 @@ impl ServedChunks {
         ChangeToken {
             log_bytes: self.store.log_bytes().ok(),
             lease_release_count: self.store.leases().release_count(),
+            activity_count: self.activity.count.load(Ordering::SeqCst),
         }
     }
 
@@ -210,28 +263,35 @@ impl ServedChunks {
             prefixes,
             bloom_filter,
         };
+        self.activity.notify();
     }
 
     /// Returns the ids of the chunks to serve, plus a marker id for each published file, which
-    /// tells peers that this device has the file.
-    fn ids(&self) -> Result<Vec<ChunkId>> {
+    /// tells peers that this device has the file. Also returns [`ListAttempt::is_complete`].
+    fn ids(&self) -> Result<(Vec<ChunkId>, bool)> {
+        if !self.is_publishing() && !self.projects.has_received_any(self.project.number)? {
+            return Ok((Vec::new(), true));
+        }
+
         // List the chunks before looking for unsent ones. The list omits leased chunks, which may
         // not be committed yet. Every listed chunk is therefore committed, and is found below if
         // its commit is unsent.
-        let mut ids = self.store.newest_chunks(BloomFilter::MAX_CHUNKS)?;
-        let changed: Result<HashSet<NodeId>> = MirrorStore::new(self.project.catalog.clone())
+        let mut leased = Vec::new();
+        let mut ids = self
+            .store
+            .newest_chunks(BloomFilter::MAX_CHUNKS, |id| leased.push(id))?;
+        let changed: HashSet<NodeId> = MirrorStore::new(self.project.catalog.clone())
             .dirty_nodes()
-            .collect();
-        let unsent = self
-            .project
-            .catalog
-            .unsent_chunks(&*self.store, &changed?)?;
+            .collect::<Result<_>>()?;
+        let unsent = self.project.catalog.unsent_chunks(&*self.store, &changed)?;
         ids.retain(|id| !unsent.contains(&id.prefix()) && self.is_received(id));
         if self.is_publishing() {
             for file in published_files(&*self.project.catalog) {
                 ids.push(file_marker(file?));
             }
         }
-        Ok(ids)
+
+        let is_complete = changed.is_empty() && !leased.iter().any(|id| self.is_received(id));
+        Ok((ids, is_complete))
     }
 }

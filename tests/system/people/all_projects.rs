@@ -4,6 +4,7 @@
 use super::team::{add_project, add_user, rename_project};
 use crate::support::http::Client;
 use crate::support::process::{self, ProcessOutput};
+use crate::support::proxy::Proxy;
 use crate::support::remote::{errno, names};
 use crate::support::server::{LineProcess, Server, TestEnv, binary};
 use crate::support::watchdog::{Watchdog, is_mounted};
@@ -898,6 +899,43 @@ fn twenty_projects_need_no_more_processes_or_ports_than_three() {
     assert!(eventually(
         || read(&team.file("p16 (admin)/f")).as_deref() == Some("news")
     ));
+    mounted.stop();
+    team.shut_down();
+}
+
+#[test]
+fn a_reconnect_costs_no_request_or_connection_for_an_unchanged_project() {
+    let Some(mut team) = Team::start() else {
+        return;
+    };
+    let mut anna = Client::new(team.server.address(), "anna", &team.anna_password);
+    let admin = json!({ "user": "admin", "role": "viewer" });
+    for number in 0..30 {
+        add_project(&mut anna, &format!("p{number}"), &admin);
+    }
+    let proxy = Proxy::start(team.server.address());
+    team.device = TestEnv::new().with_mount(TIMEOUT_SECS);
+    team.device
+        .log_in_as(proxy.address(), ["anna", &team.anna_password]);
+    let mounted = team
+        .device
+        .mount_project(&format!("http://{}/", proxy.address()));
+    let mounted = mounted.expect("the projects are mounted");
+    team.device.wait_until_idle();
+
+    proxy.redirect(None);
+    anna.ok("PUT", "/dav/p7/f", &[], b"");
+    proxy.record();
+    proxy.redirect(Some(team.server.address()));
+    assert!(eventually(|| team.file("p7/f").exists()));
+    team.device.wait_until_idle();
+
+    let traffic = String::from_utf8_lossy(&proxy.record()).into_owned();
+    let requests = traffic.split(" /api/v1/projects/").skip(1);
+    let projects: BTreeSet<_> = requests.map(|path| path.split('/').next()).collect();
+    assert_eq!(projects.len(), 1, "{projects:?}");
+    // The WebSocket, the check, the list of projects, and the changed project.
+    assert!(sockets(mounted.id(), "established") <= 4);
     mounted.stop();
     team.shut_down();
 }

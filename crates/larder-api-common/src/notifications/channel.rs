@@ -4,7 +4,8 @@
 use larder_device_proto::{ChannelEvent, ChannelMessage};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use tokio::sync::mpsc::{self, OwnedPermit};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
 /// A channel. Dropping it closes the channel, or rejects it if it was never accepted.
@@ -13,8 +14,7 @@ pub(super) struct Channel {
     /// The client's messages. Ends when the client closes the channel.
     pub(super) incoming: mpsc::Receiver<ChannelEvent>,
     outgoing: mpsc::Sender<ChannelMessage>,
-    /// Room for the closing message, which `drop` cannot wait for.
-    closing: Option<OwnedPermit<ChannelMessage>>,
+    runtime: Handle,
     pub(super) close_code: CloseCode,
 }
 
@@ -31,12 +31,14 @@ impl Channel {
 
 impl Drop for Channel {
     fn drop(&mut self) {
-        if let Some(closing) = self.closing.take() {
-            closing.send(ChannelMessage {
-                channel: self.number,
-                event: ChannelEvent::Close(self.close_code.into()),
-            });
-        }
+        let closing = ChannelMessage {
+            channel: self.number,
+            event: ChannelEvent::Close(self.close_code.into()),
+        };
+        // The channel counts toward its connection's limit until this has been sent.
+        let outgoing = self.outgoing.clone();
+        self.runtime
+            .spawn(async move { outgoing.send(closing).await });
     }
 }
 
@@ -47,20 +49,26 @@ pub struct PendingChannel(Arc<Mutex<Option<Channel>>>);
 
 impl PendingChannel {
     /// Creates a channel that sends to `outgoing`, and the sender for the device's messages.
-    /// Returns `None` if `outgoing` has no room for its closing message.
     pub fn new(
         number: u32,
         outgoing: &mpsc::Sender<ChannelMessage>,
-    ) -> Option<(Self, mpsc::Sender<ChannelEvent>)> {
+    ) -> (Self, mpsc::Sender<ChannelEvent>) {
         let (sender, incoming) = mpsc::channel(1);
         let channel = Channel {
             number,
             incoming,
             outgoing: outgoing.clone(),
-            closing: Some(outgoing.clone().try_reserve_owned().ok()?),
+            runtime: Handle::current(),
             close_code: CloseCode::Away,
         };
-        Some((Self(Arc::new(Mutex::new(Some(channel)))), sender))
+        (Self(Arc::new(Mutex::new(Some(channel)))), sender)
+    }
+
+    /// Rejects the channel because the caller has no access.
+    pub fn deny(&self) {
+        if let Some(mut channel) = self.take() {
+            channel.close_code = CloseCode::Policy;
+        }
     }
 
     pub(super) fn take(&self) -> Option<Channel> {

@@ -40,7 +40,7 @@ struct StreamState {
 }
 
 /// A device's stream. The device counts as online until this is dropped.
-pub(super) struct DeviceStream {
+pub struct DeviceStream {
     devices: OnlineDevices,
     key: (String, u64),
     wake: Arc<Notify>,
@@ -48,7 +48,7 @@ pub(super) struct DeviceStream {
 
 impl OnlineDevices {
     /// Registers a stream for the device with this ID.
-    pub(super) fn add(&self, device: &str) -> DeviceStream {
+    pub fn add(&self, device: &str) -> DeviceStream {
         let mut table = self.0.lock();
         table.last_number += 1;
         let key = (device.to_owned(), table.last_number);
@@ -141,13 +141,13 @@ impl DeviceStream {
     ///
     /// # Cancel safety
     /// This method is cancel safe: no request is lost if the future is dropped.
-    pub(super) async fn report_requested(&self) {
+    pub async fn report_requested(&self) {
         self.wake.notified().await;
     }
 
     /// Takes the pending report request, if any, and returns the stream number to send in the
     /// event.
-    pub(super) fn take_request(&self) -> Option<u64> {
+    pub fn take_request(&self) -> Option<u64> {
         let mut table = self.devices.0.lock();
         let stream = table.streams.get_mut(&self.key)?;
         if !stream.is_event_due {

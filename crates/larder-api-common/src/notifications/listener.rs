@@ -1,15 +1,14 @@
 //! Decides which events a device receives, and when.
 //!
 //! A stream must close when its caller loses access, so access is checked on every heartbeat and
-//! after every change of permissions.
+//! after every change of permissions that can affect its project.
 
 use super::StreamSlot;
-use super::devices::DeviceStream;
 use crate::{ProjectAccess, rules};
 use larder_core::{ErrorKind, Result};
 use larder_device_proto::WireNotification;
 use larder_drive::Drive;
-use larder_services::{Caller, ProjectAction, TokenKind};
+use larder_services::{Caller, ProjectAction};
 use larder_store::catalog::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 /// Minimum interval between two events.
-const MIN_EVENT_INTERVAL: Duration = Duration::from_millis(50);
+pub const MIN_EVENT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What a device already knows when it opens a stream.
 #[derive(Default)]
@@ -49,8 +48,6 @@ pub struct Listener {
     next_event_at: Instant,
     /// The time of the next heartbeat.
     next_heartbeat: Instant,
-    /// The source of report requests. `None` unless the caller is a device.
-    device_stream: Option<DeviceStream>,
     /// Listeners on the same stream share its slot.
     _slot: Arc<StreamSlot>,
 }
@@ -89,17 +86,9 @@ pub fn check_feed(drive: &Drive, after: Option<&Cursor>) -> Result<FeedStatus> {
     })
 }
 
-/// Waits until a report may have been requested from the device.
-async fn report_requested(device_stream: Option<&DeviceStream>) {
-    match device_stream {
-        Some(device_stream) => device_stream.report_requested().await,
-        None => std::future::pending().await,
-    }
-}
-
 /// The next thing that a stream has to do.
 pub enum StreamAction {
-    /// Check for events, because of a commit or a report request.
+    /// Check for events, because of a commit.
     Commit,
     /// Send a heartbeat.
     Heartbeat,
@@ -108,7 +97,7 @@ pub enum StreamAction {
 enum Wakeup {
     Shutdown,
     Access,
-    /// There may be events, because of a commit or a report request. They wait for `Due`.
+    /// There may be events, because of a commit. They wait for `Due`.
     Activity,
     /// There may be events, and enough time has passed since the last one to send them.
     Due,
@@ -127,7 +116,10 @@ impl Listener {
         Self {
             commits: project.notifications().commits.subscribe(),
             shutdown: project.api.streams().shutdown_signal(),
-            access: project.services().records().access_changes(),
+            access: project
+                .services()
+                .records()
+                .access_changes_in(project.number),
             // Something may have changed since the caller was authenticated.
             needs_access_check: true,
             caller,
@@ -137,20 +129,8 @@ impl Listener {
             next_event_at: now,
             next_heartbeat: now + project.api.settings().heartbeat_interval,
             project,
-            device_stream: None,
             _slot: slot,
         }
-    }
-
-    /// Also registers the caller as online if it is a device, and relays report requests to it.
-    pub fn with_report_requests(mut self) -> Self {
-        if let Some(token) = self.caller.token()
-            && token.kind == TokenKind::Device
-        {
-            let devices = &self.project.api.streams().devices;
-            self.device_stream = Some(devices.add(&token.id));
-        }
-        self
     }
 
     /// Returns the device's ID, for logging.
@@ -207,9 +187,6 @@ impl Listener {
                     Ok(()) => Wakeup::Activity,
                     Err(_) => Wakeup::Shutdown,
                 },
-                () = report_requested(self.device_stream.as_ref()), if !self.may_have_events => {
-                    Wakeup::Activity
-                }
                 () = sleep_until(self.next_heartbeat) => Wakeup::Heartbeat,
             };
 
@@ -235,7 +212,7 @@ impl Listener {
         self.next_event_at = Instant::now() + MIN_EVENT_INTERVAL;
     }
 
-    /// Returns an event if there are new changes, changed rules, or a pending report request.
+    /// Returns an event if there are new changes or changed rules.
     pub async fn notifications(&mut self) -> Result<Option<WireNotification>> {
         // Mark the current commit count as seen before reading the feed. A commit in between then
         // causes an extra event rather than a missing one.
@@ -267,9 +244,6 @@ impl Listener {
         self.last_sent_cursor = Some(feed.end);
         if rules_version != self.rules_version {
             event.rules = rules_version;
-        }
-        if let Some(stream) = &self.device_stream {
-            event.report = stream.take_request();
         }
         if event == WireNotification::default() {
             return Ok(None);

@@ -5,6 +5,7 @@
 //! `socket`. `devices` tracks which devices are online and requests reports from them. `transfers`
 //! forwards the progress of transfers, which is not part of any change feed.
 
+mod changed_projects;
 mod channel;
 mod devices;
 mod listener;
@@ -12,16 +13,19 @@ mod session;
 mod socket;
 mod transfers;
 
+pub use changed_projects::{ChangedProjects, ProjectChange};
 pub use channel::PendingChannel;
-pub use devices::OnlineDevices;
-pub use listener::{FeedStatus, Listener, ResumePoint, StreamAction, check_feed};
+pub use devices::{DeviceStream, OnlineDevices};
+pub use listener::{
+    FeedStatus, Listener, MIN_EVENT_INTERVAL, ResumePoint, StreamAction, check_feed,
+};
 pub use session::EventSource;
 pub use socket::{CloseReason, MAX_CONTROL_BYTES, Received, Socket, Upgrade};
 pub use transfers::{TransferFeed, TransferNotice};
 
 use crate::{Api, Failure};
 use http::{HeaderValue, StatusCode, header};
-use larder_core::{ErrorKind, RefCounts, Result};
+use larder_core::{ErrorKind, ProjectNumber, RefCounts, Result};
 use larder_drive::{Drive, Subscription};
 use larder_services::Caller;
 use larder_store::catalog::Cursor;
@@ -31,8 +35,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A user may have this many times as many channels as streams.
-const CHANNELS_PER_STREAM: usize = 16;
+/// A user may have this many times as many channels as streams. By default, that is enough for 16
+/// devices with 1,000 projects each.
+const CHANNELS_PER_STREAM: usize = 256;
 /// How long a user with too many open streams should wait before a retry, in seconds.
 const RETRY_AFTER_S: u64 = 30;
 
@@ -47,17 +52,33 @@ pub struct CommitNotifier {
     pub commits: watch::Sender<u64>,
     /// The end of the feed that was last returned.
     feed_end: Mutex<Option<FeedEnd>>,
+    project: ProjectNumber,
+    changed_projects: watch::Sender<ChangedProjects>,
     _subscriptions: [Subscription; 2],
 }
 
 impl CommitNotifier {
     /// Starts counting the commits of `drive`, and the changes to the server's records, which are
     /// reported through `home`.
-    pub(crate) fn new(drive: &Drive, home: &Drive) -> Self {
+    pub(crate) fn new(
+        project: ProjectNumber,
+        drive: &Drive,
+        home: &Drive,
+        streams: &Streams,
+    ) -> Self {
         let commits = watch::Sender::new(0);
         let counter = commits.clone();
-        let count_commit =
-            move |_: &larder_drive::CommitEvent<'_>| counter.send_modify(|count| *count += 1);
+        let changed_projects = streams.changed_projects.clone();
+        let count_commit = move |event: &larder_drive::CommitEvent<'_>| {
+            let change = if event.changes.is_empty() {
+                ProjectChange::Rules(project)
+            } else {
+                ProjectChange::Feed(project)
+            };
+            counter.send_modify(|count| *count += 1);
+            changed_projects.send_modify(|changed| changed.record(change));
+        };
+
         let counter = commits.clone();
         let count_records = move |event: &larder_drive::CommitEvent<'_>| {
             let only_changes_records = event.changes.is_empty();
@@ -72,6 +93,8 @@ impl CommitNotifier {
         Self {
             commits,
             feed_end: Mutex::default(),
+            project,
+            changed_projects: streams.changed_projects.clone(),
             _subscriptions,
         }
     }
@@ -102,6 +125,16 @@ impl CommitNotifier {
     }
 }
 
+impl Drop for CommitNotifier {
+    fn drop(&mut self) {
+        // Later commits would go unnoticed. The request of any device that follows the project
+        // creates a new notifier.
+        let change = ProjectChange::Feed(self.project);
+        self.changed_projects
+            .send_modify(|changed| changed.record(change));
+    }
+}
+
 struct FeedEnd {
     position: Cursor,
     /// The commit count at the time that the position was read.
@@ -114,11 +147,17 @@ struct FeedEnd {
 pub struct Streams {
     shutdown_signal: watch::Sender<bool>,
     slots: StreamSlots,
+    changed_projects: watch::Sender<ChangedProjects>,
     /// The devices that are online.
     pub devices: OnlineDevices,
 }
 
 impl Streams {
+    /// Returns a receiver for the changes to every project that has received a request.
+    pub fn changed_projects(&self) -> watch::Receiver<ChangedProjects> {
+        self.changed_projects.subscribe()
+    }
+
     /// Closes all current and future streams, so that their connections can shut down.
     pub fn shut_down(&self) {
         self.shutdown_signal.send_replace(true);
@@ -147,6 +186,16 @@ impl Api {
     pub fn acquire_peer_slot(&self, caller: &Caller) -> Result<StreamSlot, Failure> {
         // The key cannot collide, because user names never contain a newline.
         let key = format!("{}\npeers", caller.user);
+        self.acquire_slot_for_key(&key, caller, self.settings().max_streams)
+    }
+
+    /// Like [`Api::acquire_slot`], but for the stream of all projects. It is counted separately, so
+    /// that the channels of other devices cannot keep a device from syncing.
+    ///
+    /// # Errors
+    /// 429 if the user has reached the limit.
+    pub fn acquire_device_slot(&self, caller: &Caller) -> Result<StreamSlot, Failure> {
+        let key = format!("{}\ndevices", caller.user);
         self.acquire_slot_for_key(&key, caller, self.settings().max_streams)
     }
 

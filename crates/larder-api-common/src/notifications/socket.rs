@@ -167,7 +167,8 @@ pub enum Received {
 /// What carries the messages of a [`Socket`].
 enum Transport {
     Connection(Box<WebSocketStream<TokioIo<Upgraded>>>),
-    /// The connection that carries the channel also exchanges the heartbeats.
+    /// The connection that carries the channel exchanges the heartbeats, and notices when the
+    /// credentials expire.
     Channel(Channel),
 }
 
@@ -303,12 +304,13 @@ impl Socket {
     /// # Cancel safety
     /// This method is cancel safe: no message is lost if the future is dropped.
     pub async fn receive(&mut self) -> Result<Received, CloseReason> {
+        let has_heartbeats = matches!(self.transport, Transport::Connection(_));
         loop {
             let message = tokio::select! {
                 _ = self.shutdown.wait_for(|shutdown| *shutdown) => {
                     return Err(CloseReason::Close(CloseCode::Away));
                 }
-                () = sleep_until(self.next_heartbeat) => break,
+                () = sleep_until(self.next_heartbeat), if has_heartbeats => break,
                 message = self.transport.next() => message,
             };
 
@@ -335,9 +337,7 @@ impl Socket {
 
         // The heartbeat became due before a message arrived.
         self.next_heartbeat = Instant::now() + self.heartbeat;
-        if let Transport::Connection(_) = self.transport {
-            self.missed_heartbeats += 1;
-        }
+        self.missed_heartbeats += 1;
         if self.missed_heartbeats >= MAX_MISSED_HEARTBEATS {
             return Err(CloseReason::Disconnected);
         }

@@ -9,7 +9,7 @@ use larder_rest_proto::{ListPage, Project};
 use std::time::Duration;
 
 /// The number of projects to request at a time.
-const PAGE_SIZE: usize = 100;
+const PAGE_SIZE: usize = 1000;
 /// The maximum number of pages read for one list. The list can be long, because admins also receive
 /// other users' projects.
 const MAX_PAGES: usize = 100;

@@ -60,8 +60,6 @@ struct PeerList {
     /// The value of `confirmed_at` in [`PEERS_FILE`].
     saved_at: Timestamp,
     listener: Option<WireListener>,
-    /// The port that this device listens on or last listened on, or 0 if it never has.
-    port: u16,
     /// True if the listener and the list still have to be sent to the server.
     is_unreported: bool,
     is_connected: bool,
@@ -74,7 +72,6 @@ struct PeerList {
 struct SavedPeers {
     /// When the server last confirmed the list, in seconds of Unix time.
     vouched_at: i64,
-    port: u16,
     peers: Vec<WirePeer>,
     #[serde(default)]
     limits: WireLimits,
@@ -143,15 +140,9 @@ impl Peers {
             let mut list = self.list.lock();
             list.confirmed_at = Timestamp::new(saved.vouched_at, 0);
             list.saved_at = list.confirmed_at;
-            list.port = saved.port;
         }
         self.storage
             .get_or_init(|| (Mutex::new(Disk::new(data_dir.to_owned(), None)), clock));
-    }
-
-    /// Returns the port on which peers expect this device to listen, or 0 if it has never listened.
-    pub fn last_port(&self) -> u16 {
-        self.list.lock().port
     }
 
     /// Sets where this device serves chunks. The server forwards this to peers.
@@ -160,19 +151,10 @@ impl Peers {
         if list.listener.as_ref() == Some(&listener) {
             return;
         }
-        let port = listener
-            .addresses
-            .first()
-            .map_or(list.port, SocketAddr::port);
-        let port_changed = list.port != port;
-        list.port = port;
         list.listener = Some(listener);
         list.is_unreported = true;
         drop(list);
         self.wake.notify_one();
-        if port_changed {
-            self.save();
-        }
     }
 
     /// Authenticates a peer token. Returns the peer if it may still read the project.
@@ -364,7 +346,6 @@ impl Peers {
         list.saved_at = list.confirmed_at;
         let saved = SavedPeers {
             vouched_at: list.confirmed_at.secs(),
-            port: list.port,
             peers: list.to_wire(),
             limits: list.limits,
         };

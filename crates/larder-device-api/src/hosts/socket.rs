@@ -4,7 +4,7 @@
 //! The server sends chunk requests, and the device responds to them in order. Nothing that a device
 //! sends is trusted: the drive verifies each chunk against its hash.
 
-use crate::Service;
+use crate::{Service, limits_changed};
 use http::{Response, request};
 use larder_api_common::notifications::{
     CloseReason, Received, Socket, StreamSlot, Upgrade, upgrade_required,
@@ -19,7 +19,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -27,6 +26,9 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 /// Minimum interval between updates of a device's listening address. Each update makes all its
 /// peers store a new list.
 const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
+/// A Bloom filter takes one more of its user's channel slots for this many encoded bytes. A user
+/// has thousands of slots, which must not all hold a filter of the largest size.
+const FILTER_BYTES_PER_SLOT: usize = 16 << 10;
 
 /// Where a device finds the chunks that it serves over a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +40,7 @@ pub(crate) enum ServedFrom {
 /// The connection of a device.
 struct Session {
     service: Arc<Service>,
-    user: String,
+    caller: Caller,
     source: ServedFrom,
     connection: HostConnection,
     calls: UnboundedReceiver<ChunkCall>,
@@ -46,6 +48,8 @@ struct Session {
     peers: Option<WirePeers>,
     /// When the device last announced its listening address.
     announced_at: Instant,
+    /// See [`FILTER_BYTES_PER_SLOT`].
+    filter_slots: Vec<StreamSlot>,
     _slot: StreamSlot,
 }
 
@@ -76,12 +80,13 @@ pub(crate) async fn open(
     let announced_at = Instant::now() - MIN_ANNOUNCE_INTERVAL;
     let session = Session {
         service: service.clone(),
-        user: caller.user,
+        caller,
         source,
         connection,
         calls,
         peers: None,
         announced_at,
+        filter_slots: Vec::new(),
         _slot: slot,
     };
     Ok(
@@ -111,7 +116,11 @@ impl Session {
 
     /// Relays messages in both directions.
     async fn serve(&mut self, socket: &mut Socket) -> Result<Infallible, CloseReason> {
-        let mut access = self.service.services().records().access_changes();
+        let records = self.service.services().records();
+        let mut access = records.access_changes_in(self.service.number);
+        // Something may have changed since the caller was authorized.
+        access.mark_changed();
+
         let mut limits = self.service.limits.as_ref().map(|limits| limits.changes());
         loop {
             tokio::select! {
@@ -136,7 +145,7 @@ impl Session {
     fn limits(&self) -> WireLimits {
         let limits = self.service.limits.as_ref();
         limits
-            .map(|limits| limits.current(&self.user, self.connection.device()))
+            .map(|limits| limits.current(&self.caller.user, self.connection.device()))
             .unwrap_or_default()
     }
 
@@ -180,6 +189,17 @@ impl Session {
         socket.send(Message::text(text)).await
     }
 
+    /// Takes the slots for a Bloom filter. Returns false if the user has too few left.
+    fn reserve_filter(&mut self, size_bytes: usize) -> bool {
+        while self.filter_slots.len() < size_bytes / FILTER_BYTES_PER_SLOT {
+            match self.service.api.acquire_channel_slot(&self.caller) {
+                Ok(slot) => self.filter_slots.push(slot),
+                Err(_) => return false,
+            }
+        }
+        true
+    }
+
     /// Handles a message from the device. Ends the session if the message violates the protocol.
     async fn handle_message(&mut self, received: Received) -> Result<(), CloseReason> {
         match received {
@@ -199,7 +219,11 @@ impl Session {
             }
             Received::Text(text) => {
                 // An unrecognized state comes from a newer version, and is treated as the default.
-                let state: WireHostState = serde_json::from_str(&text).unwrap_or_default();
+                let mut state: WireHostState = serde_json::from_str(&text).unwrap_or_default();
+                if !self.reserve_filter(state.summary.as_ref().map_or(0, String::len)) {
+                    state.summary = None;
+                }
+
                 let announces_address = state.neighborhood.is_some();
                 if announces_address {
                     sleep_until(self.announced_at + MIN_ANNOUNCE_INTERVAL).await;
@@ -220,17 +244,6 @@ impl Session {
 async fn peers_changed(cache: Option<&Arc<CacheLink>>) {
     match cache {
         Some(cache) => cache.changed().await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Waits until the bandwidth limits may have changed.
-async fn limits_changed(changes: Option<&mut watch::Receiver<()>>) {
-    match changes {
-        // Cannot fail, because the session keeps the sender alive.
-        Some(changes) => {
-            let _ = changes.changed().await;
-        }
         None => std::future::pending().await,
     }
 }

@@ -1,11 +1,14 @@
 //! Notifies devices when the change feed has new entries or their rules have changed.
 //!
 //! An event only contains the feed's new cursor or the new rules version. It is sent over a
-//! WebSocket, or as a server-sent event by the `events` module.
+//! WebSocket, or as a server-sent event by the `events` module. `all_projects` is the stream with
+//! which a device follows all its projects at once.
 
+pub(crate) mod all_projects;
 mod events;
 
 use crate::Service;
+use futures_util::stream;
 use http::{Response, request};
 use larder_api_common::notifications::{
     CloseReason, EventSource, Listener, ResumePoint, Socket, TransferFeed, TransferNotice, Upgrade,
@@ -67,35 +70,15 @@ pub(crate) async fn open(
         cursor,
         rules_version,
     };
-    let mut listener = Listener::new(service.project.clone(), caller.clone(), resume, slot.into());
-    // A mount of the past must not report or take commands as if it were the device's mount of the
-    // project.
-    if service.drive.past_time().is_none() {
-        listener = listener.with_report_requests();
-    }
-
-    let project = service.clone();
-    service
-        .queue
-        .call(move || announce_wanted_files(&project, &caller))
-        .await?;
+    let listener = Listener::new(service.project.clone(), caller, resume, slot.into());
 
     Ok(match upgrade {
         Some(upgrade) => listener.serve(upgrade, DeviceNotifications, transfers),
-        None => events::response(listener),
+        None => events::response(stream::unfold(listener, |mut listener| async {
+            let event = listener.next().await.transpose()?;
+            Some((event, listener))
+        })),
     })
-}
-
-/// Makes a device pick up the files that were requested for it while it was offline.
-fn announce_wanted_files(service: &Service, caller: &Caller) -> Result<()> {
-    let Some(device) = caller.token() else {
-        return Ok(());
-    };
-    let wanted = service.services().transfers().wanted_by(caller)?;
-    if !wanted.is_empty() {
-        service.api.streams().devices.request_report(&device.id);
-    }
-    Ok(())
 }
 
 /// Produces the messages for a device's WebSocket.

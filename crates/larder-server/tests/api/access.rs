@@ -43,7 +43,7 @@ enum RequestBody {
 }
 
 /// The endpoints, spelled as in `PROTOCOL.md`. The last one changes the owner's password.
-const EXPECTED: [(&str, RequestBody, Row); 28] = [
+const EXPECTED: [(&str, RequestBody, Row); 30] = [
     ("GET /projects/PROJECT", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", RequestBody::Nothing, READ),
     (
@@ -132,6 +132,16 @@ const EXPECTED: [(&str, RequestBody, Row); 28] = [
     (
         "GET /drive",
         RequestBody::Nothing,
+        [401, 200, 200, 200, 200, 200, 401, 401, 200, 200, 401],
+    ),
+    (
+        "GET /news",
+        RequestBody::Nothing,
+        [401, 200, 200, 200, 200, 200, 401, 401, 200, 200, 401],
+    ),
+    (
+        "POST /check",
+        RequestBody::Json(r#"{"projects":[]}"#),
         [401, 200, 200, 200, 200, 200, 401, 401, 200, 200, 401],
     ),
     (

@@ -2,9 +2,11 @@
 //! rules, and only its members can find it.
 
 use crate::support::{TestResponse, World, actor, name};
-use larder_core::NodeId;
+use larder_api_common::{ApiSettings, Body};
+use larder_core::{NodeId, Result};
 use larder_services::{Caller, NewToken, ProjectAction, TokenKind};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 /// The Basic credentials of `ann`.
 const ANN: &str = "Basic YW5uOnNlY3JldA==";
@@ -323,4 +325,100 @@ fn each_project_has_its_own_roles_and_rules() {
     assert_eq!(manage("DELETE", "members/vic", b""), 204);
     send("GET", "work%20(ann)", "").assert_problem(404, "not-found");
     assert_eq!(send("GET", "home", "").status, 200);
+}
+
+fn add_folder(world: &World, project: &str) -> Result<()> {
+    let ann = Caller::operator("ann");
+    let handle = world
+        .services
+        .access()
+        .open_project(&ann, project, ProjectAction::Write)?;
+    handle
+        .drive
+        .make_folder(&actor(), NodeId::ROOT, name("plans"), 0o755)?;
+    Ok(())
+}
+
+#[test]
+fn one_stream_names_the_changed_projects_of_its_user_and_no_others() -> Result<()> {
+    let heartbeat_interval = Duration::from_secs(3600);
+    let world = World::with(|settings| ApiSettings {
+        heartbeat_interval,
+        ..settings
+    });
+    let work = add_work_project(&world);
+    let [ann, vic] = ["ann", "vic"].map(|user| world.device(user));
+    device_request(&world, &ann, "GET", &work, "");
+    let next = |stream: &mut Body| -> Value {
+        let frame = world.next_frame(stream).expect("an event arrives");
+        let data = frame.strip_prefix(b"event: device\ndata: ");
+        serde_json::from_slice(data.expect("it is a device event")).expect("the data is JSON")
+    };
+    let [mut anns, mut vics] = [&ann, &vic].map(|device| {
+        let headers = [("Authorization", device.as_str())];
+        let mut stream = world
+            .send_streaming("GET", "/api/v1/news", &headers, b"")
+            .into_body();
+        assert_eq!(next(&mut stream)["check"], true);
+        stream
+    });
+
+    add_folder(&world, &work)?;
+    assert_eq!(next(&mut anns), json!({ "changed": [work] }));
+    let rules = r#"{"version":0,"text":"pin plans"}"#;
+    device_request(&world, &ann, "PUT", "work/devices/current/rules", rules);
+    assert_eq!(next(&mut anns), json!({ "rules": { &work: 1 } }));
+    add_folder(&world, "home")?;
+    assert_eq!(next(&mut vics), json!({ "changed": ["home"] }));
+
+    world
+        .services
+        .members()
+        .remove(&Caller::operator(""), "home", "vic")?;
+    assert_eq!(
+        next(&mut vics),
+        json!({ "changed": ["home"], "projects": true })
+    );
+    world.send(
+        "DELETE",
+        "/api/devices/current",
+        &[("Authorization", &vic)],
+        b"",
+    );
+    assert_eq!(world.next_frame(&mut vics), None);
+    Ok(())
+}
+
+#[test]
+fn a_check_confirms_only_readable_projects_with_the_same_files_and_rules() -> Result<()> {
+    let world = World::new();
+    let work = add_work_project(&world);
+    let [ann, vic] = ["ann", "vic"].map(|user| world.device(user));
+    let positions = ["home", &work].map(|id| {
+        let project = device_request(&world, &ann, "GET", id, "").json();
+        json!({ "id": id, "after": project["cursor"], "rules": "0@" })
+    });
+    let check = |device: &str, positions: &[Value]| {
+        let headers = [
+            ("Authorization", device),
+            ("Content-Type", "application/json"),
+        ];
+        let body = json!({ "projects": positions }).to_string();
+        world.send("POST", "/api/v1/check", &headers, body.as_bytes())
+    };
+    let unchanged = |device: &str| {
+        let response = check(device, &positions).json();
+        [0, 1].map(|index| response["unchanged"][index].is_object())
+    };
+    assert_eq!(unchanged(&ann), [true, true]);
+    assert_eq!(unchanged(&vic), [true, false]);
+
+    add_folder(&world, "home")?;
+    assert_eq!(unchanged(&ann), [false, true]);
+    let rules = r#"{"version":0,"text":"pin plans"}"#;
+    device_request(&world, &ann, "PUT", "work/devices/current/rules", rules);
+    assert_eq!(unchanged(&ann), [false, false]);
+
+    check(&ann, &vec![positions[0].clone(); 257]).assert_problem(400, "invalid");
+    Ok(())
 }

@@ -302,16 +302,22 @@ impl LogStore {
         self.engine.log_bytes()
     }
 
-    /// Returns up to `max_count` of the most recently written chunks that are not leased. Scans the
-    /// whole chunk index.
-    pub fn newest_chunks(&self, max_count: usize) -> Result<Vec<ChunkId>> {
+    /// Returns up to `max_count` of the most recently written chunks that are not leased, and
+    /// passes the leased chunks to `on_leased`. Scans the whole chunk index.
+    pub fn newest_chunks(
+        &self,
+        max_count: usize,
+        mut on_leased: impl FnMut(ChunkId),
+    ) -> Result<Vec<ChunkId>> {
         let mut found = Vec::new();
         self.engine.for_each_slot(&[slot::CHUNK], |key, value| {
             let id = slot::parse_chunk_key(&key)?;
-            if let slot::Slot::Chunk(location) = slot::Slot::decode(&value)?
-                && !self.leases().protects(&id)
-            {
-                found.push((std::cmp::Reverse(location.position), id));
+            if let slot::Slot::Chunk(location) = slot::Slot::decode(&value)? {
+                if self.leases().protects(&id) {
+                    on_leased(id);
+                } else {
+                    found.push((std::cmp::Reverse(location.position), id));
+                }
             }
             if found.len() > max_count.saturating_mul(2) {
                 keep_smallest(&mut found, max_count);

@@ -269,6 +269,11 @@ impl<C: ChunkStore + 'static> Projects<C> {
         self.hosted_cache.evict();
     }
 
+    /// Returns false if a project of a device has received no chunk.
+    pub fn has_received_any(&self, project: ProjectNumber) -> Result<bool> {
+        self.possession.has_received_any(project)
+    }
+
     /// Returns true if a project possesses a chunk. The result is meaningful only if the chunk is
     /// stored or quarantined.
     pub fn possesses(&self, project: ProjectNumber, id: &ChunkId) -> Result<bool> {

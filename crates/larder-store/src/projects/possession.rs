@@ -43,6 +43,8 @@ pub(super) struct Possession<C> {
     has_keys: AtomicBool,
     /// Held while keys are checked against the stored chunks and then updated.
     write_lock: Mutex<()>,
+    /// The projects of a device that have received chunks. `None` until first needed.
+    receivers: Mutex<Option<BTreeSet<ProjectNumber>>>,
     /// The projects whose catalogs may refer to chunks that they do not possess.
     read_checked_projects: RwLock<BTreeSet<ProjectNumber>>,
 }
@@ -56,6 +58,7 @@ impl<C: ChunkStore> Possession<C> {
             chunks,
             leases,
             has_keys,
+            receivers: Mutex::default(),
             write_lock: Mutex::new(()),
             read_checked_projects: RwLock::default(),
         })
@@ -149,7 +152,36 @@ impl<C: ChunkStore> Possession<C> {
     pub(super) fn record_received(&self, project: ProjectNumber, ids: &[ChunkId]) -> Result<()> {
         self.has_keys.store(true, Ordering::Release);
         let edits = ids.iter().map(|id| (key(id, project), Some(Vec::new())));
-        self.apply(edits.collect())
+        self.apply(edits.collect())?;
+
+        if !ids.is_empty()
+            && let Some(receivers) = &mut *self.receivers.lock()
+        {
+            receivers.insert(project);
+        }
+        Ok(())
+    }
+
+    /// Returns false if a project of a device has received no chunk. The first call reads all keys.
+    pub(super) fn has_received_any(&self, project: ProjectNumber) -> Result<bool> {
+        let mut receivers = self.receivers.lock();
+        if let Some(receivers) = &*receivers {
+            return Ok(receivers.contains(&project));
+        }
+
+        // `home` possesses chunks without having keys.
+        let mut found = BTreeSet::from([HOME]);
+        for page in paginate_pages(|last| self.read_page(last)) {
+            for (key, _) in page? {
+                found.insert(parse_key(&key)?.1);
+            }
+        }
+        Ok(receivers.insert(found).contains(&project))
+    }
+
+    fn read_page(&self, last: Option<&KeyValue>) -> Result<Vec<KeyValue>> {
+        self.kv
+            .scan(PREFIX, last.map(|(key, _)| key.as_slice()), PAGE_SIZE)
     }
 
     /// Adds any missing keys for chunks that `project` references. Keys are missing only if the log
@@ -178,11 +210,7 @@ impl<C: ChunkStore> Possession<C> {
 
     /// Deletes the keys of chunks that were deleted.
     pub(super) fn forget_deleted(&self) -> Result<()> {
-        let read = |last: Option<&KeyValue>| {
-            self.kv
-                .scan(PREFIX, last.map(|(key, _)| key.as_slice()), PAGE_SIZE)
-        };
-        for page in paginate_pages(read) {
+        for page in paginate_pages(|last| self.read_page(last)) {
             let mut ids = page?
                 .iter()
                 .map(|(key, _)| parse_key(key).map(|(id, _)| id))

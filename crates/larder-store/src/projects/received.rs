@@ -6,6 +6,7 @@
 
 use larder_core::{ChunkId, Result};
 use parking_lot::Mutex;
+use std::sync::OnceLock;
 
 /// The number of chunks that are recorded in one write.
 const BATCH_CHUNKS: usize = 1024;
@@ -18,6 +19,7 @@ type Record = Box<dyn Fn(&[ChunkId]) -> Result<()> + Send + Sync>;
 pub struct ReceivedChunks {
     record: Record,
     pending: Mutex<Vec<ChunkId>>,
+    on_added: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl ReceivedChunks {
@@ -26,7 +28,13 @@ impl ReceivedChunks {
         Self {
             record: Box::new(record),
             pending: Mutex::default(),
+            on_added: OnceLock::new(),
         }
+    }
+
+    /// Registers `listener`, which is called whenever the project has stored chunks.
+    pub fn set_listener(&self, listener: Box<dyn Fn() + Send + Sync>) {
+        self.on_added.get_or_init(|| listener);
     }
 
     /// Adds chunks whose bytes the project has just stored.
@@ -38,6 +46,9 @@ impl ReceivedChunks {
 
         if is_full {
             self.flush();
+        }
+        if let Some(listener) = self.on_added.get() {
+            listener();
         }
     }
 

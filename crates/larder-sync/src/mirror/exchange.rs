@@ -127,6 +127,36 @@ impl Mirror {
         Ok((changes, more))
     }
 
+    /// Moves the cursor from `after` to `end`, between which the server has found no changes and no
+    /// locks. Returns false if the feed has to be read anyway, for example because a restored
+    /// server may have lost changes that were pushed since `after`.
+    pub(crate) fn skip_unchanged(
+        &self,
+        after: &Cursor,
+        end: Cursor,
+        space: Option<QuotaSpace>,
+    ) -> Result<bool> {
+        let _request_guard = self.server_request_lock.lock();
+        if self.is_recovering() || self.cursor()? != *after || self.acknowledged_cursor()?.is_some()
+        {
+            return Ok(false);
+        }
+        self.set_space(space);
+        self.remote_locks.lock().clear();
+
+        let _store_guard = self.store_lock.lock();
+        let mut records = Vec::from_iter(self.space_record(space));
+        if end != *after {
+            records.push(cursor_record(end));
+        }
+        let update = ServerUpdate {
+            changes: Vec::new(),
+            records,
+        };
+        self.store_server_state(update, |_| Ok(()))?;
+        Ok(true)
+    }
+
     /// Reserves a block of ids. If the user is read-only, or the server temporarily cannot grant
     /// ids, the mirror obtains them later. `is_new` is true if the mirror has just been created.
     pub(super) fn reserve_ids(&self, is_new: bool) -> Result<IdAllocator> {
@@ -159,7 +189,7 @@ impl Mirror {
 
     /// Returns true if the mirror is still waiting for its first ids. Until they arrive it rejects
     /// all changes, because the server has not confirmed that the user has write access.
-    fn is_awaiting_ids(&self) -> bool {
+    pub(crate) fn is_awaiting_ids(&self) -> bool {
         self.ids.may_write() && self.ids.is_pending()
     }
 

@@ -9,6 +9,7 @@ mod convergence;
 mod deleted_folders;
 mod device;
 mod documents;
+mod following;
 mod histories;
 mod hold;
 mod identical;

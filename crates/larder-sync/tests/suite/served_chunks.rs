@@ -51,6 +51,7 @@ fn a_chunk_is_advertised_once_its_lease_has_ended() {
             !is_advertised(),
             "a leased chunk may belong to an unsent change"
         );
+        assert!(!served.is_settled());
         if is_sweeping {
             jobs.store.leases().begin_sweep();
         }
@@ -60,6 +61,7 @@ fn a_chunk_is_advertised_once_its_lease_has_ended() {
             jobs.store.leases().end_sweep();
         }
         assert!(is_advertised(), "is_sweeping: {is_sweeping}");
+        assert!(served.is_settled(), "an idle project needs no timer");
     }
 }
 

@@ -155,6 +155,10 @@ fn device_keeps_pushed_files_that_a_restored_server_lost() {
     world.server.take().expect("the server is running").stop();
     let backup = back_up(&world.server_env);
     world.server = Some(world.server_env.start());
+    // Only the feed can move the cursor of a project that has changed.
+    let mut client = world.server().client();
+    client.ok("PUT", "/dav/home/other", &[], b"");
+    client.ok("DELETE", "/dav/home/other", &[], b"");
     // Drop the device's change feed requests, so that its position in the feed stays older than the
     // backup.
     world.proxy.drop_requests_to(Some(FEED_URL_SUFFIX));

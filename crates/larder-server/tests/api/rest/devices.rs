@@ -46,13 +46,14 @@ impl Laptop {
     }
 
     fn go_online(&self, world: &World) -> Body {
-        let path = format!(
-            "/api/v1/projects/home/news?after={}",
-            world.cursor(&self.authorization)
-        );
+        let headers = [("Authorization", self.authorization.as_str())];
+        let mut stream = world
+            .send_streaming("GET", "/api/v1/news", &headers, b"")
+            .into_body();
         world
-            .send_streaming("GET", &path, &[("Authorization", &self.authorization)], b"")
-            .into_body()
+            .next_frame(&mut stream)
+            .expect("the server asks for a check");
+        stream
     }
 }
 

@@ -1,11 +1,11 @@
 //! Tests the folders that a device merges or creates after the server has rejected a change.
 
 use super::device::{Device, manifest_root};
+use super::following::start_follower;
 use super::{ROOT, follow, name, tree};
 use larder_core::{ErrorKind, NodeContent, NodeKind};
 use larder_store::catalog::NewNode;
 use larder_store::{Catalog, Op};
-use larder_sync::FeedFollower;
 use larder_testkit::Server;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -159,7 +159,7 @@ fn a_merged_folder_is_listed_in_the_background() {
             std::thread::yield_now();
         }
     };
-    let follower = FeedFollower::start(device.deps.clone()).expect("threads start");
+    let follower = start_follower(&device.deps);
     // After this, the initial crawl can no longer come across the merged folder.
     wait_for_file_in(last);
     device.push();

@@ -1,11 +1,11 @@
 //! Tests how a device behaves while its user has read-only access.
 
 use super::device::Device;
+use super::following::start_follower;
 use super::{ROOT, follow, name};
 use larder_core::{ErrorKind, NodeKind};
 use larder_drive::{Actor, Frontend, OpenFlags};
 use larder_store::Catalog;
-use larder_sync::FeedFollower;
 use larder_testkit::{Request, Server};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -151,18 +151,20 @@ fn remote_changes_arrive_while_id_requests_are_rejected() {
     *server.fault.lock() = None;
     let mirror = device.deps.mirror.clone();
     server.is_unreachable.store(true, Ordering::Relaxed);
-    let follower = FeedFollower::start(device.deps.clone()).expect("threads start");
+    let follower = start_follower(&device.deps);
     wait_for("no ids are requested", &|| {
         follower.last_id_error().is_some()
     });
 
     server.is_unreachable.store(false, Ordering::Relaxed);
     server.create(ROOT, "new", NodeKind::File);
+    follower.notify_changes();
     wait_for("the change does not arrive", &|| {
         mirror.local().lookup(ROOT, &name("new")).is_ok()
     });
     let requests = server.request_count();
     wait_for("the feed is not followed", &|| {
+        follower.notify_changes();
         server.request_count() > requests + 1000
     });
     assert!(follower.disconnects() == 0 && follower.failure().is_none());
