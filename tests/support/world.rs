@@ -229,7 +229,7 @@ pub fn push(device: &TestEnv) {
     assert_eq!(pushed.code(), 0, "{pushed}\n{}", device.log());
 }
 
-/// Publishes `folder` in `home/shared`, and waits until the process is ready.
+/// Publishes `folder` in `home/shared`, and returns the device's process.
 pub fn publish(host: &TestEnv, folder: &Path) -> LineProcess {
     publish_with(host, folder, &[])
 }
@@ -237,7 +237,14 @@ pub fn publish(host: &TestEnv, folder: &Path) -> LineProcess {
 /// Like [`publish`], with extra arguments.
 pub fn publish_with(host: &TestEnv, folder: &Path, arguments: &[&str]) -> LineProcess {
     let mut command = host.command(&["publish"]);
-    let process = LineProcess::start(command.args(arguments).arg(folder).arg("home/shared"));
+    super::process::run(command.args(arguments).arg(folder).arg("home/shared"), 60).ok();
+    run_folders(&mut host.command(&[]))
+}
+
+/// Makes `larder`, a command with only global options, the process that runs a device's folders, so
+/// that the test can kill it.
+pub fn run_folders(larder: &mut std::process::Command) -> LineProcess {
+    let process = LineProcess::start(larder.args(["folders", "start", "--foreground", "--stay"]));
     while !process.line(60).starts_with("Ready") {}
     process
 }

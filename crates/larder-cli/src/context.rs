@@ -9,7 +9,6 @@ use larder_daemon::config::options::GlobalOptions;
 use larder_daemon::config::{Config, StoreSettings, logging};
 use larder_daemon::control::client::{self, decode};
 use larder_daemon::control::protocol::{ControlRequest, FoldersRequest};
-use larder_daemon::control::publication;
 use larder_device::credentials::RegisteredServer;
 use larder_device::folders;
 use larder_device::problems::{self, DeviceProblem};
@@ -323,7 +322,7 @@ impl CliContext {
         if self.options.data.is_some() {
             return Ok(vec![store.data]);
         }
-        Ok(target::remotes()?
+        Ok(target::devices()?
             .into_iter()
             .map(|(data, _)| data)
             .collect())
@@ -344,7 +343,7 @@ impl CliContext {
         let mut others = if is_explicit || (has_local && self.options.json) {
             Vec::new()
         } else {
-            [target::open_drives()?, publication::running()].concat()
+            target::open_drives()?
         };
         others.retain(|(data, _)| *data != local.data);
 

@@ -3,12 +3,13 @@
 use crate::context::CliContext;
 use larder_core::Result;
 use larder_daemon::config::options::ServerOptions;
+use larder_device::folders::StoredPath;
 use larder_device::folders::pair;
 use larder_sync::SharedIds;
 use larder_sync::folder::OwnFiles;
 use larder_system::{data_directory, paths};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The directory that holds the state of all synced folders. This name is excluded from syncing, in
 /// case the directory is inside a synced folder.
@@ -40,4 +41,23 @@ pub fn own_files(context: &CliContext) -> OwnFiles {
 pub fn shared_ids(context: &CliContext, login: &str, project: &str) -> Result<SharedIds> {
     let state_root = state_directory(context).ok_or_else(paths::no_home_error)?;
     Ok(pair::shared_ids(&state_root, login, project))
+}
+
+/// Returns the data directory and local folder of each publication from before devices ran them.
+/// `data` is checked in addition to the default directories.
+pub fn old_publications(data: Option<&Path>) -> Vec<(PathBuf, PathBuf)> {
+    let mut candidates = Vec::from_iter(data.map(Path::to_owned));
+    if let Some(Ok(entries)) = paths::published_data().map(std::fs::read_dir) {
+        candidates.extend(entries.flatten().map(|entry| entry.path()));
+    }
+
+    let mut found = Vec::new();
+    for data in candidates {
+        if let Ok(record) = std::fs::read(data.join("publication.json"))
+            && let Ok(StoredPath(dir)) = serde_json::from_slice(&record)
+        {
+            found.push((data, dir));
+        }
+    }
+    found
 }

@@ -5,8 +5,8 @@
 //! local drive.
 
 use larder_core::{DrivePath, Error, Result};
+use larder_daemon::control;
 use larder_daemon::control::fetches::not_remote_error;
-use larder_daemon::control::{self, publication};
 use larder_daemon::drive::mount_table::{self, MountEntry};
 use larder_device::credentials::{RegisteredServer, parse_server_url};
 use larder_device::known_projects::KnownProjects;
@@ -227,24 +227,12 @@ pub fn all_projects_at(folder: &Path) -> Result<Option<MountEntry>> {
     Ok(mount.filter(|mount| mount.is_trusted() && mount.shows_all_projects()))
 }
 
-/// Returns the data directory of the drive whose projects are mounted at `folder`, or of the
-/// running publication of `folder`.
+/// Returns the data directory of the drive whose projects are mounted at `folder`.
 ///
 /// # Errors
-/// `Invalid` if the folder is published several times; errors from [`all_projects_at`].
+/// Same as [`all_projects_at`].
 pub fn drive_at(folder: &Path) -> Result<Option<PathBuf>> {
-    if let Some(mount) = all_projects_at(folder)? {
-        return Ok(Some(mount.data()));
-    }
-
-    let path = normalize(&absolute(folder)?);
-    let mut published = publication::running();
-    published.retain(|(_, dir)| *dir == path);
-    if published.len() > 1 {
-        let message = format!("{} is published in several places", path.display());
-        return Err(Error::invalid(message).with_hint("pass `--data DIR` instead of the path"));
-    }
-    Ok(published.pop().map(|(data, _)| data))
+    Ok(all_projects_at(folder)?.map(|mount| mount.data()))
 }
 
 /// Returns the source and the local path of each project in the top folder of a mount of all
@@ -321,8 +309,7 @@ pub fn remote(path: &Path) -> Result<(PathBuf, DriveTarget)> {
     Ok((source, target))
 }
 
-/// Returns the data directory of the device whose mount contains `path` or is at `path`, or that
-/// publishes `path`.
+/// Returns the data directory of the device whose mount contains `path` or is at `path`.
 ///
 /// # Errors
 /// Same as [`remote`].
@@ -334,25 +321,9 @@ pub fn device_at(path: &Path) -> Result<PathBuf> {
     }
 }
 
-/// Returns the data directory and local path of each mounted device and each published folder.
-///
-/// # Errors
-/// `NotFound` if there are none; errors from reading the mount table.
-pub fn remotes() -> Result<Vec<(PathBuf, PathBuf)>> {
-    let published = publication::running();
-    match devices() {
-        Err(error) if published.is_empty() => Err(error),
-        mounted => Ok(mounted
-            .unwrap_or_default()
-            .into_iter()
-            .chain(published)
-            .collect()),
-    }
-}
-
-/// Like [`remotes`], but falls back to the logins' devices if none is running.
+/// Like [`devices`], but falls back to the logins' devices if none is running.
 pub fn remotes_or_stopped() -> Result<Vec<(PathBuf, PathBuf)>> {
-    remotes().or_else(|error| {
+    devices().or_else(|error| {
         let stopped = login_devices();
         if stopped.is_empty() {
             Err(error)

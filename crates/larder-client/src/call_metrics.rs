@@ -8,7 +8,8 @@ use larder_core::{
 };
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome,
-    RemoteProject, RulesRecord, SendingPause, SplitProject, TreePage, WaitOutcome, WantedSlices,
+    ReadHostedChunk, RemoteProject, RulesRecord, SendingPause, SplitProject, TreePage, WaitOutcome,
+    WantedSlices,
 };
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -202,7 +203,7 @@ impl Origin for CountedOrigin {
 
     fn serve_hosted(
         &self,
-        read_chunk: &mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>),
+        read_chunk: ReadHostedChunk<'_>,
         pause: &dyn Fn() -> Option<SendingPause>,
     ) -> Result<()> {
         self.origin.serve_hosted(read_chunk, pause)

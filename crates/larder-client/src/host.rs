@@ -12,7 +12,7 @@ use crate::socket::{Received, Socket, SocketReader, SocketWriter};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result};
 use larder_device_proto::{
-    ChunkCall, ChunkReply, MAX_PEER_LIST_BYTES, SendingPause, WireHostState,
+    ChunkCall, ChunkReply, MAX_PEER_LIST_BYTES, ReadHostedChunk, SendingPause, WireHostState,
 };
 use larder_policy::{Direction, StreamClass};
 use larder_store::compression::compress;
@@ -25,12 +25,11 @@ use tokio::sync::Notify;
 /// sockets allow only one, but on this socket the server sends no heartbeats while it has no buffer
 /// space for the next chunk.
 const MAX_SILENCE: Duration = Duration::from_secs(45);
+/// How often to check whether a file has been paused, while one of its chunks is being sent.
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of queued calls. A server makes eight at a time.
 const MAX_QUEUED_CALLS: usize = 64;
 
-/// Reads a chunk of a file on this device and appends it to the buffer. Appends nothing if the
-/// chunk no longer exists.
-type ReadChunk<'a> = &'a mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>);
 /// Returns the current sending pause, if any.
 type CurrentPause<'a> = &'a dyn Fn() -> Option<SendingPause>;
 /// The unfinished calls, oldest first.
@@ -42,6 +41,13 @@ struct QueuedCall {
     sent: usize,
 }
 
+enum Reply {
+    /// A file, and an encoded [`ChunkReply`] for it.
+    Chunk(NodeId, Vec<u8>),
+    /// The number of a call whose file is paused.
+    Paused(u32),
+}
+
 /// A connection over which this device serves chunks.
 pub(crate) struct HostSession<'a> {
     pub(crate) origin: &'a HttpOrigin,
@@ -49,7 +55,7 @@ pub(crate) struct HostSession<'a> {
     pub(crate) path: &'a str,
     /// The channel that is already open for `path`, if any.
     pub(crate) channel: Option<Socket>,
-    pub(crate) read_chunk: ReadChunk<'a>,
+    pub(crate) read_chunk: ReadHostedChunk<'a>,
     pub(crate) pause: CurrentPause<'a>,
     /// Adds any updates that the server does not have yet to a state message.
     pub(crate) add_updates: &'a mut dyn FnMut(&mut WireHostState),
@@ -63,7 +69,7 @@ impl HttpOrigin {
     /// Serves requests for chunks of published files until the connection closes.
     pub(crate) fn serve_chunks(
         &self,
-        read_chunk: ReadChunk<'_>,
+        read_chunk: ReadHostedChunk<'_>,
         pause: CurrentPause<'_>,
     ) -> Result<()> {
         let session = HostSession {
@@ -140,16 +146,34 @@ impl HostSession<'_> {
                 socket.send(connection, text).await?;
             }
 
-            let Some(message) = self.next_reply(calls) else {
+            let Some(reply) = self.next_reply(calls) else {
                 tokio::select! {
                     () = self.wake.notified() => {}
                     () = gate_changed => {}
                 }
                 continue;
             };
+            let (file, message) = match reply {
+                Reply::Chunk(file, message) => (file, message),
+                Reply::Paused(number) => {
+                    let state = WireHostState {
+                        paused_call: Some(number),
+                        ..WireHostState::default()
+                    };
+                    let text =
+                        serde_json::to_string(&state).expect("plain values serialize to JSON");
+                    socket.send(connection, text).await?;
+                    continue;
+                }
+            };
+
             // A message cannot be cut short, so a pause in the middle of one ends the connection.
             let sending = socket.send_paced(connection, message.into(), &mut pacer);
-            connection.unless_held(Direction::Up, sending).await?;
+            tokio::select! {
+                biased;
+                sent = connection.unless_held(Direction::Up, sending) => sent?,
+                error = self.until_paused(file) => return Err(error.held()),
+            }
 
             // Let the reader run, because messages that have arrived may cancel some of the queued
             // calls.
@@ -157,8 +181,18 @@ impl HostSession<'_> {
         }
     }
 
+    /// Returns once `file` is paused. No file has the chunk that this asks for, so nothing is read.
+    async fn until_paused(&mut self, file: NodeId) -> Error {
+        loop {
+            tokio::time::sleep(PAUSE_CHECK_INTERVAL).await;
+            if let Err(error) = (self.read_chunk)(file, &ChunkId::HOLE, &mut Vec::new()) {
+                return error;
+            }
+        }
+    }
+
     /// Returns the next chunk of the oldest call, if there is one.
-    fn next_reply(&mut self, calls: &Calls) -> Option<Vec<u8>> {
+    fn next_reply(&mut self, calls: &Calls) -> Option<Reply> {
         let mut calls = calls.lock();
         let QueuedCall { call, sent } = calls.front_mut()?;
         let reply = ChunkReply {
@@ -170,7 +204,10 @@ impl HostSession<'_> {
 
         // The chunk is read into the message, so that it need not be copied there.
         let mut message = reply.encode();
-        (self.read_chunk)(call.node, &call.ids[*sent], &mut message);
+        if (self.read_chunk)(call.node, &call.ids[*sent], &mut message).is_err() {
+            calls.pop_front();
+            return Some(Reply::Paused(reply.number));
+        }
         if let Some(body) = compress(&message[ChunkReply::HEADER_BYTES..]) {
             message = ChunkReply {
                 is_compressed: true,
@@ -180,11 +217,12 @@ impl HostSession<'_> {
             .encode();
         }
 
+        let file = call.node;
         *sent += 1;
         if *sent == call.ids.len() {
             calls.pop_front();
         }
-        Some(message)
+        Some(Reply::Chunk(file, message))
     }
 }
 

@@ -17,11 +17,11 @@ use larder_core::{
 };
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, MAX_SPLIT_NODES, Origin,
-    PushOutcome, RemoteChange, RemoteProject, RulesRecord, SendingPause, SplitProject, TreePage,
-    WaitOutcome, WantedSlices, WireChange, WireChanges, WireEntry, WireLocation, WireLock,
-    WireLockedFiles, WirePage, WireProject, WireResolvedPath, WireRulesUpdate, WireSpace,
-    WireSplits, WireSplitsRequest, WireTreePage, WireTreeRequest, encode_cursor, escape_bytes,
-    parse_cursor, parse_name, parse_number,
+    PushOutcome, ReadHostedChunk, RemoteChange, RemoteProject, RulesRecord, SendingPause,
+    SplitProject, TreePage, WaitOutcome, WantedSlices, WireChange, WireChanges, WireEntry,
+    WireLocation, WireLock, WireLockedFiles, WirePage, WireProject, WireResolvedPath,
+    WireRulesUpdate, WireSpace, WireSplits, WireSplitsRequest, WireTreePage, WireTreeRequest,
+    encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number,
 };
 use larder_drive::Clock;
 use larder_rest_proto::{TransferChange, TransferEntry};
@@ -535,7 +535,7 @@ impl Origin for HttpOrigin {
 
     fn serve_hosted(
         &self,
-        read_chunk: &mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>),
+        read_chunk: ReadHostedChunk<'_>,
         pause: &dyn Fn() -> Option<SendingPause>,
     ) -> Result<()> {
         self.serve_chunks(read_chunk, pause)

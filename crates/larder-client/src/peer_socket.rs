@@ -215,10 +215,11 @@ impl SocketTask {
             origin: &self.origin,
             path: PATH,
             channel,
-            read_chunk: &mut |file, id: &ChunkId, buffer| {
+            read_chunk: &mut |_, id: &ChunkId, buffer| {
                 if let Some(served_chunks) = served_chunks {
-                    served_chunks.find(file, id, buffer);
+                    served_chunks.find_cached(id, buffer);
                 }
+                Ok(())
             },
             pause: &|| served_chunks.and_then(ServedChunks::pause),
             add_updates: &mut |state| {

@@ -42,7 +42,6 @@
 //!     store: config.store(&common)?,
 //!     http: Some(config.server(&ServerOptions::default())?),
 //!     mount: None,
-//!     publish: None,
 //!     own_files: config.own_files(&common, &ServerOptions::default()),
 //!     may_vacate: false,
 //!     admin_password: None,

@@ -30,8 +30,6 @@ pub struct Ready {
     pub is_local_only: bool,
     /// The mount point, if the drive is mounted.
     pub mount: Option<PathBuf>,
-    /// The local folder that is published.
-    pub published: Option<PathBuf>,
     /// A line about each folder that is shown in place, or no longer shown.
     pub shown: Vec<String>,
     /// Number of projects mounted under the mount point, if it shows a whole server.
@@ -127,9 +125,6 @@ impl Ready {
         if let Some(dir) = &self.mount {
             lines.push(format!("Mounted  {}", dir.display()));
         }
-        if let Some(dir) = &self.published {
-            lines.push(format!("Folder   {}", dir.display()));
-        }
         if let Some(number) = self.projects {
             lines.push(format!("Projects {number}"));
         }
@@ -185,12 +180,6 @@ impl Ready {
 
     /// Suggests what to do next.
     fn next_steps(&self) -> Vec<String> {
-        if self.published.is_some() {
-            return vec![
-                "Next     keep this running: other users read the files from this machine"
-                    .to_owned(),
-            ];
-        }
         if let Some(backup) = &self.backup
             && backup.record.view.is_some()
         {
@@ -318,7 +307,6 @@ impl Ready {
             "public_url": self.public_url,
             "fingerprint": self.fingerprint,
             "mount": self.mount.as_ref().map(display),
-            "published": self.published.as_ref().map(display),
             "shown": self.shown,
             "projects": self.projects,
             "no_mount": self.mount_error,

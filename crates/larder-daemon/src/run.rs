@@ -27,8 +27,8 @@ use larder_drive::{Stoppable, Worker};
 use larder_server::listener::HttpListener;
 use larder_server::tls::CertificateSource;
 use larder_store::workers;
+use larder_sync::UnsentFiles;
 use larder_sync::folder::OwnFiles;
-use larder_sync::{PublishSettings, UnsentFiles};
 use larder_system::source::{MountSource, Scope};
 use larder_system::tls::Tls;
 use std::io::{IsTerminal, Write};
@@ -70,8 +70,6 @@ pub struct DaemonPlan {
     pub http: Option<ServerSettings>,
     /// The mount to create, if any.
     pub mount: Option<MountPlan>,
-    /// The local folder to publish, if any.
-    pub publish: Option<PublishSettings>,
     /// The files that a device's folders leave out.
     pub own_files: OwnFiles,
     /// Whether the process obeys a request to vacate the drive while it only runs folders.
@@ -227,11 +225,6 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
         }
     };
 
-    let publishes = plan.publish.is_some();
-    if let Some(settings) = plan.publish {
-        ready.published = Some(settings.dir.clone());
-        publish(&opened, plan.store.project.as_deref(), settings)?;
-    }
     if let (Some(device), Some(port)) = (opened.device(), plan.store.peer_port) {
         device.start_peer_exchange(port);
     }
@@ -251,7 +244,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     ready.backup = opened.backup().map(|(_, backup)| (*backup).clone());
 
     let is_server = http_server.is_some();
-    if let Some(device) = opened.device() {
+    if let Some(device) = opened.shared_device() {
         device.start_folders(MachineSettings {
             own_files: plan.own_files.with([data.clone()]),
             use_peers: plan.store.peer_port.is_some(),
@@ -280,7 +273,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
             .map(|http_server| http_server.health.clone()),
         mounts,
         may_vacate: plan.may_vacate,
-        exits_when_unused: !is_server && !publishes,
+        exits_when_unused: !is_server,
         metrics,
     };
     let handler = Arc::new(RequestHandler::for_daemon(opened, deps));
@@ -331,16 +324,6 @@ async fn back_up_certificate(opened: &OpenDrive) -> Result<()> {
 async fn open(store: StoreSettings) -> Result<OpenDrive> {
     let opened = tokio::task::spawn_blocking(move || client::open(&store)).await;
     opened.unwrap_or_else(|_| Err(Error::internal("opening the drive failed")))
-}
-
-/// Publishes a local folder in a project of a device, until the drive is closed.
-fn publish(opened: &OpenDrive, project: Option<&str>, settings: PublishSettings) -> Result<()> {
-    let (Some(device), Some(project)) = (opened.device(), project) else {
-        return Err(Error::invalid(
-            "this drive is not a mirror of a server's project",
-        ));
-    };
-    device.add(project)?.publish(settings)
 }
 
 /// Creates the planned mount and records the result in `ready`. Failure of an optional mount is not

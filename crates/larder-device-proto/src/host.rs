@@ -110,6 +110,9 @@ pub struct WireHostState {
     /// The Bloom filter of the device's cache in base64, or `None` if unchanged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub summary: Option<String>,
+    /// The number of a call that the device stops answering, because its file is paused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paused_call: Option<u32>,
 }
 
 impl WireHostState {
@@ -121,6 +124,7 @@ impl WireHostState {
             until,
             neighborhood: None,
             summary: None,
+            paused_call: None,
         }
     }
 

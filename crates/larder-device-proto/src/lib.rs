@@ -79,7 +79,7 @@ pub use messages::{
 pub use node::{WireEntry, WireManifestRoot, WireNode};
 pub use origin::{
     ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, PushRejection, QuotaSpace,
-    RemoteChange, RemoteProject, SplitProject, TreePage, WaitOutcome,
+    ReadHostedChunk, RemoteChange, RemoteProject, SplitProject, TreePage, WaitOutcome,
 };
 pub use peers::{
     MAX_PEER_LIST_BYTES, MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement,

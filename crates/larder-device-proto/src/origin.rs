@@ -17,6 +17,10 @@ use std::time::Duration;
 /// source does not have the chunk.
 pub type ChunkCallback<'a> = &'a mut dyn FnMut(usize, Option<Bytes>) -> Result<()>;
 
+/// Appends a chunk of a file on this device to the buffer, or nothing if the chunk no longer
+/// exists. Fails if the file is paused.
+pub type ReadHostedChunk<'a> = &'a mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>) -> Result<()>;
+
 /// The project that a folder has become.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -305,15 +309,13 @@ pub trait Origin: Send + Sync {
 
     /// Serves the server's requests for device-hosted chunks until the connection closes.
     ///
-    /// The first callback appends the requested chunk to the message buffer, or appends nothing if
-    /// the chunk is no longer on this device. No chunks are sent while the second callback returns
-    /// a pause.
+    /// No chunks are sent while the second callback returns a pause.
     ///
     /// # Errors
     /// `Denied` if the device does not have write access.
     fn serve_hosted(
         &self,
-        _find: &mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>),
+        _find: ReadHostedChunk<'_>,
         _pause: &dyn Fn() -> Option<SendingPause>,
     ) -> Result<()> {
         Err(Error::unsupported(

@@ -9,7 +9,7 @@
 //! as a problem, and the others keep working.
 
 use crate::credentials::fetch_drive;
-use crate::folders::{self, FolderEnv, Folders, MachineSettings};
+use crate::folders::{self, Folder, FolderEnv, Folders, MachineSettings, PublishMirrors};
 use crate::follower::DeviceFollower;
 use crate::known_projects::{KnownProject, KnownProjects, ProjectState};
 use crate::meter::BandwidthMeter;
@@ -120,6 +120,21 @@ pub enum SystemEvent {
 }
 
 impl DeviceState {
+    /// Returns the open mirror of a published folder in `project`, or in the only project. Commands
+    /// such as `larder rules` use it if the project has never been mounted.
+    fn publishing(&self, project: Option<&str>) -> Option<&KnownProject> {
+        let mut open = self
+            .known
+            .mirrors()
+            .filter(|known| !known.is_past() && self.sessions.contains_key(&known.number));
+        if let Some(project) = project {
+            return open.find(|known| known.id == project || known.name == project);
+        }
+
+        let first = open.next()?;
+        open.all(|other| other.id == first.id).then_some(first)
+    }
+
     fn session(&self, number: ProjectNumber) -> Option<&Arc<RemoteSession>> {
         self.sessions.get(&number)?.as_ref().ok()
     }
@@ -269,9 +284,10 @@ impl Device {
     }
 
     /// Starts running the folders. A command that opens the device for a moment does not call this.
-    pub fn start_folders(&self, machine: MachineSettings) -> Result<()> {
+    pub fn start_folders(self: &Arc<Self>, machine: MachineSettings) -> Result<()> {
         let deps = &self.deps;
         let env = FolderEnv {
+            mirrors: Arc::<Self>::downgrade(self),
             login: deps.login.clone(),
             client: deps.login.guarded_sibling(&deps.client, |_| true),
             limiter: deps.limiter.clone(),
@@ -296,11 +312,12 @@ impl Device {
         self.state.read().known.clone()
     }
 
-    /// Returns the projects, except those that are still being opened.
+    /// Returns the projects and the mirrors of published folders, except those
+    /// that are still being opened.
     pub fn projects(&self) -> Vec<DeviceProject> {
         let state = self.state.read();
         let mut projects = Vec::new();
-        for known in &state.known.projects {
+        for known in state.known.mirrors() {
             if let Some(session) = state.sessions.get(&known.number) {
                 projects.push(DeviceProject {
                     known: known.clone(),
@@ -330,11 +347,16 @@ impl Device {
             Some(project) => state
                 .known
                 .find(project)
+                .or_else(|| state.publishing(Some(project)))
                 .ok_or_else(|| unknown_error(project))?,
-            None => state.known.only().ok_or_else(|| {
-                Error::invalid("this device has several projects")
-                    .with_hint("give a path inside one of them")
-            })?,
+            None => state
+                .known
+                .only()
+                .or_else(|| state.publishing(None))
+                .ok_or_else(|| {
+                    Error::invalid("this device has several projects")
+                        .with_hint("give a path inside one of them")
+                })?,
         };
 
         match state.sessions.get(&known.number) {
@@ -591,7 +613,10 @@ impl Device {
     pub fn set_conflict_policy(&self, policy: ConflictPolicy) {
         self.settings.lock().policy = policy;
         for session in self.sessions() {
-            session.pusher.set_policy(policy);
+            // A published folder never replaces the work of others.
+            if session.published().is_none() {
+                session.pusher.set_policy(policy);
+            }
         }
     }
 
@@ -691,6 +716,8 @@ impl Device {
         }
     }
 
+    /// Has one mirror exchange the chunks of the project of `session`, including those of all its
+    /// published folders.
     fn exchange_with_peers(&self, session: &RemoteSession) {
         let Some(listener) = self.peer_listener.get() else {
             return;
@@ -700,9 +727,34 @@ impl Device {
             return;
         }
 
+        let state = self.state.read();
+        let same_project = state.known.mirrors().filter(|known| known.id == session.id);
+        let mut mirrors: Vec<_> = same_project
+            .filter_map(|known| Some((known.state, state.session(known.number)?.clone())))
+            .collect();
+        drop(state);
+
+        // Prefer the mirror that has the cache, and then the one that is already exchanging.
+        mirrors.sort_by_key(|(state, mirror)| {
+            (*state == ProjectState::Publishing, mirror.peers().is_none())
+        });
+        let Some(((_, session), others)) = mirrors.split_first() else {
+            if let Some(listener) = listener {
+                listener.remove(&session.id);
+            }
+            return;
+        };
+        for (_, other) in others {
+            other.stop_peer_exchange();
+        }
+
+        let published = mirrors
+            .iter()
+            .filter_map(|(_, mirror)| mirror.published_files.get().cloned())
+            .collect();
         let folder = self.peers_folder(session.number);
         let started = create_private(&folder).and_then(|()| {
-            session.start_peer_exchange(&self.deps.maintenance, &folder, listener.as_ref())
+            session.start_peer_exchange(&self.deps, &folder, listener.as_ref(), published)
         });
         if let Err(error) = started {
             tracing::warn!(%error, "cannot exchange chunks with peers");
@@ -727,6 +779,51 @@ impl Device {
         for session in self.sessions() {
             session.stop();
         }
+    }
+}
+
+impl PublishMirrors for Device {
+    fn open(&self, folder: &Folder) -> Result<Arc<RemoteSession>> {
+        let guard = self.settings.lock();
+        let mut known = self.known();
+        let mirror = known.publication(
+            &folder.local,
+            &folder.project,
+            &folder.project_name,
+            &folder.remote,
+        );
+        self.store_list(known)?;
+
+        let settings = MirrorSettings {
+            // A pin would make the device fetch its own files through the server.
+            fetch_pinned: false,
+            policy: ConflictPolicy::KeepBoth,
+            ..*guard
+        };
+        drop(guard);
+        RemoteSession::open(&mirror, &self.deps, settings).map(Arc::new)
+    }
+
+    fn announce(&self, session: &Arc<RemoteSession>) {
+        let _settings = self.settings.lock();
+        self.state
+            .write()
+            .sessions
+            .insert(session.number, Ok(session.clone()));
+        session.set_network_mode(self.network_mode());
+        self.exchange_with_peers(session);
+        self.changes.send_replace(());
+    }
+
+    fn close(&self, session: &RemoteSession) {
+        session.stop();
+
+        let _settings = self.settings.lock();
+        self.state.write().sessions.remove(&session.number);
+        if !self.is_stopped.load(Ordering::SeqCst) {
+            self.exchange_with_peers(session);
+        }
+        self.changes.send_replace(());
     }
 }
 
@@ -765,7 +862,7 @@ fn new_limiter(
 /// Returns all projects for the evictor, including those that cannot be opened.
 fn cached_projects(state: &DeviceState, jobs: &Maintenance) -> Result<Vec<CachedProject>> {
     let mut cached = Vec::new();
-    for known in &state.known.projects {
+    for known in state.known.mirrors() {
         let session = state.session(known.number);
         cached.push(CachedProject {
             catalog: jobs

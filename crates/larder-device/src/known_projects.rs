@@ -7,8 +7,9 @@ use crate::origin_file::read_json;
 use larder_client::{OwnProject, save_json};
 use larder_core::{ProjectNumber, Result, Role};
 use larder_store::log::Disk;
+use larder_system::json_path;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The file in the data directory that lists the projects.
 pub const MIRRORS_FILE: &str = "mirrors.json";
@@ -39,6 +40,8 @@ pub enum ProjectState {
     GoneWithWork,
     /// The server no longer lists the project, and all changes had been sent.
     Gone,
+    /// This mirror belongs to a published folder, which tracks the state itself.
+    Publishing,
 }
 
 impl KnownProject {
@@ -54,8 +57,19 @@ impl KnownProject {
 
     /// Returns true if a mount of all projects has a folder for this one.
     pub fn is_shown(&self) -> bool {
-        !self.is_past() && self.state != ProjectState::Gone
+        !self.is_past() && !matches!(self.state, ProjectState::Gone | ProjectState::Publishing)
     }
+}
+
+/// The mirror of a published folder. It outlives the folder's removal, so that publishing the
+/// folder again can tell the owner's changes from those of other members.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownPublication {
+    /// The mirrored project, whose ID and name need not be unique.
+    pub mirror: KnownProject,
+    #[serde(with = "json_path")]
+    local: PathBuf,
+    remote: String,
 }
 
 /// The projects that a device mirrors.
@@ -63,6 +77,9 @@ impl KnownProject {
 pub struct KnownProjects {
     /// The projects, with those in the server's list first and in its order.
     pub projects: Vec<KnownProject>,
+    /// The mirrors of published folders, which are never mounted.
+    #[serde(default)]
+    pub publications: Vec<KnownPublication>,
     /// The highest project number so far.
     last_number: u32,
 }
@@ -116,12 +133,48 @@ impl KnownProjects {
         });
     }
 
+    /// Returns the mirror through which `local` is published at `remote` in the project `id`, and
+    /// adds the mirror if necessary.
+    pub(crate) fn publication(
+        &mut self,
+        local: &Path,
+        id: &str,
+        name: &str,
+        remote: &str,
+    ) -> KnownProject {
+        for known in &self.publications {
+            if known.local == local && known.mirror.id == id && known.remote == remote {
+                return known.mirror.clone();
+            }
+        }
+
+        let mirror = KnownProject {
+            number: self.allocate_number(),
+            id: id.to_owned(),
+            name: name.to_owned(),
+            state: ProjectState::Publishing,
+        };
+        self.publications.push(KnownPublication {
+            mirror: mirror.clone(),
+            local: local.to_owned(),
+            remote: remote.to_owned(),
+        });
+        mirror
+    }
+
+    /// Returns the projects, and then the mirrors of published folders.
+    pub(crate) fn mirrors(&self) -> impl Iterator<Item = &KnownProject> {
+        self.projects
+            .iter()
+            .chain(self.publications.iter().map(|known| &known.mirror))
+    }
+
     /// Adds an entry for each catalog among `numbers` that has none, which happens only if the list
     /// was lost. Such a catalog may hold unsent work, so the user has to learn about it.
     pub fn add_orphans(&mut self, numbers: &[ProjectNumber]) {
         for &number in numbers {
             self.last_number = self.last_number.max(number.0);
-            if self.projects.iter().all(|known| known.number != number) {
+            if self.mirrors().all(|known| known.number != number) {
                 let name = format!("unknown-{number}");
                 self.push(KnownProject {
                     number,

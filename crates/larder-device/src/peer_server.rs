@@ -48,8 +48,8 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 /// Maximum number of connections. Authenticated and unauthenticated connections each have their own
 /// limit.
 const MAX_CONNECTIONS: usize = 96;
-/// Number of consecutive ports to try, starting at the configured one. Each drive and each
-/// published folder has its own process, and so needs its own port.
+/// Number of consecutive ports to try, starting at the configured one. Each drive has its own
+/// process, and so needs its own port.
 const PORTS_TO_TRY: u16 = 64;
 /// The port number that lets the kernel choose a free port.
 const ANY_PORT: u16 = 0;
@@ -69,6 +69,8 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
 /// Peers learn which chunks this device serves from a Bloom filter of its chunk list. A request for
 /// the filter rebuilds the list if the list's age is at least this many times its build time.
 const REFRESH_AGE_FACTOR: u32 = 10;
+/// How often to check whether a file has been paused, while one of its chunks is being sent.
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Placeholder port for addresses that nothing is sent to. It is the discard port of RFC 863.
 const DISCARD_PORT: u16 = 9;
 /// The file that holds the port that was used last.
@@ -472,14 +474,21 @@ impl Reply {
         StatusCode::OK
     }
 
+    /// Returns `None` once the peer has lost access.
+    fn peer_name(&self) -> Option<String> {
+        let peer = self.project.origin.peers().authenticate(&self.peer_token)?;
+        Some(peer.name().to_owned())
+    }
+
     /// Sends chunks in the same length-prefixed format as the server.
     async fn send_chunks(self, file: NodeId, ids: Vec<ChunkId>) -> Option<()> {
         for id in ids {
             let served = self.project.served.clone();
-            let frame = tokio::task::spawn_blocking(move || frame(&served, file, &id))
+            let peer = self.peer_name()?;
+            let frame = tokio::task::spawn_blocking(move || frame(&served, &peer, file, &id))
                 .await
                 .ok()?;
-            self.send(frame.into()).await?;
+            self.send_content(file, frame).await?;
         }
         Some(())
     }
@@ -503,18 +512,34 @@ impl Reply {
         for id in ids {
             let served = self.project.served.clone();
             let file = file.clone();
+            let peer = self.peer_name()?;
             let frame = tokio::task::spawn_blocking(move || {
                 let mut slice = Vec::new();
-                served.find(node, &id, &mut slice);
+                served.find(&peer, node, &id, &mut slice);
                 if slice.is_empty() {
                     FrameHeader::Absent.encode().to_vec()
                 } else {
                     length_prefixed(&file.encrypt(&slice))
                 }
             });
-            self.send(frame.await.ok()?.into()).await?;
+            self.send_content(node, frame.await.ok()?).await?;
         }
         self.send(trailer.into()).await
+    }
+
+    /// Like [`Reply::send`], but also gives up once `file` is paused.
+    async fn send_content(&self, file: NodeId, frame: Vec<u8>) -> Option<()> {
+        let mut sending = std::pin::pin!(self.send(frame.into()));
+        loop {
+            if let Ok(sent) = tokio::time::timeout(PAUSE_CHECK_INTERVAL, &mut sending).await {
+                return sent;
+            }
+            let served = self.project.served.clone();
+            let is_paused = tokio::task::spawn_blocking(move || served.is_paused(file));
+            if is_paused.await.ok()? {
+                return None;
+            }
+        }
     }
 
     /// Sends bytes at the rate that the limits allow. Returns `None` once the peer has disconnected
@@ -551,11 +576,11 @@ impl Reply {
 }
 
 /// Reads a chunk into a frame. The chunk is compressed if it shrinks.
-fn frame(served: &ServedChunks, file: NodeId, id: &ChunkId) -> Vec<u8> {
+fn frame(served: &ServedChunks, peer: &str, file: NodeId, id: &ChunkId) -> Vec<u8> {
     let _span = tracing::debug_span!("request", node = %file, chunk = %id).entered();
     // Start with an `Absent` header. If `find` appends the chunk, the header is replaced below.
     let mut frame = FrameHeader::Absent.encode().to_vec();
-    served.find(file, id, &mut frame);
+    served.find(peer, file, id, &mut frame);
     if let Some((header, body)) = frame.split_first_chunk_mut()
         && !body.is_empty()
     {

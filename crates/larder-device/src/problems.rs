@@ -6,7 +6,7 @@
 use crate::credentials::RegisteredServer;
 use crate::device::{Device, DeviceProject};
 use crate::folders;
-use crate::known_projects::KnownProjects;
+use crate::known_projects::{KnownProjects, ProjectState};
 use crate::project_url::device_directory;
 use crate::sent_marker;
 use crate::session::RemoteSession;
@@ -187,6 +187,14 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
             continue;
         };
         for mut problem in mirror_problems(session) {
+            // The mount reports the project's conflicts, and a published folder loses nothing.
+            let is_conflict = matches!(
+                problem.code,
+                DeviceProblemCode::Conflict | DeviceProblemCode::Rejected
+            );
+            if is_conflict && session.published().is_some() && known.find(&session.id).is_some() {
+                continue;
+            }
             if names_projects {
                 problem.summary = format!("{}: {}", project.known.name, problem.summary);
             }
@@ -302,7 +310,8 @@ fn availability_problem(device: &Device, project: &DeviceProject) -> Option<Devi
         shell_quote(&source.to_string_lossy())
     );
 
-    if project.is_gone() {
+    // A published folder reports this itself, and has no files to rescue.
+    if project.is_gone() && project.known.state != ProjectState::Publishing {
         return Some(
             DeviceProblem::new(
                 DeviceProblemCode::ProjectGone,

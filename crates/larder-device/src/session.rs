@@ -22,8 +22,8 @@ use larder_store::projects::ReceivedChunks;
 use larder_store::{Capacity, CapacityStore, Catalog, KvCatalog};
 use larder_sync::{
     ConflictPolicy, ConflictSettings, Emblems, FeedFailure, FeedFollower, HeldChanges, LabelFn,
-    LocalTransfers, Mirror, Pinner, Publication, PublishSettings, PublishStatus, Pusher,
-    ServedChunks, ServedProject, SyncDeps,
+    LocalTransfers, Mirror, Pinner, Publication, PublishScanner, PublishSettings, PublishStatus,
+    PublishedFiles, Pusher, ServedChunks, ServedProject, SyncDeps,
 };
 use larder_system::clock::format_day;
 use larder_system::{actor, random};
@@ -76,11 +76,11 @@ pub struct RemoteSession {
     login: RegisteredServer,
     mirror: Arc<Mirror>,
     deps: SyncDeps,
-    /// The publication of a local folder, if there is one.
-    publication: OnceLock<Publication>,
+    /// Set if this is the mirror of a published folder.
+    pub(crate) published_files: OnceLock<PublishedFiles>,
     /// The connection over which the server tells this device about its peers. Only set if
     /// peer-to-peer transfers are enabled.
-    peers: OnceLock<PeerSocket>,
+    peers: OnceLock<(PeerSocket, Arc<ServedChunks>)>,
     http: Arc<HttpOrigin>,
     /// A wrapper around `http` that counts calls.
     origin: Arc<CountedOrigin>,
@@ -224,7 +224,7 @@ impl RemoteSession {
             login: server,
             mirror,
             deps,
-            publication: OnceLock::new(),
+            published_files: OnceLock::new(),
             peers: OnceLock::new(),
             http,
             origin: counted,
@@ -236,46 +236,48 @@ impl RemoteSession {
         })
     }
 
-    /// Publishes a local folder in the project for the rest of the session.
-    ///
-    /// # Errors
-    /// `Denied` if the user has read-only access, `Conflict` if a folder is already published, and
-    /// errors from spawning threads.
-    pub fn publish(&self, settings: PublishSettings) -> Result<()> {
-        if !self.is_writable() {
-            return Err(Error::denied("this user has read-only access"));
-        }
-        let publication = Publication::start(self.deps.clone(), settings)?;
-        let published = self.publication.set(publication);
-        published.map_err(|_| {
-            let message = "this data directory is already publishing another folder";
-            Error::conflict(message).with_hint("choose another directory with --data")
-        })
+    /// See [`Publication::start`]. Dropping the publication closes the session's connection.
+    pub(crate) fn publish(
+        &self,
+        settings: PublishSettings,
+        transfers: LocalTransfers,
+        on_progress: impl Fn() + Send + Sync + 'static,
+    ) -> Result<(Publication, PublishScanner)> {
+        let (publication, scanner) =
+            Publication::start(self.deps.clone(), settings, transfers, on_progress)?;
+        self.published_files.get_or_init(|| publication.files());
+        Ok((publication, scanner))
     }
 
     /// Starts exchanging this project's chunks with peers. The peer list is stored in the folder
     /// `state`. Without a `listener`, the device can still download from peers.
+    /// Calling this again only replaces the `published` folders that are served.
     pub(crate) fn start_peer_exchange(
         &self,
-        maintenance: &Maintenance,
+        device: &DeviceDeps,
         state: &Path,
         listener: Option<&PeerServer>,
+        published: Vec<PublishedFiles>,
     ) -> Result<()> {
-        if self.peers.get().is_some() {
-            return Ok(());
-        }
-
-        self.http.persist_peers_in(state, Clock::system());
-        let project = ServedProject {
-            number: self.number,
-            catalog: self.catalog.clone(),
-            drive: self.drive.clone(),
-            received: self.received.clone(),
+        let served = if let Some((_, served)) = self.peers.get() {
+            served.clone()
+        } else {
+            self.http.persist_peers_in(state, Clock::system());
+            let project = ServedProject {
+                number: self.number,
+                id: self.id.clone(),
+                catalog: self.catalog.clone(),
+                drive: self.drive.clone(),
+                received: self.received.clone(),
+            };
+            let transfers = device.local_transfers.clone();
+            let served = ServedChunks::new(&device.maintenance, project, transfers, random::fill);
+            let served = Arc::new(served);
+            let socket = PeerSocket::start(&self.http, Some(served.clone()), random::jitter)?;
+            self.peers.get_or_init(|| (socket, served.clone()));
+            served
         };
-        let served = ServedChunks::new(maintenance, project, self.publication.get(), random::fill);
-        let served = Arc::new(served);
-        let socket = PeerSocket::start(&self.http, Some(served.clone()), random::jitter)?;
-        self.peers.get_or_init(|| socket);
+        served.set_published(published);
 
         if let Some(listener) = listener {
             let project = PeerProject {
@@ -311,7 +313,7 @@ impl RemoteSession {
 
     /// Returns the state of the published folder, if there is one.
     pub fn published(&self) -> Option<PublishStatus> {
-        self.publication.get().map(Publication::status)
+        self.published_files.get().map(PublishedFiles::status)
     }
 
     /// Returns true if files can be changed on this device. Asks the server if that is not known
@@ -468,15 +470,17 @@ impl RemoteSession {
         Ok(record)
     }
 
+    /// Stops exchanging chunks with peers, for the rest of the session.
+    pub(crate) fn stop_peer_exchange(&self) {
+        if let Some((socket, _)) = self.peers.get() {
+            socket.stop();
+        }
+    }
+
     /// Stops syncing in both directions.
     pub fn stop(&self) {
         self.pusher.stop();
-        if let Some(socket) = self.peers.get() {
-            socket.stop();
-        }
-        if let Some(publication) = self.publication.get() {
-            publication.stop();
-        }
+        self.stop_peer_exchange();
         // Stopping the follower cancels all calls to the server. If they were canceled any earlier,
         // the follower would mistake that for a lost connection.
         self.follower.stop();

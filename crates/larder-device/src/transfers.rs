@@ -9,7 +9,7 @@ use crate::session::RemoteSession;
 use larder_bandwidth::limit_table::ModeChoice;
 use larder_core::{Error, NodeId, Result, existing};
 use larder_device_proto::{escape_bytes, unescape_bytes};
-use larder_drive::fetch::{FetchCommand, is_at_or_below};
+use larder_drive::fetch::{FetchCommand, PausedPaths, is_at_or_below};
 use larder_policy::{Direction, Gate, Hold, NetworkMode, TransferState};
 use larder_rest_proto::{
     DeviceTransfer, ListedTransfer, PausedPath, TransferActivity, TransferCause, TransferDirection,
@@ -84,10 +84,35 @@ impl Scope {
     /// Returns the rows as their sources report them. Rows in projects may lack their paths.
     fn rows(&self, device: &Device) -> Result<Vec<DeviceTransfer>> {
         let mut rows = Vec::new();
-        if let Some(root) = &self.local {
-            rows = device.local_transfers().list();
-            rows.retain(|row| local_path(&row.target).is_none_or(|path| path.starts_with(root)));
+        for mut row in device.local_transfers().list() {
+            match &row.target {
+                TransferTarget::Local { .. } => {
+                    if let (Some(root), Some(path)) = (&self.local, local_path(&row.target))
+                        && path.starts_with(root)
+                    {
+                        rows.push(row);
+                    }
+                }
+                // A peer is reading a cached file.
+                TransferTarget::Node { project, .. } => {
+                    let scope = self
+                        .nodes
+                        .iter()
+                        .find(|(session, _)| session.id == *project);
+                    let (Some((session, root)), Some(file)) = (scope, node_id(&row.target)) else {
+                        continue;
+                    };
+                    let catalog = session.unfiltered_catalog();
+                    if PausedPaths::load(catalog)?.covers(catalog, file)? {
+                        row.state = TransferActivity::Paused;
+                    }
+                    if is_at_or_below(catalog, file, *root) {
+                        rows.push(row);
+                    }
+                }
+            }
         }
+
         for (session, root) in &self.nodes {
             rows.extend(uploads(session, *root)?);
             rows.extend(downloads(session, *root)?);

@@ -63,6 +63,7 @@ mod receiver;
 mod residency;
 mod self_contained;
 mod served_chunks;
+mod served_files;
 mod shared_ids;
 mod sync_deps;
 mod watcher;
@@ -78,7 +79,7 @@ pub use mirror::{Mirror, MirrorPush};
 pub use parallel::{group_by_size, parallel_for_each};
 pub use part_file::{PartFile, supports_syncfs};
 pub use pinner::Pinner;
-pub use publish::{Publication, PublishSettings, PublishStatus};
+pub use publish::{Publication, PublishScanner, PublishSettings, PublishStatus, PublishedFiles};
 pub use push::{
     ConflictSettings, FileUpload, HeldChanges, PushStatus, Pusher, StepOutcome, UnsentFiles,
     UploadState, Uploader, Uploads,

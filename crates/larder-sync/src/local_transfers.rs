@@ -4,6 +4,7 @@
 //! The code that moves a file holds a [`LocalTransfer`], reports its progress there, and asks it
 //! whether to continue. The device lists and controls all of them through [`LocalTransfers`].
 
+use crate::served_files::{ServedFile, ServedFiles};
 use larder_core::{Error, Result};
 use larder_device_proto::{Cancel, escape_bytes};
 use larder_policy::{Speed, Tick};
@@ -29,6 +30,7 @@ pub struct LocalTransfers(Arc<Mutex<State>>);
 struct State {
     next_id: u64,
     entries: BTreeMap<u64, Entry>,
+    served: ServedFiles,
     paused: BTreeSet<PathBuf>,
     listeners: Vec<Weak<ControlListener>>,
     queue_listener: Option<Box<dyn Fn() + Send>>,
@@ -124,7 +126,8 @@ impl LocalTransfers {
         }
     }
 
-    /// Returns the transfers in the order in which they were queued.
+    /// Returns the transfers in the order in which they were queued, and then the files that others
+    /// are reading from this device.
     pub fn list(&self) -> Vec<DeviceTransfer> {
         let state = self.0.lock();
         let mut transfers = Vec::new();
@@ -155,7 +158,23 @@ impl LocalTransfers {
                 state: activity,
             });
         }
+
+        for mut served in state.served.list(Instant::now()) {
+            if state.is_paused(Path::new(&served.path)) {
+                served.state = TransferActivity::Paused;
+            }
+            transfers.push(served);
+        }
         transfers
+    }
+
+    /// Records a request for a chunk of `file`, which this device has answered with `bytes`.
+    pub(crate) fn record_served(&self, file: ServedFile, bytes: usize) {
+        let mut state = self.0.lock();
+        state.served.record(file, bytes as u64, Instant::now());
+        if let Some(listener) = &state.queue_listener {
+            listener();
+        }
     }
 
     /// Returns the files and folders that are paused.

@@ -1,23 +1,26 @@
 //! Serves chunks to peers: cached chunks that were downloaded from or uploaded to the server, and
-//! the chunks of the device's published folder.
+//! the chunks of the device's published folders.
 //!
 //! A chunk that belongs only to an unsent change must never be served or advertised, because a peer
 //! could use that to confirm a guess about its content. Only chunks on an explicit list are
 //! therefore served, and the list is rebuilt after changes. All projects share one store, so the
 //! list has only the chunks that this project has received.
 
-use crate::Publication;
+use crate::LocalTransfers;
 use crate::outbox::MirrorStore;
-use crate::publish::{FindChunk, published_files};
+use crate::publish::PublishedFiles;
+use crate::served_files::ServedFile;
 use bytes::Bytes;
 use larder_core::{ChunkId, NodeId, ProjectNumber, Result};
 use larder_device_proto::{SendingPause, SliceCipher, SliceRequest, file_marker};
+use larder_drive::fetch::PausedPaths;
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{Drive, Subscription};
 use larder_policy::peers::BloomFilter;
+use larder_rest_proto::TransferTarget;
 use larder_store::log::LogStore;
 use larder_store::projects::ReceivedChunks;
-use larder_store::{ChunkStore, KvCatalog, Projects};
+use larder_store::{Catalog, ChunkStore, KvCatalog, Projects};
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,6 +31,8 @@ use std::time::{Duration, Instant};
 pub struct ServedProject {
     /// The project's number in the device's store.
     pub number: ProjectNumber,
+    /// The project's ID on the server.
+    pub id: String,
     /// The project's mirror and outbox.
     pub catalog: Arc<KvCatalog>,
     /// The project's drive.
@@ -41,7 +46,8 @@ pub struct ServedChunks {
     store: Arc<LogStore>,
     projects: Arc<Projects<LogStore>>,
     project: ServedProject,
-    find_published: Option<FindChunk>,
+    published: Mutex<Vec<(PublishedFiles, Subscription)>>,
+    transfers: LocalTransfers,
     random: fn(&mut [u8]),
     list: Mutex<ChunkList>,
     /// Locked while the list is being rebuilt.
@@ -100,15 +106,14 @@ struct ChangeToken {
 }
 
 impl ServedChunks {
-    /// Serves the chunks of `project` in the store of `jobs`, and the chunks of its published
-    /// folder.
+    /// Serves the chunks of `project` in the store of `jobs`, and lists the files that peers read
+    /// in `transfers`.
     pub fn new(
         jobs: &Maintenance,
         project: ServedProject,
-        publication: Option<&Publication>,
+        transfers: LocalTransfers,
         random: fn(&mut [u8]),
     ) -> Self {
-        let find_published = publication.map(Publication::finder);
         let activity = Arc::<ProjectActivity>::default();
         let on_chunks = activity.clone();
         project
@@ -122,7 +127,8 @@ impl ServedChunks {
             store: jobs.store.clone(),
             projects: jobs.projects.clone(),
             project,
-            find_published,
+            published: Mutex::default(),
+            transfers,
             random,
             list: Mutex::default(),
             last_attempt: Mutex::default(),
@@ -131,9 +137,27 @@ impl ServedChunks {
         }
     }
 
+    /// Replaces the published folders whose files are served.
+    pub fn set_published(&self, folders: Vec<PublishedFiles>) {
+        let mut published = Vec::new();
+        for files in folders {
+            let activity = self.activity.clone();
+            let subscribers = files.drive().subscribers();
+            let subscription = subscribers.subscribe(Box::new(move |_| activity.record()), None);
+            published.push((files, subscription));
+        }
+        *self.published.lock() = published;
+        self.activity.record();
+    }
+
+    fn published(&self) -> Vec<PublishedFiles> {
+        let published = self.published.lock();
+        published.iter().map(|(files, _)| files.clone()).collect()
+    }
+
     /// Returns true if the device also serves a published folder.
     pub fn is_publishing(&self) -> bool {
-        self.find_published.is_some()
+        !self.published.lock().is_empty()
     }
 
     /// Returns the current pause, if uploads are paused or the network mode is not online.
@@ -141,9 +165,47 @@ impl ServedChunks {
         self.project.drive.fetcher()?.sending_pause()
     }
 
-    /// Appends a chunk to `buffer`, or nothing if the chunk is not currently served. `file` is only
-    /// needed for published chunks. May block on disk I/O.
-    pub fn find(&self, file: NodeId, id: &ChunkId, buffer: &mut Vec<u8>) {
+    /// Returns true if the user has paused `file`, in a mount or in a published folder.
+    pub fn is_paused(&self, file: NodeId) -> bool {
+        let catalog = &*self.project.catalog;
+        let in_mount = PausedPaths::load(catalog).and_then(|paused| paused.covers(catalog, file));
+        in_mount.unwrap_or(true) || self.published().iter().any(|files| files.is_paused(file))
+    }
+
+    /// Appends a cached or published chunk of `file` to `buffer`, and lists the file as being sent
+    /// to `peer`. Appends nothing if the chunk is not currently served. May block on disk I/O.
+    pub fn find(&self, peer: &str, file: NodeId, id: &ChunkId, buffer: &mut Vec<u8>) {
+        let catalog = &*self.project.catalog;
+        if self.pause().is_some() || self.is_paused(file) {
+            return;
+        }
+
+        let start = buffer.len();
+        self.find_cached(id, buffer);
+        if buffer.len() > start
+            && let Ok(node) = catalog.node(file)
+        {
+            let served = ServedFile {
+                target: TransferTarget::Node {
+                    project: self.project.id.clone(),
+                    node: file.0.to_string(),
+                },
+                path: String::new(),
+                peer: Some(peer.to_owned()),
+                size_bytes: node.size_bytes(),
+            };
+            self.transfers.record_served(served, buffer.len() - start);
+        }
+
+        for files in self.published() {
+            if buffer.len() == start {
+                files.find(peer, file, id, buffer);
+            }
+        }
+    }
+
+    /// Like [`ServedChunks::find`], for the server, which asks for cached chunks without a file.
+    pub fn find_cached(&self, id: &ChunkId, buffer: &mut Vec<u8>) {
         if self.pause().is_some() {
             return;
         }
@@ -156,12 +218,9 @@ impl ServedChunks {
         // The chunk may have been evicted or be corrupt. The peer then tries another source.
         if is_listed && self.is_received(id) {
             match self.store.get(id) {
-                Ok(body) => return buffer.extend_from_slice(&body),
+                Ok(body) => buffer.extend_from_slice(&body),
                 Err(_) => self.activity.record(),
             }
-        }
-        if let Some(find) = &self.find_published {
-            find(file, id, buffer);
         }
     }
 
@@ -285,8 +344,8 @@ impl ServedChunks {
             .collect::<Result<_>>()?;
         let unsent = self.project.catalog.unsent_chunks(&*self.store, &changed)?;
         ids.retain(|id| !unsent.contains(&id.prefix()) && self.is_received(id));
-        if self.is_publishing() {
-            for file in published_files(&*self.project.catalog) {
+        for files in self.published() {
+            for file in files.nodes() {
                 ids.push(file_marker(file?));
             }
         }

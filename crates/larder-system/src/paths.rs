@@ -152,7 +152,7 @@ pub fn devices_data() -> Option<PathBuf> {
     Some(user_data()?.join("larder-devices"))
 }
 
-/// Returns the parent of all published folders' data directories.
+/// Returns the parent of the data directories that earlier versions gave to published folders.
 pub fn published_data() -> Option<PathBuf> {
     Some(user_data()?.join("larder-published"))
 }

@@ -4,7 +4,7 @@ use crate::support::http::{Client, JSON};
 use crate::support::process;
 use crate::support::server::{LineProcess, PASSWORD, Server, TestEnv, binary};
 use crate::support::websocket::WebSocket;
-use crate::support::world::publish;
+use crate::support::world::{publish, run_folders};
 use larder_device_proto::{FrameHeader, MAX_CHUNK_BYTES};
 use larder_store::compression::decompress;
 use serde_json::{Value, json};
@@ -482,6 +482,7 @@ fn logout_revokes_access_unless_a_folder_is_in_use() {
     let published = publish(&device, &folder);
     assert_rejected();
     drop(published);
+    device.run(&["folders", "remove", &name], 60).ok();
     let watching =
         LineProcess::start(&mut device.command(&["sync", &name, "home/notes", "--watch"]));
     // Wait for the summary of the first sync run.
@@ -572,8 +573,12 @@ fn commands_accept_the_path_of_a_published_folder() {
         command.arg(name).arg(&folder);
         command
     };
-    let published = LineProcess::start(command("publish").arg("home/shared"));
-    while !published.line(60).starts_with("Ready") {}
+    process::run(command("publish").arg("home/shared"), 60).ok();
+    let published = run_folders(
+        Command::new(binary())
+            .env_clear()
+            .env("HOME", host.path("home")),
+    );
 
     for name in ["status", "limit", "pause", "resume", "push"] {
         process::run(&mut command(name), 60).ok();
@@ -606,11 +611,21 @@ fn publish_fails_early_if_not_possible() {
 
     let host = TestEnv::new();
     host.log_in(server.address());
-    let published = publish(&host, &folder);
+    let old = host.path("home/.local/share/larder-published/old");
+    std::fs::create_dir_all(&old).expect("the folder is created");
+    std::fs::write(old.join("publication.json"), format!("{folder:?}")).expect("it is written");
     let rejected = host.run(&publish_args, 60);
     assert!(
-        rejected.code() != 0 && rejected.stderr.contains("is already published"),
+        rejected.code() != 0 && rejected.stderr.contains("earlier version"),
         "{rejected}"
+    );
+
+    std::fs::rename(old, host.path("old")).expect("it is moved");
+    let published = publish(&host, &folder);
+    host.run(&publish_args, 60).ok();
+    assert_eq!(
+        host.json(&["folders"], 60).as_array().map(Vec::len),
+        Some(1)
     );
     drop(published);
     assert!(server.stop().success());

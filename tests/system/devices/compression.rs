@@ -84,16 +84,15 @@ fn host_devices_compress_published_files() {
     fs::write(folder.join("log"), &content).expect("the file is written");
     assert_traffic_below(&world, content.len() / 20, || {
         let _process = publish(&host, &folder);
-        // A new file is published only once it has stopped changing.
-        let head = || {
+        // A new file is readable once it has stopped changing, and its host has connected.
+        let get = || {
             world
                 .server()
                 .client()
-                .send("HEAD", "/dav/home/shared/log", &[], b"")
+                .send("GET", "/dav/home/shared/log", &[], b"")
         };
         assert!(eventually(
-            || head().is_ok_and(|response| response.is_success())
+            || get().is_ok_and(|response| response.body == content)
         ));
-        assert!(world.get("shared/log") == content);
     });
 }

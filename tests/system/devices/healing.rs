@@ -6,7 +6,8 @@
 use crate::server::maintenance::flip_bit;
 use crate::support::eventually;
 use crate::support::remote::{MIB, RemoteWorld};
-use crate::support::server::{LineProcess, TestEnv};
+use crate::support::server::TestEnv;
+use crate::support::world::publish_with;
 use std::fs;
 
 const TIMEOUT_S: u64 = 120;
@@ -98,8 +99,7 @@ fn published_file_is_served_from_a_cache_when_its_host_is_offline() {
         fs::write(folder.join(name), &body).expect("the file is written");
         body
     });
-    let mut command = host.command(&["publish", "--keep-at-server", "never"]);
-    let publisher = LineProcess::start(command.arg(&folder).arg("home/shared"));
+    let publisher = publish_with(&host, &folder, &["--keep-at-server", "never"]);
     let device = world.mount();
     assert!(eventually(|| world
         .read("shared/film")

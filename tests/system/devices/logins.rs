@@ -7,8 +7,9 @@ use crate::support::http::{Client, JSON};
 use crate::support::process::{self, ProcessOutput};
 use crate::support::proxy::Proxy;
 use crate::support::server::{LineProcess, PASSWORD, TestEnv, binary};
-use crate::support::world::{World, snapshot_tree};
+use crate::support::world::{World, run_folders, snapshot_tree};
 use larder_device::credentials::directory_name;
+use larder_device::known_projects::KnownProjects;
 use larder_system::data_directory::create_private;
 use larder_testkit::Random;
 use serde_json::{Value, json};
@@ -278,12 +279,12 @@ fn known_fault_logout_removes_a_cached_file_that_this_machine_publishes() {
     fs::write(laptop.env.path("films/film"), &film).expect("it is written");
 
     let publish = ["publish", "--keep-at-server=never", "films", "home/films"];
-    let publisher = LineProcess::start(&mut laptop.command(&publish));
+    laptop.run(&publish).ok();
     laptop.while_mounted(|home| {
         let is_read = || fs::read(home.join("films/film")).is_ok_and(|read| read == film);
         assert!(eventually(is_read));
     });
-    drop(publisher);
+    laptop.run(&["folders", "remove", "films"]).ok();
 
     let logout = laptop.log_out();
     assert!(
@@ -406,6 +407,16 @@ fn another_user_logs_the_first_out_unless_a_mount_is_running() {
     world.shut_down(Vec::new());
 }
 
+/// Publishes `films` at `to`, and returns how many mirrors the device has for published folders.
+fn publish_and_count_mirrors(laptop: &Laptop, to: &str) -> usize {
+    laptop.run(&["publish", "films", to]).ok();
+    let _process = run_folders(&mut laptop.command(&[]));
+    laptop.run(&["push", "--wait"]).ok();
+
+    let known = KnownProjects::read(&laptop.caches()[0]).expect("the list is read");
+    known.publications.len()
+}
+
 #[test]
 fn the_state_of_synced_and_published_folders_belongs_to_one_account() {
     let Some(world) = World::new() else { return };
@@ -414,13 +425,8 @@ fn the_state_of_synced_and_published_folders_belongs_to_one_account() {
         fs::create_dir(laptop.env.path(folder)).expect("the folder is created");
     }
     let sync = || laptop.run(&["sync", "notes", "home/notes"]);
-    let publish_and_count_stores = || {
-        LineProcess::start(&mut laptop.command(&["publish", "films", "home/films"]))
-            .line(TIMEOUT_SECS);
-        entries(&laptop.env.path("home/.local/share/larder-published")).len()
-    };
     sync().ok();
-    assert_eq!(publish_and_count_stores(), 1);
+    assert_eq!(publish_and_count_mirrors(&laptop, "home/films"), 1);
 
     let login = laptop.log_in("admin").ok();
     assert!(
@@ -429,14 +435,11 @@ fn the_state_of_synced_and_published_folders_belongs_to_one_account() {
     );
     let rejected = sync();
     assert!(rejected.stderr.contains("another user"), "{rejected}");
-    let rejected = laptop.run(&["publish", "films", "home/films"]);
-    assert!(rejected.stderr.contains("another account"), "{rejected}");
-    let with_data = ["publish", "films", "home/films", "--data", "state"];
-    LineProcess::start(&mut laptop.command(&with_data)).line(TIMEOUT_SECS);
+    assert!(laptop.run(&["folders"]).ok().stdout.contains("No folders"));
 
     laptop.log_in("anna").ok();
     sync().ok();
-    assert_eq!(publish_and_count_stores(), 1);
+    assert_eq!(publish_and_count_mirrors(&laptop, "home/films"), 1);
     world.shut_down(Vec::new());
 }
 
@@ -445,16 +448,13 @@ fn a_published_folder_keeps_its_state_when_its_project_is_renamed() {
     let Some(world) = World::new() else { return };
     let laptop = Laptop::of_anna(&world);
     fs::create_dir(laptop.env.path("films")).expect("the folder is created");
-    let publish_and_count_stores = |to| {
-        LineProcess::start(&mut laptop.command(&["publish", "films", to])).line(TIMEOUT_SECS);
-        entries(&laptop.env.path("home/.local/share/larder-published")).len()
-    };
-    assert_eq!(publish_and_count_stores("private/films"), 1);
+    let publish = |to| publish_and_count_mirrors(&laptop, to);
+    assert_eq!(publish("private/films"), 1);
 
     let mut anna = Client::new(world.server().address(), "anna", PASSWORD);
     rename_project(&mut anna, "private", "mine");
     assert_eq!(
-        ["mine/films", "mine/other", "home/films"].map(publish_and_count_stores),
+        ["mine/films", "mine/other", "home/films"].map(publish),
         [1, 2, 3]
     );
     world.shut_down(Vec::new());

@@ -490,3 +490,34 @@ fn peers_send_text_compressed() {
     );
     assert!(decompress(payload, text.len()).expect("the payload is valid") == text);
 }
+
+#[test]
+fn a_mounted_device_lists_the_cached_and_published_files_that_a_peer_reads() {
+    let Some(world) = World::new() else { return };
+    put(&world, "film", 8 << 20);
+    let [seeder, reader] = [(); 2].map(|()| world.device());
+    fetch(&seeder, "film");
+    let folder = seeder.env.path("footage");
+    fs::create_dir(&folder).expect("the folder is created");
+    fs::write(folder.join("clip"), world.random_bytes(8 << 20)).expect("it is written");
+    let folder = folder.display().to_string();
+    run_command(&seeder, &["publish", &folder, "home/footage"]);
+    assert!(eventually(|| reader.path("footage/clip").exists()));
+    wait_for_peers(&reader.env, 1);
+
+    run_command(&reader, &["limit", "--down", "2MiB/s"]);
+    run_command(&seeder, &["limit", "--up", "2MiB/s"]);
+    for name in ["film", "footage/clip"] {
+        let is_listed = || {
+            let list = seeder.env.json(&["transfers"], TIMEOUT_SECS);
+            let mut rows = list["transfers"].as_array().into_iter().flatten();
+            rows.any(|row| row["cause"] == "peer" && row["path"].to_string().contains(name))
+        };
+        let path = reader.path(name);
+        let read = std::thread::spawn(|| fs::read(path));
+        assert!(eventually(is_listed), "{name}");
+        read.join().expect("no panic").expect("the file is read");
+    }
+    run_command(&seeder, &["folders", "remove", &folder]);
+    world.shut_down(vec![seeder, reader]);
+}

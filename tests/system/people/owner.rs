@@ -10,7 +10,7 @@ use crate::support::process::signal;
 use crate::support::rates::{MIB, Transfer};
 use crate::support::server::{LineProcess, Server, TestEnv};
 use crate::support::watchdog::Watchdog;
-use crate::support::world::{publish, publish_with};
+use crate::support::world::{publish, publish_with, run_folders};
 use crate::support::{eventually, missing_requirement, skip, within};
 use larder_core::ChunkId;
 use larder_drive::Clock;
@@ -196,7 +196,7 @@ fn members_read_a_published_folder_from_its_owner() {
     }
 
     // When the owner comes back, no file is read and hashed again.
-    let _publisher = sharing.publish();
+    let _publisher = run_folders(&mut owner.command(&[]));
     assert!(eventually(
         || sharing.read("/dav/home/shared/later") == b"kept here"
     ));
@@ -581,4 +581,75 @@ fn owner_edits_do_not_overwrite_changes_by_others() {
     fs::remove_file(&notes).expect("the file is removed");
     ["e", "f"].into_iter().for_each(publish_later);
     assert_eq!(sharing.read(path), b"by others");
+}
+
+#[test]
+fn a_reader_waits_for_a_paused_file_while_others_are_served() {
+    let sharing = Sharing::with_video(4 << 20);
+    let Sharing { owner, folder, .. } = &sharing;
+    fs::write(folder.join("notes"), "to do").expect("the file is written");
+    let _publisher = sharing.publish();
+    owner.run(&["push", "--wait"], 60).ok();
+    assert!(eventually(
+        || sharing.video_meta()["held_by"][0]["online"] == true
+    ));
+
+    let film = folder.join("2026/film").display().to_string();
+    owner.run(&["pause", &film], 60).ok();
+    let mut client = sharing.server.client();
+    let reader = std::thread::spawn(move || client.ok("GET", VIDEO, &[], b"").body);
+    let listed = || owner.json(&["transfers"], 60)["transfers"][0].clone();
+    assert!(eventually(|| listed()["state"] == "paused"), "{}", listed());
+    assert_eq!(sharing.read("/dav/home/shared/notes"), b"to do");
+    assert_eq!(listed()["done_bytes"], 0);
+
+    owner.run(&["resume", &film], 60).ok();
+    assert!(reader.join().expect("the read succeeds") == sharing.video);
+}
+
+#[test]
+fn a_missing_disk_is_a_problem_and_max_delete_applies_once() {
+    let sharing = Sharing::with_video(1000);
+    let Sharing { owner, folder, .. } = &sharing;
+    let _publisher = sharing.publish();
+    let path = folder.display().to_string();
+
+    for _ in 0..2 {
+        assert!(eventually(|| sharing.has_file(VIDEO)));
+        fs::rename(folder.join("2026"), owner.path("away")).expect("it is moved");
+        assert!(eventually(|| owner
+            .run(&["status", "--json"], 60)
+            .stdout
+            .contains("folder_failed")));
+        assert!(sharing.has_file(VIDEO));
+
+        owner
+            .run(&["publish", &path, "home/shared", "--max-delete=100"], 60)
+            .ok();
+        assert!(eventually(|| !sharing.has_file(VIDEO)));
+        fs::rename(owner.path("away"), folder.join("2026")).expect("it is moved back");
+    }
+}
+
+#[test]
+fn a_removed_folder_continues_from_its_records_beside_another() {
+    let sharing = Sharing::with_video(1000);
+    let Sharing { owner, folder, .. } = &sharing;
+    let _publisher = sharing.publish();
+    let [path, inner] = [folder, &folder.join("2026")].map(|path| path.display().to_string());
+    owner.run(&["publish", &inner, "home/second"], 60).ok();
+    owner.run(&["push", "--wait"], 60).ok();
+
+    owner.run(&["folders", "remove", &path], 60).ok();
+    fs::write(folder.join("2026/film"), "cut").expect("the file is written");
+    assert!(eventually(
+        || sharing.read("/dav/home/second/film") == b"cut"
+    ));
+    assert_eq!(
+        sharing.video_meta()["hash"],
+        ChunkId::from_body(&sharing.video).to_string()
+    );
+
+    owner.run(&["publish", &path, "home/shared"], 60).ok();
+    assert!(eventually(|| sharing.read(VIDEO) == b"cut"));
 }

@@ -5,7 +5,7 @@ use crate::support::process::{self, RunningProcess};
 use crate::support::proxy::Proxy;
 use crate::support::server::{LineProcess, PASSWORD, Server, TestEnv};
 use crate::support::websocket::WebSocket;
-use crate::support::world::publish;
+use crate::support::world::{publish, run_folders};
 use crate::support::{eventually, within};
 use larder_testkit::Random;
 use serde_json::{Value, json};
@@ -410,7 +410,7 @@ fn transfer_resumes_when_the_host_reconnects() {
     wait_for(true);
     drop(publisher);
     wait_for(false);
-    let _publisher = publish(&host, &folder);
+    let _publisher = run_folders(&mut host.command(&[]));
     wait_for(true);
     let read = client.ok("GET", "/api/projects/home/files/shared/film", &[], b"");
     assert_eq!(read.body, b"long");

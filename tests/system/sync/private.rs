@@ -109,7 +109,7 @@ fn publishing_obeys_rules_and_patterns_from_its_first_scan() {
     let server = env.start();
     let device = Device::new(server.address());
     let has = |path| exists(&server, &format!("/dav/home/shared/{path}"));
-    // Rules are set through a running process, whose store the second publication does not share.
+    // Rules are set through a running process, whose mirror the second publication does not share.
     let empty = device.env.path("empty");
     fs::create_dir(&empty).expect("the folder is created");
     let first = publish(&device.env, &empty);

@@ -1,9 +1,11 @@
 //! Decides which local paths `larder copy --move` must leave alone, because deleting them would
 //! damage a drive or delete files on a server.
 
+use crate::sync_state::old_publications;
+use crate::target;
 use larder_core::{Error, Result};
-use larder_daemon::control::publication;
 use larder_daemon::drive::mount_table;
+use larder_device::folders;
 use larder_sync::folder::MARKER_FILE;
 use larder_system::paths;
 use std::fs::{self, DirEntry};
@@ -28,7 +30,14 @@ impl MoveGuard {
         for mount in mount_table::all()? {
             in_use.push((mount.dir, "a Larder mount".to_owned()));
         }
-        for (data, dir) in publication::recorded() {
+        for (data, _) in target::login_devices() {
+            for folder in folders::stored(&data)? {
+                if folder.is_published() {
+                    in_use.push((folder.local, "a published folder".to_owned()));
+                }
+            }
+        }
+        for (data, dir) in old_publications(None) {
             let data = data.display();
             in_use.push((
                 dir,

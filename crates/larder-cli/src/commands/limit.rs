@@ -11,6 +11,7 @@ use larder_core::{Result, existing};
 use larder_daemon::control::limits::LimitsResponse;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_policy::NetworkMode;
+use larder_system::data_directory::is_device;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -67,7 +68,10 @@ impl LimitArgs {
         let network_mode = self.network_mode();
 
         let mut sources = match &self.mount {
-            Some(mount) => vec![target::device_at(mount)?],
+            Some(mount) => match context.drive_at(mount)? {
+                Some(data) if is_device(&data) => vec![data],
+                _ => vec![target::device_at(mount)?],
+            },
             None if network_mode.is_some() => context.remote_sources()?,
             None => context.sources()?,
         };
@@ -91,7 +95,7 @@ impl LimitArgs {
             link: network_mode,
         };
 
-        let mounts = existing(target::remotes())?.unwrap_or_default();
+        let mounts = existing(target::devices())?.unwrap_or_default();
         // Without arguments, also show the limits of all mounted projects. Skip this with `--json`,
         // because scripts expect the limits of a single drive.
         if has_no_arguments && context.options.data.is_none() && !context.options.json {

@@ -8,10 +8,11 @@ use crate::{escape, target};
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::config::StoreSettings;
-use larder_daemon::control::{client, publication};
+use larder_daemon::control::client;
 use larder_daemon::logout::{KeptDirectory, LogoutReport, log_out};
 use larder_device::credentials::{RegisteredServer, parse_server_url};
 use larder_device::folders::pair::SyncPair;
+use larder_device::folders::stored;
 use larder_device::origin_file::check_device_format;
 use larder_device::project_url::{device_directory, is_device_of};
 use larder_system::shell::shell_quote;
@@ -82,8 +83,8 @@ pub struct Logout {
 #[derive(Serialize)]
 struct KeptFolder {
     path: String,
-    /// The directory with the folder's state, which includes file names.
-    state: String,
+    /// The directory with a synced folder's state, which includes file names.
+    state: Option<String>,
 }
 
 impl Logout {
@@ -95,26 +96,37 @@ impl Logout {
     pub fn run(context: &CliContext, login: &RegisteredServer) -> Result<Self> {
         let mut pairs = pairs::all(context);
         pairs.retain(|pair| pair.belongs_to(login.id()));
-        let published = publications(context, login);
         let caches = caches(context, login)?;
-        check_unused(context, login, &caches, &pairs, &published)?;
+        check_unused(context, login, &caches, &pairs)?;
+
+        // The list of folders goes with the cache.
+        let mut folders = Vec::new();
+        for cache in &caches {
+            for folder in stored(&cache.data).unwrap_or_default() {
+                if folder.is_published() {
+                    folders.push(KeptFolder {
+                        path: folder.local.display().to_string(),
+                        state: None,
+                    });
+                }
+            }
+        }
 
         let report = log_out(login, &caches)?;
         for cache in &caches {
             autostart::disable_folders(&cache.data);
         }
 
-        let synced = pairs.into_iter().map(|pair| (pair.data, pair.local));
-        let folders = synced.chain(published).map(|(data, dir)| KeptFolder {
-            path: dir.display().to_string(),
-            state: data.display().to_string(),
-        });
+        folders.extend(pairs.into_iter().map(|pair| KeptFolder {
+            path: pair.local.display().to_string(),
+            state: Some(pair.data.display().to_string()),
+        }));
         Ok(Self {
             server: login.address().to_owned(),
             user: login.user.clone(),
             device: login.device.clone(),
             report,
-            folders: folders.collect(),
+            folders,
         })
     }
 
@@ -137,10 +149,11 @@ impl Logout {
             fields.add("Removed", format!("the cache in {path}"));
         }
         for KeptFolder { path, state } in &self.folders {
-            fields.add(
-                "Kept",
-                format!("the folder {path}, and its state in {state}"),
-            );
+            let text = match state {
+                Some(state) => format!("the folder {path}, and its state in {state}"),
+                None => format!("the folder {path}, which is no longer published"),
+            };
+            fields.add("Kept", text);
         }
         if let Some(KeptDirectory { path, reason }) = &report.kept_thumbnails {
             fields.add("Kept", format!("thumbnails in {path}: {reason}"));
@@ -156,18 +169,6 @@ impl Logout {
     }
 }
 
-/// Returns the data directory and local path of each folder that `login` has published.
-fn publications(context: &CliContext, login: &RegisteredServer) -> Vec<(PathBuf, PathBuf)> {
-    let mut published = publication::recorded();
-    if let Some(data) = &context.options.data
-        && let Some(dir) = publication::recorded_folder(data)
-    {
-        published.push((data.clone(), dir));
-    }
-    published.retain(|(data, _)| is_device_of(data, login));
-    published
-}
-
 /// Returns the data directories of the mounts of `login`: the default one, and that in `--data`.
 fn caches(context: &CliContext, login: &RegisteredServer) -> Result<Vec<StoreSettings>> {
     let mut dirs = Vec::from_iter(device_directory(login));
@@ -176,7 +177,7 @@ fn caches(context: &CliContext, login: &RegisteredServer) -> Result<Vec<StoreSet
         check_device_format(data)?;
     }
 
-    dirs.retain(|data| is_device_of(data, login) && publication::recorded_folder(data).is_none());
+    dirs.retain(|data| is_device_of(data, login));
     dirs.dedup_by_key(|data| data.canonicalize().ok());
     dirs.into_iter()
         .map(|data| context.store_in(Some(data)))
@@ -189,16 +190,12 @@ fn check_unused(
     login: &RegisteredServer,
     caches: &[StoreSettings],
     pairs: &[SyncPair],
-    published: &[(PathBuf, PathBuf)],
 ) -> Result<()> {
     let mut dirs = Vec::new();
     for (data, dir) in target::all_mounts()? {
         if is_device_of(&data, login) {
             dirs.push(dir);
         }
-    }
-    for (data, _) in published {
-        dirs.extend(publication::published_folder(data));
     }
     for pair in pairs.iter().filter(|pair| pair.is_running()) {
         dirs.push(pair.local.clone());

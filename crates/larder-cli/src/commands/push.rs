@@ -9,7 +9,6 @@ use larder_core::Result;
 use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
-use larder_daemon::control::publication::published_folder;
 use larder_daemon::control::status::{PushResponse, UnsentChanges};
 use larder_device::problems::{DeviceProblem, DeviceProblemCode};
 use larder_rest_proto::{DeviceFolder, DeviceTransfer, TransferList};
@@ -128,7 +127,7 @@ impl PushArgs {
             }
             // "All changes sent" must also be true of the other projects in the mount.
             None => match target::device_at(Path::new(".")) {
-                Ok(data) if published_folder(&data).is_none() => vec![(data, PathBuf::new())],
+                Ok(data) => vec![(data, PathBuf::new())],
                 _ => target::devices()?,
             },
         };
@@ -182,7 +181,7 @@ fn end_hold(store: &StoreSettings, discard: bool) -> Result<()> {
 /// Makes the running mounts of the server at `url` notice a new login, and warns about the mounts
 /// that now hold changes.
 pub fn announce_login(context: &CliContext, url: &str) {
-    for (data, dir) in target::remotes().unwrap_or_default() {
+    for (data, dir) in target::devices().unwrap_or_default() {
         // A mount that does not respond notices the login with its next request.
         if target::mirrors(&data, url)
             && let Ok(store) = context.store_in(Some(data))

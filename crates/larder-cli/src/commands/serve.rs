@@ -120,7 +120,6 @@ pub fn base_plan(context: &CliContext, store: StoreSettings) -> DaemonPlan {
         store,
         http: None,
         mount: None,
-        publish: None,
         own_files: own_files(context),
         may_vacate: false,
         admin_password: None,

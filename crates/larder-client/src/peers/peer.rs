@@ -65,6 +65,11 @@ struct PeerState {
 }
 
 impl Peer {
+    /// Returns the device's name.
+    pub fn name(&self) -> &str {
+        &self.info.name
+    }
+
     /// Creates a peer in `project`, a percent-encoded ID. `earlier` is another entry for the same
     /// device, whose counters are reused.
     pub(super) fn new(

@@ -7,7 +7,6 @@
 //!   with its response types: `status`, `conflicts`, `backup`, `fetches`, `limits`, `manifest`,
 //!   `residency` (`larder free` and `admin why`), `rules`, `store` and `transfers`.
 //! - `events` streams a drive's events, and `emblems` lists the states that file managers show.
-//! - `publication` finds the processes that publish local folders.
 //! - `folders` manages a device's local folders, and runs `larder sync`.
 //! - `handover` passes a mount created by root to an unprivileged server.
 //! - `workers` lets tests wait for the background workers.
@@ -25,7 +24,6 @@ pub mod limits;
 pub mod manifest;
 mod phases;
 pub mod protocol;
-pub mod publication;
 pub mod residency;
 pub mod rest;
 pub mod rules;

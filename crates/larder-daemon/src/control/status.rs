@@ -96,7 +96,7 @@ pub struct StatusResponse {
     /// Why a mirror is temporarily rejecting changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub write_error: Option<String>,
-    /// The local folder that a mirror publishes.
+    /// The totals of a device's published folders.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub published: Option<PublishStatus>,
     /// A device's ordinary local folders.
@@ -396,7 +396,10 @@ impl StatusResponse {
             self.write_error = session.id_grant_error();
         }
         if let Some(published) = session.published() {
-            self.published = Some(published);
+            match &mut self.published {
+                Some(total) => total.add(published),
+                None => self.published = Some(published),
+            }
         }
         if let Some(peers) = session.peers() {
             add_peers(self.peers.get_or_insert_default(), peers);

@@ -116,7 +116,8 @@ impl OpenDrive {
         let session = match scope {
             Scope::AllProjects => return list_projects(device).map(|()| false),
             Scope::Project(id) => device.add(id)?,
-            Scope::Default => device.session(None)?,
+            // So far, the project may have only the mirror of a published folder.
+            Scope::Default => device.add(&device.session(None)?.id)?,
         };
         Ok(!session.is_writable())
     }

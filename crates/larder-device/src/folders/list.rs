@@ -3,12 +3,11 @@
 
 use crate::origin_file::read_json;
 use larder_client::save_json;
-use larder_core::{Error, Result};
+use larder_core::{Error, KeepHosted, Result};
 use larder_rest_proto::{Resolution, ScheduleEntry, ScheduleType};
 use larder_store::log::Disk;
 use larder_system::json_path;
 use serde::{Deserialize, Serialize};
-use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 
 /// The list's name in the data directory.
@@ -46,6 +45,19 @@ pub struct StoredPath(#[serde(with = "json_path")] pub PathBuf);
 pub enum FolderMode {
     /// Each side receives the changes of the other.
     Sync(SyncOptions),
+    /// The project lists the files, and their content stays here until someone reads it.
+    Publish(PublishOptions),
+}
+
+/// The options of a published folder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PublishOptions {
+    /// How much of the content the server keeps after others have read it.
+    pub keep: KeepHosted,
+    /// The percentage of files that may be missing from an empty or replaced folder. The next scan
+    /// clears it, so that a disk that is missing later is not taken for a deletion.
+    pub max_delete: Option<u8>,
 }
 
 /// The options that apply to every run of a synced folder.
@@ -100,6 +112,11 @@ impl Folder {
         format!("{}{}", self.project_name, self.remote.trim_end_matches('/'))
     }
 
+    /// Returns true if the folder is published rather than synced.
+    pub fn is_published(&self) -> bool {
+        matches!(self.mode, FolderMode::Publish(_))
+    }
+
     /// Returns the ID of the folder's schedule.
     pub fn schedule_id(&self) -> Option<&str> {
         self.schedule.as_ref().map(|approval| approval.id.as_str())
@@ -119,7 +136,11 @@ impl Folder {
 
     /// Returns true if the two folders cannot run at the same time.
     pub(super) fn overlaps(&self, other: &Self) -> bool {
-        self.local == other.local && discriminant(&self.mode) == discriminant(&other.mode)
+        // A folder can be published in several places, but has only one sync marker.
+        let is_same_place = self.project == other.project && self.remote == other.remote;
+        self.local == other.local
+            && self.is_published() == other.is_published()
+            && (is_same_place || !self.is_published())
     }
 
     /// Returns true if the two folders differ at most in their options and triggers.

@@ -4,10 +4,12 @@
 //! - `runner` is the handle of such a thread, and `status` describes a folder to the user.
 //! - `synced` syncs a folder once, and `watch` does so after every change. `pair` locates the
 //!   journal.
+//! - `published` publishes a folder.
 //! - `schedules` follows the server's schedules, and reports their runs.
 
 mod list;
 pub mod pair;
+mod published;
 mod runner;
 mod schedules;
 mod service;
@@ -17,8 +19,11 @@ mod synced;
 mod tests;
 mod watch;
 
-pub use list::{Approval, FOLDERS_FILE, Folder, FolderMode, StoredPath, SyncOptions, stored};
-pub(crate) use runner::FolderEnv;
+pub use list::{
+    Approval, FOLDERS_FILE, Folder, FolderMode, PublishOptions, StoredPath, SyncOptions, stored,
+};
+pub use published::read_only_error;
+pub(crate) use runner::{FolderEnv, PublishMirrors};
 pub use runner::{MachineSettings, RunEvent, Runner};
 pub use schedules::fetch_unapproved;
 pub use service::Folders;

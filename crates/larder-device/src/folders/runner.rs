@@ -5,6 +5,7 @@
 
 use super::list::{Failure, Folder};
 use crate::credentials::RegisteredServer;
+use crate::session::RemoteSession;
 use larder_bandwidth::limiter::Limiter;
 use larder_client::ApiClient;
 use larder_core::{Error, Result};
@@ -33,12 +34,25 @@ pub struct MachineSettings {
     pub mount_points: fn() -> Result<Vec<PathBuf>>,
 }
 
+/// Keeps the mirrors of published folders in the device's store.
+pub(crate) trait PublishMirrors: Send + Sync {
+    /// Opens the mirror of `folder`, and creates it if necessary.
+    fn open(&self, folder: &Folder) -> Result<Arc<RemoteSession>>;
+
+    /// Includes a mirror in the device's status and commands, and offers its files to peers.
+    fn announce(&self, session: &Arc<RemoteSession>);
+
+    /// Stops a mirror. Its catalog stays.
+    fn close(&self, session: &RemoteSession);
+}
+
 /// What the folders share with the rest of the device.
 pub(crate) struct FolderEnv {
     pub login: RegisteredServer,
     pub client: ApiClient,
     pub limiter: Arc<Limiter>,
     pub transfers: LocalTransfers,
+    pub mirrors: Weak<dyn PublishMirrors>,
     pub machine: MachineSettings,
 }
 

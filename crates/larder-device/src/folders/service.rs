@@ -4,6 +4,7 @@
 //! is how the user confirms held deletions, for example.
 
 use super::list::{self, Entry, Failure, Folder, FolderMode};
+use super::published;
 use super::runner::{EventSink, FolderEnv, Outcome, RunEvent, Runner, Trigger, stopped_error};
 use super::status;
 use super::synced::{self, RunKind, RunOptions};
@@ -169,6 +170,18 @@ impl Folders {
         Ok(())
     }
 
+    /// Drops the `--max-delete` option of a published folder, which restarts the folder's thread.
+    fn clear_max_delete(self: &Arc<Self>, folder: &Folder) -> Result<()> {
+        let mut state = self.state.lock();
+        let mut entries = state.entries.clone();
+        for entry in entries.iter_mut().filter(|entry| entry.folder == *folder) {
+            if let FolderMode::Publish(options) = &mut entry.folder.mode {
+                options.max_delete = None;
+            }
+        }
+        self.store(&mut state, entries)
+    }
+
     /// Replaces the list, and starts and stops threads to match it.
     pub(super) fn store(self: &Arc<Self>, state: &mut State, entries: Vec<Entry>) -> Result<()> {
         if entries == state.entries {
@@ -315,6 +328,9 @@ impl Folders {
             });
 
             let result = supervise(&runner, || match &runner.folder.mode {
+                FolderMode::Publish(publish) => published::run(&env, &runner, publish, &|folder| {
+                    folders.clear_max_delete(folder)
+                }),
                 FolderMode::Sync(sync) => synced::run(&env, &runner, sync, &options, &*sink),
             });
 

@@ -137,7 +137,12 @@ fn failed(folder: &Folder, failure: &Failure) -> DeviceFolder {
 /// Returns the command for one run. It repeats the folder's options, because a run without
 /// `--keep-deleted`, for example, would delete files.
 fn retry_command(folder: &Folder) -> String {
-    let FolderMode::Sync(options) = &folder.mode;
+    let FolderMode::Sync(options) = &folder.mode else {
+        return format!(
+            "larder push {}",
+            shell_quote(&folder.local.to_string_lossy())
+        );
+    };
     // The name may belong to another project by now.
     let remote = format!("{}{}", folder.project, folder.remote);
     let local = folder.local.to_string_lossy();

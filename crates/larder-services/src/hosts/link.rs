@@ -104,6 +104,11 @@ impl Link {
         was_paused != pause.is_some()
     }
 
+    /// Aborts a call that the device does not answer, because its file is paused.
+    pub(super) fn abort_call(&self, number: u32) {
+        self.state.lock().pending.remove(&number);
+    }
+
     /// Returns the address of the device, as the server sees it.
     pub(super) fn address(&self) -> Option<IpAddr> {
         self.address

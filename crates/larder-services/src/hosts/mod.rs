@@ -105,6 +105,10 @@ impl HostConnection {
     /// Updates the device's state. Returns true if the device was paused or resumed, or if this is
     /// the first Bloom filter of its cache.
     pub fn set_state(&self, state: WireHostState) -> bool {
+        if let Some(number) = state.paused_call {
+            self.link.abort_call(number);
+        }
+
         let pause = state.pause();
         let has_filter = || self.cache.as_ref().is_some_and(|cache| cache.has_filter());
         let had_filter = has_filter();

@@ -7,6 +7,7 @@
 use super::records::{items, last_folder};
 use super::scan::PublishScan;
 use super::{Publication, PublishDeps, PublishSettings, PublishState};
+use crate::LocalTransfers;
 use crate::folder::OwnFiles;
 use crate::folder::tree::FolderId;
 use crate::watcher::{ChangedFolders, FolderWatcher};
@@ -64,6 +65,8 @@ impl Publication {
             actor,
             origin: None,
             mirror: None,
+            transfers: LocalTransfers::default(),
+            on_progress: Box::new(|| {}),
         };
         let shared = PublishState::new(deps, settings);
 
@@ -72,7 +75,7 @@ impl Publication {
         let scanning = Worker::spawn("larder-show", &shared, PublishState::scan_in_place)?;
         Ok(Self {
             shared,
-            _workers: vec![scanning],
+            _worker: scanning,
         })
     }
 

@@ -45,10 +45,10 @@ impl PublishState {
     /// `cp -a backup/*` brings back the private files, but not the hidden file that excludes them.
     ///
     /// # Errors
-    /// `Unavailable` if the file is gone, or any error from the index.
+    /// `Conflict` if the file is gone, or any error from the index.
     pub(super) fn check_ignore_file(&self, is_present: bool) -> Result<()> {
         match (had_ignore_file(self.deps.drive.catalog())?, is_present) {
-            (true, false) => Err(Error::unavailable(
+            (true, false) => Err(Error::conflict(
                 ".larderignore is missing: put it back, or create an empty one to include all files",
             )),
             (false, true) => self.commit(vec![mark_ignore_file()]),
@@ -59,8 +59,8 @@ impl PublishState {
     /// Checks that the local folder has most of the published files.
     ///
     /// # Errors
-    /// `Unavailable` if too many files are missing or publishing has stopped, or any error from the
-    /// index. For a folder that is shown in place, missing files are `NotFound`.
+    /// `Conflict` if too many files are missing, `Unavailable` if publishing has stopped, or any
+    /// error from the index. For a folder that is shown in place, missing files are `NotFound`.
     pub(super) fn check_missing(&self, tree: &LocalTree, root_node: NodeId) -> Result<()> {
         let mut files = 0_u64;
         let mut missing = 0_u64;
@@ -103,7 +103,7 @@ impl PublishState {
             return Err(Error::not_found(message));
         }
         let dir = self.settings.dir.display();
-        Err(Error::unavailable(format!(
+        Err(Error::conflict(format!(
             "{missing} of {files} published files are missing from {dir}: mount its disk, or, if \
              they were deleted, run `larder publish` once with --max-delete 100 to remove them \
              from the project"

@@ -19,22 +19,25 @@ mod wanted_item;
 
 use crate::folder::OwnFiles;
 use crate::folder::tree::LocalTree;
+use crate::local_transfers::interrupted_error;
+use crate::served_files::ServedFile;
 use crate::watcher::{ChangedFolders, FolderChanges, FolderWatcher};
-use crate::{Mirror, SyncDeps};
+use crate::{LocalTransfers, Mirror, SyncDeps};
 use content::ChunkFinder;
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
     ChunkId, DrivePath, Error, ErrorKind, KeepHosted, Name, Node, NodeId, NodeKind, Result,
 };
-use larder_device_proto::{HostedFile, MAX_HOSTED_FILES, Origin, SendingPause};
+use larder_device_proto::{HostedFile, MAX_HOSTED_FILES, Origin, SendingPause, escape_bytes};
 use larder_drive::{Actor, Drive, Fetcher, Stoppable, Worker};
 use larder_policy::Retry;
 use larder_policy::folder_sync::path::join;
 use larder_policy::folder_sync::{ChangeToken, MaxDelete, TreePath};
 use larder_policy::retry::MAX_SYNC_DELAY;
+use larder_rest_proto::TransferTarget;
 use larder_store::catalog::NewNode;
 use larder_store::workers;
-use larder_store::{Catalog, Durability, Op};
+use larder_store::{Durability, Op};
 use parking_lot::Mutex;
 use scan::PublishScan;
 use std::collections::{HashMap, HashSet};
@@ -91,14 +94,31 @@ pub struct PublishStatus {
     pub last_error: Option<String>,
 }
 
-/// Appends a chunk of a published file to the buffer, or nothing if this device does not serve the
-/// chunk. May block on disk I/O.
-pub(crate) type FindChunk = Box<dyn Fn(NodeId, &ChunkId, &mut Vec<u8>) + Send + Sync>;
+impl PublishStatus {
+    /// Includes the state of another folder.
+    pub fn add(&mut self, other: Self) {
+        self.is_complete &= other.is_complete;
+        self.read_bytes += other.read_bytes;
+        self.skipped_count += other.skipped_count;
+        self.last_error = self.last_error.take().or(other.last_error);
+    }
+}
+
+/// The content and status of a [`Publication`]. Dropping this never waits for the folder's disk.
+#[derive(Clone)]
+pub struct PublishedFiles(Arc<PublishState>);
+
+/// Compares a published folder with its project, on the caller's thread.
+pub struct PublishScanner {
+    shared: Arc<PublishState>,
+    deps: SyncDeps,
+    watcher: FolderWatcher,
+}
 
 /// Publishes a folder until it is dropped.
 pub struct Publication {
     shared: Arc<PublishState>,
-    _workers: Vec<Worker<PublishState>>,
+    _worker: Worker<PublishState>,
 }
 
 struct PublishDeps {
@@ -109,6 +129,9 @@ struct PublishDeps {
     origin: Option<Arc<dyn Origin>>,
     /// The catalog of `drive` without the device's rules, unless this is the server.
     mirror: Option<Arc<Mirror>>,
+    transfers: LocalTransfers,
+    /// Is called for each step of a scan.
+    on_progress: Box<dyn Fn() + Send + Sync>,
 }
 
 #[derive(Clone, Default)]
@@ -151,8 +174,14 @@ struct FileDifference {
 }
 
 impl Publication {
-    /// Starts publishing a folder in the project that `deps` mirrors.
-    pub fn start(deps: SyncDeps, settings: PublishSettings) -> Result<Self> {
+    /// Starts serving the files of a folder that is published in the project that `deps` mirrors.
+    /// The scanner publishes the folder's changes, and calls `on_progress` for each step.
+    pub fn start(
+        deps: SyncDeps,
+        settings: PublishSettings,
+        transfers: LocalTransfers,
+        on_progress: impl Fn() + Send + Sync + 'static,
+    ) -> Result<(Self, PublishScanner)> {
         let origin = deps.origin.clone();
         let shared = PublishState::new(
             PublishDeps {
@@ -160,40 +189,29 @@ impl Publication {
                 actor: deps.actor.clone(),
                 origin: Some(origin.clone()),
                 mirror: Some(deps.mirror.clone()),
+                transfers,
+                on_progress: Box::new(on_progress),
             },
             settings,
         );
 
-        let scanning = Worker::spawn("larder-publish", &shared, move |shared| shared.scan(&deps))?;
-        let serving = Worker::spawn("larder-hold", &shared, move |shared| shared.serve(&*origin))?;
-        Ok(Self {
-            shared,
-            _workers: vec![scanning, serving],
-        })
+        let scanner = PublishScanner {
+            shared: shared.clone(),
+            deps,
+            watcher: FolderWatcher::start(&shared.changes),
+        };
+        let _worker = Worker::spawn("larder-hold", &shared, move |shared| shared.serve(&*origin))?;
+        Ok((Self { shared, _worker }, scanner))
     }
 
     /// Returns the current status.
     pub fn status(&self) -> PublishStatus {
-        let ScanOutcome {
-            is_complete,
-            last_error,
-        } = self.shared.outcome.lock().clone();
-        PublishStatus {
-            is_complete,
-            read_bytes: self.shared.read_bytes.load(Ordering::Relaxed),
-            skipped_count: self.shared.skipped.lock().values().sum(),
-            last_error,
-        }
+        self.files().status()
     }
 
-    /// Returns a function that finds chunks for peers.
-    pub(crate) fn finder(&self) -> FindChunk {
-        let shared = Arc::downgrade(&self.shared);
-        Box::new(move |node, id, buffer| {
-            if let Some(shared) = shared.upgrade() {
-                shared.peer_finder.find(&shared, node, id, buffer);
-            }
-        })
+    /// Returns the handle through which peers read the files.
+    pub fn files(&self) -> PublishedFiles {
+        PublishedFiles(self.shared.clone())
     }
 
     /// Signals publishing to stop, which happens once the pending calls to the server have
@@ -204,9 +222,85 @@ impl Publication {
     }
 }
 
-/// Returns the files that a mirror has published.
-pub(crate) fn published_files(catalog: &dyn Catalog) -> impl Iterator<Item = Result<NodeId>> {
-    records::files(catalog).map(|item| Ok(item?.node))
+impl PublishedFiles {
+    /// Returns the current status.
+    pub fn status(&self) -> PublishStatus {
+        let ScanOutcome {
+            is_complete,
+            last_error,
+        } = self.0.outcome.lock().clone();
+        PublishStatus {
+            is_complete,
+            read_bytes: self.0.read_bytes.load(Ordering::Relaxed),
+            skipped_count: self.0.skipped.lock().values().sum(),
+            last_error,
+        }
+    }
+
+    /// Returns the drive that receives the folder's changes.
+    pub(crate) fn drive(&self) -> &Drive {
+        &self.0.deps.drive
+    }
+
+    /// Returns the nonempty files.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = Result<NodeId>> {
+        records::files(self.drive().catalog()).map(|item| Ok(item?.node))
+    }
+
+    /// Returns true if `node` is a paused file in this folder.
+    pub(crate) fn is_paused(&self, node: NodeId) -> bool {
+        // Check this first, because `path_of` may create the folder in the project.
+        let is_published = matches!(
+            records::item_by_node(self.drive().catalog(), node),
+            Ok(Some(_))
+        );
+        if is_published && let Ok(Some(path)) = self.0.path_of(node) {
+            return self.0.deps.transfers.is_paused(&self.0.local_path(&path));
+        }
+        false
+    }
+
+    /// Appends a chunk for `peer` to `buffer`, if the folder serves it. May block on disk I/O.
+    pub(crate) fn find(&self, peer: &str, node: NodeId, id: &ChunkId, buffer: &mut Vec<u8>) {
+        // A peer that gets nothing turns to the server.
+        let _ = self
+            .0
+            .serve_chunk(&self.0.peer_finder, Some(peer), node, id, buffer);
+    }
+}
+
+impl PublishScanner {
+    /// Queues the changes in the `changed` folders for sending. After an error, it is unknown which
+    /// folders were compared, so the next scan has to cover all of them.
+    ///
+    /// # Errors
+    /// `Conflict` if the folder seems to have lost its disk or its ignore file, and errors from the
+    /// disk and the server.
+    pub fn scan(&self, changed: &ChangedFolders) -> Result<()> {
+        let _span = tracing::debug_span!("publish").entered();
+        let outcome = self.deps.mirror.run_scan(|| {
+            // A new catalog has no rules yet, and those of an offline device may be outdated.
+            self.deps.refresh_rules()?;
+            self.shared.scan_once(&self.watcher, changed)
+        });
+        self.shared
+            .record_outcome(&outcome, *changed == ChangedFolders::All);
+        outcome
+    }
+
+    /// Returns the changes in the folders that were scanned.
+    pub fn changes(&self) -> &Arc<FolderChanges> {
+        &self.shared.changes
+    }
+
+    /// Returns how long the folder may go without a full scan.
+    pub fn full_scan_interval(&self) -> Duration {
+        if self.watcher.is_limited() {
+            UNWATCHED_SCAN_INTERVAL
+        } else {
+            FULL_SCAN_INTERVAL
+        }
+    }
 }
 
 impl Stoppable for PublishState {
@@ -249,42 +343,8 @@ impl PublishState {
         }
     }
 
-    /// Publishes the folder and then its changes, until stopped.
-    fn scan(&self, deps: &SyncDeps) {
-        let watcher = FolderWatcher::start(&self.changes);
-        let mut changed_folders = ChangedFolders::All;
-        let mut retry = Retry::new(MAX_SYNC_DELAY);
-
-        while !self.changes.is_stopped() {
-            let outcome = tracing::debug_span!("publish").in_scope(|| {
-                let outcome = deps.mirror.run_scan(|| {
-                    // A new store has no rules yet, and those of an offline device may be outdated.
-                    deps.refresh_rules()?;
-                    self.scan_once(&watcher, &changed_folders)
-                });
-                self.record_outcome(&outcome, changed_folders == ChangedFolders::All);
-                outcome
-            });
-            if outcome.is_err() {
-                // It is unknown which folders the failed scan compared, so the next scan covers all
-                // of them.
-                changed_folders = ChangedFolders::All;
-                self.changes
-                    .pause(retry.next_delay(self.deps.drive.jitter()));
-                continue;
-            }
-
-            retry.succeeded();
-            let period = if watcher.is_limited() {
-                UNWATCHED_SCAN_INTERVAL
-            } else {
-                FULL_SCAN_INTERVAL
-            };
-            changed_folders = self.changes.wait(period).unwrap_or(ChangedFolders::All);
-        }
-    }
-
     fn scan_once(&self, watcher: &FolderWatcher, changed_folders: &ChangedFolders) -> Result<()> {
+        self.check_stopped()?;
         self.register_preexisting_files()?;
         PublishScan::new(self, watcher, changed_folders)?.run()?;
         // The scan may have found more files that the project already has.
@@ -375,6 +435,8 @@ impl PublishState {
         if let Some(error) = &last_error
             && last_error != last_outcome.last_error
             && !self.changes.is_stopped()
+// A device reports the failures of its folders itself.
+&& self.is_in_place()
         {
             tracing::warn!(%error, "publishing stalled");
         }
@@ -388,21 +450,65 @@ impl PublishState {
         while !self.changes.is_stopped() {
             let start = Instant::now();
             let finder = ChunkFinder::default();
-            let mut find =
-                |node, id: &ChunkId, buffer: &mut Vec<u8>| finder.find(self, node, id, buffer);
+            let mut find = |node, id: &ChunkId, buffer: &mut Vec<u8>| {
+                self.serve_chunk(&finder, None, node, id, buffer)
+            };
             let served = workers::idle(|| {
                 let _span = tracing::debug_span!("serve").entered();
                 origin.serve_hosted(&mut find, &|| self.sending_pause())
             });
-            if let Err(error) = served {
+            if let Err(error) = &served {
                 tracing::debug!(%error, "lost the connection for serving published files");
             }
-            if start.elapsed() > STABLE_CONNECTION {
+            if start.elapsed() > STABLE_CONNECTION || served.is_err_and(|error| error.is_held()) {
                 retry.succeeded();
             }
             self.changes
                 .pause(retry.next_delay(self.deps.drive.jitter()));
         }
+    }
+
+    /// Appends a chunk to `buffer`, and lists its file among the transfers. Fails if the file is
+    /// paused, because an absent chunk would tell the reader that the file has changed.
+    fn serve_chunk(
+        &self,
+        finder: &ChunkFinder,
+        peer: Option<&str>,
+        node: NodeId,
+        id: &ChunkId,
+        buffer: &mut Vec<u8>,
+    ) -> Result<()> {
+        if self.changes.is_stopped() {
+            return Err(interrupted_error());
+        }
+        let Some((_, item)) = records::item_by_node(self.deps.drive.catalog(), node)? else {
+            return Ok(());
+        };
+        let Some(path) = self.path_of(node)? else {
+            return Ok(());
+        };
+        let path = self.local_path(&path);
+        let file = ServedFile {
+            target: TransferTarget::Local {
+                path: escape_bytes(path.as_os_str().as_bytes()),
+            },
+            path: path.display().to_string(),
+            peer: peer.map(str::to_owned),
+            size_bytes: item.manifest_root.allocated_bytes,
+        };
+
+        let transfers = &self.deps.transfers;
+        if transfers.is_paused(&path) {
+            transfers.record_served(file, 0);
+            return Err(interrupted_error());
+        }
+
+        let start = buffer.len();
+        finder.find(self, node, id, buffer);
+        if buffer.len() > start {
+            transfers.record_served(file, buffer.len() - start);
+        }
+        Ok(())
     }
 
     /// Returns the current upload pause, if any.
@@ -484,9 +590,13 @@ impl PublishState {
         );
     }
 
+    /// Reports that a scan is making progress, and fails if it has to end.
     fn check_stopped(&self) -> Result<()> {
+        (self.deps.on_progress)();
         if self.changes.is_stopped() {
             Err(Error::unavailable("publishing has stopped"))
+        } else if self.deps.transfers.is_paused(&self.settings.dir) {
+            Err(Error::unavailable("the folder is paused").held())
         } else {
             Ok(())
         }

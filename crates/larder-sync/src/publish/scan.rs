@@ -85,7 +85,7 @@ impl<'a> PublishScan<'a> {
     /// or its exclude patterns have changed.
     ///
     /// # Errors
-    /// `Unavailable` if a replacement folder is missing too many published files. Any error from
+    /// `Conflict` if a replacement folder is missing too many published files. Any error from
     /// reading the folder or its ignore file, or from creating its counterpart in the project.
     pub(super) fn new(
         shared: &'a PublishState,
@@ -134,8 +134,8 @@ impl<'a> PublishScan<'a> {
     /// a shown folder withdraws the items that the server has no permission to read.
     ///
     /// # Errors
-    /// `Unavailable` if the local folder has become empty or its ignore file has changed, or any
-    /// error from the server or the store.
+    /// `Conflict` if the local folder has become empty, `Unavailable` if its ignore file has
+    /// changed, or any error from the server or the store.
     pub(super) fn run(mut self) -> Result<()> {
         loop {
             if let Some((path, folder, descend)) = self.folders.pop() {

@@ -11,15 +11,16 @@ use larder_policy::folder_sync::MaxDelete;
 use larder_store::catalog::Replace;
 use larder_store::kv_catalog::documents;
 use larder_store::{Catalog, Op};
-use larder_sync::{Publication, PublishSettings, PublishStatus};
+use larder_sync::{
+    ChangedFolders, LocalTransfers, Publication, PublishScanner, PublishSettings, PublishStatus,
+};
 use larder_testkit::Server;
 use larder_testkit::faulty::StoreCall;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Much longer than scanning a few files should take.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,10 +40,13 @@ fn publish(device: &Device, dir: &Path, percent: Option<u8>) -> Option<String> {
 
 /// Publishes a folder until its scan finishes or fails, and returns the status.
 fn publish_status(device: &Device, dir: &Path, percent: Option<u8>) -> PublishStatus {
-    wait_for_scan(&start(device, dir, percent))
+    let (publication, scanner) = start(device, dir, percent);
+    // The status includes the error.
+    let _ = scanner.scan(&ChangedFolders::All);
+    publication.status()
 }
 
-fn start(device: &Device, dir: &Path, percent: Option<u8>) -> Publication {
+fn start(device: &Device, dir: &Path, percent: Option<u8>) -> (Publication, PublishScanner) {
     let settings = PublishSettings {
         dir: dir.to_owned(),
         own_files: larder_sync::folder::OwnFiles::new([]),
@@ -51,20 +55,13 @@ fn start(device: &Device, dir: &Path, percent: Option<u8>) -> Publication {
         login_hash: ChunkId([1; 32]),
         max_delete: MaxDelete { percent },
     };
-    Publication::start(device.deps.clone(), settings).expect("threads start")
-}
-
-/// Waits until the scan of a folder finishes or fails.
-fn wait_for_scan(publication: &Publication) -> PublishStatus {
-    let started = Instant::now();
-    loop {
-        let status = publication.status();
-        if status.is_complete || status.last_error.is_some() {
-            return status;
-        }
-        assert!(started.elapsed() < TIMEOUT, "the scan never finishes");
-        thread::yield_now();
-    }
+    Publication::start(
+        device.deps.clone(),
+        settings,
+        LocalTransfers::default(),
+        || {},
+    )
+    .expect("threads start")
 }
 
 /// Returns the names in the project.
@@ -275,8 +272,10 @@ fn recreated_folder_is_published_once() {
     let device = Device::new(&Server::new(), &Arc::default());
     create_dir_with(&dir, &[]);
     create_dir_with(&dir.join("build"), &["old"]);
-    let publication = start(&device, &dir, None);
-    assert_eq!(wait_for_scan(&publication).last_error, None);
+    let (publication, scanner) = start(&device, &dir, None);
+    scanner
+        .scan(&ChangedFolders::All)
+        .expect("the folder is scanned");
 
     // Delete and recreate a folder, as build tools do. This changes both `build` and its parent
     // folder.
@@ -286,10 +285,9 @@ fn recreated_folder_is_published_once() {
     // New files are published after new folders, so this file signals that the scan has handled the
     // folders.
     fs::write(dir.join("last"), "last").expect("the file is written");
-    let started = Instant::now();
     while !listed(&device).contains(&"last".to_owned()) {
-        assert!(started.elapsed() < TIMEOUT, "the changes are not published");
-        thread::yield_now();
+        let changed = scanner.changes().wait(TIMEOUT).expect("changes are seen");
+        scanner.scan(&changed).expect("the changes are published");
     }
     assert_eq!(publication.status().skipped_count, 0);
 }

@@ -13,12 +13,13 @@ use std::sync::{Arc, Once};
 
 fn serve(jobs: &Maintenance, received: ReceivedChunks) -> ServedChunks {
     let project = ServedProject {
+        id: "home".to_owned(),
         number: ProjectNumber::HOME,
         catalog: jobs.catalog.clone(),
         drive: jobs.drive.clone(),
         received: Arc::new(received),
     };
-    ServedChunks::new(jobs, project, None, |bytes| bytes.fill(7))
+    ServedChunks::new(jobs, project, Default::default(), |bytes| bytes.fill(7))
 }
 
 #[test]

@@ -6,7 +6,8 @@ use crate::people::team::add_user;
 use crate::support::eventually;
 use crate::support::http::{JSON, TestResponse};
 use crate::support::proxy::Proxy;
-use crate::support::server::{LineProcess, TestEnv};
+use crate::support::server::TestEnv;
+use crate::support::world::run_folders;
 use larder_testkit::Random;
 use serde_json::json;
 use std::fs;
@@ -33,9 +34,18 @@ fn members_on_the_same_network_read_directly_from_the_owner() {
     let video = Random::seeded().bytes(VIDEO_BYTES);
     fs::write(folder.join("film"), &video).expect("the file is written");
     // The server keeps nothing, so that each download needs the owner.
-    let mut command =
-        owner.command(&["publish", "--direct-port", "0", "--keep-at-server", "never"]);
-    let _publisher = LineProcess::start(command.arg(&folder).arg("home/shared"));
+    owner
+        .run(
+            &[
+                "publish",
+                "--keep-at-server=never",
+                &folder.display().to_string(),
+                "home/shared",
+            ],
+            TIMEOUT_SECS,
+        )
+        .ok();
+    let _publisher = run_folders(&mut owner.command(&["--direct-port", "0"]));
     let (member_clock, member) = TestEnv::new().with_clock();
     member.log_in_as(server.address(), ["ben", &add_user(&home, "ben")]);
 

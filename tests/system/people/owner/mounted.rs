@@ -7,7 +7,7 @@ use crate::support::process::ok;
 use crate::support::proxy::Proxy;
 use crate::support::remote::{MIB, errno};
 use crate::support::server::{LineProcess, Server, TestEnv};
-use crate::support::world::push;
+use crate::support::world::{publish, push};
 use crate::support::{eventually, is_scaled_up, missing_requirement, scaled, skip, within};
 use larder_testkit::Random;
 use rustix::fs::getxattr;
@@ -96,8 +96,7 @@ impl World {
 
     /// Publishes `folder`, and waits until the member sees all of it.
     fn publish(&self, folder: &Path) -> LineProcess {
-        let mut command = self.owner.command(&["publish"]);
-        let publisher = LineProcess::start(command.arg(folder).arg("home/shared"));
+        let publisher = publish(&self.owner, folder);
         let all = files(folder);
         let is_seen = || files(&self.file("")) == all;
         assert!(

@@ -50,13 +50,22 @@ impl HostDevice {
         self.device.dir.join("data")
     }
 
-    /// Starts `larder publish`.
+    /// Publishes the folder unless it is published already, and starts the device's process.
     fn publish(&self, options: &Options) -> io::Result<Process> {
+        if !self.data().exists() {
+            let mut command = self.device.command(options);
+            command
+                .arg("publish")
+                .arg(self.files())
+                .arg(format!("home/{}", self.folder_name));
+            let added = command.arg("--data").arg(self.data()).output()?;
+            if !added.status.success() {
+                return Err(io::Error::other(String::from_utf8_lossy(&added.stderr)));
+            }
+        }
+
         let mut command = self.device.command(options);
-        command
-            .arg("publish")
-            .arg(self.files())
-            .arg(format!("home/{}", self.folder_name));
+        command.args(["folders", "start", "--foreground"]);
         command.arg("--data").arg(self.data());
         Process::start(command, &self.device.dir.join("log"))
     }

@@ -1,0 +1,153 @@
+//! Publishes a folder through a mirror of its own. See `docs/design/published-folders.md`.
+
+use super::list::{Folder, PublishOptions};
+use super::runner::{FolderEnv, Interrupt, Outcome, Runner, stopped_error};
+use crate::session::RemoteSession;
+use larder_core::{ChunkId, DrivePath, Error, Result};
+use larder_policy::folder_sync::MaxDelete;
+use larder_policy::retry::MAX_SYNC_DELAY;
+use larder_policy::{Direction, Retry};
+use larder_sync::{ChangedFolders, PublishScanner, PublishSettings};
+use larder_system::random;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How often to check whether the changes that a scan has found have been sent.
+const SENDING_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The same, while those changes are stalled.
+const STALLED_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The mirror of a published folder, which is closed on drop.
+struct OpenMirror<'a> {
+    env: &'a FolderEnv,
+    session: Arc<RemoteSession>,
+}
+
+impl Drop for OpenMirror<'_> {
+    fn drop(&mut self) {
+        if let Some(mirrors) = self.env.mirrors.upgrade() {
+            mirrors.close(&self.session);
+        }
+    }
+}
+
+/// Publishes the folder of `runner` until the runner is stopped. Calls `on_scanned` after each scan
+/// that has used up `options.max_delete`.
+pub(super) fn run(
+    env: &FolderEnv,
+    runner: &Arc<Runner>,
+    options: &PublishOptions,
+    on_scanned: &dyn Fn(&Folder) -> Result<()>,
+) -> Result<()> {
+    let folder = &runner.folder;
+    env.check_location(&folder.local)?;
+    let settings = PublishSettings {
+        dir: folder.local.clone(),
+        own_files: env.own_files(folder),
+        folder: DrivePath::parse(folder.remote.as_str())?,
+        keep: options.keep,
+        login_hash: login_hash(env)?,
+        max_delete: MaxDelete {
+            percent: options.max_delete,
+        },
+    };
+    let first_login = settings.login_hash;
+
+    let mirrors = env.mirrors.upgrade().ok_or_else(stopped_error)?;
+    let mirror = OpenMirror {
+        env,
+        session: mirrors.open(folder)?,
+    };
+    let session = &mirror.session;
+    let origin = session.http().clone();
+    let interrupt: Arc<Interrupt> = Arc::new(move || origin.client().shut_down());
+    runner.on_stop(&interrupt);
+
+    let handle = runner.clone();
+    let on_progress = move || handle.record_progress();
+    let (_publication, scanner) = session.publish(settings, env.transfers.clone(), on_progress)?;
+    runner.follow(scanner.changes());
+    mirrors.announce(session);
+    drop(mirrors);
+
+    let mut changed = ChangedFolders::All;
+    let mut retry = Retry::new(MAX_SYNC_DELAY);
+    while !runner.is_stopped() {
+        runner.begin_run();
+        env.check_location(&folder.local)?;
+        if login_hash(env)? != first_login {
+            // Starting again registers the files under the new login.
+            return Err(Error::unavailable("this machine has logged in again"));
+        }
+
+        let scanned = check_writable(session).and_then(|()| scanner.scan(&changed));
+        if options.max_delete.is_some() && !scanned.as_ref().is_err_and(Error::is_transient) {
+            on_scanned(folder)?;
+        }
+
+        changed = match scanned {
+            Ok(()) => {
+                retry.succeeded();
+                wait_for_changes(env, runner, session, &scanner)?
+            }
+            Err(error) => {
+                runner.end_run(Outcome::from(&error));
+                scanner.changes().wait(retry.next_delay(random::jitter()));
+                ChangedFolders::All
+            }
+        };
+    }
+    Ok(())
+}
+
+/// Waits until the next scan is due, and meanwhile reports whether the changes have been sent.
+fn wait_for_changes(
+    env: &FolderEnv,
+    runner: &Runner,
+    session: &RemoteSession,
+    scanner: &PublishScanner,
+) -> Result<ChangedFolders> {
+    let full_scan_at = Instant::now() + scanner.full_scan_interval();
+    while !runner.is_stopped()
+        && let Some(remaining) = full_scan_at.checked_duration_since(Instant::now())
+    {
+        let status = session.pusher.status()?;
+        let (outcome, timeout) = if status.entries == 0 {
+            (Outcome::UpToDate, remaining)
+        } else if let Some(hold) = env.limiter.gate().hold(Direction::Up, false) {
+            (Outcome::from(&hold.error()), remaining)
+        } else if status.is_held {
+            let reason = "`larder push` lists the changes from before the last login";
+            (Outcome::Paused(reason.to_owned()), STALLED_CHECK_INTERVAL)
+        } else if let Some(reason) = status.stall_reason {
+            (Outcome::Waiting(reason), STALLED_CHECK_INTERVAL)
+        } else {
+            (Outcome::Transferring, SENDING_CHECK_INTERVAL)
+        };
+        runner.end_run(outcome);
+
+        if let Some(changed) = scanner.changes().wait(timeout) {
+            return Ok(changed);
+        }
+    }
+    Ok(ChangedFolders::All)
+}
+
+fn login_hash(env: &FolderEnv) -> Result<ChunkId> {
+    Ok(ChunkId::from_body(env.login.reload()?.token.as_bytes()))
+}
+
+fn check_writable(session: &RemoteSession) -> Result<()> {
+    session.regain_write_access();
+    if session.is_writable() {
+        Ok(())
+    } else {
+        Err(read_only_error())
+    }
+}
+
+/// Returns the error for a user who may not publish in a project.
+pub fn read_only_error() -> Error {
+    Error::denied("this user has read-only access")
+        .with_hint("ask an owner of the project for write access")
+}
