@@ -86,6 +86,7 @@ mod devices {
     mod focused;
     mod healing;
     mod history;
+    mod idle;
     mod indexers;
     mod listing;
     mod logins;

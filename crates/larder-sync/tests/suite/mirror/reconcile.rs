@@ -67,6 +67,26 @@ fn needs_reconcile(device: &Device) -> bool {
 }
 
 #[test]
+fn a_reconciliation_that_the_feed_requests_wakes_the_pusher() {
+    let server = Server::new();
+    let device = Device::new(&server);
+    let file = device
+        .create_node(ROOT, "file", Some(0))
+        .expect("file was created");
+    device.settle();
+    device.write(file, 1).expect("the file is written");
+    let (sender, wakeups) = std::sync::mpsc::channel();
+    device
+        .mirror
+        .set_queue_listener(Box::new(move || _ = sender.send(())));
+
+    server.remove(ROOT, "file");
+    device.follow();
+    assert!(needs_reconcile(&device));
+    assert_eq!(wakeups.try_recv(), Ok(()));
+}
+
+#[test]
 fn reconciling_completes_under_constant_writes() {
     let (_server, device, last_folder) = device_needing_reconcile();
     let mut rounds = 0;
