@@ -147,11 +147,13 @@ test("a device's speed can be limited, and a fetch paused, resumed and canceled"
   page,
 }) => {
   await page.getByLabel("Download limit").fill("0.2");
-  const saved = page.waitForResponse(
-    async (answer) => /limits$/.test(answer.url()) && (await answer.json()).windows.length > 0,
-  );
-  await button(page, "All week").click();
-  await saved;
+  await page.getByLabel("Download limit").blur();
+  await expect.poll(async () => (await laptop.ask("limit", laptop.path(""))).down).not.toBe("off");
+  await laptop.ask("limit", laptop.path(""), "--up", "3MB/s");
+  await expect(async () => {
+    await page.reload();
+    await expect(page.getByLabel("Upload limit")).toHaveValue("3", { timeout: 2000 });
+  }).toPass();
   const video = laptop.path("Videos/film.bin");
   const fetchState = async () => (await laptop.ask("status", video)).fetches[0].state;
   // Without the limit, the transfer would finish before the page shows it.

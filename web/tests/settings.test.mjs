@@ -117,8 +117,9 @@ test("each hour of the week can have its own speed limit", async ({ server, open
       await page.keyboard.press("Tab");
     });
   const hour = (name) => page.getByRole("gridcell", { name, exact: true });
-  await enter("Speed 1", "Download limit", "2");
   const work = { window: "mon,tue,wed,thu,fri 08:00-18:00", up: null, down: 2_000_000 };
+  expect(await enter("Speed 1", "Download limit", "2")).toEqual([{ ...work, window: "00:00-24:00" }]);
+  expect(await saved(() => hour("Monday, 0:00, Speed 1").dragTo(hour("Sunday, 23:00, Speed 1")))).toEqual([]);
   expect(await saved(() => hour("Monday, 8:00").dragTo(hour("Friday, 17:00")))).toEqual([work]);
 
   await page.getByRole("button", { name: "Another speed" }).click();

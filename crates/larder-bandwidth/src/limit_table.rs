@@ -5,6 +5,7 @@ use crate::accounts::LimitTarget;
 use larder_core::{Error, Result};
 use larder_drive::{Actor, Drive, Frontend};
 use larder_policy::{Direction, Timetable};
+use larder_rest_proto::{LimitRecord, SyncedLimits};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{RawTable, records};
 use larder_store::{Catalog, Durability, Op};
@@ -14,6 +15,8 @@ use std::collections::BTreeMap;
 
 /// Maximum number of users and devices that have limits.
 const MAX_LIMITED_ACCOUNTS: usize = 10_000;
+/// Maximum length of a limit that another machine sends. The longest timetable fits.
+const MAX_TEXT_BYTES: usize = 14 << 10;
 
 /// Limits to set. `None` leaves a limit unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,6 +86,35 @@ impl RateLimits {
             total,
             is_self_imposed: *is_self_imposed,
         })
+    }
+
+    /// Parses a device's limits.
+    ///
+    /// # Errors
+    /// As for [`RateLimits::parse`], and `Invalid` for a limit of more than 14 KiB.
+    pub fn from_record(record: LimitRecord) -> Result<Self> {
+        let LimitRecord { down, up, total } = record;
+        if [&down, &up, &total]
+            .into_iter()
+            .flatten()
+            .any(|text| text.len() > MAX_TEXT_BYTES)
+        {
+            return Err(Error::invalid("the timetable is too long"));
+        }
+        Self::parse(&LimitTexts {
+            down,
+            up,
+            total,
+            ..LimitTexts::default()
+        })
+    }
+
+    /// Formats the limits so that [`RateLimits::from_record`] reads them back.
+    pub fn to_record(&self) -> LimitRecord {
+        let LimitTexts {
+            down, up, total, ..
+        } = self.to_texts();
+        LimitRecord { down, up, total }
     }
 
     /// Returns these limits, falling back to `fallback` for any that are `None`.
@@ -184,6 +216,23 @@ pub enum ModeChoice {
     Paused,
 }
 
+/// The server's copy of a device's own limits.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OwnLimits {
+    /// The limits.
+    pub limits: RateLimits,
+    /// True once the device has these limits. Until then the server enforces them, which also
+    /// covers the clients that never ask.
+    pub is_delivered: bool,
+}
+
+/// [`OwnLimits`] as they are saved.
+#[derive(Serialize, Deserialize)]
+struct SavedOwnLimits {
+    limits: LimitRecord,
+    is_delivered: bool,
+}
+
 /// All limits that are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LimitTable {
@@ -191,6 +240,10 @@ pub struct LimitTable {
     pub global: RateLimits,
     /// Limits for individual users and devices.
     pub per_account: BTreeMap<LimitTarget, RateLimits>,
+    /// On a server, each device's own limits, by device ID.
+    pub own: BTreeMap<String, OwnLimits>,
+    /// On a device, the limits that its server last confirmed.
+    pub synced: SyncedLimits,
     /// How much a device may use its network.
     pub network_mode: ModeChoice,
     /// The mode before the latest pause, so that resuming does not flood a metered network.
@@ -232,6 +285,19 @@ impl LimitTable {
                 settings::RESUMED_MODE => {
                     table.resumed_mode = serde_json::from_str(&text).map_err(corrupt)?
                 }
+                settings::SYNCED_LIMITS => {
+                    table.synced = serde_json::from_str(&text).map_err(corrupt)?
+                }
+                key if key.starts_with(settings::OWN_LIMITS_PREFIX) => {
+                    let saved: SavedOwnLimits = serde_json::from_str(&text).map_err(corrupt)?;
+                    let own = OwnLimits {
+                        limits: RateLimits::from_record(saved.limits)?,
+                        is_delivered: saved.is_delivered,
+                    };
+                    table
+                        .own
+                        .insert(key[settings::OWN_LIMITS_PREFIX.len()..].to_owned(), own);
+                }
                 key => {
                     let account = if let Some(name) = key.strip_prefix(settings::USER_LIMITS_PREFIX)
                     {
@@ -242,9 +308,19 @@ impl LimitTable {
                         continue;
                     };
                     let texts = serde_json::from_str(&text).map_err(corrupt)?;
-                    table
-                        .per_account
-                        .insert(account, RateLimits::parse(&texts)?);
+                    let limits = RateLimits::parse(&texts)?;
+                    match account {
+                        // Earlier versions stored a device's own limits here.
+                        LimitTarget::Device(id) if limits.is_self_imposed => {
+                            table.own.entry(id).or_insert(OwnLimits {
+                                limits,
+                                is_delivered: false,
+                            });
+                        }
+                        account => {
+                            table.per_account.insert(account, limits);
+                        }
+                    }
                 }
             }
         }
@@ -280,12 +356,53 @@ impl LimitTable {
             }
         }
 
-        if table.per_account.len() > MAX_LIMITED_ACCOUNTS {
+        table.check_size()?;
+        Ok(table)
+    }
+
+    fn check_size(&self) -> Result<()> {
+        if self.per_account.len().max(self.own.len()) > MAX_LIMITED_ACCOUNTS {
             return Err(Error::unavailable(format!(
                 "too many limits: at most {MAX_LIMITED_ACCOUNTS} users and devices can have one"
             )));
         }
-        Ok(table)
+        Ok(())
+    }
+
+    /// Returns a device's own limits, as the server knows them.
+    pub fn own_limits(&self, device: &str) -> RateLimits {
+        self.own
+            .get(device)
+            .map(|own| own.limits.clone())
+            .unwrap_or_default()
+    }
+
+    /// Replaces the server's copy of a device's own limits.
+    ///
+    /// # Errors
+    /// `Unavailable` if more than 10,000 devices would have limits.
+    pub fn set_own_limits(&mut self, device: &str, own: OwnLimits) -> Result<()> {
+        if own.limits == RateLimits::default() {
+            self.own.remove(device);
+        } else {
+            self.own.insert(device.to_owned(), own);
+        }
+        self.check_size()
+    }
+
+    /// Returns all limits that the server has for a device of `user`.
+    pub fn of_device(&self, user: &str, device: &str) -> SyncedLimits {
+        let imposed = |account: LimitTarget| {
+            let limits = self.per_account.get(&account);
+            limits
+                .filter(|limits| !limits.is_off())
+                .map(RateLimits::to_record)
+        };
+        SyncedLimits {
+            own: self.own_limits(device).to_record(),
+            admin: imposed(LimitTarget::Device(device.to_owned())),
+            account: imposed(LimitTarget::User(user.to_owned())),
+        }
     }
 
     /// Returns a copy without the limits of users and devices for which `exists` returns false,
@@ -295,6 +412,11 @@ impl LimitTable {
         for account in self.per_account.keys() {
             if !exists(account)? {
                 table.per_account.remove(account);
+            }
+        }
+        for id in self.own.keys() {
+            if !exists(&LimitTarget::Device(id.clone()))? {
+                table.own.remove(id);
             }
         }
         Ok(table)
@@ -331,6 +453,27 @@ impl LimitTable {
                 let value = limits.map(|limits| json!(limits.to_texts()).to_string());
                 ops.push(set_setting(&key, value));
             }
+        }
+
+        for id in self.own.keys().chain(before.own.keys()) {
+            let own = self.own.get(id);
+            if own != before.own.get(id) {
+                let saved = own.map(|own| SavedOwnLimits {
+                    limits: own.limits.to_record(),
+                    is_delivered: own.is_delivered,
+                });
+                let key = [settings::OWN_LIMITS_PREFIX, id].concat();
+                ops.push(set_setting(
+                    &key,
+                    saved.map(|saved| json!(saved).to_string()),
+                ));
+            }
+        }
+        if self.synced != before.synced {
+            ops.push(set_setting(
+                settings::SYNCED_LIMITS,
+                Some(json!(self.synced).to_string()),
+            ));
         }
 
         if ops.is_empty() {

@@ -3,7 +3,7 @@
 //! themselves are delayed by `shaper`.
 
 use crate::accounts::{AccountTree, LimitPair, LimitTarget, RatePair};
-use crate::limit_table::{LimitTable, LimitUpdate, ModeChoice};
+use crate::limit_table::{LimitTable, LimitUpdate, ModeChoice, RateLimits};
 use crate::read_priority::ReadPriority;
 use crate::shaper::{LimitNode, Shaper};
 use larder_core::{Error, NodeId, ProjectNumber, Result};
@@ -15,6 +15,7 @@ use larder_store::Op;
 use larder_store::workers;
 use larder_system::clock;
 use parking_lot::Mutex;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,8 +25,8 @@ use tokio::sync::{Notify, watch};
 /// machine has been suspended.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// See [`Limiter::on_gate_change`].
-type GateListener = Box<dyn Fn() -> bool + Send + Sync>;
+/// See [`Limiter::on_change`].
+type Listener = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Enforces bandwidth limits.
 pub struct Limiter {
@@ -44,7 +45,7 @@ pub struct Limiter {
     /// On a device, true if the system has said that its network is metered.
     is_system_metered: AtomicBool,
     gate: watch::Sender<Gate>,
-    gate_listeners: Mutex<Vec<GateListener>>,
+    listeners: Mutex<Vec<Listener>>,
     read_priority: ReadPriority,
     /// On a device, the measured speed of each [`Direction`].
     speeds: [Mutex<Speed>; 2],
@@ -85,7 +86,7 @@ impl Limiter {
                     down: fetch_limit(ProjectNumber(*project), NodeId(*file)),
                 };
             }
-            current_rates(&shared_table.lock(), account)
+            enforced_rates(&shared_table.lock(), account)
         };
         let accounts = AccountTree::new(root.clone(), Box::new(rates));
 
@@ -100,7 +101,7 @@ impl Limiter {
             server_limits: Mutex::default(),
             is_system_metered: AtomicBool::new(false),
             gate: watch::Sender::default(),
-            gate_listeners: Mutex::default(),
+            listeners: Mutex::default(),
             read_priority: ReadPriority::default(),
             speeds: Default::default(),
             changed: Notify::new(),
@@ -169,14 +170,35 @@ impl Limiter {
         drive: &Drive,
         exists: impl Fn(&LimitTarget) -> Result<bool>,
     ) -> Result<()> {
+        self.edit(drive, |table| {
+            *table = table.without_deleted(exists)?;
+            Ok(())
+        })
+    }
+
+    /// Saves and applies the changes that `edit` makes, if there are any.
+    ///
+    /// # Errors
+    /// Errors from `edit` and from saving, in which case nothing changes.
+    pub fn edit<T>(
+        &self,
+        drive: &Drive,
+        edit: impl FnOnce(&mut LimitTable) -> Result<T>,
+    ) -> Result<T> {
         let _guard = self.update_lock.lock();
         let before = self.table.lock().clone();
-        let table = before.without_deleted(exists)?;
+        let mut table = before.clone();
+        let outcome = edit(&mut table)?;
         if table != before {
             table.save(drive, &before, Vec::new())?;
             self.replace_table(table);
         }
-        Ok(())
+        Ok(outcome)
+    }
+
+    /// Returns the limits that a device's server has last announced.
+    pub fn server_limits(&self) -> WireLimits {
+        *self.server_limits.lock()
     }
 
     /// Sets the limits that a device's server has set for it, with immediate effect.
@@ -206,6 +228,13 @@ impl Limiter {
                     table
                         .per_account
                         .values()
+                        .chain(
+                            table
+                                .own
+                                .values()
+                                .filter(|own| !own.is_delivered)
+                                .map(|own| &own.limits),
+                        )
                         .chain([&table.global])
                         .any(|limits| limits.is_scheduled())
                 };
@@ -238,7 +267,16 @@ impl Limiter {
     /// Calls `listener` after each change of the gate, until it returns false. The listener must
     /// neither block nor change the limiter.
     pub fn on_gate_change(&self, listener: impl Fn() -> bool + Send + Sync + 'static) {
-        self.gate_listeners.lock().push(Box::new(listener));
+        let gate = Mutex::new(self.watch_gate());
+        self.on_change(move || {
+            let has_changed = gate.lock().borrow_and_update().has_changed();
+            if has_changed { listener() } else { true }
+        });
+    }
+
+    /// Like [`Limiter::on_gate_change`], but whenever any limit may have changed.
+    pub fn on_change(&self, listener: impl Fn() -> bool + Send + Sync + 'static) {
+        self.listeners.lock().push(Box::new(listener));
     }
 
     /// Returns how much a device may use its network.
@@ -266,7 +304,6 @@ impl Limiter {
         };
         if gate != self.gate() {
             self.gate.send_replace(gate);
-            self.gate_listeners.lock().retain(|listener| listener());
         }
     }
 
@@ -321,17 +358,31 @@ impl Limiter {
         self.accounts.refresh_rates();
         self.update_gate();
         self.applied.send_replace(());
+        self.listeners.lock().retain(|listener| listener());
     }
 
     /// Returns the limits that a device must apply itself, for example to transfers with its peers.
     /// The server-wide limits are left out, because they protect only the server's own connection.
     pub fn device_limits(&self, user: &str, device: &str) -> WireLimits {
         let table = self.table.lock();
-        let user = current_rates(&table, &LimitTarget::User(user.to_owned()));
-        let device = current_rates(&table, &LimitTarget::Device(device.to_owned()));
+        let mut revision = DefaultHasher::new();
+        table.of_device(user, device).hash(&mut revision);
+        table
+            .own
+            .get(device)
+            .map(|own| own.is_delivered)
+            .hash(&mut revision);
+
+        let user = current_rates(table.per_account.get(&LimitTarget::User(user.to_owned())));
+        let device = current_rates(
+            table
+                .per_account
+                .get(&LimitTarget::Device(device.to_owned())),
+        );
         WireLimits {
             up: lower(user.up, device.up).map(Rate::bytes_per_s),
             down: lower(user.down, device.down).map(Rate::bytes_per_s),
+            revision: revision.finish() as u32,
         }
     }
 
@@ -341,10 +392,23 @@ impl Limiter {
     }
 }
 
-/// Returns the rates of an account at the current time of day.
-fn current_rates(table: &LimitTable, account: &LimitTarget) -> RatePair {
+/// Returns the rates that a server currently enforces for an account.
+fn enforced_rates(table: &LimitTable, account: &LimitTarget) -> RatePair {
+    let undelivered = match account {
+        LimitTarget::Device(id) => table.own.get(id).filter(|own| !own.is_delivered),
+        _ => None,
+    };
+    let own = current_rates(undelivered.map(|own| &own.limits));
+    let imposed = current_rates(table.per_account.get(account));
+    RatePair {
+        up: lower(own.up, imposed.up),
+        down: lower(own.down, imposed.down),
+    }
+}
+
+/// Returns the rates at the current time of day.
+fn current_rates(limits: Option<&RateLimits>) -> RatePair {
     let now = clock::week_minute();
-    let limits = table.per_account.get(account);
     RatePair {
         up: limits.and_then(|limits| limits.up.as_ref()?.rate_at(now)),
         down: limits.and_then(|limits| limits.down.as_ref()?.rate_at(now)),
@@ -368,7 +432,6 @@ impl Stoppable for LimiterStop {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limit_table::RateLimits;
     use larder_policy::Timetable;
     use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -397,14 +460,10 @@ mod tests {
             ..LimitTable::default()
         });
         assert!(changes.has_changed().expect("the limiter exists"));
-        assert_eq!(
-            limiter.device_limits("ann", "laptop"),
-            WireLimits {
-                up: Some(2 << 20),
-                down: Some(2 << 20)
-            }
-        );
-        assert_eq!(limiter.device_limits("ben", "desk"), WireLimits::default());
+        let laptop = limiter.device_limits("ann", "laptop");
+        assert_eq!([laptop.up, laptop.down], [Some(2 << 20); 2]);
+        let desk = limiter.device_limits("ben", "desk");
+        assert_eq!([desk.up, desk.down], [None; 2]);
     }
 
     #[test]
@@ -417,6 +476,7 @@ mod tests {
         limiter.set_server_limits(WireLimits {
             up: Some(2 << 20),
             down: Some(2 << 20),
+            revision: 0,
         });
         assert_eq!(rates(), [1, 2].map(|mib| Some(Rate::mib_per_s(mib))));
         limiter.set_server_limits(WireLimits::default());

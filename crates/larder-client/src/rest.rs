@@ -7,8 +7,8 @@ use http::{HeaderName, Method, header};
 use larder_core::Result;
 use larder_core::percent::encoded;
 use larder_rest_proto::{
-    DeviceCommands, DeviceReport, ListPage, NewDownload, NewRunReport, NextRun, Project,
-    RequestedDownload, ScheduleEntry, TransferChange, TransferEntry,
+    DeviceCommands, DeviceReport, LimitSync, ListPage, NewDownload, NewRunReport, NextRun, Project,
+    RequestedDownload, ScheduleEntry, SyncedLimits, TransferChange, TransferEntry,
 };
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -41,6 +41,11 @@ impl ApiClient {
             path,
             serde_json::to_vec(request).expect("plain values serialize to JSON"),
         )
+    }
+
+    /// Merges this device's bandwidth limits with the server's copy.
+    pub fn sync_limits(&self, limits: &LimitSync) -> Result<SyncedLimits> {
+        self.call(Method::POST, "/api/devices/current/limit-sync", limits)
     }
 
     /// Returns a page of the projects that the user can see.

@@ -16,14 +16,15 @@ use larder_dav::DavService;
 use larder_device_api::{AddressSource, DeviceApi};
 use larder_drive::Drive;
 use larder_http::MemoryBudget;
-use larder_rest_api::{HealthSource, NetworkUrlSource, Rest, RestDeps};
+use larder_rest_api::{
+    HealthSource, NetworkUrlSource, Rest, RestDeps, UserLimitsHandle, account_exists,
+};
 use larder_server::auth::basic::Auth;
 use larder_server::auth::rate_limit::RateLimiter;
 use larder_server::counters::HttpCounters;
 use larder_server::dav_projects::DavProjects;
 use larder_server::invite_page::{self, InvitePages};
-use larder_server::limits::user_limiter;
-use larder_server::limits::{AnnouncedLimits, account_exists};
+use larder_server::limits::AnnouncedLimits;
 use larder_server::nextcloud::{self, NextcloudPages};
 use larder_server::openid;
 use larder_server::openid::provider::Provider;
@@ -156,7 +157,7 @@ impl HttpServer {
             ..larder_dav::DavSettings::home(uid, gid, random)
         };
 
-        let user_limiter = Some(user_limiter(limiter.clone(), services.clone()));
+        let user_limiter = Some(UserLimitsHandle::new(limiter.clone(), services.clone()));
         let health = Arc::new(Health::new(
             metrics.opened.clone(),
             counters.clone(),

@@ -67,6 +67,9 @@ pub struct WireLimits {
     pub up: Option<u64>,
     /// The limit for receiving in bytes per second, if there is one.
     pub down: Option<u64>,
+    /// Changes whenever the device's own limits, or the timetables behind these rates, change.
+    #[serde(default)]
+    pub revision: u32,
 }
 
 /// The announcement that a device sends to the server in order to be introduced to peers.

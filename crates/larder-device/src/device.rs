@@ -12,6 +12,7 @@ use crate::credentials::fetch_drive;
 use crate::folders::{self, Folder, FolderEnv, Folders, MachineSettings, PublishMirrors};
 use crate::follower::DeviceFollower;
 use crate::known_projects::{KnownProject, KnownProjects, ProjectState};
+use crate::limit_sync::LimitSyncer;
 use crate::meter::BandwidthMeter;
 use crate::origin_file::OriginFile;
 use crate::paused_paths::PausedPaths;
@@ -83,6 +84,7 @@ pub struct Device {
     is_stopped: AtomicBool,
     /// Set by the first project that opens. All projects share the connections.
     warm_up: OnceLock<Option<Worker<Stop>>>,
+    limit_syncer: Worker<LimitSyncer>,
     _limiter_worker: Worker<LimiterStop>,
 }
 
@@ -169,6 +171,13 @@ impl Device {
 
         let limiter = new_limiter(&maintenance, &state)?;
         let client = client.with_gate(limiter.watch_gate());
+        let limit_syncer = LimitSyncer {
+            limiter: limiter.clone(),
+            drive: maintenance.drive.clone(),
+            client: login.guarded_sibling(&client, |_| true),
+        }
+        .start()?;
+
         let capacity = Arc::new(Capacity::new(settings.cache_bytes));
         let evictor_state = Arc::downgrade(&state);
         let jobs = maintenance.clone();
@@ -207,6 +216,7 @@ impl Device {
             list_requests: Notify::new(),
             is_stopped: AtomicBool::new(false),
             warm_up: OnceLock::new(),
+            limit_syncer,
             _limiter_worker: limiter.spawn()?,
             deps: DeviceDeps {
                 login,
@@ -775,6 +785,7 @@ impl Device {
             listener.stop();
         }
         self.deps.follower.stop();
+        self.limit_syncer.shut_down();
         self.deps.client.shut_down();
         for session in self.sessions() {
             session.stop();

@@ -27,6 +27,7 @@ pub mod discovery;
 pub mod folders;
 mod follower;
 pub mod known_projects;
+mod limit_sync;
 pub mod login;
 pub mod meter;
 pub mod origin_file;

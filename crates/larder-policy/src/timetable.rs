@@ -7,7 +7,7 @@
 //! The caller supplies the local time.
 //!
 //! A limit of 0 with windows pauses transfers during those windows. Anywhere else 0 is rejected,
-//! because rclone treats it as unlimited.
+//! because rclone treats it as unlimited. In rclone's syntax, a pause is written `08:00,pause`.
 
 use crate::Rate;
 use crate::invalid_input::Input;
@@ -22,6 +22,8 @@ use std::fmt;
 const MAX_ENTRIES: usize = 500;
 /// The limit that users write to pause transfers.
 const PAUSE: &str = "0";
+/// The limit that pauses transfers in rclone's syntax.
+pub(crate) const PAUSE_ENTRY: &str = "pause";
 /// The upload limit that only [yields to other traffic](crate::auto_rate).
 pub const AUTO: &str = "auto";
 
@@ -156,9 +158,15 @@ impl Timetable {
             let (when, limit) = word
                 .split_once(',')
                 .ok_or_else(|| invalid("does not have the form TIME,RATE"))?;
-            let limit = parse_directional_limit(limit, direction).map_err(|_| {
-                invalid("has no valid rate; expected a rate such as 512k or 10M, or off")
-            })?;
+            let limit = match parse_directional_limit(limit, direction) {
+                Ok(rate) => Allowance::from(rate),
+                Err(_) if limit == PAUSE_ENTRY => Allowance::Paused,
+                Err(_) => {
+                    return Err(invalid(
+                        "has no valid rate; expected a rate such as 512k or 10M, or off",
+                    ));
+                }
+            };
 
             let (days, time) = match when.split_once('-') {
                 Some((day, time)) => {
@@ -173,7 +181,6 @@ impl Timetable {
                 invalid("has no valid time of day; expected a time such as 08:00")
             })?;
 
-            let limit = Allowance::from(limit);
             for day in days {
                 entries.push((WeekMinute(day * MINUTES_PER_DAY + minute), limit));
             }
@@ -186,10 +193,7 @@ impl Timetable {
         }
         // The last of several entries for one minute wins; the sort is stable.
         entries.sort_by_key(|(minute, _)| *minute);
-        Ok(Self {
-            entries: dedup_entries(entries),
-            text: normalized_text,
-        })
+        Self::from_entries(entries, normalized_text)
     }
 
     /// Parses a limit that applies only within `windows`, a space-separated list of windows such as
@@ -220,17 +224,17 @@ impl Timetable {
             };
             entries.push((WeekMinute(minute), allowance));
         }
-        let entries = dedup_entries(entries);
+        Self::from_entries(entries, written.join(" "))
+    }
 
-        if is_pause && entries.len() == 1 {
+    fn from_entries(sorted: Vec<(WeekMinute, Allowance)>, text: String) -> Result<Self> {
+        let entries = dedup_entries(sorted);
+        if let [(_, Allowance::Paused)] = entries[..] {
             return Err(Error::invalid(
                 "a limit of 0 for the whole week never ends: use `larder pause`",
             ));
         }
-        Ok(Self {
-            entries,
-            text: written.join(" "),
-        })
+        Ok(Self { entries, text })
     }
 
     /// Returns the windows as they were written. The list is empty for a plain limit and for rclone
@@ -259,6 +263,14 @@ impl Timetable {
         self.entries
             .iter()
             .all(|(_, limit)| *limit == Allowance::Unlimited)
+    }
+
+    /// Returns true if `other` has the same limits at all times, however it is written.
+    pub fn is_equivalent(&self, other: &Self) -> bool {
+        match (&self.entries[..], &other.entries[..]) {
+            ([(_, ours)], [(_, theirs)]) => ours == theirs,
+            (ours, theirs) => ours == theirs,
+        }
     }
 
     /// Returns true if this is [`AUTO`].

@@ -1,6 +1,7 @@
 //! Converts between a pair of [`Timetable`]s, one per direction, and a list of time windows with
 //! their rates. The list is only a view and is not stored.
 
+use crate::timetable::PAUSE_ENTRY;
 use crate::weekly_window::{DAY_NAMES, MINUTES_PER_DAY, MINUTES_PER_WEEK, parse_minute_mask};
 use crate::{Direction, Rate, Timetable, WeekMinute};
 use larder_core::Result;
@@ -14,6 +15,8 @@ pub struct WindowRates {
     pub up: Option<Rate>,
     /// The download limit for devices, or `None` for unlimited.
     pub down: Option<Rate>,
+    /// True if nothing is uploaded. This overrides `up`.
+    pub pauses_uploads: bool,
 }
 
 /// Builds the timetable for one direction. Where windows overlap, the last one wins. Outside all
@@ -22,31 +25,40 @@ pub struct WindowRates {
 /// # Errors
 /// `Invalid` if a window does not parse, or if the rate changes more than 500 times per week.
 pub fn to_timetable(windows: &[WindowRates], direction: Direction) -> Result<Timetable> {
-    let mut rates = vec![None; usize::from(MINUTES_PER_WEEK)];
-    for WindowRates { window, up, down } in windows {
-        let window_rate = if direction == Direction::Up { up } else { down };
-        for (rate, is_within) in rates.iter_mut().zip(parse_minute_mask(window)?) {
+    let limits: Vec<String> = windows
+        .iter()
+        .map(|rates| match direction {
+            Direction::Up if rates.pauses_uploads => PAUSE_ENTRY.to_owned(),
+            Direction::Up => Timetable::always(rates.up).to_string(),
+            Direction::Down => Timetable::always(rates.down).to_string(),
+        })
+        .collect();
+    let mut week = vec!["off"; usize::from(MINUTES_PER_WEEK)];
+    for (rates, limit) in windows.iter().zip(&limits) {
+        for (minute, is_within) in week.iter_mut().zip(parse_minute_mask(&rates.window)?) {
             if is_within {
-                *rate = *window_rate;
+                *minute = limit.as_str();
             }
         }
     }
 
-    let rate_at = |minute: u16| rates[usize::from(minute % MINUTES_PER_WEEK)];
-    let rate_before = |minute: u16| rate_at(minute + MINUTES_PER_WEEK - 1);
-    let changes = (0..MINUTES_PER_WEEK).filter(|minute| rate_at(*minute) != rate_before(*minute));
+    let limit_at = |minute: u16| week[usize::from(minute % MINUTES_PER_WEEK)];
+    let limit_before = |minute: u16| limit_at(minute + MINUTES_PER_WEEK - 1);
+    let changes = (0..MINUTES_PER_WEEK).filter(|minute| limit_at(*minute) != limit_before(*minute));
     let mut entries = Vec::new();
     for minute in changes {
         let day = &DAY_NAMES[usize::from(minute / MINUTES_PER_DAY)][..3];
         let time = format_time(minute % MINUTES_PER_DAY);
-        let limit = Timetable::always(rate_at(minute));
-        entries.push(format!("{day}-{time},{limit}"));
+        entries.push(format!("{day}-{time},{}", limit_at(minute)));
     }
 
-    if entries.is_empty() {
-        return Ok(Timetable::always(rate_at(0)));
-    }
-    Timetable::parse(&entries.join(" "), direction)
+    let text = match limit_at(0) {
+        _ if !entries.is_empty() => entries.join(" "),
+        // The parser explains why an endless pause is invalid.
+        PAUSE_ENTRY => format!("00:00,{PAUSE_ENTRY}"),
+        limit => limit.to_owned(),
+    };
+    Timetable::parse(&text, direction)
 }
 
 /// Returns the windows in which a limit applies. The windows never overlap or cross midnight. Days
@@ -59,23 +71,32 @@ pub fn windows(up: &Timetable, down: &Timetable) -> Vec<WindowRates> {
         let at = |minute: u16| WeekMinute::new(day, (minute / 60) as u8, (minute % 60) as u8);
         let rates: Vec<_> = (0..MINUTES_PER_DAY)
             .map(at)
-            .map(|at| (up.rate_at(at), down.rate_at(at)))
+            .map(|at| {
+                (
+                    up.rate_at(at),
+                    down.rate_at(at),
+                    up.pause_minutes_left(at).is_some(),
+                )
+            })
             .collect();
 
         let mut end = 0;
         for run in rates.chunk_by(|one, next| one == next) {
             let start = end;
             end += run.len() as u16;
-            let (up, down) = run[0];
+            let (up, down, pauses_uploads) = run[0];
             let times = WindowRates {
                 window: format!("{}-{}", format_time(start), format_time(end)),
                 up,
                 down,
+                pauses_uploads,
             };
             let name = name[..3].to_lowercase();
             match grouped.iter_mut().find(|(existing, _)| *existing == times) {
                 Some((_, days)) => days.push(name),
-                None if up.is_some() || down.is_some() => grouped.push((times, vec![name])),
+                None if up.is_some() || down.is_some() || pauses_uploads => {
+                    grouped.push((times, vec![name]))
+                }
                 None => {}
             }
         }
@@ -104,6 +125,7 @@ mod tests {
             window: window.to_owned(),
             up: rate(up_mib),
             down: rate(down_mib),
+            pauses_uploads: false,
         }
     }
 
@@ -123,6 +145,10 @@ mod tests {
         let week = [
             rates("mon,tue 08:00-18:30", 1, 2),
             rates("sat 10:00-12:00", 0, 5),
+            WindowRates {
+                pauses_uploads: true,
+                ..rates("sun 10:00-12:00", 0, 0)
+            },
         ];
         assert_eq!(round_trip(&week), week);
         let always = [rates("00:00-24:00", 3, 0)];

@@ -89,7 +89,7 @@ pub use values::health::{
     ActivitySample, HealthReport, HealthSource, ScrubSummary, describe_space,
 };
 pub use values::problems::{ProblemCode, ServerProblem};
-pub use values::user_limits::{UserLimits, UserLimitsHandle};
+pub use values::user_limits::{UserLimitsHandle, account_exists, prune_deleted_limits};
 
 use access::AccessRule;
 use bytes::Bytes;

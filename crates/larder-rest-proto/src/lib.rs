@@ -36,6 +36,7 @@ mod device_folders;
 mod device_transfers;
 mod files;
 mod history;
+mod limits;
 mod progress;
 mod projects;
 mod report;
@@ -51,9 +52,9 @@ mod users;
 pub mod words;
 
 pub use {
-    device_folders::*, device_transfers::*, files::*, history::*, progress::*, projects::*,
-    report::*, rooms::*, schedules::*, shares::*, space::*, tokens::*, transfers::*, uploads::*,
-    users::*,
+    device_folders::*, device_transfers::*, files::*, history::*, limits::*, progress::*,
+    projects::*, report::*, rooms::*, schedules::*, shares::*, space::*, tokens::*, transfers::*,
+    uploads::*, users::*,
 };
 
 use serde::{Deserialize, Serialize};

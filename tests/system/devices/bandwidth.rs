@@ -91,6 +91,9 @@ fn readers_share_the_device_limit() {
         .server_env
         .run(&["limit", "--device", &id, "--down", "4MiB/s"], 60)
         .ok();
+    assert!(eventually(
+        || limit(&world, &[])["admin"]["down"] == "4MiB/s"
+    ));
     // The transfer is long enough that the initial burst of 0.1 s is negligible.
     assert_rate_limited(4.0 * MIB, || {
         read_concurrently(&world, &new_files(&world, &round, 1, 24 * MIB_BYTES))

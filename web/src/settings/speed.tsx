@@ -1,13 +1,13 @@
 // Bandwidth limits for each hour of the week, for one device or for all of the user's devices together.
 
-import { Index, Show, createSignal, onMount } from "solid-js";
+import { Index, Show, createSignal, onCleanup, onMount } from "solid-js";
 import { api } from "../api/client";
 import type { Schemas } from "../api/types";
 import { Card } from "../components/card";
 import { attempt } from "../components/toasts";
 import { featureTexts } from "../i18n/features";
 import "./settings.css";
-import { parseWeek, serializeWeek, type Speed, type Week } from "./week";
+import { parseWeek, serializeWeek, withRates, type Speed, type Week } from "./week";
 import { WeekGrid } from "./week-grid";
 
 const MEGABYTE = 1_000_000;
@@ -17,29 +17,41 @@ const texts = () => featureTexts().settings.speed;
 /** Without a `device` ID, the limits apply to all devices. */
 export function SpeedCard(props: { device?: string }) {
   const [week, setWeek] = createSignal<Week>();
+  /** Only set for the user's own devices. */
+  const [all, setAll] = createSignal<Schemas["SyncedLimits"] | null>();
   /** The index of the speed that the grid assigns to hours. */
   const [selected, setSelected] = createSignal(0);
   /** The latest request. Each save waits for the previous one, so that the last change wins. */
   let saving = Promise.resolve();
 
   async function load() {
-    setWeek(parseWeek((await loadLimits(props.device)).windows));
+    const before = week();
+    await saving;
+    const limits = await loadLimits(props.device);
+    // Keep an edit that was made during the request.
+    if (week() !== before) return;
+    setWeek(parseWeek(limits.windows));
+    setAll(limits.all);
     setSelected(0);
   }
-  onMount(() => attempt(load));
+  const reload = () => void attempt(load);
+  onMount(reload);
+  // The user may have run `larder limit` in another window.
+  window.addEventListener("focus", reload);
+  onCleanup(() => window.removeEventListener("focus", reload));
 
   function save(change: Partial<Week>) {
     const body = { windows: serializeWeek(setWeek({ ...week()!, ...change })) };
     const device = props.device;
     const saved = saving.then(() => saveLimits(device, body));
     // If the server rejects the change, reload the limits that are in effect.
-    saving = saved.catch(() => attempt(load));
+    saving = saved.catch(reload);
     attempt(() => saved);
   }
 
   function change(index: number, rates: Speed) {
     setSelected(index);
-    save({ speeds: week()!.speeds.map((speed, i) => (i === index ? { ...speed, ...rates } : speed)) });
+    save(withRates(week()!, index, rates));
   }
 
   function add() {
@@ -51,7 +63,14 @@ export function SpeedCard(props: { device?: string }) {
   return (
     <Show when={week()}>
       {(week) => (
-        <Card title={texts().title} note={(props.device ? "" : texts().all) + texts().note}>
+        <Card
+          title={texts().title}
+          note={
+            (props.device ? "" : texts().all) +
+            texts().note +
+            (all() ? texts().deviceTime : texts().serverTime)
+          }
+        >
           <li>
             <WeekGrid
               label={texts().hours}
@@ -76,13 +95,13 @@ export function SpeedCard(props: { device?: string }) {
                   arrow="↓"
                   label={texts().down}
                   value={speed().down}
-                  onChange={(down) => change(index, { down })}
+                  onChange={(down) => change(index, { down: down || null })}
                 />
                 <RateInput
                   arrow="↑"
                   label={texts().up}
                   value={speed().up}
-                  onChange={(up) => change(index, { up })}
+                  onChange={(up) => change(index, { up: all() ? up : up || null })}
                 />
               </li>
             )}
@@ -95,8 +114,37 @@ export function SpeedCard(props: { device?: string }) {
               {texts().another}
             </button>
           </li>
+          <OtherLimit label={texts().total} limits={{ total: all()?.own.total }} />
+          <OtherLimit label={texts().admin} limits={all()?.admin} usesServerTime />
+          <OtherLimit label={texts().account} limits={all()?.account} usesServerTime />
         </Card>
       )}
+    </Show>
+  );
+}
+
+/** A limit that also applies to the device, but is edited elsewhere. */
+function OtherLimit(props: {
+  label: string;
+  limits?: Schemas["LimitRecord"] | null;
+  usesServerTime?: boolean;
+}) {
+  const text = () => {
+    const { down, up, total } = props.limits ?? {};
+    const rates = Object.entries({ "↓": down, "↑": up, "↓↑": total })
+      .filter(([, limit]) => limit && limit !== "off")
+      .map(([arrow, limit]) => `${arrow} ${limit}`)
+      .join(" · ");
+    return props.usesServerTime && rates.includes(":") ? texts().inServerTime(rates) : rates;
+  };
+  return (
+    <Show when={text()}>
+      <li>
+        <div>
+          <small class="muted">{props.label}</small>
+          <div>{text()}</div>
+        </div>
+      </li>
     </Show>
   );
 }
@@ -119,8 +167,10 @@ function RateInput(props: RateInputProps) {
         min="0"
         step="any"
         placeholder="∞"
-        value={props.value ? props.value / MEGABYTE : ""}
-        onChange={(event) => props.onChange(Math.round(Number(event.currentTarget.value) * MEGABYTE) || null)}
+        value={typeof props.value === "number" ? Number((props.value / MEGABYTE).toFixed(3)) : ""}
+        onChange={({ currentTarget: { value } }) =>
+          props.onChange(value ? Math.round(Number(value) * MEGABYTE) : null)
+        }
       />
       <small class="muted">MB/s</small>
     </label>

@@ -50,3 +50,13 @@ export function serializeWeek({ speeds, hours }: Week): SpeedWindow[] {
   });
   return windows;
 }
+
+/** Changes a speed. If no hours are chosen yet, it applies all week, unless it would pause uploads forever. */
+export function withRates({ speeds, hours }: Week, index: number, rates: Speed): Week {
+  const changed = { ...speeds[index], ...rates };
+  const fillsWeek = changed.up !== 0 && hours.every((hour) => hour === UNLIMITED);
+  return {
+    speeds: speeds.map((speed, i) => (i === index ? changed : speed)),
+    hours: fillsWeek ? hours.map(() => index) : hours,
+  };
+}

@@ -166,6 +166,7 @@ fn format_limits(limits: &LimitsResponse) -> String {
     for (label, limit, now) in directions(limits) {
         fields.add(label, with_rate(limit, now));
     }
+    add_server_limits(&mut fields, limits);
     let users = limits
         .users
         .iter()
@@ -182,6 +183,30 @@ fn format_limits(limits: &LimitsResponse) -> String {
     }
     fields.add_each("Server", &limits.server_error);
     fields.to_string()
+}
+
+/// Adds the limits that apply to a device beside its own, and that the device cannot lift.
+pub fn add_server_limits(fields: &mut Fields, limits: &LimitsResponse) {
+    for (record, source) in [
+        (&limits.admin, "set by an admin"),
+        (&limits.account, "for all your devices together"),
+    ] {
+        let Some(record) = record else { continue };
+        let mut rates = Vec::new();
+        for (direction, limit) in [("down", &record.down), ("up", &record.up)] {
+            if let Some(limit) = limit
+                && limit != "off"
+            {
+                let zone = if limit.contains(':') {
+                    " server time"
+                } else {
+                    ""
+                };
+                rates.push(format!("{direction} {limit}{zone}"));
+            }
+        }
+        fields.add("At most", format!("{} ({source})", rates.join(", ")));
+    }
 }
 
 /// Returns the label, the configured limit and the current rate for each direction.

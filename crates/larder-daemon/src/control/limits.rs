@@ -9,7 +9,8 @@ use larder_bandwidth::limiter::Limiter;
 use larder_core::{Error, Result};
 use larder_device::device::Device;
 use larder_policy::{NetworkMode, Timetable, timetable};
-use larder_server::limits::{account_exists, prune_deleted};
+use larder_rest_api::{account_exists, prune_deleted_limits};
+use larder_rest_proto::LimitRecord;
 use larder_services::Caller;
 use larder_services::SERVER;
 use larder_store::Op;
@@ -41,6 +42,12 @@ pub struct LimitsResponse {
     /// Per-device limits, by device ID.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub devices: BTreeMap<String, LimitsResponse>,
+    /// On a device, the limits that an admin has set for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub admin: Option<LimitRecord>,
+    /// On a device, the limits of all its user's devices together.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub account: Option<LimitRecord>,
     /// The network mode, if the drive is a mirror.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link: Option<NetworkMode>,
@@ -132,6 +139,8 @@ impl RequestHandler {
         let mut response = LimitsResponse {
             link,
             server_error,
+            admin: table.synced.admin.clone(),
+            account: table.synced.account.clone(),
             ..LimitsResponse::from_table(&table, account)
         };
         if device.is_some() && table.global.up.is_none() {
@@ -225,7 +234,7 @@ impl RequestHandler {
             return Ok(());
         }
         let services = self.opened().services()?;
-        prune_deleted(&*self.limiter_or_temporary()?, &services)
+        prune_deleted_limits(&*self.limiter_or_temporary()?, &services)
     }
 }
 

@@ -90,7 +90,7 @@ pub(crate) fn prune_removed_users(call: &ApiCall) {
     // There is no limiter for a command on the server's machine. Such a command removes the limits
     // itself.
     let Ok(limiter) = limiter(call) else { return };
-    if let Err(error) = limiter.prune_removed_users() {
+    if let Err(error) = limiter.prune_deleted() {
         tracing::warn!(%error, "cannot remove the limits of a removed user");
     }
 }

@@ -186,10 +186,20 @@ pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
         .summary("Returns a device's weekly rate limits.")
         .returns::<limits::Speeds>(200),
     Endpoint::new("PUT", "/api/devices/{id}/limits", User, limits::set)
-        .summary("Sets a device's rate limits, unless an admin has set them.")
+        .summary("Sets a device's own rate limits, or an admin's limits for another user's device.")
         .takes::<limits::NewSpeeds>()
         .body_limit(limits::BODY_BYTES, limits::MEMORY_BYTES)
         .returns::<limits::Speeds>(200),
+    Endpoint::new(
+        "POST",
+        "/api/devices/current/limit-sync",
+        User,
+        limits::sync,
+    )
+    .summary("Merges the rate limits that are set on the calling device with the server's.")
+    .takes::<messages::LimitSync>()
+    .body_limit(limits::SYNC_BODY_BYTES, 2 * limits::MEMORY_BYTES)
+    .returns::<messages::SyncedLimits>(200),
     Endpoint::new("GET", "/api/me/limits", User, limits::show)
         .summary("Returns the weekly rate limits for all of the caller's devices combined.")
         .returns::<limits::Speeds>(200),

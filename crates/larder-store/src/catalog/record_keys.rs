@@ -82,6 +82,11 @@ pub mod settings {
     pub const USER_LIMITS_PREFIX: &str = "limit-user/";
     /// The key prefix for a device's rate limits, followed by the device id. The value is JSON.
     pub const DEVICE_LIMITS_PREFIX: &str = "limit-device/";
+    /// The key prefix for the server's copy of the limits that a device enforces itself, followed
+    /// by the device id. The value is JSON.
+    pub const OWN_LIMITS_PREFIX: &str = "limit-own/";
+    /// On a device, the limits that its server last confirmed. The value is JSON.
+    pub const SYNCED_LIMITS: &str = "limit-synced";
 }
 
 /// Keys in [`RawTable::Mirror`](super::RawTable::Mirror). The keys of folders are 8 bytes long.

@@ -2,7 +2,7 @@
 //! `--json` bypasses this module.
 
 use crate::backup;
-use crate::commands::limit::{mode, summary};
+use crate::commands::limit::{add_server_limits, mode, summary};
 use crate::commands::push::{add_changes, add_device_problems, add_folders};
 use crate::output::{self, Fields, Table, count, files, prefixed, size};
 use crate::transfer_text;
@@ -74,6 +74,7 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     if let Some(limits) = summary(&status.limits) {
         fields.add("Limits", limits);
     }
+    add_server_limits(&mut fields, &status.limits);
     if let Some(link) = status.limits.link
         && (detail.verbose || link != NetworkMode::Online)
     {

@@ -194,6 +194,7 @@ const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/devices/{id}/folders", READ),
     ("GET /api/devices/{id}/limits", READ),
     ("PUT /api/devices/{id}/limits", CHANGE),
+    ("POST /api/devices/current/limit-sync", CHANGE),
     ("GET /api/me/limits", READ),
     ("PUT /api/me/limits", CHANGE),
     ("GET /api/uploads", UPLOAD),

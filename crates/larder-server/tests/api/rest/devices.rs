@@ -4,14 +4,12 @@
 use super::{caller, ok, send, send_bytes};
 use crate::support::World;
 use larder_api_common::{ApiSettings, Body};
+use larder_bandwidth::accounts::LimitTarget;
+use larder_bandwidth::limit_table::LimitTable;
 use larder_core::NodeId;
-use larder_policy::Timetable;
-use larder_rest_api::{UserLimits, UserLimitsHandle};
 use larder_rest_proto::TransferList;
 use larder_services::Caller;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
-use std::collections::HashMap;
 use std::time::Duration;
 
 const REPORT: &str = "PUT /api/devices/current/report";
@@ -260,22 +258,8 @@ fn selective_sync_rules_show_in_folders_and_entries() {
 
 #[test]
 fn users_and_devices_have_weekly_bandwidth_schedules() {
-    let stored_limits = Mutex::new(HashMap::new());
-    let limit = move |_: &Caller, device: Option<&str>, new: Option<UserLimits>| {
-        let unlimited = || UserLimits {
-            up: Timetable::always(None),
-            down: Timetable::always(None),
-        };
-        let mut stored_limits = stored_limits.lock();
-        let limits = stored_limits
-            .entry(device.map(str::to_owned))
-            .or_insert_with(unlimited);
-        *limits = new.unwrap_or_else(|| limits.clone());
-        Ok(limits.clone())
-    };
-    let limiter = UserLimitsHandle::new(limit, || Ok(()));
     let mut world = World::new();
-    world.api.set_limiter(limiter);
+    world.api.add_limiter();
     let path = format!("{}/limits", Laptop::new(&world).path);
     let [ed, vic] = ["ed", "vic"].map(|user| caller(&world, user));
     let week = json!({ "windows": [
@@ -305,6 +289,68 @@ fn users_and_devices_have_weekly_bandwidth_schedules() {
         send(&world, Ok(&ed), &put, &[], &json!({ "windows": wrong }))
             .assert_problem(400, "invalid");
     }
+}
+
+#[test]
+fn a_device_and_the_web_app_edit_one_limit_beside_the_admins() {
+    let mut world = World::new();
+    let limiter = world.api.add_limiter();
+    let laptop = Laptop::new(&world);
+    let account = LimitTarget::Device(laptop.caller.token().expect("it has a token").id.clone());
+    let enforced = limiter.accounts().limits(account.clone(), limiter.root());
+    let enforced = || enforced.down.limit().map(|rate| rate.bytes_per_s());
+    let page = |method: &str, body| {
+        ok(
+            &world,
+            &caller(&world, "ed"),
+            &format!("{method} {}/limits", laptop.path),
+            body,
+        )
+    };
+    let sync = |current: &Value, base: &Value| {
+        let body = json!({ "current": current, "base": base });
+        ok(
+            &world,
+            &laptop.caller,
+            "POST /api/devices/current/limit-sync",
+            body,
+        )
+    };
+    world.impose_limit(&limiter, account);
+
+    // A device that has logged in again keeps its limits.
+    let base = json!({ "down": null, "up": "0 mon 08:00-18:00", "total": "9M" });
+    assert_eq!(sync(&base, &base)["own"], base);
+    let mut shown = page("GET", Value::Null);
+    assert_eq!(
+        shown["windows"],
+        json!([{ "window": "mon 08:00-18:00", "up": 0, "down": null }])
+    );
+    assert_eq!(shown["all"]["admin"]["down"], "1MiB/s");
+
+    // Each side changes another limit while the device is offline.
+    shown["windows"][0]["down"] = json!(2048);
+    page(
+        "PUT",
+        json!({ "windows": [{ "window": "00:00-24:00", "down": 2048 }, shown["windows"][0]] }),
+    );
+    assert_eq!(enforced(), Some(2048));
+    let merged = sync(&json!({ "up": base["up"], "total": "off" }), &base);
+    assert_eq!(
+        merged["own"],
+        json!({ "down": "2KiB/s", "up": base["up"], "total": "off" })
+    );
+    assert_eq!(enforced(), Some(1 << 20));
+
+    assert_eq!(
+        page("PUT", json!({ "windows": [] }))["all"]["own"]["up"],
+        "auto"
+    );
+    assert_eq!(enforced(), Some(1 << 20));
+    assert_eq!(
+        LimitTable::load(world.services.home().catalog()).ok(),
+        Some(limiter.table())
+    );
 }
 
 #[test]

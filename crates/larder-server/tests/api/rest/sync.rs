@@ -4,12 +4,9 @@
 use super::{caller, ok, send};
 use crate::support::World;
 use larder_api_common::rules::{self, RuleAuthor};
-use larder_core::Error;
+use larder_bandwidth::accounts::LimitTarget;
 use larder_device_proto::WireRulesUpdate;
-use larder_policy::Timetable;
-use larder_rest_api::{UserLimits, UserLimitsHandle};
 use larder_services::Caller;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 #[test]
@@ -117,23 +114,9 @@ fn selective_sync_folders_map_to_device_rules() {
 
 #[test]
 fn users_set_their_own_limits_unless_an_admin_did() {
-    let limits = Mutex::new(UserLimits {
-        up: Timetable::always(None),
-        down: Timetable::always(None),
-    });
-    let limit = move |requester: &Caller, _: Option<&str>, new: Option<UserLimits>| {
-        if new.is_some() && requester.user == "vic" {
-            return Err(Error::denied("an admin has limited this user"));
-        }
-        let mut limits = limits.lock();
-        if let Some(new) = new {
-            *limits = new;
-        }
-        Ok(limits.clone())
-    };
-    let limiter = UserLimitsHandle::new(limit, || Ok(()));
     let mut world = World::new();
-    world.api.set_limiter(limiter);
+    let limiter = world.api.add_limiter();
+    world.impose_limit(&limiter, LimitTarget::User("vic".into()));
     let [ed, vic] = ["ed", "vic"].map(|user| caller(&world, user));
     let post = "POST /api/sync/bandwidth/limit";
     let new = json!({

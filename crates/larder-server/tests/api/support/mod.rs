@@ -13,6 +13,9 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use larder_api_common::{Api, ApiSettings, AuthError, Body};
+use larder_bandwidth::accounts::LimitTarget;
+use larder_bandwidth::limit_table::{LimitTable, LimitUpdate};
+use larder_bandwidth::limiter::Limiter;
 use larder_core::{
     ChunkId, LazyManifest, Manifest, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Role,
     Timestamp,
@@ -20,6 +23,7 @@ use larder_core::{
 use larder_device_api::DeviceApi;
 use larder_device_proto::FrameHeader;
 use larder_drive::{Actor, Clock, Drive, DriveDeps, Frontend, WriteTarget};
+use larder_policy::{Rate, Timetable};
 use larder_rest_api::{Rest, RestDeps, RoomToken, UserLimitsHandle};
 use larder_services::{Caller, NewToken, Services, ServicesDeps, ServicesSettings, retry};
 use larder_store::catalog::{Cursor, NewNode};
@@ -150,14 +154,18 @@ impl Apis {
         }
     }
 
-    pub fn set_limiter(&mut self, limiter: UserLimitsHandle) {
+    /// Enables bandwidth limits, and returns the limiter.
+    pub fn add_limiter(&mut self) -> Arc<Limiter> {
+        let limiter = Limiter::new(LimitTable::default());
+        let handle = UserLimitsHandle::new(limiter.clone(), self.shared.services().clone());
         self.rest = Rest::new(
             self.shared.clone(),
             RestDeps {
-                user_limiter: Some(limiter),
+                user_limiter: Some(handle),
                 ..RestDeps::default()
             },
         );
+        limiter
     }
 
     pub async fn handle<B>(
@@ -199,6 +207,18 @@ pub struct World {
 }
 
 impl World {
+    /// Limits the downloads of `account` to 1 MiB/s, as `larder limit` does on the server.
+    pub fn impose_limit(&self, limiter: &Limiter, account: LimitTarget) {
+        let mut change = LimitUpdate {
+            account: Some(account),
+            ..LimitUpdate::default()
+        };
+        change.limits.down = Some(Timetable::always(Some(Rate::mib_per_s(1))));
+        limiter
+            .change(self.services.home(), change, Vec::new())
+            .expect("the limit is saved");
+    }
+
     pub fn new() -> World {
         Self::with(|settings| settings)
     }
