@@ -3,6 +3,7 @@
 //! second disk. `disasters` follows the guide's disaster table, and `export` covers getting files
 //! out without a server.
 
+mod bandwidth;
 mod directory;
 mod disasters;
 mod export;

@@ -12,11 +12,12 @@ use super::standby::{self, StandbyPlan};
 use super::{http_server, sd_notify};
 use crate::config::backup::BackupConfig;
 use crate::drive::instance_lock::InstanceLock;
-use crate::drive::open_drive::{log_deps, prepare_directory};
+use crate::drive::open_drive::{OpenDrive, log_deps, prepare_directory};
 use larder_backends::postgres::{PostgresUrl, PrimaryLease};
 use larder_core::{Error, ErrorKind, Result, Stop};
 use larder_store::log::LogStore;
 use larder_store::log::backup::{LogBackup, TailStore};
+use std::convert::Infallible;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::pin::pin;
@@ -34,6 +35,9 @@ const YIELD_TIME: Duration = Duration::from_secs(3);
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often commits that nobody is waiting for are written to the database.
 const TAIL_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+/// The backup ignores the bandwidth limit while it is this far behind. Everything that it lacks is
+/// in the WAL tail, which a failover has to read, and which holds up writes at 1 GiB.
+const URGENT_BACKLOG_BYTES: u64 = 256 << 20;
 /// Timeout for a primary's final backup. After a signal, clients are still served during this time.
 const FINAL_BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time between closing the port and releasing the drive. No server responds to clients
@@ -216,7 +220,9 @@ async fn run_as_primary(
         () = daemon.wait_for_stop(signals) => ExitReason::Signal,
         reason = replaced => ExitReason::LostPrimary(reason),
         error = flush_tail_periodically(&store) => ExitReason::LostPrimary(error.to_string()),
+        never = watch_backup_urgency(daemon.handler.opened()) => match never {},
     };
+    daemon.handler.opened().set_backup_urgent(true);
 
     // Back up as much as possible now. Whatever is left has to be read from the database and backed
     // up by the next primary before it can serve requests, and is lost if the database has been
@@ -248,6 +254,21 @@ async fn wait_for_lease_loss(primary_lease: &PrimaryLease) -> String {
             return reason.to_owned();
         }
         sleep(LEASE_CHECK_INTERVAL).await;
+    }
+}
+
+/// Lifts the backup's bandwidth limit while the WAL tail is long, or may have been lost.
+async fn watch_backup_urgency(opened: &OpenDrive) -> Infallible {
+    loop {
+        sleep(TAIL_FLUSH_INTERVAL).await;
+        let is_behind = opened
+            .store
+            .backup()
+            .is_some_and(|backup| backup.status().unsent_bytes > URGENT_BACKLOG_BYTES);
+        let is_at_risk = opened
+            .primary_lease()
+            .is_some_and(|lease| !lease.is_available());
+        opened.set_backup_urgent(is_behind || is_at_risk);
     }
 }
 

@@ -144,6 +144,7 @@ impl HttpServer {
         let generated_password = services.accounts().ensure_admin(admin_password)?;
 
         let limiter = limiter(http, drive, &services)?;
+        metrics.opened.limit_backup(&limiter);
         let counters = Arc::<HttpCounters>::default();
         let (uid, gid) = actor::ids();
         let random = larder_system::random::fill;

@@ -11,13 +11,15 @@ use larder_http::client::{
     BodyError, ClientOptions, HttpClient, RequestBody, ResponseBody, TransportError,
     UntrustedCertificate, Verifier,
 };
+use larder_store::log::backup::UploadPacer;
 use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
+use tokio::time::Sleep;
 
 /// The HTTP client options for object store connections.
 const OPTIONS: ClientOptions = ClientOptions {
@@ -30,6 +32,8 @@ const OPTIONS: ClientOptions = ClientOptions {
 };
 /// The granularity at which upload progress is observed.
 const FRAME_BYTES: usize = 16 << 10;
+/// How often an upload that waits for its bandwidth limit asks again, and extends its deadline.
+const LIMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum size of a response body: four times the largest segment.
 const MAX_BODY_BYTES: u64 = 1 << 30;
 /// The maximum number of bytes read from an error response.
@@ -95,14 +99,37 @@ pub(super) struct UploadBody {
     remaining: Bytes,
     deadline: Deadline,
     started: Instant,
+    pacer: Option<UploadPacer>,
+    next_poll: Option<Pin<Box<Sleep>>>,
 }
 
 impl UploadBody {
-    pub(super) fn new(body: Bytes, deadline: &Deadline) -> Self {
+    pub(super) fn new(body: Bytes, deadline: &Deadline, pacer: Option<UploadPacer>) -> Self {
         Self {
             remaining: body,
             deadline: deadline.clone(),
             started: Instant::now(),
+            pacer,
+            next_poll: None,
+        }
+    }
+
+    /// Returns the length of the next frame. Waiting for the limit does not count as a stall.
+    fn poll_length(&mut self, context: &mut Context<'_>) -> Poll<usize> {
+        let wanted = self.remaining.len().min(FRAME_BYTES);
+        let Some(pacer) = &mut self.pacer else {
+            return Poll::Ready(wanted);
+        };
+
+        loop {
+            if let Poll::Ready(allowed) = pacer(context, wanted) {
+                return Poll::Ready(allowed);
+            }
+            self.deadline.record_progress();
+            let timer = self
+                .next_poll
+                .insert(Box::pin(tokio::time::sleep(LIMIT_POLL_INTERVAL)));
+            ready!(timer.as_mut().poll(context));
         }
     }
 }
@@ -113,12 +140,12 @@ impl Body for UploadBody {
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
+        context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         if self.remaining.is_empty() {
             return Poll::Ready(None);
         }
-        let length = self.remaining.len().min(FRAME_BYTES);
+        let length = ready!(self.poll_length(context));
         let frame = self.remaining.split_to(length);
         // After the last frame, network buffers may still hold megabytes. Allow them as much time
         // as the upload has taken so far.

@@ -16,8 +16,9 @@ use http::header::{CONTENT_LENGTH, RANGE, USER_AGENT};
 use http::{Method, Request};
 use larder_core::{Error, Result, stop};
 use larder_http::client::HttpClient;
-use larder_store::log::backup::ObjectStore;
+use larder_store::log::backup::{ObjectStore, UploadLimit};
 use md5::{Digest, Md5};
+use parking_lot::Mutex;
 use rusty_s3::{Bucket, Credentials, S3Action};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -72,6 +73,7 @@ pub struct S3 {
     retry_time: Duration,
     /// True if a call has succeeded, and no call has run out of retries since.
     is_working: AtomicBool,
+    upload_limit: Mutex<Option<UploadLimit>>,
     handle: Handle,
     /// `None` only during drop.
     runtime: Option<Runtime>,
@@ -125,6 +127,7 @@ impl S3 {
             stall_timeout: DEFAULT_STALL_TIMEOUT,
             retry_time: DEFAULT_RETRY_TIME,
             is_working: AtomicBool::new(false),
+            upload_limit: Mutex::default(),
             handle,
             runtime: Some(runtime),
         })
@@ -234,9 +237,10 @@ impl S3 {
             }
         };
 
+        let pacer = self.upload_limit.lock().as_ref().map(|limit| limit());
         let request = request
             .uri(url.as_str())
-            .body(UploadBody::new(upload, deadline));
+            .body(UploadBody::new(upload, deadline, pacer));
         let request = request
             .map_err(|error| Error::unavailable("cannot build the request").with_source(error))?;
         self.block_on(
@@ -297,6 +301,10 @@ impl ObjectStore for S3 {
 
     fn delete(&self, name: &str) -> Result<()> {
         self.call(name, &Action::Delete).map(drop)
+    }
+
+    fn limit_uploads(&self, limit: UploadLimit) {
+        *self.upload_limit.lock() = Some(limit);
     }
 }
 

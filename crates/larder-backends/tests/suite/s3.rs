@@ -12,6 +12,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 fn client_with(url: &str, id: &str, secret: &str) -> S3 {
@@ -490,5 +491,30 @@ fn tls_needs_a_certificate_that_the_system_trusts() -> Result<(), Box<dyn std::e
             "{output:?}"
         );
     }
+    Ok(())
+}
+
+#[test]
+#[ignore = "slow; tests/run runs it"]
+fn waiting_for_the_upload_limit_is_not_a_stall() -> larder_core::Result<()> {
+    let bucket = in_memory();
+    let s3 =
+        client(&Bucket::url_at(bucket.address(), "")).with_stall_timeout(Duration::from_secs(2));
+    let (sender, grants) = std::sync::mpsc::channel();
+    s3.limit_uploads(Box::new(move || {
+        let started = std::time::Instant::now();
+        let sender = sender.clone();
+        Box::new(move |_, wanted| {
+            if started.elapsed() < Duration::from_secs(3) {
+                return Poll::Pending;
+            }
+            sender.send(wanted).expect("the test is running");
+            Poll::Ready(wanted)
+        })
+    }));
+
+    s3.put("a", vec![7; 100_000].into())?;
+
+    assert_eq!(grants.try_iter().sum::<usize>(), 100_000);
     Ok(())
 }

@@ -63,6 +63,7 @@ pub(crate) fn restart(
         tracing::warn!(%error, "garbage not collected before the new backup");
     }
 
+    opened.apply_backup_limit(&next);
     let finished = restart.finish(&next.deps);
     opened.set_backup(Some(next));
     finished?;

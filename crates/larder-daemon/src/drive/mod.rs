@@ -10,6 +10,7 @@
 //! - `instance_lock` marks a data directory as belonging to a server in a cluster, and records that
 //!   server's state.
 
+mod backup_limit;
 pub mod backup_sender;
 mod damaged_files;
 pub(crate) mod health_record;

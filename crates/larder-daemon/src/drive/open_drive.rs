@@ -7,6 +7,7 @@
 use crate::config::StoreSettings;
 use crate::config::backup_record::{DriveBackup, check_file_names};
 use crate::config::key_file::read_key;
+use crate::drive::backup_limit::BackupLimit;
 use crate::drive::backup_sender::BackupSender;
 use crate::drive::damaged_files::DamagedFiles;
 use crate::drive::health_record::HealthRecord;
@@ -16,6 +17,7 @@ use crate::drive::shown_folders::ShownFolders;
 use crate::drive::startup_mount::StartupMount;
 use crate::space::SpaceMeter;
 use larder_backends::postgres::PrimaryLease;
+use larder_bandwidth::limiter::Limiter;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
 use larder_device::device::{Device, DeviceSettings};
 use larder_device::origin_file::{OriginFile, check_device_format};
@@ -65,6 +67,8 @@ pub struct OpenDrive {
     pub(super) owner: OwnerAccount,
     /// Keeps the backup up to date. Only set in a long-running process.
     backup_sender: Mutex<Option<BackupSender>>,
+    /// Only set in a listening server.
+    backup_limit: Mutex<Option<BackupLimit>>,
     /// The settings of the backup, which `larder backup stop` and `restart` change.
     backup: Mutex<Option<Arc<DriveBackup>>>,
     space_meter: SpaceMeter,
@@ -213,6 +217,7 @@ impl OpenDrive {
             device,
             owner,
             backup_sender: Mutex::default(),
+            backup_limit: Mutex::default(),
             space_meter: SpaceMeter::default(),
             shown_folders: ShownFolders::default(),
             startup_mount: StartupMount::default(),
@@ -486,6 +491,28 @@ impl OpenDrive {
         Ok(())
     }
 
+    /// Charges the backup to the limit for the data that the server sends.
+    pub(crate) fn limit_backup(&self, limiter: &Limiter) {
+        *self.backup_limit.lock() = Some(BackupLimit::new(limiter.root().down.clone()));
+        if let Some((_, backup)) = self.backup() {
+            self.apply_backup_limit(&backup);
+        }
+    }
+
+    /// Applies the server's bandwidth limit to a backup.
+    pub(crate) fn apply_backup_limit(&self, backup: &DriveBackup) {
+        if let Some(limit) = &*self.backup_limit.lock() {
+            limit.apply_to(&*backup.deps.objects);
+        }
+    }
+
+    /// Lets the backup ignore the bandwidth limit for as long as it is urgent.
+    pub(crate) fn set_backup_urgent(&self, is_urgent: bool) {
+        if let Some(limit) = &*self.backup_limit.lock() {
+            limit.set_lifted(is_urgent);
+        }
+    }
+
     /// Records that the store now has another backup. With `None`, stops the backup thread.
     pub fn set_backup(&self, backup: Option<DriveBackup>) {
         let is_stopped = backup.is_none();
@@ -535,6 +562,7 @@ impl OpenDrive {
 
     /// Makes all data durable, spends up to a few seconds on a final backup, and closes the store.
     pub fn close(&self) -> Result<()> {
+        self.set_backup_urgent(true);
         self.cancel_waits();
         self.space_meter.stop();
         self.shown_folders.stop();

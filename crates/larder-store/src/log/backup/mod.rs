@@ -27,6 +27,7 @@ mod verify;
 
 pub use super::backup_format::{
     ObjectStore, PendingRow, StoreSpace, TailRow, TailStore, TrafficStats, UnusableStore,
+    UploadLimit, UploadPacer,
 };
 pub use claims::{CurrentPrimary, current_primary};
 pub use copy::CopyReport;

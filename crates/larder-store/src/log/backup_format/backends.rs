@@ -4,6 +4,13 @@
 use bytes::Bytes;
 use larder_core::{Error, Result};
 use std::ops::Range;
+use std::task::{Context, Poll};
+
+/// Paces one upload. Given the number of bytes that are ready, returns how many may be sent now,
+/// which is at least one.
+pub type UploadPacer = Box<dyn FnMut(&mut Context<'_>, usize) -> Poll<usize> + Send>;
+/// Returns the pacer for a new upload.
+pub type UploadLimit = Box<dyn Fn() -> UploadPacer + Send + Sync>;
 
 /// An object store, such as a prefix in an S3 bucket. Calls block and may run concurrently.
 ///
@@ -23,6 +30,9 @@ pub trait ObjectStore: Send + Sync {
 
     /// Deletes an object if it exists.
     fn delete(&self, name: &str) -> Result<()>;
+
+    /// Limits the bandwidth of later uploads, if the store sends them over the network itself.
+    fn limit_uploads(&self, _limit: UploadLimit) {}
 
     /// Returns how much room the store has, or `None` if it has no limit or cannot tell.
     fn space(&self) -> Option<StoreSpace> {

@@ -11,7 +11,10 @@ pub(crate) mod manifest;
 pub(crate) mod primaries;
 mod upload_signal;
 
-pub use backends::{ObjectStore, PendingRow, StoreSpace, TailRow, TailStore, UnusableStore};
+pub use backends::{
+    ObjectStore, PendingRow, StoreSpace, TailRow, TailStore, UnusableStore, UploadLimit,
+    UploadPacer,
+};
 pub use encrypted::TrafficStats;
 pub(crate) use encrypted::{CheckDepth, EncryptedObjects, Loss};
 
