@@ -280,6 +280,7 @@ impl TestEnv {
         command.args(arguments).arg("--data").arg(self.data_dir());
         command
             .env("HOME", self.path("home"))
+            .env("no_proxy", "*")
             .env("LARDER_ADMIN_PASSWORD", PASSWORD);
         if self.config_path().exists() {
             command.env("LARDER_CONFIG", self.config_path());

@@ -3,6 +3,7 @@
 use crate::progress;
 use larder_core::{Error, Result, Stop};
 use larder_drive::maintenance::TaskProgress;
+use larder_system::paths::variable;
 use std::io::IsTerminal;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -53,6 +54,10 @@ impl Unit<'_> {
     /// # Errors
     /// `Unavailable` if `systemctl` fails, with the reason that the unit logged.
     pub fn control(self, arguments: &[&str]) -> Result<()> {
+        if matches!(self, Unit::User(_)) && arguments.contains(&"enable") {
+            warn_about_missing_proxy();
+        }
+
         let finished = Stop::new();
         let output = std::thread::scope(|scope| {
             if std::io::stderr().is_terminal() {
@@ -134,6 +139,24 @@ impl Unit<'_> {
 pub fn has_user_manager() -> bool {
     let output = Unit::User("default.target").systemctl(&["show"]).output();
     output.is_ok_and(|output| output.status.success())
+}
+
+/// Warns if this command has a proxy that user units lack. They do not inherit a shell's variables.
+fn warn_about_missing_proxy() {
+    let mut names = ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"].into_iter();
+    let Some(name) = names.find(|name| variable(name).is_some()) else {
+        return;
+    };
+
+    let environment = Command::new("systemctl")
+        .args(["--user", "show-environment"])
+        .output();
+    if environment.is_ok_and(|output| !text(&output.stdout).contains(&format!("{name}="))) {
+        eprintln!(
+            "larder: systemd does not pass this shell's {name} to Larder; if the server needs the \
+             proxy, see \"Behind a proxy\" in the manual"
+        );
+    }
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -2,6 +2,7 @@
 
 use larder_core::Error;
 use larder_device_proto::is_local;
+use larder_http::client::is_loopback;
 use parking_lot::Mutex;
 use std::net::IpAddr;
 use tokio::sync::watch;
@@ -37,7 +38,7 @@ impl Addresses {
             state: Mutex::new(State {
                 candidates: vec![url.clone()],
                 current: url,
-                is_in_doubt: false,
+                is_in_doubt: true,
                 rounds: 0,
             }),
             probing: tokio::sync::Mutex::default(),
@@ -107,6 +108,14 @@ impl Addresses {
         has_choice.then(|| (state.candidates.clone(), state.rounds))
     }
 
+    /// Returns the current URL if it is in doubt, and no certificate will show who answers there.
+    pub(crate) fn doubtful_plain_url(&self) -> Option<String> {
+        let state = self.state.lock();
+        let is_doubtful =
+            state.is_in_doubt && state.current.parse().is_ok_and(|url| is_plain_remote(&url));
+        is_doubtful.then(|| state.current.clone())
+    }
+
     /// Records the best URL that answered a round of probes, if any did.
     pub(crate) fn finish_round(&self, answered: Option<&str>) {
         let mut state = self.state.lock();
@@ -122,6 +131,11 @@ impl Addresses {
 /// Returns true if `url` only works inside a private network, which may be a VPN.
 pub fn is_private_url(url: &str) -> bool {
     is_on_local_network(url) || host_of(url).parse().is_ok_and(is_local)
+}
+
+/// Returns true if `url` leads to another machine without TLS.
+pub(crate) fn is_plain_remote(url: &http::Uri) -> bool {
+    url.scheme_str() == Some("http") && !is_loopback(url)
 }
 
 fn host_of(url: &str) -> String {

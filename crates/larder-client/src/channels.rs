@@ -195,7 +195,7 @@ impl ConnectionTask {
         if let Err(error) = result {
             if error.is_timeout() {
                 self.client.record_silence();
-                self.client.drop_idle();
+                self.client.http.close_stale();
             }
             self.failure.record(&error);
         }

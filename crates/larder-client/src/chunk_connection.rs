@@ -219,7 +219,7 @@ impl ChunkConnections {
         connection.block_on(async {
             tokio::select! {
                 biased;
-                () = connection.choose_address() => Ok(()),
+                found = connection.find_server(None) => found,
                 () = wanted.cancelled() => Err(Error::unavailable("the request was canceled")),
             }
         })?;

@@ -2,9 +2,9 @@
 //!
 //! The API is blocking, but the implementation is async so that requests can be canceled.
 
-use crate::addresses::Addresses;
+use crate::addresses::{Addresses, is_plain_remote};
 use crate::gate::ClientGate;
-use crate::rate_limits::{Flow, PacedBody, RateLimiter, ResponsePacer, Unlimited};
+use crate::rate_limits::{Flow, PacedBody, RateLimiter, ResponsePacer, SendProgress, Unlimited};
 use crate::response_timeout::{RESPONSE_TIMEOUT, ResponseLimits, ResponseTimeout};
 use crate::server::{Credentials, PROBLEM_JSON, RemoteServer, TokenSource, has_media_type};
 use bytes::{Bytes, BytesMut};
@@ -13,8 +13,8 @@ use futures_util::stream::FuturesUnordered;
 use http::{HeaderName, Method, Request, StatusCode, header};
 use larder_core::{Error, Result};
 use larder_http::client::{
-    BodyError, CONNECT_TIMEOUT, ClientOptions, HttpClient, RequestBody, ResponseBody, TrustAnchor,
-    TrustSource, Verifier,
+    BodyError, CONNECT_TIMEOUT, ClientOptions, HttpClient, Proxies, RequestBody, ResponseBody,
+    TrustAnchor, TrustSource, Verifier, is_connection_lost,
 };
 use larder_policy::{Direction, Gate, StreamClass};
 use serde::de::DeserializeOwned;
@@ -44,7 +44,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_HEAD_START: Duration = Duration::from_millis(250);
 /// The connection options for servers and peers.
 const OPTIONS: ClientOptions = ClientOptions {
-    idle_timeout: Duration::from_secs(60),
+    // A server closes an idle connection after 30 s, and a request that races with that is lost.
+    idle_timeout: Duration::from_secs(25),
     max_idle: usize::MAX,
     // Up to twice this much is read before the rate limit applies. With hyper's default of 400 KiB,
     // a call limited to 8 KiB/s read nothing from the socket for 50 s, and a server drops such a
@@ -133,7 +134,7 @@ impl ApiClient {
         trusted: Vec<TrustAnchor>,
     ) -> Result<Self> {
         let verifier = Verifier::new(trusted)?;
-        let http = HttpClient::new(verifier.clone(), OPTIONS)?;
+        let http = HttpClient::new(verifier.clone(), OPTIONS)?.with_watchdog();
         let shutdown = watch::Sender::new(false);
         let stop = watch::Sender::new(false);
         let (runtime, thread) = spawn_runtime(stop.subscribe())?;
@@ -227,6 +228,12 @@ impl ApiClient {
         self
     }
 
+    /// Reaches the server through `proxies`. Peers are always reached directly.
+    pub fn with_proxies(mut self, proxies: Proxies) -> Self {
+        self.http = self.http.with_proxies(proxies);
+        self
+    }
+
     /// Sets how long a response body may take before a minimum transfer rate is enforced. The
     /// default is 20 s.
     pub fn with_body_timeout(mut self, timeout: Duration) -> Self {
@@ -273,8 +280,34 @@ impl ApiClient {
         self.server.addresses.abandon_current();
     }
 
+    /// Chooses the address for a request with credentials.
+    ///
+    /// Without TLS, nothing shows that a captive portal has taken the server's place. At the start
+    /// and after every failure, such an address must therefore answer a probe first.
+    pub(crate) async fn find_server(&self, deadline: Option<Duration>) -> Result<()> {
+        self.choose_address().await;
+        let Some(url) = self.server.addresses.doubtful_plain_url() else {
+            return Ok(());
+        };
+
+        let options = CallOptions {
+            deadline,
+            ..CallOptions::default()
+        };
+        let probe = Request::get(format!("{url}{PROBE_PATH}"));
+        let (body, progress) =
+            PacedBody::new(Vec::new(), StreamClass::Reader, Unlimited.stream(Flow::Up));
+        let response = self.exchange(probe, body, &progress, deadline).await?;
+        let head = self.response_head(response, String::new());
+        let response = self.expect_type(head, JSON, options).await?;
+        self.collect(response).await?;
+
+        self.server.addresses.finish_round(Some(&url));
+        Ok(())
+    }
+
     /// Probes all addresses if the current one is in doubt.
-    pub(crate) async fn choose_address(&self) {
+    async fn choose_address(&self) {
         let addresses = &self.server.addresses;
         let Some((urls, round)) = addresses.to_probe() else {
             return;
@@ -578,7 +611,7 @@ impl ApiClient {
         if options.deadline.is_some() && self.silent_at.load(Ordering::Relaxed) == self.received() {
             return Err(self.server.timed_out());
         }
-        self.choose_address().await;
+        self.find_server(options.deadline).await?;
 
         let class = if !options.is_background {
             StreamClass::Reader
@@ -601,21 +634,46 @@ impl ApiClient {
         for (name, value) in headers {
             request = request.header(name, *value);
         }
-        let request = request
-            .body(RequestBody::new(body))
-            .map_err(|e| self.server.invalid_url(e))?;
 
-        let mut response = self.http.send(request);
+        let response = self.exchange(request, body, &upload_progress, options.deadline);
+        Ok(self.response_head(response.await?, authorization))
+    }
+
+    /// Sends a request, and waits for its response to start.
+    ///
+    /// A GET that loses its connection is repeated once on a new one. Any other request may have
+    /// taken effect, so its caller decides. Source: RFC 9110 § 9.2.2.
+    async fn exchange(
+        &self,
+        request: http::request::Builder,
+        body: PacedBody,
+        upload_progress: &SendProgress,
+        deadline: Option<Duration>,
+    ) -> Result<http::Response<ResponseBody>> {
+        let request = request.body(()).map_err(|e| self.server.invalid_url(e))?;
+        // Without TLS, the new connection needs a probe first. See `find_server`.
+        let is_repeatable = request.method() == Method::GET && !is_plain_remote(request.uri());
+        let mut repetition = is_repeatable.then(|| request.clone());
+
+        let mut response = self.http.send(request.map(|()| RequestBody::new(body)));
         let mut last_progress = 0;
         let max_timeout = CONNECT_TIMEOUT + RESPONSE_TIMEOUT;
-        let timeout = match options.deadline {
+        let timeout = match deadline {
             Some(deadline) => deadline.min(max_timeout),
             None => max_timeout,
         };
-        let response = loop {
+        loop {
             match tokio::time::timeout(timeout, &mut response).await {
-                Ok(Ok(response)) => break response,
+                Ok(Ok(response)) => return Ok(response),
                 Ok(Err(cause)) => {
+                    if is_connection_lost(&cause) {
+                        self.drop_idle();
+                        if let Some(request) = repetition.take() {
+                            response = self.http.send(request.map(|()| RequestBody::default()));
+                            continue;
+                        }
+                    }
+
                     let error = self.server.unreachable(cause);
                     if error.is_timeout() {
                         self.record_silence();
@@ -629,18 +687,24 @@ impl ApiClient {
                     return Err(self.server.timed_out());
                 }
             }
-        };
+        }
+    }
 
+    fn response_head(
+        &self,
+        response: http::Response<ResponseBody>,
+        authorization: String,
+    ) -> ResponseHead {
         let pacer = ResponsePacer {
             limiter: self.rate_limiter.stream(Flow::Down(None)),
             class: StreamClass::Reader,
             urgency: None,
         };
-        Ok(ResponseHead {
+        ResponseHead {
             response,
             pacer,
             authorization,
-        })
+        }
     }
 
     /// Checks that a response succeeded and has the given media type.

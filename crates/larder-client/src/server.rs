@@ -67,6 +67,9 @@ pub(crate) struct RemoteServer {
     /// logging in, this means that the URL is wrong. A device retries later, because something on
     /// the network may be responding in place of its server.
     foreign_error_kind: ErrorKind,
+    /// The error kind for an untrusted certificate. A device has seen the right certificate before,
+    /// so it is probably behind a captive portal, and retries later.
+    untrusted_error_kind: ErrorKind,
 }
 
 impl RemoteServer {
@@ -94,6 +97,10 @@ impl RemoteServer {
                 ErrorKind::Invalid
             }
         };
+        let untrusted_error_kind = match credentials {
+            Credentials::Token(_) => ErrorKind::Unavailable,
+            _ => ErrorKind::Denied,
+        };
         let session = match credentials {
             Credentials::Session(session) => Some((*session).clone()),
             _ => None,
@@ -108,6 +115,7 @@ impl RemoteServer {
             token_source: None,
             rejected_message,
             foreign_error_kind,
+            untrusted_error_kind,
         }
     }
 
@@ -323,10 +331,10 @@ impl RemoteServer {
         let hint = format!(
             "if `larder status` on the server's machine shows the same fingerprint, run `larder \
              login --fingerprint sha256:{hash} {base_url}`; otherwise a different server is \
-             responding"
+             responding, such as the sign-in page of this network"
         );
         let message = format!("{base_url}: certificate is not trusted");
-        Error::denied(message)
+        Error::new(self.untrusted_error_kind, message)
             .with_source(certificate.clone())
             .with_hint(hint)
     }

@@ -14,6 +14,7 @@
 //! [`RegisteredServer::id`] rather than to a URL.
 
 use crate::certificates::parse_trust_anchors;
+use crate::client::new_client;
 use larder_client::save_json;
 use larder_client::{ApiClient, Credentials, HttpOrigin, RateLimiter};
 use larder_core::{ChunkId, Error, Result};
@@ -294,8 +295,7 @@ impl RegisteredServer {
     /// # Errors
     /// `Invalid` for bad certificates, and errors from spawning a thread.
     pub fn connection_with(&self, credentials: &Credentials<'_>) -> Result<ApiClient> {
-        let trusted = parse_trust_anchors(self.ca.as_deref())?;
-        let client = ApiClient::new(self.address(), credentials, trusted)?;
+        let client = new_client(self.address(), credentials, self.ca.as_deref())?;
         client.set_addresses(&self.addresses());
         Ok(client)
     }

@@ -4,10 +4,11 @@
 //! if a Larder server responds there. No secrets are sent while probing.
 
 use crate::certificates::parse_trust_anchors;
+use crate::client::new_client;
 use crate::credentials::{RegisteredServer, insecure_error, is_insecure, parse_server_url};
 use http::Method;
 use http::uri::Authority;
-use larder_client::{ApiClient, Credentials, UntrustedCertificate};
+use larder_client::{Credentials, UntrustedCertificate};
 use larder_core::{Error, ErrorKind, Result, hex};
 use larder_system::public_url::DEFAULT_PORT;
 use larder_system::public_url::is_this_machine;
@@ -200,7 +201,7 @@ fn is_downgrade(url: &str) -> bool {
 
 /// Checks that a Larder server responds at `url`.
 fn probe(url: &str, ca: Option<&str>) -> Result<()> {
-    let connection = ApiClient::new(url, &Credentials::Browser, parse_trust_anchors(ca)?)?;
+    let connection = new_client(url, &Credentials::Browser, ca)?;
     let Status { productname } = connection.json(Method::GET, STATUS_PATH, Vec::new())?;
     if productname != "Larder" {
         return Err(Error::invalid(format!(

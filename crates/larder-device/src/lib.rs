@@ -9,7 +9,7 @@
 //! - `discovery` resolves an address to a server, and `login` registers this machine with that
 //!   server.
 //! - `credentials` stores the device's token, and `certificates` parses the certificates that the
-//!   user trusts.
+//!   user trusts. `client` adds the proxy settings.
 //! - `recent_login` caches a password login for a few minutes, for commands that require one.
 //! - `problems` lists what needs the user's attention, with `sent_marker` for unmounted drives.
 //! - `transfers` lists and controls everything that moves, and `paused_paths` stores its pauses.
@@ -20,6 +20,7 @@
 
 pub mod blocked_programs;
 pub mod certificates;
+pub mod client;
 pub mod credentials;
 pub mod desktop_thumbnails;
 pub mod device;

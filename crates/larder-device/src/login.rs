@@ -1,7 +1,7 @@
 //! Registers this machine as a device with a server. No secrets are sent until the server has
 //! presented a certificate that the user trusts.
 
-use crate::certificates::parse_trust_anchors;
+use crate::client::new_client;
 use crate::credentials::{RegisteredServer, account_hash, fetch_drive, with_code};
 use crate::discovery::{DiscoveredServer, Trust};
 use http::{HeaderName, header};
@@ -101,7 +101,6 @@ impl Login {
             DiscoveredServer::discover(&self.address, &trust, |server, fingerprint| {
                 prompts.confirm_trust(server, fingerprint)
             })?;
-        let certificates = parse_trust_anchors(ca.as_deref())?;
 
         // Send the existing token, if any, so that the server recognizes this as the same device.
         let existing = match RegisteredServer::load(&url) {
@@ -114,7 +113,7 @@ impl Login {
 
         let name = self.device.unwrap_or_else(machine_name);
         let registered = if self.in_browser {
-            let connection = ApiClient::new(&url, &Credentials::Browser, certificates)?;
+            let connection = new_client(&url, &Credentials::Browser, ca.as_deref())?;
             let show = |page: &str| prompts.show_page(page);
             let NewCredentials { user, token } =
                 register_in_browser(&connection, &name, existing_token, show)?;
@@ -131,8 +130,11 @@ impl Login {
                 (None, None) => prompts.user(&url)?,
             };
             let password = prompts.password(&user)?;
-            let connection =
-                ApiClient::new(&url, &Credentials::Password(&user, &password), certificates)?;
+            let connection = new_client(
+                &url,
+                &Credentials::Password(&user, &password),
+                ca.as_deref(),
+            )?;
             register_device(
                 &with_code(connection, self.code.as_deref()),
                 &name,
@@ -141,11 +143,7 @@ impl Login {
         };
 
         let renewed = renewable.filter(|server| server.device_id == registered.id);
-        let connection = ApiClient::new(
-            &url,
-            &Credentials::Token(&registered.token),
-            parse_trust_anchors(ca.as_deref())?,
-        )?;
+        let connection = new_client(&url, &Credentials::Token(&registered.token), ca.as_deref())?;
         let drive = match (fetch_drive(&connection), renewed) {
             // The old token no longer works, so the new one has to be saved in any case.
             (Err(_), Some(renewed)) => renewed.saved_drive(),
@@ -259,7 +257,7 @@ fn find_device_id(url: &str, token: &str, ca: Option<&str>) -> Result<String> {
         id: String,
     }
 
-    let connection = ApiClient::new(url, &Credentials::Token(token), parse_trust_anchors(ca)?)?;
+    let connection = new_client(url, &Credentials::Token(token), ca)?;
     let device: Device = connection.json(http::Method::GET, "/api/devices/current", Vec::new())?;
     Ok(device.id)
 }

@@ -426,7 +426,7 @@ fn connection_problem(failure: &FeedFailure, server: &str) -> Option<DeviceProbl
         DeviceProblemCode::Unreachable,
         format!("{server} has been unreachable for more than an hour"),
         "Check that the server is running, and that this machine is online. If the server has a \
-         new address, run `larder login ADDRESS`.",
+         new address or certificate, run `larder login ADDRESS`.",
     ).about(server))
 }
 

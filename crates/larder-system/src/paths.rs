@@ -61,7 +61,7 @@ pub fn is_desktop_session() -> bool {
     clippy::disallowed_methods,
     reason = "only the program itself reads the environment"
 )]
-fn variable(name: &str) -> Option<OsString> {
+pub fn variable(name: &str) -> Option<OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 

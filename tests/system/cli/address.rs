@@ -1,4 +1,5 @@
-//! Tests that a server which listens on all interfaces hands out URLs that work on another machine.
+//! Tests that a server which listens on all interfaces hands out URLs that work on another machine,
+//! and that such a machine can change its address.
 
 use crate::support::namespace::Namespace;
 use crate::support::process::{self, on_terminal};
@@ -86,4 +87,47 @@ fn links_work_on_another_machine() {
         shown.contains(&format!("Scan to open {URL}/")) && shown.contains('█'),
         "{shown}"
     );
+}
+
+#[test]
+fn a_device_replaces_its_connections_after_its_address_changes() {
+    if let Some(reason) = missing_requirement(true, &["ip", "nsenter"]) {
+        return skip(&reason);
+    }
+    let Some(mut machines) = Namespace::bridged("10.9.0.", 2) else {
+        return skip("namespaces require root");
+    };
+    let host = TestEnv::new();
+    let up = host.command(&["up", "--no-mount", "--listen", "0.0.0.0", "--json"]);
+    let server = LineProcess::start(&mut machines[0].enter(&up));
+    let fingerprint = field(&server.line(60), "fingerprint");
+
+    let laptop = TestEnv::new().with_mount(300);
+    let mut login = laptop.command(&["login", URL, "--user", "admin", "--password-stdin"]);
+    login.args(["--fingerprint", &fingerprint]);
+    process::start(&mut machines[1].enter(&login))
+        .feed(PASSWORD.as_bytes())
+        .finish(60)
+        .ok();
+    let laptop = laptop.in_namespace(machines.remove(1));
+    let mount = laptop.mount_project(&format!("{URL}/home"));
+    let mount = mount.expect("the project is mounted");
+    let file = laptop.mount_point().join("note").display().to_string();
+    let save = |text: &str| {
+        std::fs::write(&file, text).expect("the file is written");
+        laptop.run(&["push", &file, "--wait"], 120).ok();
+    };
+    save("at home");
+
+    let mut roam = Command::new("sh");
+    roam.args([
+        "-ec",
+        "ip addr flush dev lan; ip addr add 10.9.0.77/24 dev lan",
+    ]);
+    process::run(&mut laptop.wrap_in_namespace(roam), 60).ok();
+    save("in the garden");
+    let log = laptop.log();
+    assert!(log.contains("closing a dead connection"), "{log}");
+    assert!(!log.contains("is not responding"), "{log}");
+    mount.stop();
 }

@@ -212,7 +212,9 @@ impl<'a> RoomClient<'a> {
                 };
                 // Disk errors can have a transient kind too, but must not be retried.
                 let is_disk_error = error.errno().is_some();
-                if !error.is_transient() || is_disk_error {
+                let is_captive_portal =
+                    self.has_joined.get() && UntrustedCertificate::from_error(&error).is_some();
+                if !(error.is_transient() || is_captive_portal) || is_disk_error {
                     return Err(error);
                 }
 

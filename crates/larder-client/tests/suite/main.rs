@@ -6,6 +6,7 @@ mod file_chunks;
 mod gate;
 mod hosts;
 mod jobs;
+mod networks;
 mod notifications;
 mod origin;
 mod peers;

@@ -25,7 +25,7 @@ const PEER_TOKEN: [u8; 32] = [5; 32];
 const DAY_S: i64 = 24 * 3600;
 
 /// Returns a device's TLS configuration with a new certificate, and the certificate's fingerprint.
-fn tls() -> (Arc<ServerConfig>, String) {
+pub(crate) fn tls() -> (Arc<ServerConfig>, String) {
     let key = KeyPair::generate().expect("the key is made");
     let params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("the name is valid");
     let certificate = params

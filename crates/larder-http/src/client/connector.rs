@@ -1,12 +1,14 @@
 //! Opens TCP and TLS connections.
 
 use super::confinement::{Confinement, bare_host};
+use super::proxy::{self, Proxies};
 use super::socket::{Socket, TcpMonitor};
 use super::tls::{self, Verifier};
+use super::watchdog::Watchdog;
 use http::Uri;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
-use larder_core::Result;
+use larder_core::{Error, Result};
 use rustls::pki_types::ServerName;
 use std::io;
 use std::net::SocketAddr;
@@ -56,6 +58,8 @@ pub(super) struct Connector {
     handshake_timeout: Duration,
     quick_ack: bool,
     pub(super) monitor: Arc<TcpMonitor>,
+    pub(super) watchdog: Option<Arc<Watchdog>>,
+    pub(super) proxies: Proxies,
     confinement: Option<Confinement>,
 }
 
@@ -79,6 +83,8 @@ impl Connector {
             handshake_timeout: HANDSHAKE_TIMEOUT,
             quick_ack,
             monitor: Arc::default(),
+            watchdog: None,
+            proxies: Proxies::default(),
             confinement,
         })
     }
@@ -96,6 +102,7 @@ impl Connector {
             self.connect_tcp(server).await?,
             self.quick_ack,
             self.monitor.clone(),
+            self.watchdog.clone(),
         );
         let Some(name) = tls_name else {
             return Ok(Box::new(socket));
@@ -109,6 +116,18 @@ impl Connector {
     }
 
     async fn connect_tcp(&mut self, server: Uri) -> Result<TcpStream, TransportError> {
+        if let Some(proxy) = self.proxies.choose(&server) {
+            let tunnel = proxy::tunnel(&proxy, self.tcp.clone(), server);
+            let cause = match tokio::time::timeout(CONNECT_TIMEOUT, tunnel).await {
+                Ok(Ok(socket)) => return Ok(socket),
+                Ok(Err(cause)) => cause,
+                Err(elapsed) => io::Error::from(elapsed).into(),
+            };
+            // The URL has no password in it.
+            let error = Error::unavailable(format!("proxy {}", proxy.uri()));
+            return Err(error.with_source(cause).into());
+        }
+
         let Some(confinement) = &self.confinement else {
             std::future::poll_fn(|context| self.tcp.poll_ready(context)).await?;
             return Ok(self.tcp.call(server).await?.into_inner());

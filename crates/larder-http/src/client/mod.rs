@@ -11,11 +11,14 @@
 mod body;
 mod confinement;
 mod connector;
+mod proxy;
 mod socket;
 mod tls;
+mod watchdog;
 
 pub use body::{BodyError, RequestBody, ResponseBody};
 pub use connector::{CONNECT_TIMEOUT, Pending, Stream, TransportError};
+pub use proxy::{Proxies, is_loopback};
 pub use socket::{TcpMonitor, TcpStats};
 pub use tls::{
     TrustAnchor, TrustSource, UntrustedCertificate, Verifier, is_not_http, is_not_tls,
@@ -105,6 +108,19 @@ impl HttpClient {
         Self::with_connector(self.connector, self.options)
     }
 
+    /// Connects through `proxies`.
+    pub fn with_proxies(mut self, proxies: Proxies) -> Self {
+        self.connector.proxies = proxies;
+        Self::with_connector(self.connector, self.options)
+    }
+
+    /// Closes connections within seconds once their data is no longer acknowledged. This suits a
+    /// machine that moves between networks.
+    pub fn with_watchdog(mut self) -> Self {
+        self.connector.watchdog = Some(Arc::default());
+        Self::with_connector(self.connector, self.options)
+    }
+
     fn with_connector(connector: Connector, options: ClientOptions) -> Self {
         Self {
             pool: Arc::new(RwLock::new(new_pool(&connector, options))),
@@ -164,6 +180,15 @@ impl HttpClient {
         &self.connector.monitor
     }
 
+    /// Reports that a connection is dead. Closes the idle connections and, with a watchdog, fails
+    /// the requests on the older connections if they are silent too.
+    pub fn close_stale(&self) {
+        self.close_idle();
+        if let Some(watchdog) = &self.connector.watchdog {
+            watchdog.close_stale();
+        }
+    }
+
     /// Closes the idle connections. Requests in progress are not affected.
     pub fn close_idle(&self) {
         let new = new_pool(&self.connector, self.options);
@@ -176,6 +201,13 @@ impl HttpClient {
 pub fn upgrade(response: Response<ResponseBody>) -> Pending<Box<dyn Stream>> {
     let upgraded = hyper::upgrade::on(response);
     Box::pin(async move { Ok(Box::new(TokioIo::new(upgraded.await?)) as Box<dyn Stream>) })
+}
+
+/// Returns true if [`HttpClient::send`] failed because the connection ended before the response.
+/// The server may have received the request.
+pub fn is_connection_lost(error: &TransportError) -> bool {
+    let request = error.downcast_ref::<RequestError>();
+    request.is_some_and(|request| !request.0.is_connect()) && !is_not_http(&**error)
 }
 
 fn new_pool(connector: &Connector, options: ClientOptions) -> Client<Connector, RequestBody> {
@@ -208,7 +240,8 @@ impl std::fmt::Display for RequestError {
 impl std::error::Error for RequestError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         let first = self.0.source();
-        if !self.0.is_connect() {
+        // Our own errors say more than their cause, for example which proxy has failed.
+        if !self.0.is_connect() || first.is_some_and(|first| first.is::<Error>()) {
             return first;
         }
         let mut causes = std::iter::successors(first, |&error| error.source());

@@ -1,8 +1,9 @@
 //! A TCP socket that reports what the kernel knows about its line. See tcp(7).
 
+use super::watchdog::{Watchdog, Watched, tcp_info};
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -37,6 +38,8 @@ impl TcpMonitor {
 }
 
 pub(super) struct Socket {
+    /// Declared first, so that it is dropped before the socket.
+    watched: Option<Watched>,
     socket: TcpStream,
     /// Whether to acknowledge received data before waiting for more. Garage, an S3-compatible
     /// store, holds back the end of a response until its beginning is acknowledged (Nagle's
@@ -48,7 +51,12 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    pub(super) fn new(socket: TcpStream, quick_ack: bool, monitor: Arc<TcpMonitor>) -> Self {
+    pub(super) fn new(
+        socket: TcpStream,
+        quick_ack: bool,
+        monitor: Arc<TcpMonitor>,
+        watchdog: Option<Arc<Watchdog>>,
+    ) -> Self {
         // SAFETY: the value is an int, as the option requires. A failure only costs latency.
         unsafe {
             libc::setsockopt(
@@ -59,7 +67,11 @@ impl Socket {
                 size_of::<libc::c_int>() as libc::socklen_t,
             );
         }
+
+        // SAFETY: `watched` is dropped before `socket`.
+        let watched = watchdog.map(|watchdog| unsafe { watchdog.watch(socket.as_raw_fd()) });
         Self {
+            watched,
             socket,
             quick_ack,
             monitor,
@@ -67,21 +79,13 @@ impl Socket {
         }
     }
 
-    fn update_monitor(&mut self) {
-        // SAFETY: the struct has only integers, for which zero is valid.
-        let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
-        let mut len = size_of_val(&info) as libc::socklen_t;
-        // SAFETY: the kernel writes at most `len` bytes.
-        let status = unsafe {
-            libc::getsockopt(
-                self.socket.as_raw_fd(),
-                libc::IPPROTO_TCP,
-                libc::TCP_INFO,
-                (&raw mut info).cast(),
-                &raw mut len,
-            )
-        };
-        if status != 0 || info.tcpi_rtt == 0 {
+    fn record_write(&mut self) {
+        if let Some(watched) = &self.watched {
+            watched.record_write();
+        }
+
+        let info = tcp_info(self.socket.as_fd());
+        if info.tcpi_rtt == 0 {
             return;
         }
 
@@ -99,7 +103,17 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let room = buffer.remaining();
         let read = Pin::new(&mut self.socket).poll_read(context, buffer);
+        let has_ended = read.is_ready() && buffer.remaining() == room;
+        if has_ended && self.watched.as_ref().is_some_and(Watched::is_closed) {
+            let message = "the network has dropped the connection";
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                message,
+            )));
+        }
+
         if self.quick_ack && read.is_pending() {
             // The kernel resets this option on its own, so it is set before every wait. A failure
             // only costs latency.
@@ -115,8 +129,9 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.update_monitor();
-        Pin::new(&mut self.socket).poll_write(context, bytes)
+        let written = Pin::new(&mut self.socket).poll_write(context, bytes);
+        self.record_write();
+        written
     }
 
     fn poll_write_vectored(
@@ -124,8 +139,9 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.update_monitor();
-        Pin::new(&mut self.socket).poll_write_vectored(context, slices)
+        let written = Pin::new(&mut self.socket).poll_write_vectored(context, slices);
+        self.record_write();
+        written
     }
 
     fn is_write_vectored(&self) -> bool {

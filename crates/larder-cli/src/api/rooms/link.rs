@@ -8,7 +8,7 @@ use super::super::api_server::{ApiServer, RunningServer};
 use larder_client::room::RoomCode;
 use larder_client::{ApiClient, Credentials, UntrustedCertificate};
 use larder_core::{Error, Result, hex};
-use larder_device::certificates::parse_trust_anchors;
+use larder_device::client::new_client;
 use larder_device::credentials::{RegisteredServer, parse_server_url};
 use larder_system::tls::FINGERPRINT_PREFIX;
 
@@ -121,11 +121,7 @@ impl RoomServer {
             .fingerprint
             .as_ref()
             .map(|digits| format!("{FINGERPRINT_PREFIX}{digits}"));
-        ApiClient::new(
-            &self.url,
-            &Credentials::Guest,
-            parse_trust_anchors(fingerprint.as_deref())?,
-        )
+        new_client(&self.url, &Credentials::Guest, fingerprint.as_deref())
     }
 
     /// Returns `server` for use by a receiver. For the local drive, the receiver joins as a guest,
@@ -163,7 +159,7 @@ pub(super) fn certificate_warning(link: &str) -> Option<&'static str> {
 
 /// Returns the fingerprint of the certificate at `url`, if this machine does not trust it.
 fn untrusted_fingerprint(url: &str) -> Option<String> {
-    let client = ApiClient::new(url, &Credentials::Guest, Vec::new()).ok()?;
+    let client = new_client(url, &Credentials::Guest, None).ok()?;
     let error = client
         .json::<serde_json::Value>(http::Method::GET, "/status.php", Vec::new())
         .err()?;
