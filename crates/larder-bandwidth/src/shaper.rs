@@ -139,7 +139,8 @@ impl LimitNode {
         self.shaper.changed.notify_one();
     }
 
-    fn is_limited(&self) -> bool {
+    /// Returns true if this node, or a node above it, has a limit.
+    pub fn is_limited(&self) -> bool {
         let mut nodes = std::iter::successors(Some(self), |node| node.parent.as_deref());
         nodes.any(|node| node.is_limited.load(Ordering::Acquire))
     }

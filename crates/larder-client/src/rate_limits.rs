@@ -9,6 +9,7 @@ use larder_device_proto::{Cancel, WireLimits};
 use larder_http::client::TcpMonitor;
 use larder_policy::StreamClass;
 use larder_policy::auto_rate::LineSample;
+use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use std::task::{Context, Poll, ready};
 const MAX_FRAME_BYTES: usize = 64 << 10;
 
 /// The direction and purpose of a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Flow {
     /// To the server.
     Up,
@@ -34,6 +35,11 @@ pub enum Flow {
 pub trait RateLimiter: Send + Sync {
     /// Returns the limiter for a new stream.
     fn stream(&self, flow: Flow) -> Box<dyn StreamLimiter>;
+
+    /// Returns true if uploads are known to be limited, so that more connections would not help.
+    fn limits_uploads(&self) -> bool {
+        false
+    }
 
     /// Also applies the limits that are set on the server for this device, replacing the previous
     /// ones. Returns false if this limiter cannot enforce them, in which case the client does not

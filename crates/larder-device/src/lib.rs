@@ -16,11 +16,13 @@
 //! - `reports` sends the device's state to the server, and `wanted_files` fetches what it asks for.
 //! - `blocked_programs` lists the programs that may not download.
 //! - `desktop_thumbnails` shows the server's thumbnails in file managers.
+//! - `commands` makes `copy`, `send` and `receive` obey the device.
 //! - `peer_server` serves chunks to peers on the same network.
 
 pub mod blocked_programs;
 pub mod certificates;
 pub mod client;
+pub mod commands;
 pub mod credentials;
 pub mod desktop_thumbnails;
 pub mod device;

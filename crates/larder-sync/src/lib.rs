@@ -74,7 +74,9 @@ pub use emblems::{Emblem, Emblems};
 pub use evictor::{CachedProject, Evictor};
 pub use follower::{Backoff, FeedFailure, FeedFollower, FeedNotifier, catch_up};
 pub use last_copies::find_last_copy;
-pub use local_transfers::{ControlListener, LocalTransfer, LocalTransfers, TransferControl};
+pub use local_transfers::{
+    ControlListener, LocalTransfer, LocalTransfers, TransferControl, is_interrupted,
+};
 pub use mirror::{Mirror, MirrorPush};
 pub use parallel::{group_by_size, parallel_for_each};
 pub use part_file::{PartFile, supports_syncfs};

@@ -46,6 +46,8 @@ struct Entry {
     total_bytes: u64,
     queued_at: Instant,
     speed: Speed,
+    /// The speed in bytes per second, if another process measures it.
+    copied_speed: Option<f64>,
     phase: Phase,
     /// Aborts the requests in flight.
     requests: Option<Cancel>,
@@ -87,7 +89,7 @@ pub(crate) fn interrupted_error() -> Error {
 }
 
 /// Returns true if `error` only says that a transfer was paused or canceled.
-pub(crate) fn is_interrupted(error: &Error) -> bool {
+pub fn is_interrupted(error: &Error) -> bool {
     std::error::Error::source(error).is_some_and(|source| source.is::<Interrupted>())
 }
 
@@ -109,6 +111,7 @@ impl LocalTransfers {
             total_bytes,
             queued_at: Instant::now(),
             speed: Speed::default(),
+            copied_speed: None,
             phase: Phase::Queued,
             requests: None,
         };
@@ -138,7 +141,9 @@ impl LocalTransfers {
                 Phase::Queued => (TransferActivity::Queued, 0.0),
                 Phase::Active => (
                     TransferActivity::Active,
-                    entry.speed.bytes_per_s(entry.now()),
+                    entry
+                        .copied_speed
+                        .unwrap_or_else(|| entry.speed.bytes_per_s(entry.now())),
                 ),
             };
             transfers.push(DeviceTransfer {
@@ -196,10 +201,15 @@ impl LocalTransfers {
     /// Cancels the commands' transfers at or below `root`, and returns their number. Transfers of
     /// synced and published folders cannot be canceled, because they would start again.
     pub fn cancel(&self, root: &Path) -> usize {
+        self.cancel_if(|path| path.starts_with(root))
+    }
+
+    /// Like [`LocalTransfers::cancel`], for the paths that `matches` accepts.
+    pub fn cancel_if(&self, matches: impl Fn(&Path) -> bool) -> usize {
         let mut count = 0;
         for entry in self.0.lock().entries.values_mut() {
             let is_folder = matches!(entry.cause, TransferCause::Sync | TransferCause::Publish);
-            if !is_folder && entry.phase != Phase::Canceled && entry.path.starts_with(root) {
+            if !is_folder && entry.phase != Phase::Canceled && matches(&entry.path) {
                 entry.phase = Phase::Canceled;
                 count += 1;
             }
@@ -217,7 +227,7 @@ impl LocalTransfers {
     }
 
     /// Blocks until `is_paused` returns false, which is called after each command of the user.
-    pub(crate) fn wait_while(&self, is_paused: impl Fn() -> bool) {
+    pub fn wait_while(&self, is_paused: impl Fn() -> bool) {
         let (sender, commands) = mpsc::sync_channel(1);
         let listener: Arc<ControlListener> = Arc::new(move || {
             // If the channel is full, a wakeup is already pending.
@@ -323,6 +333,19 @@ impl LocalTransfer {
         entry.earlier_bytes = entry.earlier_bytes.max(entry.done_bytes);
         entry.done_bytes = done_bytes;
         entry.speed.record(entry.now(), transferred_bytes);
+    }
+
+    /// Takes over the progress that a command reports for this transfer.
+    pub fn copy_progress(&self, reported: &DeviceTransfer) {
+        let mut state = self.transfers.0.lock();
+        let entry = state.entry(self.id);
+        entry.done_bytes = reported.done_bytes;
+        entry.copied_speed = Some(reported.speed_bytes_per_s as f64);
+        entry.phase = match (entry.phase, reported.state) {
+            (Phase::Canceled, _) => Phase::Canceled,
+            (_, TransferActivity::Active) => Phase::Active,
+            _ => Phase::Queued,
+        };
     }
 
     /// Records that no content is moving at the moment.

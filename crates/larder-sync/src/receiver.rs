@@ -69,7 +69,8 @@ impl<'a> Receiver<'a> {
         }
     }
 
-    /// Fetches the chunks of many small files into the batch, in a few requests.
+    /// Fetches the chunks of many small files into the batch, in a few requests. Reports each
+    /// file's progress, and leaves a file out as soon as it is paused or canceled.
     ///
     /// Chunks that are corrupt, absent from the server or listed in manifest pages are left out.
     /// [`Receiver::receive`] requests those per file, so that an error affects only that file.
@@ -77,15 +78,6 @@ impl<'a> Receiver<'a> {
     /// # Errors
     /// `Corrupt` for a chunk of the wrong length, or any error from the server. The chunks that
     /// arrived before the error are kept.
-    pub fn fetch_batch<'f>(
-        &mut self,
-        files: impl Iterator<Item = (NodeId, &'f ManifestRoot)>,
-    ) -> Result<()> {
-        self.request_batch(files, &Cancel::new(), &|_, _| {})
-    }
-
-    /// Like [`Receiver::fetch_batch`], but reports each file's progress, and leaves a file out as
-    /// soon as it is paused or canceled.
     pub fn fetch_listed_batch(
         &mut self,
         files: &[(NodeId, &ManifestRoot, &LocalTransfer)],

@@ -2,6 +2,7 @@
 
 use super::access::ProjectAccess;
 use super::api_server::ServerOption;
+use super::device_link::with_device;
 use super::move_guard::MoveGuard;
 use super::upload::UnfinishedUploads;
 use crate::context::CliContext;
@@ -16,10 +17,10 @@ use larder_client::transfer::{
 };
 use larder_core::{DrivePath, Error, ErrorKind, Result};
 use larder_drive::Clock;
+use larder_policy::Direction;
 use larder_services::{HOME, Scopes};
 use larder_sync::folder::{Upload, UploadDeps, UploadEvent};
-use larder_system::clock::tick;
-use larder_system::random::{self, jitter};
+use larder_system::random;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -49,13 +50,6 @@ pub struct CopyArgs {
     /// Keep retrying until the server is reachable
     #[arg(long)]
     wait: bool,
-}
-
-/// The direction of a copy.
-#[derive(Debug, PartialEq, Eq)]
-enum Direction {
-    Upload,
-    Download,
 }
 
 impl CopyArgs {
@@ -88,21 +82,16 @@ impl CopyArgs {
             bar: Bar::default(),
             has_skipped: AtomicBool::new(false),
         };
-        let deps = TransferDeps {
-            report: &|progress| output.bar.show(progress),
-            tick,
-            jitter,
-        };
 
         // A move is always an upload. `direction` could mistake a resumed move for a download,
         // because the sources that were already moved no longer exist.
         let direction = direction(from, to, &|path| path.symlink_metadata().is_ok());
-        let outcome = if self.is_move || direction == Direction::Upload {
-            self.upload(from, to, &output, deps)
+        let outcome = if self.is_move || direction == Direction::Up {
+            self.upload(from, to, &output)
         } else {
             check_download_destination(from, to)?;
             from.iter()
-                .try_for_each(|from| self.download(from, to, &output, deps))
+                .try_for_each(|from| self.download(from, to, &output))
         };
         output.bar.clear();
         outcome?;
@@ -115,24 +104,38 @@ impl CopyArgs {
     }
 
     /// Uploads files and folders into the folder `to`.
-    fn upload(
+    fn upload(&self, from: &[String], to: &str, output: &Output<'_>) -> Result<()> {
+        let to = ProjectPath::parse(to)?;
+        let server = self.server.find_for(output.context, &to)?;
+        let access = ProjectAccess::acquire(&server, &to.project, Scopes::Write)?;
+        with_device(
+            output.context,
+            server.login(),
+            Direction::Up,
+            &output.bar,
+            |device, deps| {
+                let origin = HttpOrigin::new(device.govern(access.connection()?), &to.project);
+                self.upload_to(&origin, access.id(), from, &to, output, deps)
+            },
+        )
+    }
+
+    fn upload_to(
         &self,
+        origin: &HttpOrigin,
+        login_id: &str,
         from: &[String],
-        to: &str,
+        to: &ProjectPath,
         output: &Output<'_>,
         deps: TransferDeps<'_>,
     ) -> Result<()> {
-        let to = ProjectPath::parse(to)?;
         let project = &to.project;
-        let server = self.server.find_for(output.context, &to)?;
-        let access = ProjectAccess::acquire(&server, project, Scopes::Write)?;
-        let origin = &HttpOrigin::new(access.connection()?, project);
         let project_id = if project == HOME {
             HOME.to_owned()
         } else {
             origin.project_id()?
         };
-        let ids = &shared_ids(output.context, access.id(), &project_id)?;
+        let ids = &shared_ids(output.context, login_id, &project_id)?;
 
         let on_event = &|event: UploadEvent<'_>| match event {
             UploadEvent::Uploaded {
@@ -158,7 +161,7 @@ impl CopyArgs {
 
         let sources: Vec<PathBuf> = from.iter().map(PathBuf::from).collect();
         let upload_deps = UploadDeps {
-            transfers: &larder_sync::LocalTransfers::default(),
+            transfers: deps.transfers,
             origin,
             ids,
             own_files: &own_files(output.context),
@@ -183,13 +186,7 @@ impl CopyArgs {
     }
 
     /// Downloads a file or folder. `to` is either the destination path or its parent folder.
-    fn download(
-        &self,
-        source: &str,
-        to: &str,
-        output: &Output<'_>,
-        deps: TransferDeps<'_>,
-    ) -> Result<()> {
+    fn download(&self, source: &str, to: &str, output: &Output<'_>) -> Result<()> {
         let from =
             ProjectPath::parse(source).map_err(|error| explain_bad_source(error, source, to))?;
         let project = &from.project;
@@ -229,7 +226,16 @@ impl CopyArgs {
             project,
             path: &from.path,
         };
-        download(&|| access.connection(), &source, options, deps, &on_done)
+        with_device(
+            output.context,
+            server.login(),
+            Direction::Down,
+            &output.bar,
+            |device, deps| {
+                let connect = || Ok(device.govern(access.connection()?));
+                download(&connect, &source, options, deps, &on_done)
+            },
+        )
     }
 }
 
@@ -238,9 +244,9 @@ impl CopyArgs {
 fn direction(from: &[String], to: &str, exists: &dyn Fn(&Path) -> bool) -> Direction {
     let is_local_source = |path: &String| is_local_path(path) || exists(Path::new(path));
     if !is_local_path(to) && from.iter().all(is_local_source) {
-        Direction::Upload
+        Direction::Up
     } else {
-        Direction::Download
+        Direction::Down
     }
 }
 
@@ -364,11 +370,11 @@ mod tests {
     fn infers_the_direction_from_the_paths() {
         let exists = |path: &Path| path == Path::new("film.mkv");
         for (from, to, expected) in [
-            ("film.mkv", "photos/2026", Direction::Upload),
-            ("/tmp/a", "photos", Direction::Upload),
-            ("./missing", "photos", Direction::Upload),
-            ("photos/film.mkv", ".", Direction::Download),
-            ("photos/film.mkv", "film.mkv", Direction::Download),
+            ("film.mkv", "photos/2026", Direction::Up),
+            ("/tmp/a", "photos", Direction::Up),
+            ("./missing", "photos", Direction::Up),
+            ("photos/film.mkv", ".", Direction::Down),
+            ("photos/film.mkv", "film.mkv", Direction::Down),
         ] {
             assert_eq!(
                 direction(&[from.to_owned()], to, &exists),

@@ -7,6 +7,7 @@ mod access;
 pub mod api_server;
 pub mod audit;
 pub mod copy;
+mod device_link;
 pub mod invite;
 mod member;
 mod move_guard;

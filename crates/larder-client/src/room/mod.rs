@@ -12,6 +12,7 @@
 mod code;
 mod incoming;
 mod layout;
+mod listed_files;
 mod outgoing;
 mod participant;
 mod receiver;

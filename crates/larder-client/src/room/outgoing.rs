@@ -2,6 +2,7 @@
 //! that has changed since it was listed always fails.
 
 use super::layout::Layout;
+use crate::transfer::listed_path;
 use larder_core::{Error, ErrorKind, Name, Result};
 use larder_rest_proto::{MAX_ROOM_FILES, RoomFile};
 use larder_sync::folder::OwnFiles;
@@ -127,6 +128,13 @@ impl OutgoingFiles {
 
     pub(super) fn size_bytes(&self) -> u64 {
         self.layout.size_bytes()
+    }
+
+    /// Returns the absolute path and the size of each file.
+    pub(super) fn local_files(&self) -> impl Iterator<Item = (PathBuf, u64)> {
+        let files = self.single_file.iter().chain(&self.files);
+        let pairs = self.sources.iter().zip(files);
+        pairs.map(|(source, file)| (listed_path(&source.path), file.size))
     }
 
     /// Returns a hash that stays the same as long as the files do.

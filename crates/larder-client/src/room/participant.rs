@@ -3,8 +3,10 @@
 //!
 //! After any transient failure, the participant rejoins and restarts its work from the room's
 //! current state. A lost connection and a restarted server therefore share a single recovery path.
+//! So does a pause: the participant is absent, like a machine that sleeps, until it may continue.
 
 use super::code::{RoomCode, RoomKeys};
+use super::listed_files::ListedFiles;
 use crate::connection::{ApiClient, ApiRequest, CallOptions, JSON, ResponseHead};
 use crate::response_timeout::RESPONSE_TIMEOUT;
 use crate::socket::{Received, Socket, SocketReader};
@@ -15,6 +17,7 @@ use larder_core::percent::encoded;
 use larder_core::{Error, ErrorKind, Result, hex};
 use larder_drive::maintenance::TaskProgress;
 use larder_http::client::UntrustedCertificate;
+use larder_policy::Direction;
 use larder_policy::transfer::RetryDeadline;
 use larder_rest_proto::{
     JoinedRoom, NewRoom, ROOM_TOKEN_HEADER, RoomEntry, RoomJoin, RoomMessage, RoomParticipant,
@@ -23,6 +26,7 @@ use larder_rest_proto::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -170,6 +174,7 @@ pub(super) struct RoomClient<'a> {
     pub(super) view: watch::Sender<RoomView>,
     /// True to create the room on every join, because the server may have forgotten it.
     pub(super) creates_room: bool,
+    pub(super) files: ListedFiles,
     token: RefCell<String>,
     deadline: RefCell<RetryDeadline>,
     has_joined: Cell<bool>,
@@ -182,6 +187,7 @@ impl<'a> RoomClient<'a> {
         settings: RoomSettings<'a>,
         code: RoomCode,
         purpose: &[u8],
+        direction: Direction,
     ) -> Result<Self> {
         let keys = Arc::new(RoomKeys::new(&code)?);
         let token =
@@ -193,6 +199,7 @@ impl<'a> RoomClient<'a> {
             keys,
             view: watch::Sender::default(),
             creates_room: false,
+            files: ListedFiles::new(settings.deps.transfers, direction),
             token: RefCell::new(token.to_string()),
             deadline: RefCell::new(RetryDeadline::new(settings.wait_forever)),
             has_joined: Cell::new(false),
@@ -210,6 +217,14 @@ impl<'a> RoomClient<'a> {
                 let Err(error) = self.run_session(work).await else {
                     return Ok(());
                 };
+                if error.is_held() {
+                    self.show_status(format!("Waiting: {error}"));
+                    self.files.resumed().await;
+                    self.client.until_open(self.files.direction).await;
+                    self.record_progress();
+                    continue;
+                }
+
                 // Disk errors can have a transient kind too, but must not be retried.
                 let is_disk_error = error.errno().is_some();
                 let is_captive_portal =
@@ -233,7 +248,23 @@ impl<'a> RoomClient<'a> {
                 tokio::time::sleep(retry_at.since(now)).await;
             }
         };
-        self.client.unless_shut_down(retrying).await
+        tokio::select! {
+            biased;
+            error = self.files.canceled() => Err(error),
+            result = self.client.unless_shut_down(retrying) => result,
+        }
+    }
+
+    /// Runs `work`, which moves this range of the content, unless the device or a file is paused.
+    pub(super) async fn unless_held<T>(
+        &self,
+        range: Range<u64>,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let work = self
+            .client
+            .unless_held(self.files.direction, Box::pin(work));
+        self.files.unless_paused(range, work).await
     }
 
     /// Records progress, which resets the retry backoff and deadline.

@@ -12,17 +12,20 @@ use super::sender::ID_PREFIX_DIGITS;
 use crate::ApiClient;
 use crate::connection::{CallOptions, ResponseStream};
 use crate::response_timeout::RESPONSE_TIMEOUT;
+use crate::transfer::listed_path;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{Shared, maybe_done};
 use http::{Method, StatusCode, header};
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, ErrorCode, ErrorKind, Result};
+use larder_policy::Direction;
 use larder_rest_proto::{
     MAX_ROOM_PART_BYTES, RoomAccept, RoomFile, RoomFiles, RoomReport, RoomStatus, RoomTransfer,
 };
 use parking_lot::Mutex;
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -83,7 +86,7 @@ pub fn receive(
     // participant.
     let purpose = absolute_dir.as_os_str().as_bytes();
     let receiver = Receiver {
-        room: RoomClient::new(client, settings, code, purpose)?,
+        room: RoomClient::new(client, settings, code, purpose, Direction::Down)?,
         options,
         question: RefCell::default(),
         staged: RefCell::default(),
@@ -511,6 +514,16 @@ impl Receiver<'_> {
         }
         incoming.lock().check_space()?;
 
+        let root = listed_path(self.options.dir).join(filename);
+        if offer.files.is_empty() {
+            self.room.files.set([(root, *file_size)].into_iter());
+        } else {
+            let files = offer.files.iter();
+            self.room
+                .files
+                .set(files.map(|file| (root.join(&file.path), file.size)));
+        }
+
         let staged = StagedContent {
             content_id: offer.content_id.clone(),
             incoming,
@@ -635,6 +648,7 @@ impl Receiver<'_> {
             // Lock on a blocking thread, because a write that started before the connection was
             // lost may still hold the lock.
             let position = run_blocking(move || Ok(shared.lock().position())).await?;
+            self.room.files.set_position(position);
             if position == transfer.file_size {
                 return Ok(());
             }
@@ -686,10 +700,10 @@ impl Receiver<'_> {
             range => (range.end - range.start + parts.overhead_bytes()) as usize,
         };
 
-        let mut content = self
-            .open_content(&transfer.transfer_id, first * parts.wire_bytes())
-            .await?;
-        let mut part = content.next(length(first)).await?;
+        let first_range = parts.plaintext_range(first);
+        let opening = self.open_content(&transfer.transfer_id, first * parts.wire_bytes());
+        let mut content = self.room.unless_held(first_range.clone(), opening).await?;
+        let mut part = content.next(first_range, length(first)).await?;
         for number in first..parts.count() {
             let range = parts.plaintext_range(number);
             let context = part_context(&transfer.offer_id, number * parts.chunks_per_part());
@@ -712,7 +726,8 @@ impl Receiver<'_> {
             // Download the next part while waiting for this part to be stored. If the download ends
             // first, `maybe_done` holds its result until the end of the iteration, so that an error
             // in this part takes precedence over a connection error.
-            let mut next = pin!(maybe_done(content.next(length(number + 1))));
+            let next_range = parts.plaintext_range(number + 1);
+            let mut next = pin!(maybe_done(content.next(next_range, length(number + 1))));
             let mut storing = pin!(storing);
             let is_stored = tokio::select! {
                 is_stored = &mut storing => is_stored,
@@ -764,7 +779,8 @@ impl Receiver<'_> {
         };
         let response = client.expect_type(head, &media_type, options).await;
         Ok(ContentStream {
-            client,
+            room: &self.room,
+            transfer_id: id.to_owned(),
             response: response.map_err(|error| self.room.stale_as_transient(error))?,
             buffered: Bytes::new(),
         })
@@ -777,6 +793,7 @@ impl Receiver<'_> {
             ErrorKind::Unavailable => return,
             ErrorKind::Corrupt => "the content was modified in transit",
             kind if kind.is_full() => "the receiver's disk is full",
+            _ if error.code() == ErrorCode::TransferCancelled => "the receiver canceled it",
             _ => "the receiver cannot store it",
         };
         let Some(transfer) = self.accepted.take() else {
@@ -818,24 +835,48 @@ fn corrupt_content_error(transfer: &RoomTransfer) -> Error {
 
 /// The response that carries the content.
 struct ContentStream<'a> {
-    client: &'a ApiClient,
+    room: &'a RoomClient<'a>,
+    transfer_id: String,
     response: ResponseStream,
     /// The bytes already received for the next part.
     buffered: Bytes,
 }
 
 impl ContentStream<'_> {
-    async fn next(&mut self, length: usize) -> Result<Vec<u8>> {
+    /// Receives the part with this range of the content, which has `length` bytes on the wire.
+    async fn next(&mut self, range: Range<u64>, length: usize) -> Result<Vec<u8>> {
+        let room = self.room;
+        room.unless_held(range.clone(), self.read(range, length))
+            .await
+    }
+
+    /// Returns true if the server still gets data. It stops a transfer that has no activity.
+    fn is_sender_working(&self) -> bool {
+        let view = self.room.view.borrow();
+        view.transfer(&self.transfer_id).is_some_and(|transfer| {
+            matches!(transfer.status, RoomStatus::Pending | RoomStatus::Active)
+                && transfer.waiting_for.is_none()
+        })
+    }
+
+    async fn read(&mut self, range: Range<u64>, length: usize) -> Result<Vec<u8>> {
+        let RoomClient { client, files, .. } = self.room;
         let mut part = Vec::with_capacity(length);
         while part.len() < length {
             if self.buffered.is_empty() {
-                let more = self.client.next_bytes(&mut self.response).await?;
+                let more = match client.next_bytes(&mut self.response).await {
+                    // A sender with a low limit needs minutes for a part, which the server would
+                    // discard if this request ended.
+                    Err(error) if error.is_timeout() && self.is_sender_working() => continue,
+                    more => more?,
+                };
                 self.buffered =
-                    more.ok_or_else(|| self.client.server.unreachable("the content ended early"))?;
+                    more.ok_or_else(|| client.server.unreachable("the content ended early"))?;
             }
             let available = self.buffered.len().min(length - part.len());
             let bytes = self.buffered.split_to(available);
             part.extend_from_slice(&bytes);
+            files.set_position(range.end.min(range.start + part.len() as u64));
         }
         Ok(part)
     }

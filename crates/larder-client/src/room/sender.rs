@@ -19,12 +19,14 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{HeaderName, Method, header};
 use larder_core::{Error, ErrorCode, ErrorKind, PartCipher, Result, hex};
+use larder_policy::Direction;
 use larder_rest_proto::{
     ROOM_CHUNK_BYTES, RoomAttributes, RoomOffer, RoomPieces, RoomReport, RoomStatus, RoomTransfer,
 };
 use sha2::{Digest, Sha256};
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -73,13 +75,14 @@ pub fn send(
 
     run(Box::pin(async {
         let mut room = match &options.code {
-            Some(code) => RoomClient::new(client, settings, code.clone(), &purpose)?,
+            Some(code) => RoomClient::new(client, settings, code.clone(), &purpose, Direction::Up)?,
             None => {
                 let creating = new_room(client, settings, &purpose, options.has_long_code);
                 client.unless_shut_down(creating).await?
             }
         };
         room.creates_room = options.can_create_room;
+        room.files.set(content.local_files());
 
         let sender = Sender {
             room,
@@ -92,6 +95,7 @@ pub fn send(
             completed_receivers: RefCell::default(),
             is_announced: Cell::new(false),
             read_bytes: Cell::new(0),
+            upload_turn: tokio::sync::Mutex::default(),
         };
 
         let outcome = sender
@@ -113,7 +117,7 @@ async fn new_room<'a>(
     let mut retries = 0;
     loop {
         let code = RoomCode::random(settings.random, has_long_code);
-        let room = RoomClient::new(client, settings, code, purpose)?;
+        let room = RoomClient::new(client, settings, code, purpose, Direction::Up)?;
         match room.create_room().await {
             Err(error) if is_room_number_taken(&error) && retries < MAX_ROOM_NUMBER_RETRIES => {
                 retries += 1
@@ -146,10 +150,14 @@ struct Sender<'a> {
     is_announced: Cell<bool>,
     /// The highest content offset read so far.
     read_bytes: Cell<u64>,
+    /// Under a limit, parts are uploaded one at a time. The server relays only complete parts, and
+    /// a pause discards the incomplete ones.
+    upload_turn: tokio::sync::Mutex<()>,
 }
 
 /// A part ready to be sent, and its request path.
 struct OutgoingPart {
+    range: Range<u64>,
     path: String,
     body: Vec<u8>,
     /// The hash of the body, if it is unencrypted. A browser cannot verify its download, so the
@@ -251,6 +259,12 @@ impl Sender<'_> {
                 return Ok(());
             }
 
+            match running {
+                Some(transfer) => self.room.files.set_position(transfer.bytes_transferred),
+                None if is_delivered => self.room.files.set_position(self.content.size_bytes()),
+                None => {}
+            }
+
             // The entry without a receiver is the open offer. Offer again if there is none.
             let Some(offer) = own_transfers
                 .iter()
@@ -349,7 +363,8 @@ impl Sender<'_> {
 
         let other = &self.room.view.borrow().participant_name(receiver);
         let notify = self.room.settings.notify;
-        if transfer.error_code == Some(ErrorCode::NoActivity) {
+        let was_away = transfer.timed_out && transfer.error_code == Some(ErrorCode::SenderLeft);
+        if was_away || transfer.error_code == Some(ErrorCode::NoActivity) {
             // The transfer has timed out. Instead of reporting a failure, repeat the offer, which
             // restarts the transfer. Until then, the transfer counts as finished.
             self.offer_as(&transfer.offer_id).await?;
@@ -481,16 +496,26 @@ impl Sender<'_> {
     }
 
     async fn upload_part(&self, part: OutgoingPart) -> Result<()> {
-        let OutgoingPart { path, body, digest } = part;
+        let OutgoingPart {
+            range,
+            path,
+            body,
+            digest,
+        } = part;
         let mut headers = vec![(header::CONTENT_TYPE, "application/octet-stream")];
         if let Some(digest) = &digest {
             headers.push((CONTENT_DIGEST, digest));
         }
 
-        let head = self
-            .room
-            .send_raw(Method::PUT, &path, &headers, body)
-            .await?;
+        let turn = if self.room.client.rate_limiter.limits_uploads() {
+            Some(self.upload_turn.lock().await)
+        } else {
+            None
+        };
+        let sending = self.room.send_raw(Method::PUT, &path, &headers, body);
+        let head = self.room.unless_held(range, sending).await?;
+        drop(turn);
+
         match self.room.response_body(head).await {
             Ok(_) => self.room.record_progress(),
             // The part arrived corrupted. The server requests it again or fails the transfer.
@@ -557,7 +582,12 @@ impl Sender<'_> {
             &transfer_id,
             &format!("/chunks/{first_chunk}"),
         ));
-        Ok(Some(OutgoingPart { path, body, digest }))
+        Ok(Some(OutgoingPart {
+            range,
+            path,
+            body,
+            digest,
+        }))
     }
 
     /// Hashes any content that receivers have skipped, and signs the hash for each offer once it is
@@ -623,6 +653,7 @@ impl Sender<'_> {
     /// it and nobody else is using it.
     async fn leave(&self, error: Option<&Error>) {
         let own_transfers = self.own_transfers(&self.room.view.borrow());
+        let error = error.filter(|error| error.code() != ErrorCode::TransferCancelled);
         let reason = match error.map(Error::kind) {
             Some(ErrorKind::Conflict) => Some("a file changed while it was being sent"),
             None | Some(ErrorKind::Unavailable) => None,

@@ -5,6 +5,8 @@ use larder_core::{Error, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::Tick;
 use larder_policy::transfer::RetryDeadline;
+use larder_sync::LocalTransfers;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The hint for a transfer that has given up waiting for the server.
@@ -15,10 +17,22 @@ pub(super) const RESUME_HINT: &str = "run the command again later: it resumes wh
 pub struct TransferDeps<'a> {
     /// Receives progress updates.
     pub report: &'a (dyn Fn(&TaskProgress) + Sync),
+    /// Lists the files, so that the user can see, pause and cancel them.
+    pub transfers: &'a LocalTransfers,
     /// Returns the monotonic time.
     pub tick: fn() -> Tick,
     /// Returns a random number, used as jitter for retry delays.
     pub jitter: fn() -> u32,
+}
+
+/// Returns the form in which `path` is listed: absolute, and without symlinks. It need not exist.
+pub(crate) fn listed_path(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    match (path.canonicalize(), path.parent(), path.file_name()) {
+        (Ok(resolved), ..) => resolved,
+        (Err(_), Some(parent), Some(name)) => listed_path(parent).join(name),
+        _ => path,
+    }
 }
 
 /// Blocks the calling thread for `wait`.

@@ -10,8 +10,13 @@ use larder_drive::maintenance::TaskProgress;
 use larder_policy::retry::MAX_URGENT_DELAY;
 use larder_policy::transfer::RetryDeadline;
 use larder_policy::{Retry, TransferState};
-use larder_rest_proto::{NewDownload, RequestMode, TransferAction, TransferChange, TransferEntry};
-use larder_sync::{Download, ReceiveControl, Receiver};
+use larder_rest_proto::{
+    NewDownload, RequestMode, TransferAction, TransferCause, TransferChange, TransferDirection,
+    TransferEntry,
+};
+use larder_sync::{
+    Download, LocalTransfer, ReceiveControl, Receiver, TransferControl, is_interrupted,
+};
 use parking_lot::{Condvar, Mutex};
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -62,6 +67,14 @@ pub struct DownloadedFile {
     pub received_bytes: u64,
 }
 
+/// What a download does when the user pauses its file on this device.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnPause {
+    Wait,
+    /// Fail with an [interruption](is_interrupted), so that other files can go first.
+    Yield,
+}
+
 /// The connections and options that the files of one download share.
 #[derive(Clone, Copy)]
 pub(super) struct Downloader<'a> {
@@ -97,6 +110,17 @@ impl Downloader<'_> {
         }
     }
 
+    /// Lists the download of `node` to the absolute path `local`.
+    pub(super) fn list(&self, node: &Node, local: PathBuf) -> LocalTransfer {
+        let transfers = self.deps.transfers;
+        transfers.queue(
+            TransferDirection::Down,
+            TransferCause::Copy,
+            local,
+            node.size_bytes(),
+        )
+    }
+
     /// Downloads the file `node`, which is at `path` in the project, as a transfer that the server
     /// tracks.
     pub(super) fn download(
@@ -104,6 +128,8 @@ impl Downloader<'_> {
         node: &Node,
         path: &str,
         target: Target,
+        listed: &LocalTransfer,
+        on_pause: OnPause,
     ) -> Result<DownloadedFile> {
         let root = node
             .manifest_root()
@@ -123,7 +149,9 @@ impl Downloader<'_> {
         let transfer = Transfer {
             downloader: *self,
             id: response.download_id,
-            download,
+            download: download.reporting_to(listed),
+            listed,
+            on_pause,
             path,
             target: &target,
             deadline: Mutex::new(self.deadline()),
@@ -162,6 +190,9 @@ fn failure_report(error: &Error) -> Option<TransferChange> {
     if error.kind() == ErrorKind::Unavailable {
         return None;
     }
+    if is_interrupted(error) {
+        return Some(TransferChange::new(TransferAction::Cancel));
+    }
     let why = error.to_string().chars().take(MAX_MESSAGE_CHARS).collect();
     Some(TransferChange {
         error_message: Some(why),
@@ -191,6 +222,8 @@ struct Transfer<'a> {
     downloader: Downloader<'a>,
     id: String,
     download: Download<'a>,
+    listed: &'a LocalTransfer,
+    on_pause: OnPause,
     path: &'a str,
     target: &'a Target,
     deadline: Mutex<RetryDeadline>,
@@ -208,13 +241,28 @@ impl ReceiveControl for Transfer<'_> {
 
     /// Blocks while the transfer is paused.
     fn admit(&self) -> Result<Cancel> {
-        let mut commands = self.commands.lock();
-        while commands.command == Command::Pause {
-            self.changed.wait(&mut commands);
-        }
-        match &commands.command {
-            Command::Stop(why) => Err(Error::denied(why.clone())),
-            Command::Continue | Command::Pause => Ok(commands.requests.clone()),
+        loop {
+            let mut commands = self.commands.lock();
+            while commands.command == Command::Pause {
+                self.changed.wait(&mut commands);
+            }
+            if let Command::Stop(why) = &commands.command {
+                return Err(Error::denied(why.clone()));
+            }
+
+            let interruption = match self.listed.admit() {
+                Ok(requests) => {
+                    commands.requests = requests.clone();
+                    return Ok(requests);
+                }
+                Err(interruption) => interruption,
+            };
+            drop(commands);
+
+            if self.on_pause == OnPause::Yield || self.listed.control() == TransferControl::Cancel {
+                return Err(interruption);
+            }
+            self.listed.wait_while_paused();
         }
     }
 

@@ -3,8 +3,8 @@
 //! The small files of a folder are fetched in batches and flushed together. Every other file is a
 //! transfer that the server tracks, which costs a few round trips.
 
-use super::deps::TransferDeps;
-use super::download::{DownloadOptions, DownloadedFile, Downloader, RemoteFile};
+use super::deps::{TransferDeps, listed_path};
+use super::download::{DownloadOptions, DownloadedFile, Downloader, OnPause, RemoteFile};
 use super::target::{StagedTarget, Target, TargetBatch};
 use crate::peer_socket::PeerSocket;
 use crate::{ApiClient, HttpOrigin};
@@ -16,9 +16,12 @@ use larder_policy::folder_sync::TreePath;
 use larder_policy::folder_sync::path::parent;
 use larder_policy::transfer::RetryDeadline;
 use larder_sync::folder::list_tree;
-use larder_sync::{Download, Receiver, group_by_size, parallel_for_each};
+use larder_sync::{
+    Download, LocalTransfer, Receiver, TransferControl, group_by_size, is_interrupted,
+    parallel_for_each,
+};
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
@@ -79,7 +82,8 @@ pub fn download(
 
     if !node.is_folder() {
         let _peers = start_peers(origin, &downloader, node.size_bytes())?;
-        match downloader.download(&node, from.path, Target::open(&to)?) {
+        let listed = downloader.list(&node, listed_path(&to));
+        match downloader.download(&node, from.path, Target::open(&to)?, &listed, OnPause::Wait) {
             Err(error) if error.kind() != ErrorKind::Corrupt => return Err(error),
             outcome => on_done(from.path, outcome),
         }
@@ -96,10 +100,7 @@ pub fn download(
     large.sort_by(|a, b| a.path.cmp(&b.path));
     let largest_bytes = large.iter().map(|file| file.node.size_bytes()).max();
     let _peers = start_peers(origin, &downloader, largest_bytes.unwrap_or(0))?;
-    for file in &large {
-        folder.download_tracked(file)?;
-    }
-    Ok(())
+    folder.download_tracked(large.into())
 }
 
 /// Starts looking for peers, if that is allowed and worthwhile for a file of this size.
@@ -131,6 +132,7 @@ struct WantedFile {
     /// The path in the project.
     path: String,
     local: PathBuf,
+    listed: LocalTransfer,
 }
 
 /// A download of a folder.
@@ -159,6 +161,7 @@ impl FolderDownload<'_> {
         entries.sort_by(|(a, _), (b, _)| a.cmp(b));
 
         make(to)?;
+        let listed_root = listed_path(to);
         let mut folders = HashSet::from([TreePath::new()]);
         let mut files = Vec::new();
         for (relative, found) in entries {
@@ -179,7 +182,9 @@ impl FolderDownload<'_> {
             let path = names.join("/");
 
             if let Some(root) = found.node.manifest_root().cloned() {
+                let listed = listed_root.join(OsStr::from_bytes(&relative));
                 files.push(WantedFile {
+                    listed: downloader.list(&found.node, listed),
                     node: found.node,
                     root,
                     path,
@@ -249,9 +254,9 @@ impl FolderDownload<'_> {
             }
         }
         self.fetch_batch(&files, &mut receiver)?;
-        let (files, incomplete): (Vec<_>, Vec<_>) = files
-            .into_iter()
-            .partition(|file| receiver.is_batched(&file.root));
+        let (files, incomplete): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| {
+            receiver.is_batched(&file.root) && file.listed.control() == TransferControl::Run
+        });
 
         let mut batch = TargetBatch::new(files.len());
         let mut staged = Vec::new();
@@ -308,8 +313,11 @@ impl FolderDownload<'_> {
         let mut deadline = self.downloader.deadline();
         loop {
             let before = receiver.fetched_bytes();
-            let wanted = files.iter().map(|file| (file.node.id, &file.root));
-            let Err(error) = receiver.fetch_batch(wanted) else {
+            let wanted: Vec<_> = files
+                .iter()
+                .map(|file| (file.node.id, &file.root, &file.listed))
+                .collect();
+            let Err(error) = receiver.fetch_listed_batch(&wanted) else {
                 return Ok(());
             };
 
@@ -326,16 +334,48 @@ impl FolderDownload<'_> {
         }
     }
 
-    fn download_tracked(&self, file: &WantedFile) -> Result<()> {
-        let target = match Target::open(&file.local) {
-            Ok(target) => target,
-            Err(error) => return self.report(&file.path, Err(error)),
-        };
-        match self.downloader.download(&file.node, &file.path, target) {
-            // A lost connection or a cancellation ends the whole download, not just this file.
-            Err(error) if error.is_transient() || error.kind() == ErrorKind::Denied => Err(error),
-            outcome => self.report(&file.path, outcome),
+    /// Downloads the files one by one. A paused file goes to the end of the queue.
+    fn download_tracked(&self, mut files: VecDeque<WantedFile>) -> Result<()> {
+        let downloader = &self.downloader;
+        while let Some(file) = files.pop_front() {
+            match file.listed.control() {
+                TransferControl::Run => {}
+                TransferControl::Pause => {
+                    files.push_back(file);
+                    let is_paused =
+                        |file: &WantedFile| file.listed.control() == TransferControl::Pause;
+                    downloader
+                        .deps
+                        .transfers
+                        .wait_while(|| files.iter().all(is_paused));
+                    let passed = files.iter().take_while(|file| is_paused(file)).count();
+                    files.rotate_left(passed);
+                    continue;
+                }
+                TransferControl::Cancel => {
+                    self.report(&file.path, Err(Error::denied("the download was canceled")))?;
+                    continue;
+                }
+            }
+
+            let target = match Target::open(&file.local) {
+                Ok(target) => target,
+                Err(error) => {
+                    self.report(&file.path, Err(error))?;
+                    continue;
+                }
+            };
+            match downloader.download(&file.node, &file.path, target, &file.listed, OnPause::Yield)
+            {
+                Err(error) if is_interrupted(&error) => files.push_front(file),
+                // A lost connection or a cancellation on the server ends the whole download.
+                Err(error) if error.is_transient() || error.kind() == ErrorKind::Denied => {
+                    return Err(error);
+                }
+                outcome => self.report(&file.path, outcome)?,
+            }
         }
+        Ok(())
     }
 
     /// Reports the outcome for an item. Fails instead if the disk is full, which affects all files.

@@ -12,7 +12,7 @@ mod target;
 mod upload;
 
 pub use deps::TransferDeps;
-pub(crate) use deps::pause;
+pub(crate) use deps::{listed_path, pause};
 pub use download::{DownloadOptions, DownloadedFile, RemoteFile};
 pub use folder::{OnDownloaded, download};
 pub use upload::upload;

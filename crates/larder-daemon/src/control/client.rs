@@ -221,6 +221,16 @@ pub fn is_running(settings: &StoreSettings) -> Result<bool> {
     connect(settings).map(|stream| stream.is_some())
 }
 
+/// Opens a command's connection to its device. Returns `None` if no process has the drive open.
+pub fn attach(settings: &StoreSettings) -> Result<Option<UnixStream>> {
+    let Some(stream) = connect(settings)? else {
+        return Ok(None);
+    };
+    let handshake = stream.try_clone().map_err(connection_error)?;
+    round_trip(settings, handshake, &ControlRequest::Attach, &|_| {})?;
+    Ok(Some(stream))
+}
+
 /// Subscribes to events from the process that has the drive open, and calls `on_event` for each
 /// until it returns false. Returns `None` if there is no such process.
 pub fn subscribe(
@@ -390,12 +400,13 @@ fn round_trip(
 /// Returns true for read-only requests, which are safe to abandon. A suspended process would still
 /// execute any other request when it resumes, even though the command had reported failure.
 fn is_read_only(request: &ControlRequest) -> bool {
-    use ControlRequest::{Emblems, Metrics, Push, Status, Why, WhyFetched};
+    use ControlRequest::{Attach, Emblems, Metrics, Push, Status, Why, WhyFetched};
     matches!(
         request,
         ControlRequest::Folders {
             request: FoldersRequest::List | FoldersRequest::Refresh
-        } | Status { .. }
+        } | Attach
+            | Status { .. }
             | Emblems { .. }
             | Metrics
             | Push { .. }

@@ -51,7 +51,7 @@ impl RequestHandler {
         Ok(device.folders())
     }
 
-    fn keep_alive(&self) -> Result<Option<KeepAlive>> {
+    pub(super) fn keep_alive(&self) -> Result<Option<KeepAlive>> {
         self.mounts().map(Mounts::keep_alive).transpose()
     }
 

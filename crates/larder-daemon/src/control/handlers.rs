@@ -197,6 +197,7 @@ impl RequestHandler {
                 &DrivePath::parse(path)?,
                 keep,
             )),
+            ControlRequest::Attach => Err(not_running_error("cannot attach a command")),
             ControlRequest::Events { .. } => Err(not_running_error("cannot stream events")),
             ControlRequest::Emblems {
                 path,

@@ -120,6 +120,9 @@ pub enum ControlRequest {
         /// Which files to keep when resolving the conflict. `None` lists conflicts instead.
         keep: Option<Keep>,
     },
+    /// Make `copy`, `send` or `receive` part of the device. After the final reply, the connection
+    /// carries the messages of [`larder_device::commands`].
+    Attach,
     /// Stream changes and transfer progress at or under a path as [`ControlReply::Event`]s, until
     /// the client disconnects.
     Events {

@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, Interest};
-use tokio::net::unix::OwnedWriteHalf;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
@@ -43,6 +43,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_COMMANDS: usize = 128;
 /// Maximum number of event subscriptions. Each one lasts until its client disconnects.
 const MAX_SUBSCRIBERS: usize = 16;
+/// Maximum number of `copy`, `send` and `receive` commands. Further ones wait for their turn.
+const MAX_ATTACHED: usize = 48;
 /// Number of events that can be queued for writing before the producer blocks.
 const EVENT_QUEUE_LEN: usize = 64;
 /// Timeout for writing the final reply to a subscriber that has stopped reading.
@@ -112,6 +114,7 @@ pub async fn run(
     let state = CommandState {
         handler: handler.clone(),
         subscriber_permits: Arc::new(Semaphore::new(MAX_SUBSCRIBERS)),
+        attach_permits: Arc::new(Semaphore::new(MAX_ATTACHED)),
         stop: stop.clone(),
         gate: handler.opened().lease_gate(),
     };
@@ -151,6 +154,7 @@ pub async fn run(
 struct CommandState {
     handler: Arc<RequestHandler>,
     subscriber_permits: Arc<Semaphore>,
+    attach_permits: Arc<Semaphore>,
     stop: watch::Receiver<bool>,
     gate: Option<Arc<LeaseGate>>,
 }
@@ -240,6 +244,10 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
         user,
         pid
     );
+    if let ControlRequest::Attach = request {
+        return attach(reader, writer, state).instrument(span).await;
+    }
+
     let project = protocol::parse_project(&line);
     if let ControlRequest::Events { path } = request {
         let outcome = send_events(reader, &mut writer, state, project, path)
@@ -304,6 +312,36 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
         span.in_scope(|| tracing::debug!(%error, "command failed"));
     }
     write_outcome(&mut writer, outcome).await
+}
+
+/// Serves a `copy`, `send` or `receive` until it ends or this process stops.
+async fn attach(
+    reader: OwnedReadHalf,
+    mut writer: OwnedWriteHalf,
+    mut state: CommandState,
+) -> std::io::Result<()> {
+    let Some(device) = state.handler.opened().device() else {
+        return write_outcome(
+            &mut writer,
+            Err(Error::invalid("this drive is not a device")),
+        )
+        .await;
+    };
+    let Ok(_permit) = state.attach_permits.try_acquire() else {
+        let error = Error::new(larder_core::ErrorKind::RateLimited, "too many transfers");
+        return write_outcome(&mut writer, Err(error)).await;
+    };
+    let _alive = match tokio::task::block_in_place(|| state.handler.keep_alive()) {
+        Ok(alive) => alive,
+        Err(error) => return write_outcome(&mut writer, Err(error)).await,
+    };
+    write_outcome(&mut writer, Ok(Value::Null)).await?;
+
+    let transfers = device.local_transfers();
+    tokio::select! {
+        ended = larder_device::commands::serve(device.limiter(), transfers, reader, writer) => ended,
+        _ = state.stop.wait_for(|stop| *stop) => Ok(()),
+    }
 }
 
 /// Sends the final reply to a request.

@@ -3,7 +3,8 @@
 
 use larder_core::{ChunkId, Chunker, Error, ErrorKind, Manifest, ManifestRoot, NodeId, Result};
 use larder_device_proto::Cancel;
-use larder_sync::{Download, ReceiveControl, Receiver};
+use larder_rest_proto::{TransferCause, TransferDirection};
+use larder_sync::{Download, LocalTransfers, ReceiveControl, Receiver};
 use larder_testkit::{Random, Server};
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -255,8 +256,14 @@ fn batch_fetches_shared_chunks_once_and_unchanged_chunks_never() {
         receiver.reuse_unchanged(root, &old);
     }
     assert!(!receiver.is_batched(&roots[1]));
+    let listed = LocalTransfers::default().queue(
+        TransferDirection::Down,
+        TransferCause::Copy,
+        "/a".into(),
+        0,
+    );
     receiver
-        .fetch_batch(roots.iter().map(|root| (FILE, root)))
+        .fetch_listed_batch(&roots.each_ref().map(|root| (FILE, root, &listed)))
         .expect("the server responds");
 
     assert!(roots.iter().all(|root| receiver.is_batched(root)));

@@ -10,6 +10,7 @@ pub use receive::ReceiveArgs;
 pub use send::SendArgs;
 
 use super::api_server::ServerOption;
+use super::device_link::with_device;
 use crate::context::CliContext;
 use crate::output::{count, size};
 use crate::progress::Bar;
@@ -20,10 +21,12 @@ use larder_client::room::{RoomEvent, RoomSettings};
 use larder_client::transfer::TransferDeps;
 use larder_core::{Error, ErrorCode, Result};
 use larder_daemon::qr;
+use larder_device::credentials::RegisteredServer;
+use larder_policy::Direction;
 use larder_rest_proto::RoomTransfer;
 use larder_system::actor;
-use larder_system::clock::tick;
 use larder_system::paths::config_directory;
+use larder_system::public_url::is_loopback_url;
 use larder_system::random;
 use link::RoomServer;
 use serde_json::json;
@@ -66,6 +69,7 @@ struct RoomSession<'a> {
     context: &'a CliContext,
     options: &'a RoomOptions,
     server: &'a RoomServer,
+    direction: Direction,
     /// Called with each event after it has been printed.
     on_event: &'a dyn Fn(&RoomEvent<'_>),
 }
@@ -80,12 +84,29 @@ impl RoomSession<'_> {
         client: ApiClient,
         work: impl FnOnce(&ApiClient, RoomSettings<'_>) -> Result<()>,
     ) -> Result<()> {
+        let bar = &Bar::default();
+        let login = governing_login(&client.address());
+        with_device(
+            self.context,
+            login.as_ref(),
+            self.direction,
+            bar,
+            |device, deps| self.run_governed(device.govern(client), bar, deps, work),
+        )
+    }
+
+    fn run_governed(
+        &self,
+        client: ApiClient,
+        bar: &Bar,
+        deps: TransferDeps<'_>,
+        work: impl FnOnce(&ApiClient, RoomSettings<'_>) -> Result<()>,
+    ) -> Result<()> {
         let client = Arc::new(client);
         let to_cancel = client.clone();
         let was_interrupted =
             interruption::cancel_on_signal(Box::new(move || to_cancel.shut_down()))?;
 
-        let bar = Bar::default();
         let name = match &self.options.name {
             Some(name) => name.clone(),
             None if self.server.is_guest => {
@@ -106,11 +127,7 @@ impl RoomSession<'_> {
                 self.print(&event);
                 (self.on_event)(&event);
             },
-            deps: TransferDeps {
-                report: &|step| bar.show(step),
-                tick,
-                jitter: random::jitter,
-            },
+            deps,
         };
 
         let outcome = work(&client, settings);
@@ -236,6 +253,15 @@ impl RoomSession<'_> {
             }
         }
     }
+}
+
+/// Returns the login whose device limits a transfer through the server at `url`. A guest elsewhere
+/// still uses this machine's line, and obeys the device of the last login.
+fn governing_login(url: &str) -> Option<RegisteredServer> {
+    if RegisteredServer::is_registered(url) || is_loopback_url(url) {
+        return RegisteredServer::load(url).ok();
+    }
+    RegisteredServer::load(RegisteredServer::registered_urls().first()?).ok()
 }
 
 /// Escapes line breaks in an error. It may contain text from other participants.

@@ -7,6 +7,7 @@ use crate::prompt;
 use clap::Args;
 use larder_client::room::{Consent, ReceiveOptions, receive};
 use larder_core::{Error, Result};
+use larder_policy::Direction;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -74,6 +75,7 @@ impl ReceiveArgs {
             context,
             options: &self.options,
             server: &server,
+            direction: Direction::Down,
             on_event: &|_| {},
         };
         let consent = if self.yes {

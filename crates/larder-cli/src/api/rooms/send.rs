@@ -9,6 +9,7 @@ use crate::sync_state::own_files;
 use clap::Args;
 use larder_client::room::{OutgoingFiles, RoomEvent, SendOptions, send};
 use larder_core::{ErrorCode, Result};
+use larder_policy::Direction;
 use larder_services::{HOME, Scopes};
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -92,6 +93,7 @@ impl SendArgs {
             context,
             options: &self.options,
             server: &server,
+            direction: Direction::Up,
             on_event,
         };
 
