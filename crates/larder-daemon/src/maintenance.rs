@@ -217,7 +217,7 @@ async fn remove_expired_links(handler: Arc<RequestHandler>) {
     let Ok(services) = handler.opened().services() else {
         return;
     };
-    let mut changes = services.records().access_changes();
+    let mut changes = services.records().link_changes();
     loop {
         let services = services.clone();
         let next_expiry =
@@ -228,7 +228,7 @@ async fn remove_expired_links(handler: Arc<RequestHandler>) {
             Ok(Ok(Some(until_expiry))) => until_expiry.min(SWEEP_INTERVAL),
             _ => SWEEP_INTERVAL,
         };
-        // Wake early when access changes, because a new or edited link may expire sooner.
+        // Wake early when a link changes, because a new or edited link may expire sooner.
         let _ = tokio::time::timeout(wait, changes.changed()).await;
         tokio::time::sleep(LINK_REMOVAL_DELAY).await;
     }

@@ -18,6 +18,12 @@ pub(super) struct Affected {
     users: BTreeSet<String>,
 }
 
+impl Affected {
+    pub(super) fn is_empty(&self) -> bool {
+        self.projects.is_empty() && self.users.is_empty()
+    }
+}
+
 impl Records {
     /// Returns a receiver that is notified when the settings or members of `project` have changed,
     /// or the account or existing credentials of one of its readers.

@@ -146,10 +146,10 @@ impl RecordChanges {
     }
 }
 
-/// Returns true if an operation may change access rights.
+/// Returns true if an operation may change the access rights of users.
 pub(super) fn affects_access(op: &Op) -> bool {
-    use RecordTable::{Accounts, Sessions, Shares, Tokens};
-    affects_projects(op) || matches!(table(op), Some(Accounts | Tokens | Sessions | Shares))
+    use RecordTable::{Accounts, Sessions, Tokens};
+    affects_projects(op) || matches!(table(op), Some(Accounts | Tokens | Sessions))
 }
 
 /// Returns true if an operation may change which projects a user has.
@@ -158,6 +158,11 @@ pub(super) fn affects_projects(op: &Op) -> bool {
         table(op),
         Some(RecordTable::Projects | RecordTable::Members)
     )
+}
+
+/// Returns true if an operation creates, changes or removes a share link.
+pub(super) fn affects_links(op: &Op) -> bool {
+    table(op) == Some(RecordTable::Shares)
 }
 
 fn table(op: &Op) -> Option<RecordTable> {

@@ -53,6 +53,7 @@ pub(crate) use upload::{Receipt, UploadPart};
 pub use upload::{Upload, UploadLayout, UploadState, UploadedFile};
 
 use crate::ServicesDeps;
+use access_signals::Affected;
 use audit_budget::AuditBudget;
 use changed_transfers::ChangedTransfers;
 use larder_core::{Error, ManifestRoot, ProjectNumber, Result, Timestamp, hex};
@@ -156,6 +157,7 @@ pub struct Records {
     access_version: Arc<AtomicU64>,
     /// Notifies subscribers after each commit that may have changed access rights.
     access_notifications: watch::Sender<()>,
+    link_notifications: watch::Sender<()>,
     /// The number of commits that may have changed projects or their members.
     projects_version: Arc<AtomicU64>,
     /// See [`Records::access_changes_in`].
@@ -203,6 +205,7 @@ impl Records {
             audit_budget: Arc::default(),
             access_version: Arc::default(),
             access_notifications: watch::Sender::default(),
+            link_notifications: watch::Sender::default(),
             projects_version: Arc::default(),
             project_signals: Arc::default(),
             changed_transfers_log: Arc::default(),
@@ -382,9 +385,12 @@ impl Records {
     pub(crate) fn commit_with(&self, changes: RecordChanges, durability: Durability) -> Result<()> {
         let at = self.home.now();
         let (preconditions, ops) = changes.into_parts(|event| self.audit_entry(event, at));
-        let affects_access = ops.iter().any(changes::affects_access);
+        let affects_links = ops.iter().any(changes::affects_links);
         let affects_projects = ops.iter().any(changes::affects_projects);
         let affected = self.affected_by(&preconditions, &ops);
+        // A new link changes nobody's existing access.
+        let affects_access = ops.iter().any(changes::affects_access)
+            || !affected.as_ref().is_ok_and(Affected::is_empty);
         let transfers = changed_transfers::transfer_changes(&ops);
 
         let outcome = self.catalog.commit(Commit {
@@ -405,6 +411,9 @@ impl Records {
             self.access_version.fetch_add(1, Ordering::Release);
             self.access_notifications.send_replace(());
             self.signal_projects(affected);
+        }
+        if affects_links {
+            self.link_notifications.send_replace(());
         }
 
         let committed = outcome?;
@@ -493,8 +502,8 @@ impl Records {
     }
 
     /// Returns a version for cache invalidation. It increases with every change to accounts,
-    /// tokens, sessions, projects, members or share links, before the change is acknowledged. A
-    /// value read after this call remains current for as long as the version is unchanged.
+    /// tokens, sessions, projects, members or existing links, before the change is acknowledged.
+    /// A value read after this call remains current for as long as the version is unchanged.
     ///
     /// Only this process's changes are counted, since no other process has the data directory open.
     pub fn access_version(&self) -> u64 {
@@ -504,6 +513,11 @@ impl Records {
     /// Like [`Records::access_version`], but counts only changes to projects and members.
     pub(crate) fn projects_version(&self) -> u64 {
         self.projects_version.load(Ordering::Acquire)
+    }
+
+    /// Returns a receiver that is notified after a share link is created, changed or removed.
+    pub fn link_changes(&self) -> watch::Receiver<()> {
+        self.link_notifications.subscribe()
     }
 
     /// Returns a receiver that is notified after each increase of [`Records::access_version`].

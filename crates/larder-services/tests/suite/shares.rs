@@ -1219,7 +1219,10 @@ fn a_change_of_access_signals_only_the_projects_that_it_can_affect() -> Result<(
             .map(|signal| signal.borrow_and_update().has_changed())
     };
 
+    let version = services.records().access_version();
     create_link(&services, &ann, photos, &new_share("a"))?;
+    assert_eq!(services.records().access_version(), version);
+
     let (device, _) = services
         .tokens()
         .create(&ben, NewToken::device("laptop"))?
