@@ -103,6 +103,7 @@ mod devices {
     mod schedules;
     mod times;
     mod torture;
+    mod transfer_list;
     mod transfer_sources;
 }
 mod workers {

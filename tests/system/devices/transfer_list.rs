@@ -1,0 +1,78 @@
+//! Tests that all views show a device's one list of transfers, and that its paths work in commands.
+
+#![cfg(target_os = "linux")]
+
+use crate::support::eventually;
+use crate::support::remote::{MIB, RemoteWorld};
+use crate::support::server::LineProcess;
+use serde_json::json;
+use std::fs;
+
+#[test]
+fn upload_in_a_paused_folder_is_in_every_view() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    world.send("MKCOL", "trip", &[]);
+    let device = world.mount();
+    let run = |arguments: &[&str]| world.device.run(arguments, 60);
+    let [folder, film] = ["trip", "trip/film"].map(|name| world.file(name).display().to_string());
+    let streams = [["transfers", "--watch"], ["admin", "events"]]
+        .map(|words| LineProcess::start(world.device.command(&words).arg("--json")));
+
+    run(&["pause", &folder]).ok();
+    let list = || world.device.json(&["transfers"], 60);
+    assert_eq!(list()["paused"][0]["path"], folder);
+    fs::write(&film, world.random_bytes(2 * MIB)).expect("the file is written");
+    assert!(eventually(|| list()["up"]["total_bytes"] == 2 * MIB));
+
+    for command in ["transfers", "status", "push"] {
+        let shown = run(&[command]).stdout;
+        assert!(
+            shown.contains("1 file, 2.0 MiB remaining, paused"),
+            "{shown}"
+        );
+        assert!(
+            shown.contains(&film) && !shown.contains("all sent"),
+            "{shown}"
+        );
+    }
+    for stream in streams {
+        while !stream.line(30).contains(&film) {}
+    }
+
+    let rejected = run(&["resume", &film]);
+    assert!(
+        rejected.stderr.contains("trip is still paused"),
+        "{rejected}"
+    );
+    assert_eq!(run(&["admin", "cancel", &film]).code(), 1);
+    run(&["resume", &folder]).ok();
+    assert!(eventually(|| run(&["status", "--line"]).stdout == "✓\n"));
+    world.shut_down(device);
+}
+
+#[test]
+fn ordinary_folder_is_paused_by_any_of_its_paths() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    let device = world.mount();
+    let run = |arguments: &[&str]| world.device.run(arguments, 60);
+    let paused = || world.device.json(&["transfers"], 60)["paused"].clone();
+    let [folder, link, typo] =
+        ["docs", "link", "dcos"].map(|name| world.device.path(name).display().to_string());
+    fs::create_dir(&folder).expect("the folder is created");
+    std::os::unix::fs::symlink(&folder, &link).expect("the link is created");
+
+    assert_eq!(run(&["pause", &typo]).code(), 1);
+    run(&["pause", &link]).ok();
+    device.kill();
+    let device = world.mount();
+    assert_eq!(paused()[0]["path"], folder);
+
+    fs::remove_dir(&folder).expect("the folder is removed");
+    run(&["resume", &folder]).ok();
+    assert_eq!(paused(), json!([]));
+    world.shut_down(device);
+}
