@@ -65,11 +65,7 @@ impl PausedPaths {
         let mut paths = self.transfers.paused();
         paths.retain(|path| !path.starts_with(root));
         if let Some(folder) = paths.iter().find(|path| root.starts_with(path)) {
-            let folder = shell_quote(&folder.to_string_lossy());
-            return Err(
-                Error::conflict(format!("the folder {folder} is still paused"))
-                    .with_hint(format!("run `larder resume {folder}`")),
-            );
+            return Err(still_paused_error(&folder.to_string_lossy()));
         }
         self.store(&disk, paths)
     }
@@ -82,6 +78,13 @@ impl PausedPaths {
         }
         Ok(())
     }
+}
+
+/// Returns the error for resuming something below the paused `folder`.
+pub(crate) fn still_paused_error(folder: &str) -> Error {
+    let folder = shell_quote(folder);
+    Error::conflict(format!("the folder {folder} is still paused"))
+        .with_hint(format!("run `larder resume {folder}`"))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 use crate::device::Device;
 use crate::known_projects::KnownProjects;
+use crate::paused_paths::still_paused_error;
 use crate::session::RemoteSession;
 use larder_bandwidth::limit_table::ModeChoice;
 use larder_core::{Error, NodeId, Result, existing};
@@ -462,6 +463,7 @@ pub fn control(
         if command == FetchCommand::Pause {
             session.pusher.uploads().pause(*root)?;
         } else {
+            check_no_pause_above(device, session, *root)?;
             session.pusher.uploads().resume(*root)?;
         }
         session.pusher.retry_now();
@@ -471,6 +473,16 @@ pub fn control(
         }
     }
     Ok(listed)
+}
+
+fn check_no_pause_above(device: &Device, session: &RemoteSession, node: NodeId) -> Result<()> {
+    for folder in session.pusher.uploads().paused_nodes()? {
+        if folder != node && is_at_or_below(session.unfiltered_catalog(), node, folder) {
+            let path = shown_path(device, &device.known(), &node_target(session, folder));
+            return Err(still_paused_error(&path.unwrap_or_default()));
+        }
+    }
+    Ok(())
 }
 
 /// Cancels fetches and commands. Saved files stay queued, because the device has their only copy.
