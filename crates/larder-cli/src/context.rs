@@ -284,20 +284,6 @@ impl CliContext {
         ))
     }
 
-    /// Returns the data directories for a command without a path: `--data` if given, then the
-    /// default drive if it exists, then all remote mounts.
-    ///
-    /// # Errors
-    /// `NotFound` if there are none; errors from reading the mount table.
-    pub fn sources(&self) -> Result<Vec<PathBuf>> {
-        let default_data = self.store()?.data;
-        if self.options.data.is_some() || is_set_up(&default_data) {
-            return Ok(vec![default_data]);
-        }
-        let devices = target::remotes_or_stopped()?;
-        Ok(devices.into_iter().map(|(data, _)| data).collect())
-    }
-
     /// Returns the problems of the drives that are not mounted, which a command without a path also
     /// has to mention. With `--data`, there are none.
     pub fn unmounted_problems(&self) -> Vec<DeviceProblem> {
@@ -316,7 +302,7 @@ impl CliContext {
         found
     }
 
-    /// Like [`CliContext::sources`], but skips the default drive and stopped devices.
+    /// Returns the data directory in `--data`, or else those of the running devices.
     pub fn remote_sources(&self) -> Result<Vec<PathBuf>> {
         let store = self.store()?;
         if self.options.data.is_some() {

@@ -1,18 +1,20 @@
 //! Finds the process that runs a device's mounts and folders, and starts it if necessary.
 
 use crate::context::CliContext;
-use crate::target::absolute;
-use larder_core::{Error, ErrorKind, Result};
+use crate::target::{self, absolute};
+use larder_core::{Error, ErrorKind, Result, existing};
 use larder_daemon::background;
 use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::drive::open_drive::OpenDrive;
 use larder_device::credentials::RegisteredServer;
 use larder_device::project_url::{device_directory, is_device_of, prepare_all};
 use larder_system::data_directory::{check_owner, contains_drive, is_device};
 use larder_system::paths;
 use serde_json::Value;
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
@@ -39,6 +41,40 @@ pub fn store(context: &CliContext, login: &RegisteredServer) -> Result<StoreSett
     let store = locate(context, login)?;
     prepare_all(&login.url, Some(store.data.clone()))?;
     Ok(store)
+}
+
+/// Returns the devices that a command without a path applies to, each as its data directory and its
+/// name in messages. If none is running, these are the devices of all logins. They are created if
+/// necessary, so that a limit or a pause also applies to their first transfer.
+///
+/// # Errors
+/// `NotFound` if this machine is not logged in; errors from creating a data directory.
+pub fn selected(context: &CliContext) -> Result<Vec<(PathBuf, PathBuf)>> {
+    if context.options.data.is_some() {
+        let data = context.store()?.data;
+        return Ok(vec![(data.clone(), data)]);
+    }
+    if let Some(running) = existing(target::devices())? {
+        return Ok(running);
+    }
+
+    let mut devices = Vec::new();
+    for url in RegisteredServer::registered_urls() {
+        let login = RegisteredServer::load(&url)?;
+        let data = locate(context, &login)?.data;
+        if !contains_drive(&data) {
+            OpenDrive::open(&store(context, &login)?)?;
+        }
+        devices.push((data, login.address().into()));
+    }
+
+    if devices.is_empty() {
+        return Err(
+            Error::not_found("this machine is not logged in to a server")
+                .with_hint("log in with `larder login ADDRESS`"),
+        );
+    }
+    Ok(devices)
 }
 
 /// Returns the variables that give another process the global options of this command.

@@ -321,18 +321,6 @@ pub fn device_at(path: &Path) -> Result<PathBuf> {
     }
 }
 
-/// Like [`devices`], but falls back to the logins' devices if none is running.
-pub fn remotes_or_stopped() -> Result<Vec<(PathBuf, PathBuf)>> {
-    devices().or_else(|error| {
-        let stopped = login_devices();
-        if stopped.is_empty() {
-            Err(error)
-        } else {
-            Ok(stopped)
-        }
-    })
-}
-
 /// Returns the data directory and the server's address for each login's device, running or not.
 pub fn login_devices() -> Vec<(PathBuf, PathBuf)> {
     let mut devices = Vec::new();

@@ -3,10 +3,12 @@
 #![cfg(target_os = "linux")]
 
 use crate::support::eventually;
+use crate::support::process;
 use crate::support::remote::{MIB, RemoteWorld};
-use crate::support::server::LineProcess;
+use crate::support::server::{LineProcess, TestEnv, binary};
 use serde_json::json;
 use std::fs;
+use std::process::Command;
 
 #[test]
 fn upload_in_a_paused_folder_is_in_every_view() {
@@ -75,4 +77,24 @@ fn ordinary_folder_is_paused_by_any_of_its_paths() {
     run(&["resume", &folder]).ok();
     assert_eq!(paused(), json!([]));
     world.shut_down(device);
+}
+
+#[test]
+fn device_that_has_never_run_can_be_paused_and_limited() {
+    let (env, laptop) = (TestEnv::new(), TestEnv::new());
+    let server = env.start();
+    laptop.log_in(server.address());
+    // `TestEnv::command` would select the drive with `--data`.
+    let run = |arguments: &[&str]| {
+        let mut command = Command::new(binary());
+        command.env_clear().env("HOME", laptop.path("home"));
+        process::run(command.args(arguments), 60).ok().stdout
+    };
+
+    run(&["limit", "--up", "200KiB/s"]);
+    run(&["pause"]);
+    assert!(run(&["transfers"]).contains("paused"));
+    assert!(run(&["limit"]).contains("200"));
+    assert_eq!(run(&["push"]), "All changes sent\n");
+    assert!(server.stop().success());
 }

@@ -3,7 +3,7 @@
 
 use crate::context::CliContext;
 use crate::output::{self, Fields};
-use crate::{escape, progress, target};
+use crate::{device_process, escape, progress, target};
 use clap::Args;
 use larder_bandwidth::accounts::LimitTarget;
 use larder_bandwidth::limit_table::{LimitTexts, ModeChoice};
@@ -12,6 +12,7 @@ use larder_daemon::control::limits::LimitsResponse;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_policy::NetworkMode;
 use larder_system::data_directory::is_device;
+use larder_system::paths::is_set_up;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -67,13 +68,17 @@ impl LimitArgs {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let network_mode = self.network_mode();
 
+        let own_data = context.store()?.data;
         let mut sources = match &self.mount {
             Some(mount) => match context.drive_at(mount)? {
                 Some(data) if is_device(&data) => vec![data],
                 _ => vec![target::device_at(mount)?],
             },
-            None if network_mode.is_some() => context.remote_sources()?,
-            None => context.sources()?,
+            None if network_mode.is_none() && is_set_up(&own_data) => vec![own_data],
+            None => {
+                let devices = device_process::selected(context)?;
+                devices.into_iter().map(|(data, _)| data).collect()
+            }
         };
 
         let has_no_arguments = self.has_no_arguments();

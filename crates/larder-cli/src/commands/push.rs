@@ -3,7 +3,7 @@
 
 use crate::context::CliContext;
 use crate::output::{Fields, count, prefixed, size};
-use crate::{escape, progress, prompt, screen, target, transfer_text};
+use crate::{device_process, escape, progress, prompt, screen, target, transfer_text};
 use clap::Args;
 use larder_core::Result;
 use larder_daemon::config::StoreSettings;
@@ -128,7 +128,7 @@ impl PushArgs {
             // "All changes sent" must also be true of the other projects in the mount.
             None => match target::device_at(Path::new(".")) {
                 Ok(data) => vec![(data, PathBuf::new())],
-                _ => target::devices()?,
+                _ => device_process::selected(context)?,
             },
         };
 

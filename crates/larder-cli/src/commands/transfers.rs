@@ -5,7 +5,7 @@ use crate::context::CliContext;
 use crate::output::{self, Fields, count};
 use crate::target::{self, DriveTarget};
 use crate::transfer_text::{MAX_ROWS, add_totals, table};
-use crate::{progress, screen};
+use crate::{device_process, progress, screen};
 use clap::Args;
 use larder_core::Result;
 use larder_daemon::config::StoreSettings;
@@ -117,12 +117,8 @@ impl Selection {
     /// # Errors
     /// `Invalid` for a path in a mount of a local drive, and `NotFound` if there is no device.
     pub fn new(context: &CliContext, argument: Option<&Path>) -> Result<Self> {
-        let all_devices = || match &context.options.data {
-            Some(data) => Ok(vec![(data.clone(), data.clone())]),
-            None => target::remotes_or_stopped(),
-        };
         let (sources, path) = match argument {
-            None => (all_devices()?, None),
+            None => (device_process::selected(context)?, None),
             Some(argument) => {
                 let path = resolve(argument)?;
                 if target::drive_at(&path)?.is_some() {
@@ -132,7 +128,10 @@ impl Selection {
                     let in_drive = TransferPath::Drive(found.bytes());
                     (vec![(source, path)], Some(in_drive))
                 } else {
-                    (all_devices()?, Some(TransferPath::Local(path)))
+                    (
+                        device_process::selected(context)?,
+                        Some(TransferPath::Local(path)),
+                    )
                 }
             }
         };
