@@ -68,6 +68,7 @@ fn ordinary_folder_is_paused_by_any_of_its_paths() {
     std::os::unix::fs::symlink(&folder, &link).expect("the link is created");
 
     assert_eq!(run(&["pause", &typo]).code(), 1);
+    assert!(run(&["pause", "/"]).stderr.contains("contains the mount"));
     run(&["pause", &link]).ok();
     device.kill();
     let device = world.mount();

@@ -58,6 +58,14 @@ export function unlistedCount({ state }: Device): number {
   return list ? list.up.files + list.down.files - list.transfers.length : 0;
 }
 
+/** Stops at the project or the synced folder, because a folder further up may contain a mount. */
+function foldersAbove({ path, target }: Schemas["PausedPath"], synced: Schemas["DeviceFolder"][]): string[] {
+  const names = path.split("/").slice(0, -1);
+  if (target.kind === "node") return names.reverse();
+  const root = synced.find(({ local_path }) => path.startsWith(`${local_path}/`));
+  return root ? names.slice(root.local_path.split("/").length - 1).reverse() : [];
+}
+
 /** Returns a device's transfers and paused paths. They are sorted by path, so that a pause moves no row. */
 export function deviceRows({ id, state }: Device): Row[] {
   if (!state) return [];
@@ -83,7 +91,7 @@ export function deviceRows({ id, state }: Device): Row[] {
       progress: transfer.done_bytes / (transfer.total_bytes || 1),
       details: [texts()[direction], texts().causes[cause], reader ?? "", ...describeProgress(transfer)],
       actions,
-      folders: path.split("/").filter(Boolean).slice(0, -1).reverse(),
+      folders: foldersAbove(transfer, state.folders ?? []),
     };
   });
   for (const entry of paused) {

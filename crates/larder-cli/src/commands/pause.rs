@@ -39,6 +39,10 @@ impl TransferSelection {
         }
 
         let mut selection = Selection::new(context, self.path.as_deref())?;
+        // The folder may have been paused before the mount appeared.
+        if command != FetchCommand::Resume {
+            selection.check_contains_no_mount()?;
+        }
         narrow(&mut selection, command)?;
         let Selection { devices, path } = selection;
 

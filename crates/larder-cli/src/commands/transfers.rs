@@ -7,12 +7,14 @@ use crate::target::{self, DriveTarget};
 use crate::transfer_text::{MAX_ROWS, add_totals, table};
 use crate::{device_process, progress, screen};
 use clap::Args;
-use larder_core::Result;
+use larder_core::{Error, Result};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::{ControlRequest, TransferPath};
+use larder_daemon::drive::mount_table;
 use larder_policy::NetworkMode;
 use larder_rest_proto::TransferList;
+use larder_system::data_directory::is_device;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -33,7 +35,10 @@ impl DeviceTransfersArgs {
     /// # Errors
     /// `Unavailable` with `--watch` if the device is not running; errors from [`Selection::new`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let Selection { devices, path } = Selection::new(context, self.path.as_deref())?;
+        let selection = Selection::new(context, self.path.as_deref())?;
+        selection.check_contains_no_mount()?;
+        let Selection { devices, path } = selection;
+
         let request = ControlRequest::Transfers { path };
         let send = |(store, _): &(StoreSettings, PathBuf)| {
             if self.watch {
@@ -141,6 +146,21 @@ impl Selection {
             devices.push((context.store_in(Some(source))?, name));
         }
         Ok(Self { devices, path })
+    }
+
+    /// Fails for an ordinary folder above a device's mount, which the folder would seem to cover.
+    pub fn check_contains_no_mount(&self) -> Result<()> {
+        let Some(TransferPath::Local(folder)) = &self.path else {
+            return Ok(());
+        };
+        for mount in mount_table::list()? {
+            if mount.dir.starts_with(folder) && is_device(&mount.data()) {
+                let (folder, dir) = (folder.display(), mount.dir.display());
+                return Err(Error::invalid(format!("{folder} contains the mount {dir}"))
+                    .with_hint("give a path inside or beside the mount, or none for everything"));
+            }
+        }
+        Ok(())
     }
 }
 
