@@ -7,6 +7,7 @@ use crate::credentials::RegisteredServer;
 use crate::device::{Device, DeviceProject};
 use crate::folders;
 use crate::known_projects::{KnownProjects, ProjectState};
+use crate::origin_file::check_device_format;
 use crate::project_url::device_directory;
 use crate::sent_marker;
 use crate::session::RemoteSession;
@@ -247,7 +248,8 @@ pub fn of_stopped_folders(server: &str) -> Vec<DeviceProblem> {
 pub fn of_unmounted(server: &str) -> Option<DeviceProblem> {
     let login = RegisteredServer::load(server).ok()?;
     let data = device_directory(&login)?;
-    let was_never_mounted = KnownProjects::read(&data).is_ok_and(|known| known.projects.is_empty());
+    let was_never_mounted = check_device_format(&data).is_ok()
+        && KnownProjects::read(&data).is_ok_and(|known| known.projects.is_empty());
     if was_never_mounted || sent_marker::exists(&data) {
         return None;
     }
