@@ -55,14 +55,18 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     }
 
     fields.add("Data", status.data.display());
-    fields.add("Files", files(status.nodes));
-    let deleted = if status.with_deleted {
-        ", including deleted files"
-    } else {
-        ""
-    };
-    fields.add("Size", format!("{}{deleted}", size(status.used_bytes)));
-    fields.add("Free", size(status.available_bytes));
+    // A device that only syncs folders mirrors no project.
+    let has_only_folders = status.nodes == 0 && !status.folders.is_empty();
+    if !has_only_folders {
+        fields.add("Files", files(status.nodes));
+        let deleted = if status.with_deleted {
+            ", including deleted files"
+        } else {
+            ""
+        };
+        fields.add("Size", format!("{}{deleted}", size(status.used_bytes)));
+        fields.add("Free", size(status.available_bytes));
+    }
     let is_device = status.server.is_some();
     match &status.space {
         Some(space) => add_space(&mut fields, space),
@@ -81,6 +85,9 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
         fields.add("Network", mode(link));
     }
     match &status.server {
+        Some(server) if has_only_folders && status.limits.server_error.is_none() => {
+            fields.add("Server", &server.url)
+        }
         Some(server) => fields.add("Server", format_connection(server, &status.limits)),
         None => fields.add_each("Server", &status.limits.server_error),
     }
