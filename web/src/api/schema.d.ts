@@ -3045,17 +3045,16 @@ export interface components {
              */
             last_seen_at?: string | null;
             name: string;
-            /** @description True while the device is connected and following a project's changes. */
+            /** @description True while the device is connected. */
             online: boolean;
             state?: components["schemas"]["DeviceState"] | null;
             /** @description The user that the device acts for. */
             user: string;
         };
         /**
-         * @description An action that a user can trigger on a device. `pause` and `resume` apply to everything or to
-         *     the download of one file, and `cancel` cancels such a download. `free` frees the space used by
-         *     content that does not have to stay on the device. `keep_local`, `keep_server` and `keep_both`
-         *     resolve a conflict.
+         * @description An action that a user can trigger on a device. `pause`, `resume` and `cancel` apply to
+         *     transfers. `free` frees the space used by content that does not have to stay on the device.
+         *     `keep_local`, `keep_server` and `keep_both` resolve a conflict.
          * @enum {string}
          */
         DeviceAction: "pause" | "resume" | "cancel" | "free" | "keep_local" | "keep_server" | "keep_both";
@@ -3064,10 +3063,11 @@ export interface components {
             /** @description The action to perform. */
             action: components["schemas"]["DeviceAction"];
             /**
-             * Format: u-int64
-             * @description The file ID, or null for the whole project.
+             * Format: u-int8
+             * @description Applies the action to the folder that is this many levels above the target.
              */
-            file?: number | null;
+            levels_up?: number | null;
+            target?: components["schemas"]["TransferTarget"] | null;
         };
         /**
          * @description The response to a report. If it contains commands, the device executes them and then reports
@@ -3077,13 +3077,40 @@ export interface components {
             /** @description The commands, oldest first. Each command is delivered only once. */
             commands: components["schemas"]["DeviceCommand"][];
             /**
-             * @description Up to 100 files that the device should fetch, most urgent first. Every response lists them
-             *     again.
+             * @description By project ID, up to 100 files that the device should fetch, most urgent first. Every
+             *     response lists them again.
              */
-            wanted?: components["schemas"]["WantedFile"][];
+            wanted?: {
+                [key: string]: components["schemas"]["WantedFile"][];
+            };
         };
-        /** @description The status of a device in one project. */
-        DeviceReport: {
+        /** @description A local folder that a device syncs or publishes. */
+        DeviceFolder: {
+            /** @description The folder on the device. */
+            local_path: string;
+            /**
+             * @description What to do on the device if the state is a problem, in English. Commands are enclosed in
+             *     backticks.
+             */
+            next_step?: string | null;
+            /** @description Why the folder has failed or is waiting, in English. */
+            reason?: string | null;
+            /** @description The project and the folder in it. */
+            remote_path: string;
+            /** @description The schedule that the folder belongs to, if any. */
+            schedule_id?: string | null;
+            state: components["schemas"]["FolderState"];
+        };
+        /** @description A device's response to a request for its state. */
+        DeviceReport: components["schemas"]["DeviceState"] & {
+            /**
+             * Format: u-int64
+             * @description The number from the event that requested this report.
+             */
+            number: number;
+        };
+        /** @description The state of a device, across all its projects and folders. */
+        DeviceState: {
             /** @description Up to 10 of the conflicting files. */
             conflict_files: components["schemas"]["ReportedConflict"][];
             /**
@@ -3091,13 +3118,8 @@ export interface components {
              * @description The number of files that were changed both on this device and elsewhere.
              */
             conflicts: number;
-            /** @description Up to 10 of the files being downloaded. */
-            fetch_files: components["schemas"]["ReportedFetch"][];
-            /**
-             * Format: u-int64
-             * @description The number of files being downloaded.
-             */
-            fetches: number;
+            /** @description Up to 20 synced and published folders. */
+            folders?: components["schemas"]["DeviceFolder"][];
             /**
              * Format: u-int64
              * @description The free disk space on the device, in bytes.
@@ -3108,59 +3130,39 @@ export interface components {
              * @description The size of the device's cache, which all projects share, in bytes.
              */
             kept_bytes: number;
-            /**
-             * Format: u-int64
-             * @description The number from the event that requested this report.
-             */
-            number: number;
-            /** @description True if the device's transfers are paused. */
-            paused: boolean;
             /** @description The 10 most urgent problems of the whole device. */
-            problems?: components["schemas"]["ReportedProblem"][];
+            problems: components["schemas"]["ReportedProblem"][];
             /** @description The operating system, such as `Debian GNU/Linux 13 (trixie)`. */
             system: string;
-            /**
-             * Format: u-int64
-             * @description The number of local changes that have not been uploaded yet, including files that are still
-             *     being written.
-             */
-            unsent: number;
+            /** @description Up to 10 transfers in each direction, and the totals of all. */
+            transfers: components["schemas"]["TransferList"];
         };
-        /** @description A device's state, across all projects that it has mounted or published. */
-        DeviceState: {
+        /** @description A file whose content is moving to or from a device, or is waiting to. */
+        DeviceTransfer: {
+            cause: components["schemas"]["TransferCause"];
+            direction: components["schemas"]["TransferDirection"];
             /**
              * Format: u-int64
-             * @description The number of files that were changed both on the device and elsewhere.
+             * @description The bytes that the receiver has, including those that it had before.
              */
-            conflicts: number;
+            done_bytes: number;
+            /** @description The path to show: an absolute path on the device, or `PROJECT/PATH`. */
+            path: string;
+            /** @description The program that is reading the file, or the peer that is receiving it. */
+            reader?: string | null;
             /**
              * Format: u-int64
-             * @description The number of files that the device is fetching.
+             * @description The average speed over the last ten seconds.
              */
-            fetches: number;
+            speed_bytes_per_s: number;
+            state: components["schemas"]["TransferActivity"];
+            /** @description Identifies the file in commands. */
+            target: components["schemas"]["TransferTarget"];
             /**
              * Format: u-int64
-             * @description The free space on the device's disk, in bytes.
+             * @description The size of the file.
              */
-            free_bytes: number;
-            /**
-             * Format: u-int64
-             * @description The bytes stored on the device.
-             */
-            kept_bytes: number;
-            /** @description True if any of the device's transfers are paused. */
-            paused: boolean;
-            /** @description Whatever needs the user's attention on the device. */
-            problems: components["schemas"]["ReportedProblem"][];
-            /** @description The projects, each with a sample of those files. */
-            projects: components["schemas"]["ProjectOnDevice"][];
-            /** @description The operating system. */
-            system: string;
-            /**
-             * Format: u-int64
-             * @description The number of changes that the device has not sent yet.
-             */
-            unsent: number;
+            total_bytes: number;
         };
         /** @description A run that is due. Its lease expires five minutes after the last report. */
         DueRun: {
@@ -3585,6 +3587,11 @@ export interface components {
          * @enum {string}
          */
         FolderPlacement: "pinned" | "on-demand" | "excluded";
+        /**
+         * @description What a device is doing about a folder.
+         * @enum {string}
+         */
+        FolderState: "failed" | "unapproved" | "stopped" | "never_ran" | "waiting" | "paused" | "syncing" | "disabled" | "scheduled" | "up_to_date";
         /** @description The results of a search. */
         FoundFiles: {
             /**
@@ -3763,6 +3770,14 @@ export interface components {
             issuer: string;
             /** @description The display name of the user at the provider. */
             label: string;
+        };
+        /** @description A transfer with its estimated end. */
+        ListedTransfer: components["schemas"]["DeviceTransfer"] & {
+            /**
+             * Format: u-int64
+             * @description The seconds left at the current speed. Null unless content is moving.
+             */
+            left_s?: number | null;
         };
         /** @description The result of a successful login. The response sets a cookie with the session's secret. */
         LoggedIn: {
@@ -3974,14 +3989,6 @@ export interface components {
         NewDevice: {
             /** @description The device name: 1 to 64 bytes, without slashes. */
             name: string;
-        };
-        /** @description A command for a device. */
-        NewDeviceCommand: {
-            action: components["schemas"]["DeviceAction"];
-            /** @description The ID of a fetch or conflict in `project`, as reported by the device. */
-            file?: string | null;
-            /** @description The ID or name of the project. Defaults to all projects. */
-            project?: string | null;
         };
         /** @description A request to download a file. */
         NewDownload: {
@@ -4377,6 +4384,12 @@ export interface components {
             /** @description Up to 1,000 paths in the project. */
             paths: string[];
         };
+        /** @description A file or folder that the user has paused. */
+        PausedPath: {
+            /** @description The path to show, as for a transfer. */
+            path: string;
+            target: components["schemas"]["TransferTarget"];
+        };
         /** @description A user, as seen by other users. */
         Person: {
             /** @description The name that other people see. It is the user name unless another one was chosen. */
@@ -4590,15 +4603,6 @@ export interface components {
              */
             resync: boolean;
         };
-        /** @description What a device reports about one project. */
-        ProjectOnDevice: {
-            /** @description Up to 10 files that were changed both on the device and elsewhere. */
-            conflicts: components["schemas"]["ReportedConflict"][];
-            /** @description Up to 10 files that the device is fetching. */
-            fetches: components["schemas"]["ReportedFetch"][];
-            /** @description The ID of the project. */
-            id: string;
-        };
         /** @description A request to turn a folder into a project. */
         ProjectSplit: {
             /** @description The name of the new project, at most 100 bytes. Defaults to the name of the folder. */
@@ -4691,35 +4695,8 @@ export interface components {
             id: string;
             /** @description The path of the file that holds the server's content. */
             path: string;
-        };
-        /** @description A file that a device is downloading. */
-        ReportedFetch: {
-            /**
-             * Format: u-int64
-             * @description How many bytes of the file the device has.
-             */
-            bytes_transferred: number;
-            /** @description The file ID, for use in commands. */
-            id: string;
-            /** @description The path in the project. */
-            path: string;
-            /** @description True if the device is downloading the file because a sync rule pins it. */
-            pinned: boolean;
-            /**
-             * Format: u-int64
-             * @description The average speed over the last ten seconds.
-             */
-            speed_bytes_per_sec: number;
-            /**
-             * @description The download status, with the same values as for transfers: `in_progress`, `pending` or
-             *     `paused`.
-             */
-            status: string;
-            /**
-             * Format: u-int64
-             * @description The file size in bytes.
-             */
-            total_bytes: number;
+            /** @description The ID of the project. */
+            project: string;
         };
         /** @description Something on a device that needs its user's attention. */
         ReportedProblem: {
@@ -5642,6 +5619,16 @@ export interface components {
             time: string;
         };
         /**
+         * @description What a transfer is doing, or why it is waiting.
+         * @enum {string}
+         */
+        TransferActivity: "active" | "queued" | "paused" | "offline" | "metered" | "outside_window" | "blocked";
+        /**
+         * @description Why a device transfers a file.
+         * @enum {string}
+         */
+        TransferCause: "save" | "read" | "fetch" | "pin" | "sync" | "publish" | "peer" | "copy" | "send" | "receive";
+        /**
          * @description A request to update a transfer, by giving either an `action` or a new `status`. The other fields
          *     apply to the `progress` action, and `error_message` also applies to `fail`.
          */
@@ -5669,6 +5656,11 @@ export interface components {
             /** @enum {string|null} */
             status?: "in_progress" | "pending" | "paused" | "failed" | "cancelled" | "completed" | null;
         };
+        /**
+         * @description `up` if content leaves the device, and `down` if it arrives.
+         * @enum {string}
+         */
+        TransferDirection: "up" | "down";
         /** @description A file transfer. */
         TransferEntry: components["schemas"]["FileProgress"] & {
             /**
@@ -5774,6 +5766,54 @@ export interface components {
              *     chunks.
              */
             url: string;
+        };
+        /** @description What a device is transferring, in both directions. */
+        TransferList: {
+            down: components["schemas"]["TransferTotals"];
+            /** @description How the device may use the network: `online`, `metered` or `paused`. */
+            mode: string;
+            /** @description The files and folders that the user has paused, even if nothing is waiting there. */
+            paused: components["schemas"]["PausedPath"][];
+            /** @description The first transfers of each direction, starting with the active ones. */
+            transfers: components["schemas"]["ListedTransfer"][];
+            /**
+             * Format: u-int64
+             * @description The number of changes that the server lacks, including renames and files that are still
+             *     being written.
+             */
+            unsent_changes: number;
+            up: components["schemas"]["TransferTotals"];
+        };
+        /** @description A file or folder whose transfers can be paused, resumed and canceled. */
+        TransferTarget: {
+            /** @enum {string} */
+            kind: "node";
+            node: string;
+            project: string;
+        } | {
+            /** @enum {string} */
+            kind: "local";
+            path: string;
+        };
+        /** @description The sum of all unfinished transfers in one direction, including those that are not listed. */
+        TransferTotals: {
+            /** Format: u-int64 */
+            done_bytes: number;
+            /** Format: u-int64 */
+            files: number;
+            /** @description True if more pinned files may follow, which have not been counted yet. */
+            is_counting: boolean;
+            /**
+             * Format: u-int64
+             * @description The seconds until all files are done. Null if that is unknown, for example because one of
+             *     them is paused.
+             */
+            left_s?: number | null;
+            /** Format: u-int64 */
+            speed_bytes_per_s: number;
+            state?: components["schemas"]["TransferActivity"] | null;
+            /** Format: u-int64 */
+            total_bytes: number;
         };
         /**
          * @description What an undo does to a file or folder.
@@ -6849,9 +6889,9 @@ export interface operations {
             path?: never;
             cookie?: never;
         };
-        requestBody: {
+        requestBody?: {
             content: {
-                "application/json": components["schemas"]["DeviceReport"];
+                "application/json": components["schemas"]["DeviceReport"] | null;
             };
         };
         responses: {
@@ -6975,7 +7015,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["NewDeviceCommand"];
+                "application/json": components["schemas"]["DeviceCommand"];
             };
         };
         responses: {
