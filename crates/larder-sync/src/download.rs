@@ -18,10 +18,14 @@ use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
-/// Chunks per request, about 8 MiB.
-const CHUNKS_PER_REQUEST: usize = 32;
+/// The maximum number of chunks per request, about 8 MiB.
+const MAX_REQUEST_CHUNKS: usize = 32;
+/// How long a request should take. The kernel receives megabytes even if nobody reads them, so a
+/// larger request would fill the line in spite of a limit, or of a read that has priority.
+pub(crate) const REQUEST_TIME: Duration = Duration::from_secs(1);
 
 /// The state of one file that a [`Receiver`](crate::Receiver) downloads.
 pub struct Download<'a> {
@@ -29,6 +33,8 @@ pub struct Download<'a> {
     node: NodeId,
     manifest: Arc<Manifest>,
     missing: Mutex<VecDeque<MissingChunk>>,
+    /// The number of chunks for the next request.
+    request_chunks: AtomicUsize,
     done_bytes: AtomicU64,
     received_bytes: AtomicU64,
     transfer: Option<&'a LocalTransfer>,
@@ -57,6 +63,7 @@ impl<'a> Download<'a> {
             node,
             manifest,
             missing: Mutex::default(),
+            request_chunks: AtomicUsize::new(1),
             done_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             transfer: None,
@@ -254,7 +261,12 @@ impl<'a> Download<'a> {
                 }
             };
 
+            let requested = batch.len();
+            let started_at = Instant::now();
             let (remaining, outcome) = self.fetch_batch(batch, file, &cancel);
+            let chunks = request_chunks(requested - remaining.len(), started_at.elapsed());
+            self.request_chunks.store(chunks, Ordering::Relaxed);
+
             if outcome.is_err() {
                 self.missing.lock().extend(remaining);
             }
@@ -275,7 +287,7 @@ impl<'a> Download<'a> {
     /// at the end of the queue, so this batch includes every chunk that the request did not get.
     pub fn interrupted_chunks(&self) -> (NodeId, Vec<ChunkId>) {
         let missing = self.missing.lock();
-        let start = missing.len().saturating_sub(CHUNKS_PER_REQUEST);
+        let start = missing.len().saturating_sub(MAX_REQUEST_CHUNKS);
         (
             self.node,
             missing.range(start..).map(|wanted| wanted.id).collect(),
@@ -284,7 +296,9 @@ impl<'a> Download<'a> {
 
     fn next_batch(&self) -> Option<Vec<MissingChunk>> {
         let mut missing = self.missing.lock();
-        let count = missing.len().min(CHUNKS_PER_REQUEST);
+        let count = missing
+            .len()
+            .min(self.request_chunks.load(Ordering::Relaxed));
         if count == 0 {
             return None;
         }
@@ -334,6 +348,12 @@ impl<'a> Download<'a> {
         self.done_bytes.fetch_add(written_bytes, Ordering::Relaxed);
         Ok(())
     }
+}
+
+/// Returns how many chunks to request after `received` chunks have taken `elapsed`.
+fn request_chunks(received: usize, elapsed: Duration) -> usize {
+    let fitting = received as f64 * REQUEST_TIME.div_duration_f64(elapsed);
+    (fitting.round() as usize).clamp(1, MAX_REQUEST_CHUNKS)
 }
 
 /// Returns true for a hole, or zeros that can become one. Many programs and servers store holes as
@@ -386,6 +406,21 @@ mod tests {
             .write(&wanted, b"twice", &file)
             .expect_err("the second offset is invalid");
         assert_eq!(download.done_bytes(), 0);
+    }
+
+    #[test]
+    fn a_request_asks_for_a_second_of_data() {
+        let after = |chunks, ms| request_chunks(chunks, Duration::from_millis(ms));
+        assert_eq!(
+            [
+                after(1, 2),
+                after(1, 600),
+                after(32, 8000),
+                after(1, 9000),
+                after(0, 0)
+            ],
+            [32, 2, 4, 1, 1]
+        );
     }
 
     #[test]

@@ -5,14 +5,15 @@
 //! caller decides where a file is staged, and moves it into place.
 
 use crate::chunks::hash_mismatch_error;
-use crate::download::Download;
+use crate::download::{Download, REQUEST_TIME};
 use crate::local_transfers::LocalTransfer;
 use bytes::Bytes;
-use larder_core::{ChunkId, Error, Extent, ManifestRoot, NodeId, Result};
+use larder_core::{ChunkId, Error, Extent, ManifestRoot, NodeId, Result, chunker};
 use larder_device_proto::{Cancel, FileChunk, MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS, Origin};
 use std::collections::HashMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
+use std::time::Instant;
 
 /// The decisions that [`Receiver::receive`] leaves to its caller. An error from any method aborts
 /// the download.
@@ -130,7 +131,19 @@ impl<'a> Receiver<'a> {
         }
 
         let origin = self.origin;
-        for request in wanted.chunks(MAX_FETCH_CHUNKS) {
+        let mut remaining = &wanted[..];
+        let mut budget_bytes = chunker::AVG_BYTES as u64;
+        while !remaining.is_empty() {
+            let mut count = 0;
+            let mut bytes = 0_u64;
+            while count < remaining.len().min(MAX_FETCH_CHUNKS) && bytes <= budget_bytes {
+                bytes = bytes.saturating_add(lengths[&remaining[count].id]);
+                count += 1;
+            }
+            let request = &remaining[..count];
+            remaining = &remaining[count..];
+
+            let started_at = Instant::now();
             origin.file_chunks(request, cancel, &mut |index, body| {
                 let Some(body) = body else { return Ok(()) };
                 let id = request[index].id;
@@ -149,6 +162,8 @@ impl<'a> Receiver<'a> {
                 }
                 Ok(())
             })?;
+            let scale = REQUEST_TIME.div_duration_f64(started_at.elapsed());
+            budget_bytes = ((bytes as f64 * scale) as u64).max(chunker::AVG_BYTES as u64);
         }
         Ok(())
     }

@@ -132,7 +132,8 @@ fn an_interrupted_download_receives_only_the_rest() {
 #[test]
 fn canceled_request_is_retried() {
     let server = Server::new();
-    let content = Random::seeded().bytes(3 * MIB);
+    // One chunk, so that the number of requests does not depend on their speed.
+    let content = Random::seeded().bytes(1000);
     let root = store_content(&server, &content);
     let file = tempfile::tempfile().expect("the temporary file is created");
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
