@@ -424,6 +424,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/devices/current/limit-sync": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Merges the rate limits that are set on the calling device with the server's.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
+         */
+        post: operations["post_api_devices_current_limit_sync"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/devices/current/report": {
         parameters: {
             query?: never;
@@ -541,7 +561,7 @@ export interface paths {
          */
         get: operations["get_api_devices_id_limits"];
         /**
-         * Sets a device's rate limits, unless an admin has set them.
+         * Sets a device's own rate limits, or an admin's limits for another user's device.
          * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         put: operations["put_api_devices_id_limits"];
@@ -3750,6 +3770,19 @@ export interface components {
             /** @enum {string} */
             state: "active" | "disabled" | "leaving";
         };
+        /** @description Limits in the syntax of `larder limit`. A limit that has never been set is null. */
+        LimitRecord: {
+            down?: string | null;
+            total?: string | null;
+            up?: string | null;
+        };
+        /** @description A device's copy of its limits. */
+        LimitSync: {
+            /** @description The `own` limits in the previous response. */
+            base: components["schemas"]["LimitRecord"];
+            /** @description The limits that are set on the device. */
+            current: components["schemas"]["LimitRecord"];
+        };
         /** @description A request to log in with a link. */
         LinkLogin: {
             /** @description The link's secret. */
@@ -5529,17 +5562,19 @@ export interface components {
             down?: number | null;
             /**
              * Format: u-int64
-             * @description The upload limit in bytes per second, at least 1,024. Null for no limit.
+             * @description The upload limit in bytes per second, at least 1,024. Null for no limit. In a device's own
+             *     limits, 0 pauses uploads.
              */
             up?: number | null;
             /**
-             * @description The window in the server's time zone, such as `mon-fri 08:00-18:00`, or `00:00-24:00` for
-             *     always.
+             * @description The window, such as `mon-fri 08:00-18:00`, or `00:00-24:00` for always. A device's own limits
+             *     use its time zone, and all others use the server's.
              */
             window: string;
         };
         /** @description The weekly rate limit schedule of a user or device. */
         Speeds: {
+            all?: components["schemas"]["SyncedLimits"] | null;
             /** @description The user's name, or the device's ID. */
             id: string;
             /** @description The windows that have a limit. They do not overlap, and none crosses midnight. */
@@ -5571,6 +5606,13 @@ export interface components {
             total_chunks: number;
             /** @description Same as `id`, for the Progressive Sync specification. */
             upload_id: string;
+        };
+        /** @description All limits of a device. The lowest one applies. */
+        SyncedLimits: {
+            account?: components["schemas"]["LimitRecord"] | null;
+            admin?: components["schemas"]["LimitRecord"] | null;
+            /** @description The device's own limits, in its time zone. */
+            own: components["schemas"]["LimitRecord"];
         };
         /** @description A request to rename a device or app password. */
         TokenChange: {
@@ -6869,6 +6911,39 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["RegisteredDevice"];
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_devices_current_limit_sync: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["LimitSync"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SyncedLimits"];
                 };
             };
             /** @description A problem. `kind` is for applications, and `detail` is for people */
