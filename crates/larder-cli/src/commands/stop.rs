@@ -2,15 +2,16 @@
 
 use crate::context::CliContext;
 use crate::systemd::{SERVICE, Unit};
+use crate::target;
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::config::StoreSettings;
-use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::StatusResponse;
+use larder_daemon::control::{client, server};
 use larder_daemon::drive::instance_lock;
 use larder_system::data_directory::is_device;
-use larder_system::paths::SERVICE_DATA;
+use larder_system::paths::{SERVICE_DATA, is_set_up};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
@@ -40,7 +41,7 @@ impl StopArgs {
     /// `NotFound` if no server is running; `Unavailable` if it does not exit in time; errors from
     /// systemd.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let store = context.store_or_mount()?;
+        let store = store_to_stop(context)?;
         let service = Unit::System(SERVICE);
         if store.data == Path::new(SERVICE_DATA) && service.is_active() {
             service.control(&["stop"])?;
@@ -64,6 +65,23 @@ impl StopArgs {
         };
         context.print(&line, &json!({ "stopped": true, "data": data }));
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Returns the local drive or, if there is none, the only running device of this user's logins.
+fn store_to_stop(context: &CliContext) -> Result<StoreSettings> {
+    let store = context.store()?;
+    if context.options.data.is_some() || is_set_up(&store.data) {
+        return Ok(store);
+    }
+
+    let mut devices = target::login_devices();
+    devices.retain(|(data, _)| server::connect(data).is_ok());
+    match &devices[..] {
+        [] => Ok(store),
+        [(data, _)] => context.store_in(Some(data.clone())),
+        _ => Err(Error::invalid("several drives are running")
+            .with_hint("choose one with --data; `larder status` shows their data directories")),
     }
 }
 
