@@ -176,7 +176,7 @@ test("an upload shows its progress, and can be paused singly and with its folder
   await laptop.ask("limit", laptop.folder, "--up", "300KiB/s");
   await writeFile(laptop.path("Trip/Raw/clip.bin"), randomBytes(30_000_000));
   const clip = "home/Trip/Raw/clip.bin";
-  const uploadState = async () => (await laptop.ask("transfers")).up.state;
+  const uploadState = async () => (await laptop.ask("transfers", laptop.folder)).up.state;
   const card = page.getByRole("region", { name: "Transfers" });
   await expect(card).toContainText("1 file to upload");
   await expect(card).toContainText(/Upload · Saved · .* of 30 MB · .*B\/s · .* left/);

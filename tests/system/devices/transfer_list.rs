@@ -2,10 +2,9 @@
 
 #![cfg(target_os = "linux")]
 
-use crate::support::eventually;
-use crate::support::process;
 use crate::support::remote::{MIB, RemoteWorld};
 use crate::support::server::{LineProcess, TestEnv, binary};
+use crate::support::{eventually, is_root, process, skip};
 use serde_json::json;
 use std::fs;
 use std::process::Command;
@@ -82,12 +81,20 @@ fn ordinary_folder_is_paused_by_any_of_its_paths() {
 
 #[test]
 fn device_that_has_never_run_can_be_paused_and_limited() {
+    if !is_root() {
+        return skip("only root can hide the mounts of other tests");
+    }
     let (env, laptop) = (TestEnv::new(), TestEnv::new());
     let server = env.start();
     laptop.log_in(server.address());
-    // `TestEnv::command` would select the drive with `--data`.
+    // `TestEnv::command` would select the drive with `--data`. Without it, the commands would also
+    // pause the mounts of other tests, so they run in a namespace that has none.
+    let script = r#"umount -a -l -c -t fuse.larder && exec "$0" "$@""#;
     let run = |arguments: &[&str]| {
-        let mut command = Command::new(binary());
+        let mut command = Command::new("unshare");
+        command
+            .args(["--mount", "--propagation", "private", "sh", "-c", script])
+            .arg(binary());
         command.env_clear().env("HOME", laptop.path("home"));
         process::run(command.args(arguments), 60).ok().stdout
     };
