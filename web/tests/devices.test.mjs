@@ -82,3 +82,29 @@ test("a new computer appears automatically, and can exclude a folder", async ({
   await expect(page.getByText("Off", { exact: true })).toBeVisible();
   expectNoFaults(page);
 });
+
+test("a device without a mount reports its folders", async ({ server, anna, addDevice, openDevices }) => {
+  const laptop = await addDevice("Laptop");
+  await laptop.ask("sync", "--keep", laptop.folder, "home/Notes");
+  try {
+    const folders = { local_path: "~/Scans", remote_path: "home/Scans" };
+    const body = { device_id: "Laptop", schedule_type: "on_change", ...folders };
+    const { id } = await (await server.send("POST", "/api/schedules", { by: anna, body })).json();
+
+    const page = await openDevices();
+    const row = (name) => page.getByRole("listitem").filter({ hasText: `⇄ home/${name}` });
+    await page.getByRole("link", { name: "Laptop" }).click();
+    await expect(row("Notes")).toContainText("Up to date");
+    await expect(row("Scans")).toContainText("Needs approval");
+    await expect(page.getByText("All changes sent")).toBeHidden();
+
+    await laptop.ask("folders", "approve", id);
+    await expect(row("Scans")).toContainText("Up to date");
+    await row("Notes").getByRole("button").click();
+    await page.getByRole("menuitem", { name: "Pause" }).click();
+    await expect(row("Notes")).toContainText("Paused");
+    expectNoFaults(page);
+  } finally {
+    await laptop.ask("stop");
+  }
+});
