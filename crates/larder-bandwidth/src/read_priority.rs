@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 /// The size of a yielding download's turn.
 const TURN_BYTES: usize = 8 << 10;
 /// Readers receive this much between two turns.
-const READ_BYTES_PER_TURN: u64 = 16 * TURN_BYTES as u64;
+const READ_BYTES_PER_TURN: u64 = 64 * TURN_BYTES as u64;
 /// The longest time for which downloads yield after a reader's last data.
 const MAX_LINGER: Duration = Duration::from_millis(500);
 
