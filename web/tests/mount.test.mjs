@@ -224,7 +224,7 @@ test("lists show which computer pins a file, and which one must be online", asyn
 
   const studio = await addDevice("Studio");
   await writeFile(studio.path("footage.bin"), randomBytes(1_000_000));
-  await studio.begin("publish", studio.folder, "home/Footage");
+  await studio.ask("publish", studio.folder, "home/Footage");
   await expect.poll(() => stateOf(laptop, "Footage/footage.bin")).toBe(away);
   await page.goto(`${server.url}/p/home`);
   const kept = (name) => page.getByRole("row", { name }).getByRole("img", { name: "Always kept on Laptop" });
@@ -232,7 +232,7 @@ test("lists show which computer pins a file, and which one must be online", asyn
   await expect(kept(/Videos/)).toHaveCount(0);
   await expectAccessible(page);
 
-  await Promise.all([studio.end(), laptop.end()]);
+  await Promise.all([studio.ask("stop"), laptop.end()]);
   await page.goto(`${server.url}/devices`);
   await expect(page.getByText(/Offline, last seen/)).toHaveCount(2);
   await page.goto(`${server.url}/p/home/Footage`);
