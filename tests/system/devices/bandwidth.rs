@@ -238,7 +238,11 @@ fn a_paused_device_transfers_no_content() {
     world.put("here", &cached);
     world.put("elsewhere", &uncached);
     let device = world.mount();
-    assert!(world.read("here").expect("the file is read") == cached);
+    // Another program fills the cache, because one that has just downloaded waits through a pause.
+    let cat = std::process::Command::new("cat")
+        .arg(world.file("here"))
+        .output();
+    assert!(cat.expect("cat runs").stdout == cached);
     world.device.run(&["pause"], 30).ok();
     let received = world.wait_until_idle();
     assert_eq!(errno(world.read("elsewhere")), Some(libc::ETIMEDOUT));
