@@ -376,6 +376,10 @@ const EXAMPLES: &[(&str, &str)] = &[
         "larder admin desktop run agent",
     ),
     (
+        "List the drives that the launcher shows",
+        "larder admin desktop drives",
+    ),
+    (
         "Follow the folders that are given on standard input",
         "larder admin emblems",
     ),

@@ -212,7 +212,6 @@ fn resolve_folder(dir: &Path) -> Result<String> {
     path.map_err(|_| Error::invalid(format!("the path of {} is not UTF-8", dir.display())))
 }
 
-/// Converts a conflict policy to its REST API equivalent.
 #[cfg(test)]
 mod tests {
     use super::*;
