@@ -30,8 +30,9 @@ fn the_launcher_mounts_the_drive_and_controls_its_transfers_offline() {
     desktop.wait_for_output("larder transfers --json", r#""mode":"paused""#);
 
     desktop.sh("xdotool key alt+b");
-    desktop.wait_for_text("aardvark");
-    desktop.sh("xdotool key Tab space");
+    // The button is at the end of the same row.
+    let (x, y) = desktop.wait_for_text("aardvark");
+    desktop.sh(&format!("xdotool mousemove {} {y} click 1", x + 350));
     desktop.wait_until("the program to be unblocked", || {
         !desktop.sh("larder block").contains("aardvark")
     });

@@ -159,6 +159,11 @@ impl Home {
         }
     }
 
+    /// Without this flag, some commands take `--data` for a server's own drive.
+    fn server_flag(&self) -> String {
+        format!("--server=http://{}", self.server_process.address())
+    }
+
     /// Runs a command on the laptop.
     #[track_caller]
     pub fn larder(&self, arguments: &[&str]) -> Value {
@@ -261,14 +266,15 @@ impl Home {
     }
 
     pub fn schedule(&self, transfer: &mut Transfer) {
-        let folders = [transfer.local_folder(), &transfer.remote_folder()];
-        self.larder(
-            &[
-                &["admin", "schedule", "create", "--every=change"],
-                &folders[..],
-            ]
-            .concat(),
-        );
+        self.larder(&[
+            "admin",
+            "schedule",
+            "create",
+            "--every=change",
+            &self.server_flag(),
+            transfer.local_folder(),
+            &transfer.remote_folder(),
+        ]);
     }
 
     pub fn sync_once(&self, transfer: &mut Transfer) {
@@ -321,6 +327,7 @@ impl Home {
             ),
             Down => command(&self.laptop, &["copy", &remote, transfer.local_folder()]),
         };
+        copy.arg(self.server_flag());
         transfer.programs.push(LineProcess::start(&mut copy));
     }
 
@@ -332,7 +339,10 @@ impl Home {
 
         let mut send = command(from, &["send"]);
         send.arg(transfer.file_below(&from.path("files")));
-        send.args(transfer.room.iter().map(|link| format!("--room={link}")));
+        send.arg(match &transfer.room {
+            Some(link) => format!("--room={link}"),
+            None => self.server_flag(),
+        });
         let sender = LineProcess::start(&mut send);
         let room: Value = serde_json::from_str(&sender.line(TIMEOUT_SECS)).expect("it is JSON");
         let link = transfer
