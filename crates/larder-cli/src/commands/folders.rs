@@ -6,7 +6,7 @@ use super::serve::base_plan;
 use crate::context::CliContext;
 use crate::output::{Fields, Table};
 use crate::sync_state::{own_files, state_directory};
-use crate::{device_process, escape, progress, target};
+use crate::{device_process, escape, progress, prompt, target};
 use clap::{Args, Subcommand};
 use larder_client::Unlimited;
 use larder_core::{DrivePath, Error, ErrorKind, Result, existing};
@@ -74,7 +74,10 @@ impl FoldersArgs {
                 let schedules = login.connection()?.schedules_of(&login.device_id)?;
                 let schedule = schedules.iter().find(|schedule| schedule.schedule_id == id);
                 let schedule = schedule.ok_or_else(|| unknown_error(&id))?;
-                print_added(context, &approve(context, &login, schedule)?);
+                let folder = scheduled_folder(context, &login, schedule)?;
+                confirm_approval(&folder)?;
+                add(context, &login, &folder)?;
+                print_added(context, &folder);
             }
             FoldersCommand::Remove { folder } => remove(context, &login()?, &folder)?,
             FoldersCommand::Start { foreground, stay } => {
@@ -208,8 +211,21 @@ pub fn print_added(context: &CliContext, folder: &Folder) {
     );
 }
 
-/// Adds the folder of a schedule, and creates it if necessary.
-pub fn approve(
+/// Shows the real path in a terminal, because the server has named it and it may be a symlink.
+fn confirm_approval(folder: &Folder) -> Result<()> {
+    let question = format!(
+        "Sync {} with {}? [y/N] ",
+        folder.local.display(),
+        folder.remote_path()
+    );
+    if prompt::is_interactive() && !prompt::confirm(&escape::line(&question))? {
+        return Err(Error::invalid("the folder was not approved"));
+    }
+    Ok(())
+}
+
+/// Returns the folder of a schedule, and creates its local directory if necessary.
+pub fn scheduled_folder(
     context: &CliContext,
     login: &RegisteredServer,
     schedule: &ScheduleEntry,
@@ -231,12 +247,10 @@ pub fn approve(
         is_selective: true,
         ..sync_options(context)?
     });
-    let folder = Folder {
+    Ok(Folder {
         schedule: Some(schedule.into()),
         ..resolve(context, login, &dir, remote, mode)?
-    };
-    add(context, login, &folder)?;
-    Ok(folder)
+    })
 }
 
 /// Tells a running device that its schedules may have changed. It also finds out by itself.

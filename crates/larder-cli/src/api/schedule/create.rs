@@ -119,11 +119,20 @@ impl CreateArgs {
 
         let created = server.request("POST", SCHEDULES_PATH, Some(json!(new_schedule)))?;
         if !self.is_task() {
-            let entry: ScheduleEntry = decode(&created)?;
-            if let Err(error) = folders::approve(context, login(server)?, &entry) {
-                login(server)?
-                    .connection()?
-                    .remove_schedule(&entry.schedule_id)?;
+            // Approve what the user has asked for, whatever the server answers.
+            let entry = ScheduleEntry {
+                schedule_type: new_schedule.schedule_type,
+                local_path: new_schedule.local_path,
+                remote_path: new_schedule.remote_path,
+                sync_deletions: !self.keep_deleted,
+                resolve_conflicts: new_schedule.resolve_conflicts,
+                ..decode(&created)?
+            };
+            let login = login(server)?;
+            let added = folders::scheduled_folder(context, login, &entry)
+                .and_then(|folder| folders::add(context, login, &folder));
+            if let Err(error) = added {
+                login.connection()?.remove_schedule(&entry.schedule_id)?;
                 return Err(error);
             }
         }
