@@ -124,8 +124,8 @@ impl Timetable {
     /// # Errors
     /// `Invalid`, naming the offending word, its position and the reason.
     pub fn parse(text: &str, direction: Direction) -> Result<Self> {
-        if let Some(text) = text.strip_prefix(DISABLED) {
-            return Ok(Self::parse(text, direction)?.disabled());
+        if text.starts_with(DISABLED) {
+            return Ok(Self::parse(text.trim_start_matches(DISABLED), direction)?.disabled());
         }
 
         let words: Vec<&str> = text.split_whitespace().collect();
@@ -429,6 +429,15 @@ mod tests {
             read
         );
         read
+    }
+
+    #[test]
+    fn a_repeated_prefix_does_not_overflow_the_stack() {
+        let parse = |count| {
+            Timetable::parse(&format!("{}1M", DISABLED.repeat(count)), Direction::Up)
+                .expect("the limit is valid")
+        };
+        assert_eq!(parse(100_000), parse(1));
     }
 
     #[test]
