@@ -377,6 +377,11 @@ impl LimitTable {
             .unwrap_or_default()
     }
 
+    /// Returns true if a device has received the server's copy of its own limits.
+    pub fn is_delivered(&self, device: &str) -> bool {
+        self.own.get(device).is_none_or(|own| own.is_delivered)
+    }
+
     /// Replaces the server's copy of a device's own limits.
     ///
     /// # Errors

@@ -213,6 +213,11 @@ impl Limiter {
         self.changed.notify_one();
     }
 
+    /// Reads the configured limits without copying them.
+    pub fn with_table<T>(&self, read: impl FnOnce(&LimitTable) -> T) -> T {
+        read(&self.table.lock())
+    }
+
     /// Returns the configured limits.
     pub fn table(&self) -> LimitTable {
         self.table.lock().clone()

@@ -92,7 +92,10 @@ impl UserLimitsHandle {
         new_limits: Option<UserLimits>,
     ) -> Result<UserLimits> {
         let Some(UserLimits { up, down }) = new_limits else {
-            return Ok(self.limiter.table().own_limits(device).into());
+            return Ok(self
+                .limiter
+                .with_table(|table| table.own_limits(device))
+                .into());
         };
 
         self.prune_deleted()?;
@@ -121,14 +124,21 @@ impl UserLimitsHandle {
 
     /// Returns all limits of a device of `user`.
     pub(crate) fn of_device(&self, user: &str, device: &str) -> SyncedLimits {
-        self.limiter.table().of_device(user, device)
+        self.limiter
+            .with_table(|table| table.of_device(user, device))
     }
 
     /// Merges the changes that were made on a device, and returns all its limits.
     pub(crate) fn sync(&self, user: &str, device: &str, sync: &LimitSync) -> Result<SyncedLimits> {
-        if sync.current != self.of_device(user, device).own {
+        let (known, is_delivered) = self
+            .limiter
+            .with_table(|table| (table.of_device(user, device), table.is_delivered(device)));
+        if sync.current != known.own {
             self.prune_deleted()?;
+        } else if is_delivered {
+            return Ok(known);
         }
+
         self.limiter.edit(self.services.home(), |table| {
             let stored = table.own_limits(device).to_record();
             let limits = RateLimits::from_record(sync.current.merge(&sync.base, &stored))?;
