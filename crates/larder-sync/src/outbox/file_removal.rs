@@ -110,6 +110,7 @@ pub(super) fn end_upload(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
         return Ok(());
     };
 
+    let mut replaced_at = None;
     for number in (flag.last_entry.saturating_sub(MAX_SEARCH)..=flag.last_entry).rev() {
         let Some(entry) = queue::get_entry(txn, number)? else {
             continue;
@@ -122,10 +123,13 @@ pub(super) fn end_upload(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
                 break;
             }
             [step] if step.subject() == Some(id) && entry.has_content() => {
-                if matches!(
-                    versions::trailer(txn, number)?.fate,
-                    versions::Fate::Undecided
-                ) {
+                // An entry that was claimed when it was replaced has not been judged yet.
+                let trailer = versions::trailer(txn, number)?;
+                let is_version = match replaced_at.replace(trailer.queued_at) {
+                    Some(at) => versions::try_keep(txn, &entry, at)?,
+                    None => matches!(trailer.fate, versions::Fate::Kept { .. }),
+                };
+                if !is_version {
                     versions::mark_expendable(txn, &entry)?;
                 }
                 if flag.count == 1 {

@@ -57,7 +57,7 @@ fn before_rename(
     }
     let node = txn.lookup(from.0, &from.1)?;
 
-    if is_in_trash(txn, to.0)? {
+    if is_in_trash(to.0, |id| txn.find_node(id))? {
         let is_unsent_file = is_long_upload(&node) && dirty::node_flag(txn, node.id)?.is_some();
         if (node.is_folder() || is_unsent_file)
             && (is_uploading || paused.find(node.id, |id| txn.find_node(id))?.is_some())
@@ -96,8 +96,12 @@ fn before_unlink(
         return Ok(());
     }
 
-    let is_paused = paused.find(node.id, |id| txn.find_node(id))?.is_some();
-    if node.is_file() && (is_paused || (is_uploading && is_long_upload(node))) {
+    let ends_upload = match paused.find(node.id, |id| txn.find_node(id))? {
+        Some((_, Pause::Trashed)) => is_long_upload(node),
+        Some(_) => true,
+        None => is_uploading && is_long_upload(node),
+    };
+    if node.is_file() && ends_upload {
         file_removal::end_upload(txn, node.id)?;
     }
     paused.remove(node.id);
@@ -135,16 +139,19 @@ fn is_long_upload(node: &Node) -> bool {
     node.size_bytes() > SHORT_UPLOAD_BYTES
 }
 
-/// Returns true if `folder` is part of a trash in the project's root.
-fn is_in_trash(txn: &Txn<'_>, mut folder: NodeId) -> Result<bool> {
+/// Returns true if a node is part of a trash in the project's root.
+pub(crate) fn is_in_trash(
+    mut id: NodeId,
+    find_node: impl Fn(NodeId) -> Result<Option<Node>>,
+) -> Result<bool> {
     for _ in 0..=name::MAX_PATH_DEPTH {
-        let Some(node) = txn.find_node(folder)? else {
+        let Some(node) = find_node(id)? else {
             break;
         };
-        if folder == NodeId::ROOT || node.parent == NodeId::ROOT {
+        if id == NodeId::ROOT || node.parent == NodeId::ROOT {
             return Ok(node.name.is_some_and(|name| is_trash_name(name.as_bytes())));
         }
-        folder = node.parent;
+        id = node.parent;
     }
     Ok(false)
 }

@@ -13,7 +13,7 @@ use larder_device_proto::{
 };
 use larder_drive::fetch::PausedPaths;
 use larder_drive::{Drive, Fetcher};
-use larder_policy::Direction;
+use larder_policy::{Direction, Hold};
 use larder_store::catalog::HostedContent;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
@@ -144,11 +144,16 @@ impl ChunkUploader {
     /// # Errors
     /// `Unavailable` while uploads are paused, with a hint on how to resume.
     pub(super) fn check_pause(&self) -> Result<()> {
-        let gate = self.drive.fetcher().map(Fetcher::gate).unwrap_or_default();
-        match gate.hold(Direction::Up, false) {
+        match self.hold() {
             Some(hold) => Err(hold.error()),
             None => Ok(()),
         }
+    }
+
+    /// Returns why the device uploads nothing at the moment, if there is a reason.
+    pub(super) fn hold(&self) -> Option<Hold> {
+        let gate = self.drive.fetcher().map(Fetcher::gate).unwrap_or_default();
+        gate.hold(Direction::Up, false)
     }
 
     /// Records the pauses under which a batch was selected. Any change interrupts its upload.

@@ -4,7 +4,7 @@
 //! See `docs/decisions/0840-paused-and-deleted-uploads.md`.
 
 use super::entry_facts::{EntryFacts, changed_folders, drops_large_content};
-use crate::outbox::pauses::SHORT_UPLOAD_BYTES;
+use crate::outbox::pauses::{SHORT_UPLOAD_BYTES, is_in_trash};
 use larder_core::{NodeId, OutboxStep, QueuedEntry, Result, existing};
 use larder_drive::fetch::{Pause, PausedPaths};
 use larder_policy::overtaking::only_sets_attributes;
@@ -124,8 +124,10 @@ fn own_wait(
         };
         let is_large_and_new = is_new && content.size_bytes > SHORT_UPLOAD_BYTES;
 
-        match paths.find(id, |id| existing(facts.mirror.local().node(id)))? {
-            Some((root, Pause::Trashed)) if is_large_and_new => {
+        let find_node = |id| existing(facts.mirror.local().node(id));
+        match paths.find(id, find_node)? {
+            // Another device may have restored the folder.
+            Some((root, Pause::Trashed)) if is_large_and_new && is_in_trash(root, find_node)? => {
                 return Ok(Some(Wait::Trashed(root)));
             }
             Some((_, Pause::Trashed)) | None => {}

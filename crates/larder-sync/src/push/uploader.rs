@@ -17,7 +17,7 @@ use larder_drive::Drive;
 use larder_drive::conflict::Conflict;
 use larder_policy::push::{PushAction, PushEvent};
 use larder_policy::retry::BASE_DELAY;
-use larder_policy::{PushSchedule, Tick};
+use larder_policy::{Hold, PushSchedule, Tick};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::slice;
@@ -177,7 +177,8 @@ impl Uploader {
         match outcome {
             Ok(StepOutcome::Idle) => self.mirror.store.set_uploading(false),
             Ok(StepOutcome::Paused) | Err(_) => {
-                let is_paused = self.chunk_upload.check_pause().is_err();
+                // A metered network and a time window count as being offline.
+                let is_paused = self.chunk_upload.hold() == Some(Hold::Paused);
                 self.mirror.store.set_uploading(is_paused);
             }
             Ok(_) => {}

@@ -318,3 +318,51 @@ fn a_trashed_file_holds_up_no_other_change() {
     device.finish();
     assert_eq!(device.sizes_on_server(["file"]), [Some(3)]);
 }
+
+#[test]
+fn deleting_a_paused_file_keeps_a_version_from_before_a_restart() -> Result<()> {
+    let mut device = SlowDevice::new(&["text"]);
+    device.pause("text")?;
+    device.save("text", 100);
+    device.restart()?;
+    device.device.clock.advance(2 * MINUTE_NS);
+    device.save("text", 7);
+
+    device.remove("text");
+    device.finish();
+    assert_eq!(device.uploader.sent_bytes(), 100);
+    Ok(())
+}
+
+#[test]
+fn emptying_the_trash_keeps_a_small_edit_beside_a_large_file() {
+    let mut device = SlowDevice::new(&["a/text"]);
+    device.save("a/film.mp4", LARGE_BYTES);
+    device.rename_during_upload("a", ".Trash-1000/files/a");
+    device.finish();
+    let before = device.uploader.sent_bytes();
+    device.save(".Trash-1000/files/a/text", 17);
+    device.device.clock.advance(2 * MINUTE_NS);
+
+    device.remove(".Trash-1000/files/a/text");
+    device.remove(".Trash-1000/files/a/film.mp4");
+    device.finish();
+    assert_eq!(device.uploader.sent_bytes() - before, 17);
+}
+
+#[test]
+#[should_panic(expected = "the file stays paused")]
+fn known_fault_a_pause_survives_a_save_that_deletes_the_file_first() {
+    let mut device = SlowDevice::new(&["text"]);
+    device.pause("text").expect("the file is paused");
+
+    device.save("new", 5);
+    device.remove("text");
+    device.rename("new", "text");
+    device.finish();
+    assert_eq!(
+        device.sizes_on_server(["text"]),
+        [Some(10)],
+        "the file stays paused"
+    );
+}
