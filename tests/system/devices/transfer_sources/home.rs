@@ -22,6 +22,8 @@ pub const LIMIT: &str = "512KiB/s";
 const LIMIT_BYTES_PER_S: f64 = 512.0 * 1024.0;
 /// What the sockets' buffers and the limiter's burst may hold at any moment.
 const IN_FLIGHT_BYTES: usize = 256 << 10;
+/// A download is requested in whole chunks, which the kernel receives ahead of the limiter.
+const RECEIVED_AHEAD_BYTES: usize = larder_core::chunker::MAX_BYTES;
 /// How long a stopped transfer is watched. A running one would move six times `IN_FLIGHT_BYTES`.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 const TIMEOUT_SECS: u64 = 120;
@@ -400,12 +402,11 @@ impl Home {
         self.wait_until("the new file", || {
             fs::metadata(&path).is_ok_and(|file| file.len() > 0)
         });
-        let verb = if transfer.row.cause == TransferCause::Pin {
-            "pin"
-        } else {
-            "fetch"
+        let path = path.to_string_lossy();
+        match transfer.row.cause {
+            TransferCause::Pin => self.larder(&["pin", &path]),
+            _ => self.larder(&["fetch", "--ttl=2s", &path]),
         };
-        self.larder(&[verb, &path.to_string_lossy()]);
     }
 
     pub fn move_folder_away(&self, transfer: &Transfer) {
@@ -522,7 +523,12 @@ impl Home {
         let moved = (self.wire_bytes(directions) - before) as f64;
         let allowed = started.elapsed().as_secs_f64() * LIMIT_BYTES_PER_S;
         println!("{:.3} times the limit", moved / allowed);
-        assert!(moved <= allowed * 1.05 + IN_FLIGHT_BYTES as f64);
+        let burst_bytes = if directions.contains(&Down) {
+            RECEIVED_AHEAD_BYTES
+        } else {
+            IN_FLIGHT_BYTES
+        };
+        assert!(moved <= allowed * 1.05 + burst_bytes as f64);
     }
 
     #[track_caller]
