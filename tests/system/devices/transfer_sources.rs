@@ -8,7 +8,7 @@ mod home;
 use crate::support::within;
 use crate::support::world::MIB;
 use home::{FILE_BYTES, Home, LIMIT, Transfer, window_in_hours};
-use larder_rest_proto::TransferCause;
+use larder_rest_proto::TransferCause::{self, Fetch, Peer, Read};
 use larder_rest_proto::TransferDirection::{self, Down, Up};
 use serde_json::json;
 use std::fs;
@@ -190,18 +190,22 @@ fn check_all_columns(row: &Row) {
 #[test]
 fn all_sources_share_one_limit_and_none_starves() {
     let Some(home) = Home::start() else { return };
+    let begin = |is_selected: fn(TransferCause) -> bool| {
+        let rows = ROWS.iter().filter(|row| is_selected(row.cause));
+        rows.map(|row| home.begin(row)).collect::<Vec<_>>()
+    };
     // The laptop first has to download the file that it serves to its peer.
-    let (served, others): (Vec<_>, Vec<_>) = ROWS
-        .iter()
-        .partition(|row| row.cause == TransferCause::Peer);
-    home.larder(&["limit", "--up", LIMIT]);
-    let mut transfers = vec![home.begin(served[0])];
-    home.larder(&["limit", "--total", "64KiB/s"]);
-    transfers.extend(others.into_iter().map(|row| home.begin(row)));
-    home.larder(&["limit", "--total", LIMIT]);
-
+    home.larder(&["limit", "--up", "64KiB/s"]);
+    let mut transfers = begin(|cause| cause == Peer);
+    home.larder(&["limit", "--up", "off", "--total", "256KiB/s"]);
+    transfers.extend(begin(|cause| !matches!(cause, Peer | Fetch | Read)));
+    home.larder(&["limit", "--total", "2MiB/s"]);
     home.wait_until_all_have_moved(&transfers);
-    home.assert_limited(&[Up, Down], 12 * MIB);
+
+    // A project's downloads form one queue, so the pin now waits for these two.
+    home.larder(&["limit", "--total", LIMIT]);
+    transfers.extend(begin(|cause| matches!(cause, Fetch | Read)));
+    home.assert_limited(&[Up, Down], 20 * MIB);
 
     home.larder(&["pause"]);
     home.assert_quiet(&[Up, Down]);
