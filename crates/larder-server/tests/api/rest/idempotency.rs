@@ -52,6 +52,8 @@ const NON_CREATING_ENDPOINTS: &[&str] = &[
     "/api/projects/{project}/owner",
     "/api/jobs/{id}/cancel",
     "/api/projects/{project}/entries/lookup",
+    // A retry merges to the same limits.
+    "/api/devices/current/limit-sync",
     // A second archive of the same files is harmless.
     "/api/projects/{project}/archives",
     // A retry finds nothing left to restore.
