@@ -1,7 +1,6 @@
 //! `larder admin audit`: lists who changed users, devices, app passwords and projects.
 
 use super::api_server::{ApiObject, ApiServer, ServerOption};
-use super::schedule::format_run_summary;
 use crate::context::CliContext;
 use crate::output::{Table, number};
 use clap::Args;
@@ -9,11 +8,14 @@ use larder_core::Result;
 use larder_core::percent::encoded;
 use larder_daemon::control::client;
 use larder_drive::Clock;
-use larder_rest_proto::{Event, ListPage, Project};
+use larder_rest_proto::{Event, ListPage, Project, RunResult};
 use larder_system::time::{self, rfc3339, to_local};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
+
+/// Maximum number of counters shown in the summary of a run.
+const MAX_SUMMARY_COUNTERS: usize = 3;
 
 /// Show the audit log of users, devices and projects
 #[derive(Args, Debug)]
@@ -193,6 +195,21 @@ fn subject(api_event: &ApiObject<Event>) -> String {
     } else {
         format!("{object} in {name}")
     }
+}
+
+/// Summarizes a run: its error if it failed, and otherwise its first few nonzero counters.
+pub fn format_run_summary(result: &RunResult) -> String {
+    if let Some(error) = &result.error {
+        return format!("failed: {error}");
+    }
+    let amounts = result
+        .counts
+        .iter()
+        .filter(|(_, amount)| **amount > 0)
+        .take(MAX_SUMMARY_COUNTERS);
+    let shown =
+        amounts.map(|(name, amount)| format!("{} {}", number(*amount), name.replace('_', " ")));
+    shown.collect::<Vec<String>>().join(", ")
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ mod move_guard;
 pub mod password;
 pub mod project;
 pub mod rooms;
-pub mod schedule;
 pub mod search;
 pub mod share;
 pub mod token;

@@ -137,7 +137,7 @@ fn token_path(id: &str) -> String {
 
 /// Returns the devices and app passwords of `user`, or all that the caller may see, oldest first
 /// and optionally filtered by `kind`.
-pub(super) fn all_tokens(
+pub fn all_tokens(
     server: &ApiServer,
     user: Option<&str>,
     kind: Option<TokenKind>,

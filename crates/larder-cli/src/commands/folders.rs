@@ -1,6 +1,6 @@
 //! `larder folders`: lists, approves and removes the local folders that a device keeps up to date.
 
-use super::mount::autostart;
+use super::autostart;
 use super::push::add_device_problems;
 use super::serve::base_plan;
 use crate::context::CliContext;

@@ -1,6 +1,6 @@
 //! `larder logout`: logs this machine out of a server, and says which of its files stay.
 
-use super::mount::autostart;
+use super::autostart;
 use super::sync::pairs;
 use crate::context::CliContext;
 use crate::output::Fields;

@@ -5,6 +5,7 @@
 //! has the drive open: `larder_daemon::control` talks to that process, and `larder_daemon` can turn
 //! the current process into one.
 
+mod autostart;
 pub mod block;
 pub mod completions;
 pub mod conflicts;
@@ -29,6 +30,7 @@ pub mod pause;
 pub mod publish;
 pub mod push;
 pub mod rules;
+pub mod schedule;
 pub mod serve;
 pub mod status;
 pub mod stop;

@@ -1,21 +1,19 @@
 //! `larder mount`: mounts a drive, either in the process that already has it open or in this
 //! process.
 //!
-//! `connect` logs in to the server first if necessary, and `autostart` mounts whenever the user
-//! logs in to this machine. `larder-fuse` implements the mount, and `larder-daemon` keeps it
-//! running.
+//! `connect` logs in to the server first if necessary. `larder-fuse` implements the mount, and
+//! `larder-daemon` keeps it running.
 
-pub mod autostart;
 mod connect;
 pub mod delegated;
 mod remount;
 pub mod umount;
 
+use super::autostart::{self, Autostart};
 use super::serve::base_plan;
 use crate::context::CliContext;
 use crate::device_process;
 use crate::target::{self, absolute};
-use autostart::Autostart;
 use clap::Args;
 use connect::FirstLogin;
 use larder_core::{Error, ErrorKind, Result};

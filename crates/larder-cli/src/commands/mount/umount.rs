@@ -1,7 +1,7 @@
 //! `larder umount`: unmounts through the process that serves the mount, or directly if no process
 //! does.
 
-use super::autostart;
+use crate::commands::autostart;
 use crate::context::CliContext;
 use crate::escape;
 use crate::output::{self, count, size};

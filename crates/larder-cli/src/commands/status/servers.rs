@@ -1,6 +1,6 @@
 //! The reachability and mounts of this machine's servers, for `larder status` and `larder doctor`.
 
-use crate::commands::mount::autostart;
+use crate::commands::autostart;
 use crate::commands::push::add_device_problems;
 use crate::context::CliContext;
 use crate::output::{Fields, count, prefixed};

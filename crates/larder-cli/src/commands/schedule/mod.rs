@@ -2,19 +2,20 @@
 
 mod create;
 
-use super::api_server::{ApiObject, ApiServer, ServerOption};
-use super::token::all_tokens;
+use crate::api::api_server::{ApiObject, ApiServer, ServerOption};
+use crate::api::audit::format_run_summary;
+use crate::api::token::all_tokens;
 use crate::commands::folders;
 use crate::context::CliContext;
-use crate::output::{Table, number, prefixed};
+use crate::output::{Table, prefixed};
 use crate::{device_process, target};
 use clap::{Args, Subcommand};
 use create::CreateArgs;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
 use larder_device::credentials::RegisteredServer;
+use larder_rest_proto::ScheduleEntry;
 use larder_rest_proto::words::json_name;
-use larder_rest_proto::{RunResult, ScheduleEntry};
 use larder_services::TokenKind;
 use larder_system::time::to_local;
 use serde_json::{Value, json};
@@ -22,8 +23,6 @@ use std::process::ExitCode;
 
 /// Base path of the schedules API.
 const SCHEDULES_PATH: &str = "/api/schedules";
-/// Maximum number of counters shown in the summary of a run.
-const MAX_SUMMARY_COUNTERS: usize = 3;
 /// The `day_of_month` that stands for the last day of each month.
 const LAST_DAY_OF_MONTH: i8 = -1;
 
@@ -71,21 +70,6 @@ enum ScheduleCommand {
         /// Schedule ID
         id: String,
     },
-}
-
-/// Summarizes a run: its error if it failed, and otherwise its first few nonzero counters.
-pub(super) fn format_run_summary(result: &RunResult) -> String {
-    if let Some(error) = &result.error {
-        return format!("failed: {error}");
-    }
-    let amounts = result
-        .counts
-        .iter()
-        .filter(|(_, amount)| **amount > 0)
-        .take(MAX_SUMMARY_COUNTERS);
-    let shown =
-        amounts.map(|(name, amount)| format!("{} {}", number(*amount), name.replace('_', " ")));
-    shown.collect::<Vec<String>>().join(", ")
 }
 
 impl ScheduleArgs {
