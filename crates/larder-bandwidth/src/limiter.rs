@@ -353,8 +353,15 @@ impl Limiter {
         drop(auto_rate);
 
         let now = clock::week_minute();
-        let [up, down, total] = [global.up, global.down, global.total]
+        let is_paused = |limit: &Timetable| limit.pause_minutes_left(now).is_some();
+        let is_outside_window = global.up.as_ref().is_some_and(is_paused);
+        let [mut up, down, total] = [global.up, global.down, global.total]
             .map(|limit| limit.and_then(|limit| limit.rate_at(now)));
+        if is_outside_window {
+            // Keep the rate, or uploads would run unlimited until they notice the closed gate.
+            up = self.root.up.limit();
+        }
+
         self.total.set_limit(total);
         let server = *self.server_limits.lock();
         let up = lower(up, server.up.map(Rate::new));
@@ -437,7 +444,6 @@ impl Stoppable for LimiterStop {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_policy::Timetable;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     fn limits(up_mib: Option<u32>, down_mib: Option<u32>) -> RateLimits {
@@ -469,6 +475,26 @@ mod tests {
         assert_eq!([laptop.up, laptop.down], [Some(2 << 20); 2]);
         let desk = limiter.device_limits("ben", "desk");
         assert_eq!([desk.up, desk.down], [None; 2]);
+    }
+
+    #[test]
+    fn the_start_of_an_upload_pause_does_not_lift_the_limit() {
+        let mut table = LimitTable {
+            global: limits(Some(1), None),
+            ..LimitTable::default()
+        };
+        let limiter = Limiter::new(table.clone());
+
+        // At any time, one of these lasts for hours.
+        let pauses = ["00:00-18:00", "12:00-06:00"]
+            .map(|hours| Timetable::with_windows("0", hours).expect("the window is valid"));
+        table.global.up = pauses
+            .into_iter()
+            .max_by_key(|pause| pause.pause_minutes_left(clock::week_minute()));
+        limiter.replace_table(table);
+
+        assert!(limiter.gate().uploads_resume_at.is_some());
+        assert_eq!(limiter.root.up.limit(), Some(Rate::mib_per_s(1)));
     }
 
     #[test]
