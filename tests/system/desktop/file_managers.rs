@@ -188,7 +188,7 @@ pub fn each_menu_item_has_its_effect(program: &str) {
     choose("Keep on this device");
     desktop.wait_for_output("larder status $D/docs", "zebra");
     choose("Pause transfer");
-    desktop.wait_for_output("larder status $D/docs | grep -ci paused", "2");
+    desktop.wait_for_output("larder status $D/docs | grep -c '%.*paused'", "2");
     desktop.sh("larder limit --down off");
     choose("Resume transfer");
     wait_for_both("available");
