@@ -131,8 +131,9 @@ fn unsent_changes_are_never_evicted() {
         "the file was not evicted"
     );
     world.assert_read_times_out("02");
-    for (name, _) in &written {
-        assert_eq!(state(&world, name), "Available on this device", "{name}");
+    for (name, body) in &written {
+        assert_eq!(state(&world, name), "Not on the server yet", "{name}");
+        assert!(world.read(name).expect("the file is read") == *body);
     }
     world.proxy.redirect(Some(world.server().address()));
     push(&world.device);
