@@ -4,7 +4,9 @@
 
 use crate::addresses::{Addresses, is_plain_remote};
 use crate::gate::ClientGate;
-use crate::rate_limits::{Flow, PacedBody, RateLimiter, ResponsePacer, SendProgress, Unlimited};
+use crate::rate_limits::{
+    AbortOnDrop, Flow, PacedBody, RateLimiter, ResponsePacer, SendProgress, Unlimited,
+};
 use crate::response_timeout::{RESPONSE_TIMEOUT, ResponseLimits, ResponseTimeout};
 use crate::server::{Credentials, PROBLEM_JSON, RemoteServer, TokenSource, has_media_type};
 use bytes::{Bytes, BytesMut};
@@ -656,6 +658,7 @@ impl ApiClient {
         let mut repetition = is_repeatable.then(|| request.clone());
 
         let mut response = self.http.send(request.map(|()| RequestBody::new(body)));
+        let abort = AbortOnDrop(upload_progress);
         let mut last_progress = 0;
         let max_timeout = CONNECT_TIMEOUT + RESPONSE_TIMEOUT;
         let timeout = match deadline {
@@ -664,7 +667,10 @@ impl ApiClient {
         };
         loop {
             match tokio::time::timeout(timeout, &mut response).await {
-                Ok(Ok(response)) => return Ok(response),
+                Ok(Ok(response)) => {
+                    abort.disarm();
+                    return Ok(response);
+                }
                 Ok(Err(cause)) => {
                     if is_connection_lost(&cause) {
                         self.drop_idle();

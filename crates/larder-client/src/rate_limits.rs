@@ -132,6 +132,26 @@ impl ResponsePacer {
 pub(crate) struct SendProgress {
     sent_bytes: AtomicU64,
     is_throttled: AtomicBool,
+    is_aborted: AtomicBool,
+}
+
+/// Ends a request's body if the caller stops waiting for the response.
+///
+/// hyper notices a dropped request only once the socket is full. On a fast line, it would send the
+/// whole body of a paused or canceled upload.
+pub(crate) struct AbortOnDrop<'a>(pub(crate) &'a SendProgress);
+
+impl AbortOnDrop<'_> {
+    /// Lets the body continue, because ending it early would also cut off the response.
+    pub(crate) fn disarm(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for AbortOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.is_aborted.store(true, Ordering::SeqCst);
+    }
 }
 
 impl SendProgress {
@@ -182,7 +202,8 @@ impl Body for PacedBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let this = self.get_mut();
-        if this.remaining.is_empty() {
+        // A body that is shorter than its `Content-Length` closes the connection.
+        if this.remaining.is_empty() || this.progress.is_aborted.load(Ordering::SeqCst) {
             return Poll::Ready(None);
         }
 
@@ -241,5 +262,18 @@ mod tests {
             assert!(progress.is_progressing(&mut last_sent_bytes));
         }
         assert!(body.is_end_stream());
+    }
+
+    #[test]
+    fn body_ends_as_soon_as_its_request_is_dropped() {
+        let content = vec![0; 2 * MAX_FRAME_BYTES];
+        let (mut body, progress) = PacedBody::new(content, StreamClass::Bulk, Box::new(Unlimited));
+        let mut poll = || Pin::new(&mut body).poll_frame(&mut Context::from_waker(Waker::noop()));
+
+        AbortOnDrop(&progress).disarm();
+        assert!(matches!(poll(), Poll::Ready(Some(_))));
+
+        drop(AbortOnDrop(&progress));
+        assert!(matches!(poll(), Poll::Ready(None)));
     }
 }
