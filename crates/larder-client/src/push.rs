@@ -52,9 +52,10 @@ impl HttpOrigin {
 
     pub(crate) fn upload_chunks(&self, mut bodies: &[Bytes], cancel: &Cancel) -> Result<()> {
         let client = self.connection();
-        // A command does not queue behind background uploads.
-        let Some(uploads) = self.uploads.as_ref().filter(|_| !client.gate.is_explicit) else {
-            return client.retry_held(|| self.post_chunks(bodies, cancel));
+        let uploads = match &self.uploads {
+            // A command does not queue behind background uploads.
+            Some(uploads) if !client.gate.is_explicit => uploads,
+            _ => return client.retry_held(|| self.post_chunks(bodies, cancel)),
         };
 
         while !bodies.is_empty() {

@@ -68,8 +68,7 @@ impl FeedFailure {
     pub fn new(error: &Error, earlier: Option<&Self>) -> Self {
         Self {
             message: error.to_string(),
-            // An untrusted certificate has only the generic code. It usually means a captive
-            // portal, where logging in again would be the wrong advice.
+            // The generic code does not say that the login is at fault.
             needs_login: error.kind() == ErrorKind::Denied && error.code() != ErrorCode::Denied,
             since: earlier.map_or_else(Instant::now, |earlier| earlier.since),
         }

@@ -481,9 +481,13 @@ impl ChunkUploader {
             // The first request is always sent, so that temporary files cannot starve the others.
             if upload.has_sent && mirror.store.is_abandoned(entry)? {
                 let is_claimed = mirror.claimed(entry.number)?.is_some();
+                if !is_claimed {
+                    return Ok(true);
+                }
+
                 let mut state = self.state.lock();
-                if !is_claimed || state.restarts < MAX_RESTARTS {
-                    state.restarts += u32::from(is_claimed);
+                if state.restarts < MAX_RESTARTS {
+                    state.restarts += 1;
                     return Ok(true);
                 }
             }

@@ -306,9 +306,11 @@ impl Uploads {
         });
 
         let queue = self.mirror.queue_state()?;
-        *self.all_paused.lock() = reason
-            .filter(|_| queue.len == paused.waiting.len() as u64)
-            .map(|reason| ((queue, paused.paths.clone()), reason));
+        let is_all_waiting = queue.len == paused.waiting.len() as u64;
+        *self.all_paused.lock() = match reason {
+            Some(reason) if is_all_waiting => Some(((queue, paused.paths.clone()), reason)),
+            _ => None,
+        };
         if queue.len == 0 {
             *self.progress.lock() = Progress::default();
         }
