@@ -8,7 +8,7 @@ mod home;
 use crate::support::within;
 use crate::support::world::MIB;
 use home::{FILE_BYTES, Home, LIMIT, Transfer, window_in_hours};
-use larder_rest_proto::TransferCause::{self, Fetch, Peer, Read};
+use larder_rest_proto::TransferCause::{self, Fetch, Peer, Pin, Read};
 use larder_rest_proto::TransferDirection::{self, Down, Up};
 use serde_json::json;
 use std::fs;
@@ -202,13 +202,31 @@ fn all_sources_share_one_limit_and_none_starves() {
     home.larder(&["limit", "--total", "2MiB/s"]);
     home.wait_until_all_have_moved(&transfers);
 
-    // A project's downloads form one queue, so the pin now waits for these two.
+    // Beside a read, so many transfers would need minutes for one chunk each. See the next test.
     home.larder(&["limit", "--total", LIMIT]);
     transfers.extend(begin(|cause| matches!(cause, Fetch | Read)));
     home.assert_limited(&[Up, Down], 20 * MIB);
 
     home.larder(&["pause"]);
     home.assert_quiet(&[Up, Down]);
+
+    drop(transfers);
+    home.shut_down();
+}
+
+#[test]
+fn a_fetch_and_a_pin_move_during_a_read_in_their_project() {
+    let Some(home) = Home::start() else { return };
+    home.larder(&["limit", "--down", "256KiB/s"]);
+    let rows = ROWS
+        .iter()
+        .filter(|row| matches!(row.cause, Read | Fetch | Pin));
+    let transfers: Vec<_> = rows.map(|row| home.begin(row)).collect();
+
+    home.larder(&["limit", "--down", "1MiB/s"]);
+    home.wait_until_all_have_grown(&transfers);
+    // The read has not ended yet.
+    home.wait_until_moving(&transfers[0]);
 
     drop(transfers);
     home.shut_down();

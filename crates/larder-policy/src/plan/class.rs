@@ -1,6 +1,7 @@
 //! Queue classes, which map each urgency to a small integer. Class 0 is served first.
 
 use super::messages::{Priority, Urgency};
+use std::ops::RangeInclusive;
 
 /// The number of classes: Reader, ReadAhead, Prefetch, the ten priorities of user requests, and
 /// Pin.
@@ -17,6 +18,10 @@ impl Class {
     pub(super) const READ_AHEAD: Class = Class(1);
     /// Files that applications will probably open next.
     pub(super) const PREFETCH: Class = Class(2);
+    /// The priorities of user requests.
+    pub(super) const FETCHES: RangeInclusive<Class> = Class(3)..=Class(Self::PIN - 1);
+    /// The class of pinned files.
+    pub(super) const PINS: RangeInclusive<Class> = Class(Self::PIN)..=Class(Self::PIN);
     const PIN: u8 = CLASS_COUNT as u8 - 1;
 
     pub(super) fn from_urgency(urgency: Urgency) -> Self {

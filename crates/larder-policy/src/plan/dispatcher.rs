@@ -13,6 +13,7 @@ use super::preemption::Preemption;
 use super::queue::Queues;
 use super::request_budget::RequestBudget;
 use super::server_backoff::{FailedRequest, ServerBackoff};
+use super::starvation::Starvation;
 use crate::{Tick, retry};
 use larder_core::{NodeId, chunker};
 use std::collections::{BTreeSet, VecDeque};
@@ -118,6 +119,7 @@ pub(super) struct Dispatcher {
     window: ConcurrencyWindow,
     budget: RequestBudget,
     preemption: Preemption,
+    starvation: Starvation,
     pub(super) server_backoff: ServerBackoff,
     admission: Admission,
 }
@@ -134,6 +136,7 @@ impl Dispatcher {
             window: ConcurrencyWindow::new(),
             budget: RequestBudget::new(),
             preemption: Preemption::new(),
+            starvation: Starvation::new(),
             server_backoff: ServerBackoff::new(),
             admission: Admission::Open,
         }
@@ -383,7 +386,18 @@ impl Dispatcher {
     /// Returns the next request, if one may start.
     pub(super) fn start(&mut self, now: Tick, batch_size: usize) -> Option<ChunkRequest> {
         let last_call = self.open_call.take();
-        let (class, slot) = self.queues.first()?;
+        let first = self.queues.first()?;
+
+        // Readers and the call that is being filled go ahead of an overdue chunk.
+        let joins_call = last_call
+            .as_ref()
+            .is_some_and(|call| self.can_join(call, first, batch_size));
+        let overdue = if joins_call || first.0 == Class::READER {
+            None
+        } else {
+            self.overdue(now)
+        };
+        let (class, slot) = overdue.unwrap_or(first);
         let Chunk {
             file,
             size_bytes,
@@ -392,12 +406,7 @@ impl Dispatcher {
         } = *self.chunks.get(slot);
 
         let kind = CallKind::of(self.chunks.get(slot));
-        let max_shared_bytes = chunker::AVG_BYTES.max(self.budget.max_shared_call_bytes() as usize);
-        let open_call = last_call.filter(|call| {
-            let is_full = call.chunks >= kind.max_chunks(batch_size)
-                || (kind == CallKind::Shared && call.bytes >= max_shared_bytes);
-            (call.class, call.kind) == (class, kind) && !is_full
-        });
+        let open_call = if joins_call { last_call } else { None };
 
         let may_start = match &open_call {
             Some(_) if is_grouped => !self.must_wait(slot),
@@ -412,7 +421,7 @@ impl Dispatcher {
             Some(_) => {
                 self.budget.can_extend_call(self.bytes_ahead_of(class)) && !self.must_wait(slot)
             }
-            None => self.earliest_start(class, slot)? <= now,
+            None => overdue.is_some() || self.earliest_start(class, slot)? <= now,
         };
         if !may_start {
             return None;
@@ -451,6 +460,13 @@ impl Dispatcher {
             previous_arrival_at: None,
             is_grouped,
         });
+
+        self.starvation
+            .record_start(class, size_bytes, &self.queues, |classes| {
+                self.requests
+                    .iter()
+                    .any(|flight| classes.contains(&flight.reported_class))
+            });
         Some(ChunkRequest {
             id,
             chunk: chunk.id,
@@ -459,6 +475,31 @@ impl Dispatcher {
             call_id,
             is_grouped,
         })
+    }
+
+    /// Returns true if a queued chunk is of the same kind as `call`, and the call is not full.
+    fn can_join(&self, call: &OpenCall, (class, slot): (Class, u32), batch_size: usize) -> bool {
+        let kind = CallKind::of(self.chunks.get(slot));
+        let max_shared_bytes = chunker::AVG_BYTES.max(self.budget.max_shared_call_bytes() as usize);
+        let is_full = call.chunks >= kind.max_chunks(batch_size)
+            || (kind == CallKind::Shared && call.bytes >= max_shared_bytes);
+        (call.class, call.kind) == (class, kind) && !is_full
+    }
+
+    /// Returns a chunk that may start out of turn now. The budget does not apply to that chunk,
+    /// because the more urgent work never leaves any of it.
+    fn overdue(&self, now: Tick) -> Option<(Class, u32)> {
+        let (class, slot) = self.starvation.overdue(&self.queues)?;
+        let may_start = self.has_free_bulk_call()
+            && self.admission.allows(class)
+            && self.server_backoff.resumes_at(class) <= now;
+        may_start.then_some((class, slot))
+    }
+
+    /// Returns true if a bulk call would leave one call of the window free for readers.
+    fn has_free_bulk_call(&self) -> bool {
+        let size = self.window.size();
+        self.calls_in_flight() < size && self.bulk_in_flight() + 1 < size
     }
 
     /// Returns the index and new class of a request whose class changed since it was last reported.
@@ -499,15 +540,12 @@ impl Dispatcher {
     /// Returns when a call for the first queued chunk, which is in `slot`, may start, or `None` if
     /// only an event can unblock it. Whatever blocks this chunk also blocks those queued behind it.
     fn earliest_start(&self, class: Class, slot: u32) -> Option<Tick> {
-        let in_flight = self.calls_in_flight();
-        let bulk = self.bulk_in_flight();
         let has_free_call = if class == Class::READER {
-            let is_first_reader = in_flight == bulk;
+            let in_flight = self.calls_in_flight();
+            let is_first_reader = in_flight == self.bulk_in_flight();
             in_flight < self.window.size() || (is_first_reader && in_flight < MAX_IN_FLIGHT)
         } else {
-            // Bulk work leaves one call of the window free for readers.
-            in_flight < self.window.size()
-                && bulk + 1 < self.window.size()
+            self.has_free_bulk_call()
                 && self.budget.can_start_call(self.bytes_ahead_of(class))
                 && !self.must_wait(slot)
         };

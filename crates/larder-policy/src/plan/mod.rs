@@ -10,7 +10,8 @@
 //! highest class among them. From highest to lowest, the classes are Reader, ReadAhead, Prefetch,
 //! user requests with priority 10 down to 1, and Pin. Each class is a FIFO queue, and a job that is
 //! resumed or promoted goes to the back. The number of calls in flight is limited
-//! (`concurrency_window`), and bulk work always leaves one slot free for Readers.
+//! (`concurrency_window`), and bulk work always leaves one slot free for Readers. Fetches and pins
+//! that more urgent work keeps waiting still get a chunk now and then (`starvation`).
 //!
 //! A *call* requests one chunk, or several chunks of one file that are adjacent in the queue
 //! ([`PlannerSettings::batch_size`]). Small files share calls
@@ -41,6 +42,7 @@ mod preemption;
 mod queue;
 mod request_budget;
 mod server_backoff;
+mod starvation;
 
 pub use concurrency_window::{MAX_IN_FLIGHT, MIN_IN_FLIGHT};
 pub use messages::{

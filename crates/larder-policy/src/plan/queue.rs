@@ -5,6 +5,7 @@
 //! skipped.
 
 use super::class::{CLASS_COUNT, Class};
+use std::ops::RangeInclusive;
 
 /// Marks the end of a list.
 const NONE: u32 = u32::MAX;
@@ -46,6 +47,13 @@ impl Queues {
     pub(super) fn first(&self) -> Option<(Class, u32)> {
         let class = self.highest_class()?;
         Some((class, self.ends[class.index()].first))
+    }
+
+    /// Like [`Queues::first`], among `classes`.
+    pub(super) fn first_in(&self, classes: &RangeInclusive<Class>) -> Option<(Class, u32)> {
+        let mut indexes = classes.start().index()..=classes.end().index();
+        let index = indexes.find(|index| self.ends[*index].first != NONE)?;
+        Some((Class::from_index(index), self.ends[index].first))
     }
 
     /// Returns the highest class whose queue is not empty.

@@ -484,6 +484,20 @@ impl Home {
         });
     }
 
+    /// Waits until each transfer has come further, even if it is queued again by then.
+    #[track_caller]
+    pub fn wait_until_all_have_grown(&self, transfers: &[Transfer]) {
+        let done_bytes =
+            |list: &Value, transfer| entry(list, transfer)["done_bytes"].as_u64().unwrap_or(0);
+        let before = self.larder(&["transfers"]);
+        self.wait_until("progress", || {
+            let now = self.larder(&["transfers"]);
+            transfers
+                .iter()
+                .all(|transfer| done_bytes(&now, transfer) > done_bytes(&before, transfer))
+        });
+    }
+
     /// Waits for progress, and returns the transfer's entry in the list.
     #[track_caller]
     pub fn wait_until_moving(&self, transfer: &Transfer) -> Value {

@@ -60,6 +60,15 @@ fn urgency_for_rank(rank: u8) -> Urgency {
     }
 }
 
+/// Maps a rank to reads (0), fetches (1) or pins (2).
+fn group_of(rank: u8) -> usize {
+    match rank {
+        0..=2 => 0,
+        3..=12 => 1,
+        _ => 2,
+    }
+}
+
 /// Maps a number to a scope: 0 to 6 are jobs, 7 is all.
 fn scope_of(number: u8) -> TransferScope<JobId> {
     match number {
@@ -88,6 +97,8 @@ struct Machine {
     in_flight: BTreeMap<RequestId, (u32, u8, RequestId)>,
     /// Chunks that may be waiting for a retry until this tick.
     retrying_until: BTreeMap<u32, Tick>,
+    /// The chunks that have started since the last chunk of each [`group_of`].
+    starts_since: [u32; 3],
     is_offline: bool,
     is_paused: bool,
 }
@@ -137,8 +148,18 @@ impl Machine {
                         !self.is_in_flight(chunk),
                         "{request:?} is already in flight"
                     );
+
+                    // After 16 other chunks, one chunk may pass the other groups, but no reader.
+                    let group = group_of(rank);
+                    let is_overdue = self.starts_since[group] >= 16;
+                    self.starts_since = self.starts_since.map(|count| count + 1);
+                    self.starts_since[group] = 0;
+                    let may_pass = |other| is_overdue && other > 0 && group_of(other) != group;
+
                     for other in self.wanted() {
-                        let is_higher = self.rank(other).is_some_and(|other| other < rank);
+                        let is_higher = self
+                            .rank(other)
+                            .is_some_and(|other| other < rank && !may_pass(other));
                         let may_wait = self
                             .retrying_until
                             .get(&other)
@@ -456,6 +477,7 @@ fn run_history(batch_size: usize, steps: &[Step]) {
         settings,
         jobs: BTreeMap::new(),
         in_flight: BTreeMap::new(),
+        starts_since: [0; 3],
         retrying_until: BTreeMap::new(),
         is_offline: false,
         is_paused: false,

@@ -35,6 +35,23 @@ fn urgent_jobs_go_first_and_equal_ones_in_order() {
 }
 
 #[test]
+fn fetches_and_pins_get_a_small_share_beside_a_long_read() {
+    let mut world = World::new();
+    world.transfer(1, Urgency::ReadAhead, 0..1000);
+    world.transfer(2, requested(9), 1000..2000);
+    world.transfer(3, requested(1), 2000..3000);
+    world.transfer(4, Urgency::Pin, 3000..4000);
+
+    let mut counts = [0; 4];
+    for chunk in &world.run_to_completion()[..400] {
+        counts[*chunk as usize / 1000] += 1;
+    }
+    let [read, fetch, later_fetch, pin] = counts;
+    assert!(read >= 350 && fetch >= 15 && pin >= 15, "{counts:?}");
+    assert_eq!(later_fetch, 0);
+}
+
+#[test]
 fn shared_chunk_is_fetched_once_at_the_highest_urgency() {
     let mut world = World::new();
     world.transfer(1, Urgency::Pin, 0..9);
@@ -419,10 +436,16 @@ fn choosing_among_a_million_chunks_takes_under_100_us() {
     let mut batch_means_ns = Vec::new();
     let mut start = thread_cpu_time();
     let mut last = (10, 0);
+    let mut pin_count = 0;
     let mut in_flight = VecDeque::new();
     for choice in 1..=CHOICES {
         loop {
             match planner.poll(now) {
+                Some(PlannerAction::Start(request)) if request.urgency == Urgency::Pin => {
+                    pin_count += 1;
+                    assert!(pin_count * 17 <= request.id.0, "pins get one chunk in 17");
+                    in_flight.push_back(request.id);
+                }
                 Some(PlannerAction::Start(request)) => {
                     let Urgency::Requested(priority) = request.urgency else {
                         panic!("{request:?}")
