@@ -402,6 +402,27 @@ fn a_file_arrives_in_a_folder_that_cannot_be_read() {
 }
 
 #[test]
+fn a_file_that_is_damaged_on_the_server_holds_up_no_other_file() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let [one, other] = [(); 2].map(|()| Device::new(server.address()));
+    let photo = larder_testkit::Random::seeded().bytes(1 << 20);
+    fs::write(one.path("photo"), &photo).expect("the file is written");
+    one.write("text", "text");
+    one.sync(&[]);
+    crate::server::maintenance::flip_bit(&env, &photo);
+
+    let output = other.run(&[]);
+
+    assert!(
+        output.code() == 1 && output.stdout.contains("damaged on the server"),
+        "{output}"
+    );
+    assert!(!other.path("photo").exists());
+    assert_eq!(other.read("text"), "text");
+}
+
+#[test]
 fn damaged_folder_is_not_treated_as_deleted() {
     if !can_mount() {
         return;

@@ -365,7 +365,7 @@ impl ApiClient {
             }
 
             let payload = Bytes::from(response.read_exact(length).await?);
-            on_chunk(at, unpack_frame(header, payload))?;
+            on_chunk(at, unpack_frame(header, payload)?)?;
         }
         Ok(response)
     }

@@ -1,6 +1,7 @@
 //! Converts between chunks and frames. Source: crates/larder-device-proto/PROTOCOL.md § Frames.
 
 use bytes::Bytes;
+use larder_core::{Error, Result};
 use larder_device_proto::{FrameHeader, MAX_CHUNK_BYTES};
 use larder_store::compression::{compress, decompress};
 
@@ -19,13 +20,19 @@ pub(crate) fn push_frame(out: &mut Vec<u8>, chunk: &[u8]) {
 ///
 /// A payload that cannot be decompressed is returned as it is. It then fails verification, so that
 /// callers handle all damage in the same way.
-pub(crate) fn unpack_frame(header: FrameHeader, payload: Bytes) -> Option<Bytes> {
+///
+/// # Errors
+/// `Corrupt` if the sender's own copy is damaged.
+pub(crate) fn unpack_frame(header: FrameHeader, payload: Bytes) -> Result<Option<Bytes>> {
     match header {
-        FrameHeader::Absent => None,
-        FrameHeader::Plain(_) => Some(payload),
-        FrameHeader::Compressed(_) => {
-            Some(decompress(&payload, MAX_CHUNK_BYTES).map_or(payload, Bytes::from))
-        }
+        FrameHeader::Absent => Ok(None),
+        FrameHeader::Plain(_) => Ok(Some(payload)),
+        FrameHeader::Compressed(_) => Ok(Some(
+            decompress(&payload, MAX_CHUNK_BYTES).map_or(payload, Bytes::from),
+        )),
+        FrameHeader::Damaged(_) => Err(Error::corrupt(
+            "the file is damaged on the server; run `larder admin scrub` there",
+        )),
     }
 }
 
@@ -40,7 +47,8 @@ mod tests {
             push_frame(&mut frame, &vec![0; len]);
             let (header, payload) = frame.split_first_chunk().expect("the frame has a header");
             assert!(payload.len() < 100);
-            let chunk = unpack_frame(FrameHeader::decode(*header), payload.to_vec().into());
+            let chunk = unpack_frame(FrameHeader::decode(*header), payload.to_vec().into())
+                .expect("the frame has a chunk");
             let expected = if len > MAX_CHUNK_BYTES {
                 payload.len()
             } else {

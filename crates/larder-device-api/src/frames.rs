@@ -210,6 +210,9 @@ impl Frames {
         let body = if is_referenced {
             match self.drive.contents().chunk_uncached(node, &id) {
                 Err(error) if self.is_in_place && error.kind() == ErrorKind::Conflict => None,
+                Err(error) if error.kind() == ErrorKind::Corrupt => {
+                    return Ok(push_damaged(out, encoding));
+                }
                 outcome => existing(outcome)?,
             }
         } else {
@@ -232,8 +235,8 @@ impl Frames {
 
     /// Returns the response body.
     ///
-    /// If a chunk cannot be read, the body is aborted, so that the client does not mistake a
-    /// partial response for a complete one.
+    /// A damaged chunk gets a frame that says so, because retrying would not help. Any other error
+    /// aborts the body, so that the client does not mistake a partial response for a complete one.
     pub(crate) fn body(self, queue: UserQueue) -> Body {
         let node = self.chunks.first().map_or(NodeId::ROOT, |chunk| chunk.node);
         let progress = Progress {
@@ -290,15 +293,24 @@ impl FrameStream {
                 }
                 Work::Reading(job) => {
                     let JobResult {
-                        progress,
+                        mut progress,
                         batch,
                         pending_fetch,
                     } = job.await?;
                     self.ready = batch;
                     if let Some(pending_fetch) = pending_fetch {
-                        pending_fetch.await.unwrap_or_else(|_| {
+                        let fetched = pending_fetch.await.unwrap_or_else(|_| {
                             Err(Error::unavailable("the server is shutting down"))
-                        })?;
+                        });
+                        match fetched {
+                            // The damage may be a few chunks further on, but it is in this file.
+                            Err(error) if error.kind() == ErrorKind::Corrupt => {
+                                let encoding = progress.frames.encodings[progress.position];
+                                push_damaged(&mut self.ready, encoding);
+                                progress.position += 1;
+                            }
+                            fetched => fetched?,
+                        }
                         self.work = Work::Idle(progress);
                     } else if progress.position < progress.frames.chunks.len() {
                         self.start_job(progress);
@@ -418,6 +430,16 @@ fn push_slice(out: &mut VecDeque<Bytes>, prover: &SliceProver, index: u8) {
         Some(payload) => push_chunk(out, payload, Encoding::Slice(index)),
         None => out.push_back(ABSENT_FRAME),
     }
+}
+
+/// Appends the frame of a damaged chunk, and returns the length of its padding.
+fn push_damaged(out: &mut VecDeque<Bytes>, encoding: Encoding) -> usize {
+    let len = match encoding {
+        Encoding::Plain(len) => len,
+        _ => 0,
+    };
+    push_frame(out, FrameHeader::Damaged(len), vec![0; len].into());
+    len
 }
 
 fn push_chunk(out: &mut VecDeque<Bytes>, body: Bytes, encoding: Encoding) {

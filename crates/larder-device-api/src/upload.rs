@@ -253,7 +253,8 @@ impl Frame {
 
         let header = FrameHeader::decode(header);
         let payload_len = header.payload_bytes();
-        if !(1..=MAX_CHUNK_BYTES).contains(&payload_len) {
+        let is_padding = matches!(header, FrameHeader::Damaged(_));
+        if is_padding || !(1..=MAX_CHUNK_BYTES).contains(&payload_len) {
             return Err(Failure::invalid(
                 "body",
                 format_args!("expected chunks of 1 to {MAX_CHUNK_BYTES} bytes"),

@@ -5,14 +5,12 @@
 
 mod home;
 
-use crate::support::within;
 use crate::support::world::MIB;
 use home::{FILE_BYTES, Home, LIMIT, Transfer, window_in_hours};
 use larder_rest_proto::TransferCause::{self, Fetch, Peer, Pin, Read};
 use larder_rest_proto::TransferDirection::{self, Down, Up};
 use serde_json::json;
 use std::fs;
-use std::time::Duration;
 
 /// A way to start a transfer, with the cells in which the sources differ.
 #[derive(Clone, Copy)]
@@ -46,14 +44,11 @@ enum Failure {
     /// What makes the transfer fail, and the code of the resulting problem.
     Problem(fn(&Home, &Transfer), &'static str),
     NotApplicable(&'static str),
-    /// The promise does not hold yet, which a `known_fault_` test below shows.
-    KnownFault,
 }
 
 const QUOTA: Failure = Failure::Problem(Home::exhaust_quota, "quota_full");
 const LOST: Failure = Failure::Problem(Home::lose_content, "download_failed");
 const UNPLUGGED: Failure = Failure::Problem(Home::move_folder_away, "folder_failed");
-const FAULT: Failure = Failure::KnownFault;
 const ERRNO: Failure = Failure::NotApplicable("the program gets an error from read(2)");
 const EXIT: Failure = Failure::NotApplicable("the command prints the error, and exits with it");
 const FALLBACK: Failure = Failure::NotApplicable("the peer asks the server instead");
@@ -88,7 +83,7 @@ table! {
     saved_file:         Save    Up   save        Waits                   Continues  QUOTA;
     read_file:          Read    Down read        RunsBecauseItIsExplicit RunAgain   ERRNO;
     fetched_file:       Fetch   Down fetch       Waits                   Continues  LOST;
-    pinned_file:        Pin     Down pin         Waits                   Continues  FAULT;
+    pinned_file:        Pin     Down pin         Waits                   Continues  LOST;
     synced_folder_up:   Sync    Up   keep_synced Waits                   Continues  UNPLUGGED;
     synced_folder_down: Sync    Down keep_synced Waits                   Continues  UNPLUGGED;
     scheduled_folder:   Sync    Up   schedule    Waits                   Continues  UNPLUGGED;
@@ -180,7 +175,6 @@ fn check_all_columns(row: &Row) {
             home.wait_for_problems(|codes| codes.contains(&json!(code)));
         }
         Failure::NotApplicable(reason) => println!("does not apply: {reason}"),
-        Failure::KnownFault => println!("is a known fault"),
     }
 
     drop(transfer);
@@ -230,21 +224,4 @@ fn a_fetch_and_a_pin_move_during_a_read_in_their_project() {
 
     drop(transfers);
     home.shut_down();
-}
-
-#[test]
-#[should_panic(expected = "the pin is a problem")]
-fn known_fault_a_pin_of_content_that_is_damaged_on_the_server_is_a_problem() {
-    let home = Home::start().expect("the machine has namespaces");
-    let row = ROWS.iter().find(|row| row.cause == TransferCause::Pin);
-    let transfer = home.begin(row.expect("the row exists"));
-    home.wait_until_complete(&transfer);
-
-    home.lose_content(&transfer);
-
-    let is_reported = || home.status_line()["problems"][0]["code"] == "download_failed";
-    assert!(
-        within(Duration::from_secs(20), is_reported),
-        "the pin is a problem"
-    );
 }

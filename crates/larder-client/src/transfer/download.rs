@@ -320,15 +320,12 @@ impl Transfer<'_> {
         )))
     }
 
-    /// Fails if the download stalls because a chunk is damaged or gone. The server aborts its
-    /// response at such a chunk, which looks like a lost connection.
+    /// Fails if the download stalls because the file has changed on its host. The server then
+    /// aborts its response, which looks like a lost connection.
     fn check_readable(&self) -> Result<()> {
         let (file, ids) = self.download.interrupted_chunks();
         let origin = self.downloader.origin;
         match ids.iter().try_for_each(|id| origin.check_chunk(file, id)) {
-            Err(error) if error.kind() == ErrorKind::Corrupt => Err(Error::corrupt(
-                "the file is damaged on the server; run `larder admin scrub` there",
-            )),
             Err(error) if error.kind() == ErrorKind::Conflict => Err(error),
             _ => Ok(()),
         }

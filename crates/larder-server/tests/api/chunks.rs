@@ -3,7 +3,7 @@
 
 use crate::support::{World, actor, chunks_headers, chunks_path, encode_ids, frames, name, random};
 use larder_core::{ChunkId, DrivePath, ErrorKind, Manifest, NodeId, Timestamp};
-use larder_device_proto::FileChunk;
+use larder_device_proto::{FileChunk, FrameHeader};
 use larder_store::Op;
 use larder_store::catalog::Unlink;
 use larder_testkit::faulty::StoreCall;
@@ -441,7 +441,7 @@ fn an_unreadable_chunk_aborts_the_response() {
     assert!(ids.len() > 3);
     world
         .faults
-        .fail(StoreCall::Get, 1, u64::MAX, ErrorKind::Corrupt);
+        .fail(StoreCall::Get, 1, u64::MAX, ErrorKind::Internal);
     let response = world.send_streaming(
         "POST",
         &chunks_path(file.id),
@@ -453,6 +453,23 @@ fn an_unreadable_chunk_aborts_the_response() {
         .runtime
         .block_on(http_body_util::BodyExt::collect(response.into_body()));
     assert!(collected.is_err(), "an incomplete response looked complete");
+}
+
+#[test]
+fn a_damaged_chunk_is_reported_in_a_frame_of_the_same_length() {
+    let world = World::new();
+    let ann = world.device("ann");
+    let file = world.put(NodeId::ROOT, "f", &random(3 << 20));
+    let ids = world.chunk_ids(&file);
+    world
+        .faults
+        .fail(StoreCall::Get, 0, u64::MAX, ErrorKind::Corrupt);
+
+    let body = world.chunks(&ann, file.id, &ids).body;
+
+    let header = FrameHeader::decode(*body.first_chunk().expect("there is a frame"));
+    assert!(matches!(header, FrameHeader::Damaged(_)), "{header:?}");
+    assert_eq!(body.len(), (3 << 20) + ids.len() * FrameHeader::BYTES);
     let problem = world
         .get(&ann, &format!("/nodes/{}/chunks/{}", file.id, ids[0]))
         .assert_problem(500, "corrupt");

@@ -52,8 +52,8 @@ pub(super) fn read_back(
         return Ok(is_equal);
     }
 
-    // The server aborts its response at a damaged chunk, which looks like a lost connection. Check
-    // that the server still responds, and then bisect the list to find the damaged files.
+    // One unreadable chunk fails its whole request. Check that the server still responds, and then
+    // bisect the list to find the damaged files.
     origin.project()?;
     if originals.len() <= 1 {
         return Ok(vec![false; originals.len()]);

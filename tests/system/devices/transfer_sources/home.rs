@@ -405,7 +405,7 @@ impl Home {
         let path = path.to_string_lossy();
         match transfer.row.cause {
             TransferCause::Pin => self.larder(&["pin", &path]),
-            _ => self.larder(&["fetch", "--ttl=2s", &path]),
+            _ => self.larder(&["fetch", &path]),
         };
     }
 

@@ -590,6 +590,7 @@ pub fn frames(mut bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
         let (payload, rest) = rest.split_at(header.payload_bytes());
         frames.push(match header {
             FrameHeader::Absent => None,
+            FrameHeader::Damaged(_) => panic!("a chunk is damaged"),
             FrameHeader::Plain(_) => Some(payload.to_vec()),
             FrameHeader::Compressed(_) => {
                 Some(zstd::decode_all(payload).expect("the payload is valid"))
