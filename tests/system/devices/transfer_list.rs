@@ -54,6 +54,37 @@ fn upload_in_a_paused_folder_is_in_every_view() {
 }
 
 #[test]
+fn a_paused_upload_prevents_only_restores_that_it_affects() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    world.send("MKCOL", "trip", &[]);
+    world.put("trip/film.mp4", b"first cut");
+    world.put("letter", b"letter");
+    let device = world.mount();
+    let run = |command, name| {
+        world
+            .device
+            .run(&[command, &world.file(name).to_string_lossy()], 60)
+    };
+    run("pause", "trip/film.mp4").ok();
+    fs::write(world.file("trip/film.mp4"), "second cut").expect("the file is written");
+    fs::remove_file(world.file("letter")).expect("the file is deleted");
+
+    run("restore", "letter").ok();
+    assert!(eventually(|| world.file("letter").exists()));
+
+    for name in ["trip", "trip/film.mp4"] {
+        let refused = run("restore", name);
+        assert!(
+            refused.code() != 0 && refused.stderr.contains("is paused"),
+            "{refused}"
+        );
+    }
+    world.shut_down(device);
+}
+
+#[test]
 fn ordinary_folder_is_paused_by_any_of_its_paths() {
     let Some(world) = RemoteWorld::new() else {
         return;

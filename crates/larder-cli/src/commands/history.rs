@@ -48,8 +48,10 @@ enum Source {
     /// The server's history if possible, and otherwise the device's.
     Any,
     /// Like `Any`, but fails if the server is reachable and still lacks some of the device's
-    /// changes, because the two would then disagree about which version is the previous one.
+    /// changes to the path, because the two would then disagree about the previous version.
     InSync,
+    /// Like `InSync`, for a request that also changes another path. Any unsent change fails it.
+    FullyInSync,
 }
 
 /// List the versions of a file or folder, even a deleted one
@@ -219,6 +221,7 @@ impl RestoreArgs {
         let source = match (self.version, at) {
             (Some(_), _) => Source::Server,
             (None, Some(_)) => Source::Any,
+            (None, None) if to.is_some() => Source::FullyInSync,
             (None, None) => Source::InSync,
         };
 
@@ -377,6 +380,17 @@ impl PathHistory {
         })
     }
 
+    /// Returns true if the device confirms that the server has all its changes to the path.
+    fn is_sent(&self, store: &StoreSettings) -> bool {
+        let request = ControlRequest::IsSent {
+            path: self.path.clone(),
+        };
+        matches!(
+            client::send_to_running(store, &request),
+            Ok(Some(Value::Bool(true)))
+        )
+    }
+
     /// Calls `send` with the server that has the history, and with the API path of the project
     /// there.
     fn request<T>(
@@ -423,21 +437,24 @@ impl PathHistory {
         if let Err(error) = client::send_to_running(store, &push) {
             // Until the changes are uploaded, the path may name a different file on the server.
             if source == Source::ServerOnly {
-                return Err(error.with_hint("wait for the upload, and try again"));
+                return Err(error.with_hint("finish the upload, and try again"));
             }
-            if source == Source::InSync {
-                return Err(error.with_hint("wait for the upload, or choose a time with --at"));
+            // A long or paused upload elsewhere in the project does not matter.
+            if source == Source::FullyInSync || !self.is_sent(store) {
+                if matches!(source, Source::InSync | Source::FullyInSync) {
+                    return Err(error.with_hint("finish the upload, or choose a time with --at"));
+                }
+                eprintln!(
+                    "larder: the server's history may be incomplete: {}",
+                    escape::line(error.message())
+                );
             }
-            eprintln!(
-                "larder: the server's history may be incomplete: {}",
-                escape::line(error.message())
-            );
         }
 
         match send(&server, &api_path) {
             Err(error)
                 if error.kind() == ErrorKind::NotFound
-                    && matches!(source, Source::Any | Source::InSync) =>
+                    && matches!(source, Source::Any | Source::InSync | Source::FullyInSync) =>
             {
                 let found = own_history().map_err(|_| error)?;
                 eprintln!(

@@ -152,6 +152,9 @@ impl RequestHandler {
             ControlRequest::Push { wait_ms } => {
                 encode(self.push(selected, Duration::from_millis(wait_ms)))
             }
+            ControlRequest::IsSent { path } => {
+                encode(self.is_sent(&project()?, &DrivePath::from_text(&path)?))
+            }
             ControlRequest::EndHold { discard } => encode(self.end_hold(selected, discard)),
             ControlRequest::Fetch {
                 path,

@@ -65,6 +65,11 @@ pub enum ControlRequest {
         /// How long to wait for all changes to be sent, in milliseconds.
         wait_ms: u64,
     },
+    /// Tell whether the server has all of this device's changes to a path.
+    IsSent {
+        /// The path in the project, as the REST API spells it. It need not exist.
+        path: String,
+    },
     /// Send or discard the changes that are held because of a new login.
     EndHold {
         /// True to discard the changes.

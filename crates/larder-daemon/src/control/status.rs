@@ -607,6 +607,14 @@ impl RequestHandler {
         Ok(response)
     }
 
+    /// Returns true if the server has all of this device's changes to `path`.
+    pub fn is_sent(&self, project: &OpenProject<'_>, path: &DrivePath) -> Result<bool> {
+        let Some(session) = project.remote_session() else {
+            return Ok(true);
+        };
+        Ok(project.drive.unsaved().is_empty() && !session.pusher.uploads().has_changes_at(path)?)
+    }
+
     /// Sends changes now, even changes that would normally be delayed. This is what distinguishes
     /// `larder push` from `larder status`, which only reports them.
     fn flush(&self, session: &RemoteSession, started: Tick) -> Result<()> {

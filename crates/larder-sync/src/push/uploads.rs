@@ -6,7 +6,7 @@ use super::paused::{PausedEntries, Wait};
 use super::progress::Progress;
 use crate::Mirror;
 use crate::outbox::{QueueState, keys, pauses};
-use larder_core::{Error, NodeId, Result};
+use larder_core::{DrivePath, Error, NodeId, Result, existing};
 use larder_drive::fetch::{Pause, PausedPaths, is_at_or_below};
 use larder_drive::{Drive, is_in_tree};
 use larder_store::Durability;
@@ -175,6 +175,31 @@ impl Uploads {
             fresh_until: started_at + RESCAN_FACTOR * started_at.elapsed(),
         });
         Ok(files)
+    }
+
+    /// Returns true if an unsent change affects `path`, anything below it, or a name that leads to
+    /// it. The path need not exist.
+    pub fn has_changes_at(&self, path: &DrivePath) -> Result<bool> {
+        let (store, catalog) = (&self.mirror.store, self.mirror.local());
+        let mut root = NodeId::ROOT;
+        for name in path.names() {
+            if store.pending_name_step_count(root, name)? > 0 {
+                return Ok(true);
+            }
+            match existing(catalog.lookup(root, name))? {
+                Some(node) => root = node.id,
+                None => return Ok(false),
+            }
+        }
+
+        for entry in store.entries() {
+            let steps = entry?.steps;
+            let mut nodes = steps.iter().flat_map(|step| step.touched().nodes);
+            if nodes.any(|id| is_at_or_below(catalog, id, root)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the files and folders that the user has paused, unless they have been deleted.
