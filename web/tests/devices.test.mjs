@@ -98,7 +98,7 @@ test("a device without a mount reports its folders", async ({ server, anna, addD
     await expect(row("Scans")).toContainText("Needs approval");
     await expect(page.getByText("All changes sent")).toBeHidden();
 
-    await laptop.ask("folders", "approve", id);
+    await laptop.ask("folders", "approve", id, "--path", laptop.path("..", "Scans"));
     await expect(row("Scans")).toContainText("Up to date");
     await row("Notes").getByRole("button").click();
     await page.getByRole("menuitem", { name: "Pause" }).click();

@@ -105,10 +105,12 @@ fn a_folder_from_another_machine_waits_for_approval() {
         .larder(&["sync", "--keep", text(&other), "home/other"])
         .ok();
 
+    let (folder, link) = (device.path(""), device.env.path("link"));
+    std::os::unix::fs::symlink(&folder, &link).expect("the link is created");
     let body = json!({
         "device_id": env.json(&["access", "list"], TIMEOUT_SECS)[0]["id"],
         "schedule_type": "on_change",
-        "local_path": device.path(""),
+        "local_path": link,
         "remote_path": super::REMOTE,
     });
     let created = server
@@ -128,11 +130,17 @@ fn a_folder_from_another_machine_waits_for_approval() {
             .contains(&format!("larder folders approve {id}")),
         "{listed}"
     );
+    for flags in [&[][..], &["--path", text(&link)]] {
+        let refused = device.larder(&[&["folders", "approve", id], flags].concat());
+        assert!(refused.stderr.contains("was not approved"), "{refused}");
+    }
     assert!(eventually(|| device.problem() == "folder_unapproved"));
     assert_eq!(device.push().code(), 1);
     assert!(!has(&server, "a"));
 
-    device.larder(&["folders", "approve", id]).ok();
+    device
+        .larder(&["folders", "approve", id, "--path", text(&folder)])
+        .ok();
     device.push().ok();
     assert!(has(&server, "a"));
     device.larder(&["folders", "remove", id]).ok();

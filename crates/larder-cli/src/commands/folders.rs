@@ -21,6 +21,7 @@ use larder_device::problems;
 use larder_rest_proto::{DeviceFolder, FolderState, HOME, ScheduleEntry};
 use larder_system::data_directory::is_device;
 use larder_system::paths;
+use larder_system::shell::shell_quote;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -46,6 +47,9 @@ enum FoldersCommand {
     Approve {
         /// Schedule ID, as shown by `larder folders`
         id: String,
+        /// Approve without a prompt, provided that this is the folder's real path
+        #[arg(long, value_name = "DIR")]
+        path: Option<PathBuf>,
     },
     /// Stop keeping a folder up to date, without deleting any files
     Remove {
@@ -69,13 +73,13 @@ impl FoldersArgs {
         let login = || target::server(self.server.as_deref());
         match self.command.unwrap_or(FoldersCommand::List) {
             FoldersCommand::List => list(context, &login()?)?,
-            FoldersCommand::Approve { id } => {
+            FoldersCommand::Approve { id, path } => {
                 let login = login()?;
                 let schedules = login.connection()?.schedules_of(&login.device_id)?;
                 let schedule = schedules.iter().find(|schedule| schedule.schedule_id == id);
                 let schedule = schedule.ok_or_else(|| unknown_error(&id))?;
                 let folder = scheduled_folder(context, &login, schedule)?;
-                confirm_approval(&folder)?;
+                confirm_approval(&folder, path.as_deref())?;
                 add(context, &login, &folder)?;
                 print_added(context, &folder);
             }
@@ -211,17 +215,24 @@ pub fn print_added(context: &CliContext, folder: &Folder) {
     );
 }
 
-/// Shows the real path in a terminal, because the server has named it and it may be a symlink.
-fn confirm_approval(folder: &Folder) -> Result<()> {
-    let question = format!(
-        "Sync {} with {}? [y/N] ",
-        folder.local.display(),
-        folder.remote_path()
-    );
-    if prompt::is_interactive() && !prompt::confirm(&escape::line(&question))? {
-        return Err(Error::invalid("the folder was not approved"));
+/// Has the user confirm the real path, in a terminal or as `approved`. The server has named the
+/// folder, and may have changed that name since it was listed, or made it a symlink.
+fn confirm_approval(folder: &Folder, approved: Option<&Path>) -> Result<()> {
+    let local = folder.local.to_string_lossy();
+    let pair = format!("{local} with {}", folder.remote_path());
+    let is_confirmed = match approved {
+        Some(path) => std::path::absolute(path).is_ok_and(|path| path == folder.local),
+        None if prompt::is_interactive() => {
+            prompt::confirm(&escape::line(&format!("Sync {pair}? [y/N] ")))?
+        }
+        None => false,
+    };
+
+    if is_confirmed {
+        return Ok(());
     }
-    Ok(())
+    let hint = format!("if you want that, add --path {}", shell_quote(&local));
+    Err(Error::invalid(format!("syncing {pair} was not approved")).with_hint(hint))
 }
 
 /// Returns the folder of a schedule, and creates its local directory if necessary.
