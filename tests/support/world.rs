@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 /// One mebibyte.
 pub const MIB: usize = 1 << 20;
@@ -244,9 +245,21 @@ pub fn publish_with(host: &TestEnv, folder: &Path, arguments: &[&str]) -> LinePr
 /// Makes `larder`, a command with only global options, the process that runs a device's folders, so
 /// that the test can kill it.
 pub fn run_folders(larder: &mut std::process::Command) -> LineProcess {
-    let process = LineProcess::start(larder.args(["folders", "start", "--foreground", "--stay"]));
-    while !process.line(60).starts_with("Ready") {}
-    process
+    larder.args(["folders", "start", "--foreground", "--stay"]);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let mut process = LineProcess::start(larder);
+    loop {
+        let line = process.line(60);
+        if line.starts_with("Ready") {
+            return process;
+        }
+
+        // The running process makes way only once it has noticed the end of the last command.
+        if line.starts_with("Another process") {
+            assert!(Instant::now() < deadline, "{line}");
+            process = LineProcess::start(larder);
+        }
+    }
 }
 
 /// Describes every path below `root` by its `attributes` and its content hash or link target.

@@ -407,8 +407,15 @@ fn a_check_confirms_only_readable_projects_with_the_same_files_and_rules() -> Re
         world.send("POST", "/api/v1/check", &headers, body.as_bytes())
     };
     let unchanged = |device: &str| {
-        let response = check(device, &positions).json();
-        [0, 1].map(|index| response["unchanged"][index].is_object())
+        // A busy server answers for only the first projects.
+        let mut found = Vec::new();
+        while found.len() < positions.len() {
+            let response = check(device, &positions[found.len()..]).json();
+            let page = response["unchanged"].as_array().expect("it is a list");
+            assert!(!page.is_empty());
+            found.extend(page.iter().map(Value::is_object));
+        }
+        found
     };
     assert_eq!(unchanged(&ann), [true, true]);
     assert_eq!(unchanged(&vic), [true, false]);

@@ -88,8 +88,11 @@ fn an_unchanged_project_reconnects_without_a_request() {
 
     // A response that the feed has overtaken must not move the cursor back.
     server.create(ROOT, "new", NodeKind::File);
+    // The failure is cleared only at the end of the step that reads the change.
+    follower.notify_disconnected(&Error::unavailable("offline"));
     follower.notify_changes();
-    wait_for(|| project.has("new"));
+    wait_for(|| follower.failure().is_none());
+    assert!(project.has("new"));
     assert_eq!(reconnect(), 1);
     let current = follower.position("home").expect("the index is readable");
     assert_ne!(current.after, position.after);
