@@ -103,3 +103,16 @@ fn service_on_a_data_disk_survives_reboots_and_losses() {
     ];
     boot(&root, "guest.sh", &boots);
 }
+
+#[test]
+fn a_synced_folder_survives_reboots_and_crashes() {
+    let Some(root) = container() else {
+        return;
+    };
+    let boots = [
+        "keep_folder",
+        "folder_after_reboot",
+        "folder_and_mount_after_reboot",
+    ];
+    boot(&root, "guest.sh", &boots);
+}

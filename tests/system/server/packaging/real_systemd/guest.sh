@@ -1,7 +1,7 @@
 #!/bin/bash
 # Runs the stage $1 as root in a freshly booted container. See host.sh.
 set -eux
-trap '[ $? = 0 ] || journalctl --boot --unit=larder --lines=40' EXIT
+trap '[ $? = 0 ] || journalctl --boot --lines=20 --no-hostname' EXIT
 
 # Checks that a command fails, with the text $1 in its output.
 refused() {
@@ -212,6 +212,59 @@ other_layouts() {
 with_failing_service() {
     systemctl is-active multi-user.target
     soon sh -c 'larder status 2>&1 | grep "not mounted at /home"'
+}
+
+as_anna() { runuser -u anna -- env XDG_RUNTIME_DIR=/run/anna "$@"; }
+# Starts Anna's user manager, as a login would. The container has no PAM stack for that.
+log_anna_in() {
+    # fusermount3 is setuid, and the test's files may be on a nosuid file system.
+    mount -o remount,bind,suid /
+    printf '%s\n' '[Service]' User=anna Type=notify Delegate=yes KillMode=mixed RuntimeDirectory=anna \
+        Environment=XDG_RUNTIME_DIR=/run/anna 'ExecStart=/lib/systemd/systemd --user' \
+        >/run/systemd/system/anna.service
+    systemctl start anna
+}
+# Checks that a new file with the name $1 reaches the server, without running any Larder command.
+check_sync() {
+    as_anna cp /etc/passwd "/home/anna/docs/$1"
+    soon dav "home/docs/$1" -o /dev/null
+}
+
+keep_folder() {
+    dpkg -i /larder.deb
+    useradd -m anna
+    systemctl start larder
+    larder up --service --listen 0.0.0.0
+    printf long-secret | larder user password admin --password-stdin
+    fingerprint=$(larder status | grep -o -m 1 'sha256:[0-9a-f]*')
+
+    log_anna_in
+    printf long-secret | as_anna larder login https://127.0.0.1:4918 --fingerprint "$fingerprint" --password-stdin
+    as_anna mkdir /home/anna/docs
+    as_anna larder sync --keep /home/anna/docs home/docs
+    check_sync first
+    as_anna systemctl --user is-active 'larder-device@*'
+}
+
+folder_after_reboot() {
+    log_anna_in
+    check_sync after-reboot
+    as_anna systemctl --user kill --signal=KILL 'larder-device@*'
+    check_sync after-crash
+
+    as_anna larder mount --always https://127.0.0.1:4918 /home/anna/Larder
+    check_sync beside-mount
+}
+
+# Both units start at once, and share one process.
+folder_and_mount_after_reboot() {
+    log_anna_in
+    check_sync with-mount
+    soon as_anna cmp /etc/passwd /home/anna/Larder/home/docs/with-mount
+    [ -z "$(as_anna systemctl --user --failed --no-legend)" ]
+
+    as_anna larder umount /home/anna/Larder
+    check_sync after-umount
 }
 
 "$1"
