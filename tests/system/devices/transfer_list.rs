@@ -85,6 +85,32 @@ fn a_paused_upload_prevents_only_restores_that_it_affects() {
 }
 
 #[test]
+fn pausing_a_file_aborts_its_request() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    let device = world.mount();
+    let run = |arguments: &[&str]| world.device.run(arguments, 60).ok();
+    let first_state = || world.device.json(&["transfers"], 60)["transfers"][0]["state"].clone();
+    // At this rate, the film's first request would keep the note waiting for minutes.
+    run(&["limit", "--up", "1KiB/s"]);
+    fs::write(world.file("film.mp4"), world.random_bytes(2 * MIB)).expect("the film is written");
+    assert!(eventually(|| first_state() == "active"));
+
+    run(&["pause", &world.file("film.mp4").to_string_lossy()]);
+    fs::write(world.file("note"), "note").expect("the note is written");
+
+    assert!(eventually(|| {
+        let response = world
+            .server()
+            .client()
+            .send("GET", "/dav/home/note", &[], b"");
+        response.is_ok_and(|response| response.body == b"note")
+    }));
+    world.shut_down(device);
+}
+
+#[test]
 fn ordinary_folder_is_paused_by_any_of_its_paths() {
     let Some(world) = RemoteWorld::new() else {
         return;

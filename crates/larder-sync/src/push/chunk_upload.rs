@@ -9,7 +9,7 @@ use larder_core::{
     chunker, existing,
 };
 use larder_device_proto::{
-    HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, Origin,
+    Cancel, HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, Origin,
 };
 use larder_drive::fetch::PausedPaths;
 use larder_drive::{Drive, Fetcher};
@@ -431,7 +431,8 @@ impl ChunkUploader {
         bodies: &[Bytes],
         upload: &mut Upload<'_>,
     ) -> Result<Duration> {
-        let _request = self.uploads.request_lock.lock();
+        let request = Cancel::new();
+        *self.uploads.request.lock() = request.clone();
         self.check_stopped()?;
         self.check_pause()?;
         self.check_interruption(chunks, upload)?;
@@ -440,7 +441,10 @@ impl ChunkUploader {
         self.uploads.progress.lock().active = chunks.iter().map(|chunk| chunk.file).collect();
         self.state.lock().attempted_bytes += bytes as u64;
         let started_at = self.drive.clock().monotonic();
-        self.origin.upload(bodies)?;
+        match self.origin.upload_cancelable(bodies, &request) {
+            Err(_) if request.is_cancelled() => return self.interrupt(),
+            sent => sent?,
+        }
         let elapsed = self.drive.clock().monotonic() - started_at;
         self.state.lock().sent_bytes += bytes as u64;
         upload.has_sent = true;
@@ -455,12 +459,17 @@ impl ChunkUploader {
 
     fn check_interruption(&self, chunks: &[WantedChunk<'_>], upload: &Upload<'_>) -> Result<()> {
         if self.should_interrupt(chunks, upload)? {
-            self.state.lock().was_interrupted = true;
-            return Err(Error::unavailable(
-                "a file was paused or deleted during its upload",
-            ));
+            return self.interrupt();
         }
         Ok(())
+    }
+
+    /// Fails the upload in a way that makes the uploader select a new batch at once.
+    fn interrupt<T>(&self) -> Result<T> {
+        self.state.lock().was_interrupted = true;
+        Err(Error::unavailable(
+            "a file was paused or deleted during its upload",
+        ))
     }
 
     /// Returns true if the batch has to be selected again before `chunks` may be sent.

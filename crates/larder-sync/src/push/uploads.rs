@@ -7,6 +7,7 @@ use super::progress::Progress;
 use crate::Mirror;
 use crate::outbox::{QueueState, keys, pauses};
 use larder_core::{DrivePath, Error, NodeId, Result, existing};
+use larder_device_proto::Cancel;
 use larder_drive::fetch::{Pause, PausedPaths, is_at_or_below};
 use larder_drive::{Drive, is_in_tree};
 use larder_store::Durability;
@@ -14,14 +15,12 @@ use larder_store::catalog::RawTable;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// An outbox of up to this many entries is read again for each list.
 const SHORT_OUTBOX_LEN: u64 = 4096;
 /// A longer outbox that keeps changing is read again after this multiple of the time that it took.
 const RESCAN_FACTOR: u32 = 20;
-/// How long a pause waits for the request that is under way.
-const REQUEST_WAIT: Duration = Duration::from_secs(6);
 
 /// A file with content that the server lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,8 +58,8 @@ pub struct Uploads {
     drive: Arc<Drive>,
     pub(super) mirror: Arc<Mirror>,
     pub(super) progress: Mutex<Progress>,
-    /// Held from the last check for a pause until the end of the request.
-    pub(super) request_lock: Mutex<()>,
+    /// Aborts the current request. It is set before that request's last check for a pause.
+    pub(super) request: Mutex<Cancel>,
     last_scan: Mutex<Option<Scan>>,
     /// The last state in which all entries were waiting for a pause, and the reason to show.
     all_paused: Mutex<Option<(OutboxState, String)>>,
@@ -86,7 +85,7 @@ impl Uploads {
             drive,
             mirror,
             progress: Mutex::new(progress),
-            request_lock: Mutex::default(),
+            request: Mutex::default(),
             last_scan: Mutex::default(),
             all_paused: Mutex::default(),
         }
@@ -241,7 +240,7 @@ impl Uploads {
         })?;
 
         if has_uploads {
-            let _no_request = self.request_lock.try_lock_for(REQUEST_WAIT);
+            self.request.lock().cancel();
         }
         Ok(())
     }
