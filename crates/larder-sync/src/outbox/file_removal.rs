@@ -103,6 +103,60 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
     Ok(dropped)
 }
 
+/// Returns true if the server has no content of a file, and the file has not taken the place
+/// of another file, as it would in a save.
+pub(super) fn is_new_file(txn: &Txn<'_>, id: NodeId) -> Result<bool> {
+    let Some(flag) = dirty::node_flag(txn, id)? else {
+        return Ok(false);
+    };
+
+    let mut own_names = Vec::new();
+    let mut is_empty_on_server = false;
+    for number in (flag.last_entry.saturating_sub(MAX_SEARCH)..=flag.last_entry).rev() {
+        let Some(entry) = queue::get_entry(txn, number)? else {
+            continue;
+        };
+        match &entry.steps[..] {
+            [
+                OutboxStep::Rename {
+                    node,
+                    from,
+                    to,
+                    over,
+                    ..
+                },
+            ] if *node == id => {
+                if over.is_some() {
+                    return Ok(false);
+                }
+                own_names.extend([from.clone(), to.clone()]);
+            }
+            [OutboxStep::Create { node, at }] if node.node.id == id => {
+                own_names.push(at.clone());
+                return Ok(!shares_a_name(txn, &own_names)?);
+            }
+            // A shell's `>` publishes an empty file before it writes anything.
+            [OutboxStep::Content { node, was, .. }] if *node == id => {
+                is_empty_on_server = was.as_ref().is_some_and(|old| old.size_bytes == 0);
+            }
+            _ => {}
+        }
+    }
+    Ok(is_empty_on_server && !shares_a_name(txn, &own_names)?)
+}
+
+/// Returns true if other queued steps use one of a file's `names`, which has an element for each
+/// use by the file's own steps.
+fn shares_a_name(txn: &Txn<'_>, names: &[Location]) -> Result<bool> {
+    for name in names {
+        let own_count = names.iter().filter(|other| *other == name).count();
+        if dirty::name_flag(txn, name)?.is_some_and(|flag| flag.count as usize > own_count) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Keeps the content of a file that is about to be deleted from becoming a version, so that the
 /// deletion drops it. Earlier versions stay.
 pub(super) fn end_upload(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {

@@ -90,8 +90,8 @@ impl MirrorStore {
             })
     }
 
-    /// Records whether uploads are running or paused, as opposed to idle or failing. Deleting a
-    /// large file then ends its upload, whereas a file that is deleted offline stays restorable.
+    /// Records whether uploads are running or paused, as opposed to idle or failing. Deleting any
+    /// large file then ends its upload, whereas an edit that is deleted offline stays restorable.
     pub(crate) fn set_uploading(&self, is_uploading: bool) {
         self.is_uploading.store(is_uploading, Ordering::Relaxed);
     }

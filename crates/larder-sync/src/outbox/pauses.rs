@@ -35,9 +35,9 @@ pub(super) fn before_change(txn: &mut Txn<'_>, op: &Op, is_uploading: bool) -> R
         Op::Create { parent, name, node } => edit(txn, |txn, paused| {
             take_vacated_name(txn, paused, node.id, &(*parent, name.clone()))
         }),
-        Op::Rename { from, to, .. } => edit(txn, |txn, paused| {
-            before_rename(txn, paused, [from, to], is_uploading)
-        }),
+        Op::Rename { from, to, .. } => {
+            edit(txn, |txn, paused| before_rename(txn, paused, [from, to]))
+        }
         Op::Unlink { parent, name, .. } => edit(txn, |txn, paused| {
             let node = txn.lookup(*parent, name)?;
             before_unlink(txn, paused, &node, is_uploading)
@@ -50,19 +50,16 @@ fn before_rename(
     txn: &Txn<'_>,
     paused: &mut PausedPaths,
     [from, to]: [&Location; 2],
-    is_uploading: bool,
 ) -> Result<()> {
-    if paused.0.is_empty() && !is_uploading {
+    let node = txn.lookup(from.0, &from.1)?;
+    let may_have_long_upload =
+        node.is_folder() || (is_long_upload(&node) && dirty::node_flag(txn, node.id)?.is_some());
+    if paused.0.is_empty() && !may_have_long_upload {
         return Ok(());
     }
-    let node = txn.lookup(from.0, &from.1)?;
 
     if is_in_trash(to.0, |id| txn.find_node(id))? {
-        let is_unsent_file = is_long_upload(&node) && dirty::node_flag(txn, node.id)?.is_some();
-        if (node.is_folder() || is_unsent_file)
-            && (is_uploading || paused.find(node.id, |id| txn.find_node(id))?.is_some())
-            && paused.0.len() < PausedPaths::MAX_LEN
-        {
+        if may_have_long_upload && paused.0.len() < PausedPaths::MAX_LEN {
             paused.0.entry(node.id).or_insert(Pause::Trashed);
         }
         return Ok(());
@@ -97,9 +94,11 @@ fn before_unlink(
     }
 
     let ends_upload = match paused.find(node.id, |id| txn.find_node(id))? {
-        Some((_, Pause::Trashed)) => is_long_upload(node),
+        // An offline edit may be a day's work, so it stays restorable.
+        None | Some((_, Pause::Trashed)) => {
+            is_long_upload(node) && (is_uploading || file_removal::is_new_file(txn, node.id)?)
+        }
         Some(_) => true,
-        None => is_uploading && is_long_upload(node),
     };
     if node.is_file() && ends_upload {
         file_removal::end_upload(txn, node.id)?;

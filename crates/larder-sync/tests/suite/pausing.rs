@@ -226,13 +226,55 @@ fn a_file_that_is_deleted_while_paused_is_never_sent() -> Result<()> {
 }
 
 #[test]
-fn a_file_that_is_deleted_offline_stays_restorable() {
-    let mut device = SlowDevice::new(&[]);
-    device.save("video.mp4", LARGE_BYTES);
-    device.device.clock.advance(2 * MINUTE_NS);
-    device.remove("video.mp4");
-    device.finish();
-    assert_eq!(device.uploader.sent_bytes(), LARGE_BYTES as u64);
+fn a_new_file_that_is_deleted_or_trashed_offline_is_never_sent() {
+    for is_trashed in [false, true] {
+        let mut device = SlowDevice::new(&[]);
+        device.save("import", LARGE_BYTES);
+        device.rename("import", "video.mp4");
+        device.device.clock.advance(2 * MINUTE_NS);
+        if is_trashed {
+            device.rename("video.mp4", ".Trash-1000/files/video.mp4");
+        } else {
+            device.remove("video.mp4");
+        }
+
+        device.finish();
+        assert_eq!(device.uploader.sent_bytes(), 0);
+    }
+}
+
+#[test]
+fn an_edit_that_is_deleted_offline_stays_restorable() -> Result<()> {
+    for last_name in ["text", ".Trash-1000/files/text"] {
+        for first_step in ["none", "delete", "truncate"] {
+            for saved_as in ["text", "new"] {
+                let mut device = SlowDevice::new(&["text"]);
+                if first_step == "delete" {
+                    device.remove("text");
+                } else if first_step == "truncate" {
+                    device.save("text", 0);
+                    device.restart()?;
+                }
+                device.save(saved_as, LARGE_BYTES);
+                for (from, to) in [(saved_as, "text"), ("text", last_name)] {
+                    if from != to {
+                        device.rename(from, to);
+                    }
+                }
+                device.device.clock.advance(2 * MINUTE_NS);
+                device.remove(last_name);
+
+                let before = device.uploader.sent_bytes();
+                device.finish();
+                assert_eq!(
+                    device.uploader.sent_bytes() - before,
+                    LARGE_BYTES as u64,
+                    "{first_step}, {saved_as}, {last_name}"
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 #[test]
