@@ -16,12 +16,12 @@ use larder_core::{
     OutboxEntry, Result, percent,
 };
 use larder_device_proto::{
-    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, MAX_SPLIT_NODES, Origin,
+    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, MAX_QUERY_NODES, Origin,
     PushOutcome, ReadHostedChunk, RemoteChange, RemoteProject, RulesRecord, SendingPause,
     SplitProject, TreePage, WaitOutcome, WantedSlices, WireChange, WireChanges, WireEntry,
-    WireLocation, WireLock, WireLockedFiles, WirePage, WireProject, WireResolvedPath,
-    WireRulesUpdate, WireSpace, WireSplits, WireSplitsRequest, WireTreePage, WireTreeRequest,
-    encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number,
+    WireLocation, WireLock, WireLockedFiles, WireNodeIds, WirePage, WireProject, WireResolvedPath,
+    WireRulesUpdate, WireSpace, WireSplits, WireTreePage, WireTreeRequest, encode_cursor,
+    escape_bytes, parse_cursor, parse_name, parse_number,
 };
 use larder_drive::Clock;
 use larder_rest_proto::{TransferChange, TransferEntry};
@@ -369,8 +369,8 @@ impl Origin for HttpOrigin {
 
     fn split_projects(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, SplitProject>> {
         let mut projects = HashMap::new();
-        for batch in nodes.chunks(MAX_SPLIT_NODES) {
-            let request = WireSplitsRequest {
+        for batch in nodes.chunks(MAX_QUERY_NODES) {
+            let request = WireNodeIds {
                 nodes: batch.iter().map(NodeId::to_string).collect(),
             };
             let body = serde_json::to_vec(&request).expect("plain values always serialize");

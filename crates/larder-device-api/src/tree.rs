@@ -6,9 +6,9 @@ use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, Query, response};
 use larder_core::{Error, ErrorKind, Name, NodeId, Result, stop};
 use larder_device_proto::{
-    MAX_SPLIT_NODES, MAX_TREE_FOLDERS, SplitProject, WireEntry, WirePage, WireProject,
-    WireResolvedPath, WireSplits, WireSplitsRequest, WireTreeFolder, WireTreePage, WireTreeRequest,
-    escape_bytes, parse_number,
+    MAX_QUERY_NODES, MAX_TREE_FOLDERS, SplitProject, WireEntry, WireNodeIds, WirePage, WireProject,
+    WireResolvedPath, WireSplits, WireTreeFolder, WireTreePage, WireTreeRequest, escape_bytes,
+    parse_number,
 };
 use larder_drive::Drive;
 use larder_services::Caller;
@@ -70,9 +70,9 @@ pub(crate) async fn split_projects(
     head: &request::Parts,
     body: Incoming,
 ) -> Result<Response<Body>, Failure> {
-    let request: WireSplitsRequest =
-        response::read_json(&head.headers, body, MAX_SPLIT_NODES * REQUEST_BYTES_PER_ID).await?;
-    let nodes = parse_ids("nodes", &request.nodes, MAX_SPLIT_NODES)?;
+    let request: WireNodeIds =
+        response::read_json(&head.headers, body, MAX_QUERY_NODES * REQUEST_BYTES_PER_ID).await?;
+    let nodes = parse_ids("nodes", &request.nodes, MAX_QUERY_NODES)?;
 
     let shared = service.clone();
     let find = move || -> Result<WireSplits> {

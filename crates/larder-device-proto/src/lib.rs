@@ -64,16 +64,16 @@ pub use host::{
 };
 pub use limits::{
     CHUNK_ID_BYTES, MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS, MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES,
-    MAX_PUSH_ENTRIES, MAX_REQUEST_ENTRIES, MAX_SOURCES, MAX_SPLIT_NODES, MAX_TREE_FOLDERS,
+    MAX_PUSH_ENTRIES, MAX_QUERY_NODES, MAX_REQUEST_ENTRIES, MAX_SOURCES, MAX_TREE_FOLDERS,
     MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, MAX_XATTRS,
 };
 pub use locks::{
     DEVICE_LOCK_TIMEOUT_S, MAX_DEVICE_LOCKS, MAX_FEED_LOCKS, RemoteLock, WireLock, WireLockedFiles,
 };
 pub use messages::{
-    WireChange, WireChanges, WireCheckResponse, WireIdRange, WireNotification, WirePage,
-    WireProblem, WireProject, WirePushRequest, WirePushResponse, WireRejection, WireResolvedPath,
-    WireRulesUpdate, WireSpace, WireSplits, WireSplitsRequest, WireTreeFolder, WireTreePage,
+    WireChange, WireChanges, WireCheckResponse, WireIdRange, WireNodeIds, WireNotification,
+    WirePage, WireProblem, WireProject, WirePushRequest, WirePushResponse, WireRejection,
+    WireResolvedPath, WireRulesUpdate, WireSpace, WireSplits, WireTreeFolder, WireTreePage,
     WireTreeRequest, WireUnchanged,
 };
 pub use node::{WireEntry, WireManifestRoot, WireNode};

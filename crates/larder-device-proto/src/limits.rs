@@ -18,8 +18,8 @@ pub const MAX_XATTRS: usize = 4096;
 
 /// Maximum number of folder ids in one call to [`Origin::tree`](crate::Origin::tree).
 pub const MAX_TREE_FOLDERS: usize = 1024;
-/// Maximum number of node ids in one [`WireSplitsRequest`](crate::WireSplitsRequest).
-pub const MAX_SPLIT_NODES: usize = 1024;
+/// Maximum number of node ids in one [`WireNodeIds`](crate::WireNodeIds).
+pub const MAX_QUERY_NODES: usize = 1024;
 /// Maximum number of chunk ids in one call to [`Origin::missing`](crate::Origin::missing).
 pub const MAX_MISSING_QUERY_IDS: usize = 4096;
 /// Maximum number of chunk ids in one call to [`Origin::chunks`](crate::Origin::chunks) or

@@ -187,14 +187,14 @@ pub struct WirePushResponse {
     pub cursor: Option<String>,
 }
 
-/// A request of [`Origin::split_projects`](crate::Origin::split_projects).
+/// A list of nodes, in a query or in its response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WireSplitsRequest {
-    /// Between 1 and [`MAX_SPLIT_NODES`](crate::MAX_SPLIT_NODES) node ids, as decimal strings.
+pub struct WireNodeIds {
+    /// Up to [`MAX_QUERY_NODES`](crate::MAX_QUERY_NODES) node ids, as decimal strings.
     pub nodes: Vec<String>,
 }
 
-/// The response to a [`WireSplitsRequest`].
+/// The response of [`Origin::split_projects`](crate::Origin::split_projects).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WireSplits {
     /// The project that each node has moved to, by node id. Other nodes are left out.

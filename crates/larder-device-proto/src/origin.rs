@@ -182,7 +182,7 @@ pub trait Origin: Send + Sync {
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>>;
 
     /// Returns the project of each of `nodes` that left the tree because it or a folder above it
-    /// became a project. Takes one request per [`MAX_SPLIT_NODES`](crate::MAX_SPLIT_NODES) nodes.
+    /// became a project. Takes one request per [`MAX_QUERY_NODES`](crate::MAX_QUERY_NODES) nodes.
     ///
     /// # Errors
     /// `NotFound` if the project does not exist.

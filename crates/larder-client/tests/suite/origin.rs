@@ -5,7 +5,7 @@ use larder_client::{
     ApiClient, Credentials, Flow, HttpOrigin, RateLimiter, StreamLimiter, Unlimited,
 };
 use larder_core::{ChunkId, Cursor, ErrorKind, Name, NodeId, Result};
-use larder_device_proto::{Cancel, MAX_SPLIT_NODES, Origin, WaitOutcome};
+use larder_device_proto::{Cancel, MAX_QUERY_NODES, Origin, WaitOutcome};
 use larder_policy::StreamClass;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -679,7 +679,7 @@ fn splits_are_collected_from_every_batch() {
     let server = format!("http://{address}");
     let client = ApiClient::new(&server, &Credentials::Token("t"), Vec::new());
     let origin = HttpOrigin::new(client.expect("a client starts"), "home");
-    let max = MAX_SPLIT_NODES as u64;
+    let max = MAX_QUERY_NODES as u64;
     let nodes: Vec<_> = (1..=max + 1).map(NodeId).collect();
 
     let projects = origin.split_projects(&nodes).expect("the server responds");
