@@ -114,6 +114,10 @@ impl Origin for CountedOrigin {
         self.count(Call::Entries, |origin| origin.tree(folders))
     }
 
+    fn hosted_only(&self, files: &[NodeId]) -> Result<Vec<NodeId>> {
+        self.count(Call::Lookup, |origin| origin.hosted_only(files))
+    }
+
     fn split_projects(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, SplitProject>> {
         self.count(Call::Lookup, |origin| origin.split_projects(nodes))
     }

@@ -322,6 +322,11 @@ impl HttpOrigin {
     }
 }
 
+fn encode_nodes(nodes: &[NodeId]) -> Vec<u8> {
+    let nodes = nodes.iter().map(NodeId::to_string).collect();
+    serde_json::to_vec(&WireNodeIds { nodes }).expect("plain values always serialize")
+}
+
 impl Origin for HttpOrigin {
     fn project(&self) -> Result<RemoteProject> {
         let project: WireProject = self.get_with_deadline("")?;
@@ -367,14 +372,22 @@ impl Origin for HttpOrigin {
         Ok(tree)
     }
 
+    fn hosted_only(&self, files: &[NodeId]) -> Result<Vec<NodeId>> {
+        let mut hosted = Vec::new();
+        for batch in files.chunks(MAX_QUERY_NODES) {
+            let response: WireNodeIds =
+                self.json(Method::POST, "/held/only", encode_nodes(batch))?;
+            for id in response.nodes {
+                hosted.push(NodeId(parse_number(&id)?));
+            }
+        }
+        Ok(hosted)
+    }
+
     fn split_projects(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, SplitProject>> {
         let mut projects = HashMap::new();
         for batch in nodes.chunks(MAX_QUERY_NODES) {
-            let request = WireNodeIds {
-                nodes: batch.iter().map(NodeId::to_string).collect(),
-            };
-            let body = serde_json::to_vec(&request).expect("plain values always serialize");
-            let response: WireSplits = self.json(Method::POST, "/splits", body)?;
+            let response: WireSplits = self.json(Method::POST, "/splits", encode_nodes(batch))?;
 
             for (id, project) in response.projects {
                 projects.insert(NodeId(parse_number(&id)?), project);

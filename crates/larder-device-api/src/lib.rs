@@ -236,6 +236,7 @@ impl DeviceApi {
             Route::UploadChunks => upload::store(service, head, body, query.growth_bytes()?).await,
             Route::Commits => commits::push(service, caller, head, body).await,
             Route::RegisterHosted => hosts::register(service, caller, head, body).await,
+            Route::HostedOnly => tree::hosted_only(service, head, body).await,
             Route::HostSocket => {
                 hosts::open(service, caller, head, ServedFrom::HostedContent).await
             }

@@ -46,6 +46,7 @@ pub(crate) enum Route {
     UploadChunks,
     Commits,
     RegisterHosted,
+    HostedOnly,
     HostSocket,
     Peers,
     Ranges,
@@ -93,6 +94,7 @@ impl Route {
             ["chunks"] => Route::UploadChunks,
             ["commits"] => Route::Commits,
             ["held"] => Route::RegisterHosted,
+            ["held", "only"] => Route::HostedOnly,
             ["holder"] => Route::HostSocket,
             ["peers"] => Route::Peers,
             ["ranges"] => Route::Ranges,
@@ -147,9 +149,12 @@ impl Route {
             Route::MissingChunks => 2 * length.min(MAX_MISSING_QUERY_IDS * CHUNK_ID_BYTES),
             // A single node can have 1 MiB of attributes.
             Route::Project | Route::Node(_) => RESPONSE_BUDGET_BYTES,
-            Route::Entries(_) | Route::Tree | Route::Lookup(_) | Route::Splits | Route::Changes => {
-                RESPONSE_BUDGET_BYTES
-            }
+            Route::Entries(_)
+            | Route::Tree
+            | Route::Lookup(_)
+            | Route::Splits
+            | Route::HostedOnly
+            | Route::Changes => RESPONSE_BUDGET_BYTES,
             Route::Chunks(_) | Route::Chunk(..) | Route::FileChunks => CHUNK_MAX_BYTES,
             _ => 0,
         }
@@ -169,6 +174,7 @@ impl Route {
             | Route::Ranges
             | Route::Tree
             | Route::Splits
+            | Route::HostedOnly
             | Route::FileChunks
             | Route::Locks
             | Route::RegisterHosted => "POST",

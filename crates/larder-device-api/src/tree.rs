@@ -4,7 +4,7 @@ use crate::Service;
 use crate::describe::{RESPONSE_BUDGET_BYTES, describe, json_bytes, linked_node, readable_node};
 use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, Query, response};
-use larder_core::{Error, ErrorKind, Name, NodeId, Result, stop};
+use larder_core::{Error, ErrorKind, Name, NodeId, Result, Role, existing, stop};
 use larder_device_proto::{
     MAX_QUERY_NODES, MAX_TREE_FOLDERS, SplitProject, WireEntry, WireNodeIds, WirePage, WireProject,
     WireResolvedPath, WireSplits, WireTreeFolder, WireTreePage, WireTreeRequest, escape_bytes,
@@ -70,9 +70,7 @@ pub(crate) async fn split_projects(
     head: &request::Parts,
     body: Incoming,
 ) -> Result<Response<Body>, Failure> {
-    let request: WireNodeIds =
-        response::read_json(&head.headers, body, MAX_QUERY_NODES * REQUEST_BYTES_PER_ID).await?;
-    let nodes = parse_ids("nodes", &request.nodes, MAX_QUERY_NODES)?;
+    let nodes = read_nodes(head, body).await?;
 
     let shared = service.clone();
     let find = move || -> Result<WireSplits> {
@@ -93,6 +91,41 @@ pub(crate) async fn split_projects(
     };
     let found = service.queue.call(find).await?;
     Ok(response::json(StatusCode::OK, &found))
+}
+
+/// Returns the requested files whose content depends on a host device.
+pub(crate) async fn hosted_only(
+    service: Arc<Service>,
+    head: &request::Parts,
+    body: Incoming,
+) -> Result<Response<Body>, Failure> {
+    let mut files = read_nodes(head, body).await?;
+    // The caller uploads the listed files, which a viewer cannot do.
+    if service.role == Role::Viewer {
+        files.clear();
+    }
+
+    let drive = service.drive.clone();
+    let find = move || -> Result<WireNodeIds> {
+        let mut nodes = Vec::new();
+        for id in files {
+            stop::check()?;
+            if let Some(file) = existing(drive.catalog().node(id))?
+                && drive.hosted().is_hosted_only(&file)?
+            {
+                nodes.push(id.to_string());
+            }
+        }
+        Ok(WireNodeIds { nodes })
+    };
+    let found = service.queue.call(find).await?;
+    Ok(response::json(StatusCode::OK, &found))
+}
+
+async fn read_nodes(head: &request::Parts, body: Incoming) -> Result<Vec<NodeId>, Failure> {
+    let request: WireNodeIds =
+        response::read_json(&head.headers, body, MAX_QUERY_NODES * REQUEST_BYTES_PER_ID).await?;
+    parse_ids("nodes", &request.nodes, MAX_QUERY_NODES)
 }
 
 /// Parses the request field `field`, which must hold 1 to `max` node IDs.

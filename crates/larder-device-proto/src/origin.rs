@@ -307,6 +307,12 @@ pub trait Origin: Send + Sync {
         ))
     }
 
+    /// Returns the `files` whose content depends on a host device, because the server lacks that
+    /// content or only caches it. A user who could not upload the files gets an empty list.
+    fn hosted_only(&self, _files: &[NodeId]) -> Result<Vec<NodeId>> {
+        Ok(Vec::new())
+    }
+
     /// Serves the server's requests for device-hosted chunks until the connection closes.
     ///
     /// No chunks are sent while the second callback returns a pause.

@@ -202,3 +202,35 @@ fn a_later_mount_takes_the_folders_over_and_is_never_synced() {
     assert!(eventually(|| has(&server, "a")));
     assert!(mount.stop().success());
 }
+
+#[test]
+fn syncing_a_published_folder_gives_the_server_its_own_copy() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let (folder, names) = (device.path(""), ["cached", "unread"]);
+    for name in names {
+        device.write(name, &name.repeat(10_000));
+    }
+    device
+        .larder(&["publish", text(&folder), super::REMOTE])
+        .ok();
+    device.push().ok();
+    assert!(eventually(|| has(&server, "cached")));
+    device.larder(&["folders", "remove", text(&folder)]).ok();
+
+    assert!(device.run(&["--dry-run"]).ok().stdout.contains("unread"));
+    device.sync(&[]);
+    assert_eq!(device.run(&[]).ok().stdout, "Nothing to do\n");
+
+    // After a restart, a collection empties the cache of published content.
+    server.stop();
+    let server = env.start();
+    env.run(&["admin", "gc"], TIMEOUT_SECS).ok();
+    for name in names {
+        let file = server
+            .client()
+            .ok("GET", &format!("{DAV}/{name}"), &[], b"");
+        assert!(file.body == name.repeat(10_000).as_bytes());
+    }
+}

@@ -43,7 +43,7 @@ enum RequestBody {
 }
 
 /// The endpoints, spelled as in `PROTOCOL.md`. The last one changes the owner's password.
-const EXPECTED: [(&str, RequestBody, Row); 30] = [
+const EXPECTED: [(&str, RequestBody, Row); 31] = [
     ("GET /projects/PROJECT", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", RequestBody::Nothing, READ),
     (
@@ -54,6 +54,11 @@ const EXPECTED: [(&str, RequestBody, Row); 30] = [
     (
         "GET /projects/PROJECT/nodes/ID/lookup?path=letter",
         RequestBody::Nothing,
+        READ,
+    ),
+    (
+        "POST /projects/PROJECT/held/only",
+        RequestBody::Json(r#"{"nodes":["1"]}"#),
         READ,
     ),
     (

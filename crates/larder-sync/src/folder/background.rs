@@ -6,6 +6,7 @@
 //! to do. If the transfer has failed, that round meets the error again and reports it.
 
 use super::content::{ChunkBatch, ComparedFile};
+use super::published;
 use super::root::LocalRoot;
 use super::summary::{RunTracker, display_path, is_server_failure};
 use super::transfers::{PlannedTransfers, area, closes_area};
@@ -103,7 +104,9 @@ impl PlannedCopy {
         // A new hard link usually needs no transfer.
         let is_link =
             matches!(row.state(to.other()), SideState::Present(item) if item.has_hard_links);
-        if size_bytes <= SMALL_FILE_BYTES || row.content(to) == Some(content) || is_link {
+        let may_be_published = to == Side::Remote && published::new_match(row).is_some();
+        let has_content = row.content(to) == Some(content) && !may_be_published;
+        if size_bytes <= SMALL_FILE_BYTES || has_content || is_link {
             return None;
         }
         Some(Self {

@@ -33,6 +33,7 @@ mod originals;
 mod own_files;
 mod pair;
 mod preview;
+mod published;
 mod receive;
 mod remote;
 mod root;

@@ -4,6 +4,7 @@ use super::collisions::separate_folders;
 use super::conflicts::relocate_git_copies;
 use super::displaced::{Displaced, has_replacement, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
+use super::published;
 use super::root::LocalRoot;
 use super::run::{FolderSync, MAX_ROUNDS};
 use super::summary::RunTracker;
@@ -144,6 +145,8 @@ impl FolderSync {
                 break;
             }
 
+            let origin = &*self.deps.origin;
+            copies.extend(published::plan_uploads(origin, &mut actions, &rows)?);
             copies.extend(file_copies(&actions, &rows));
             for mut action in actions {
                 if !simulation.is_ready(&action) {

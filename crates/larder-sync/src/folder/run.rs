@@ -10,6 +10,7 @@ use super::filter::{Filter, check_remote_ignore_file};
 use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
 use super::marker;
 use super::pair::{FolderDeps, FolderSettings, check_marker};
+use super::published;
 use super::remote::{RemoteState, RemoteTree};
 use super::root::{LocalRoot, MARKER_FILE};
 use super::round::Round;
@@ -338,7 +339,9 @@ impl FolderSync {
             }
             warnings.extend(filter.hold_back(round.root, &comparison.rows, &mut plan));
 
-            let copies = file_copies(&plan.actions, &comparison.rows);
+            let rows = &comparison.rows;
+            let mut copies = published::plan_uploads(round.origin, &mut plan.actions, rows)?;
+            copies.extend(file_copies(&plan.actions, rows));
             self.transfers.update(round.root, &copies);
             let paused = self.transfers.hold_back(round.root, &mut plan);
             round.tracker.update(|summary| summary.paused = paused);

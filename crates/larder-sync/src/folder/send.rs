@@ -4,10 +4,11 @@
 use super::content::{ChunkBatch, ComparedFile};
 use super::entry::is_known_id;
 use super::journal::JournalRecord;
+use super::published;
 use super::round::Round;
 use super::steps::ServerChange;
 use super::uplink::Uplink;
-use super::writer::{node_name, unlink_file_step};
+use super::writer::{confirmation_step, node_name, unlink_file_step};
 use crate::parallel::{group_by_size, parallel_map};
 use larder_core::{Error, NodeId, OutboxStep, Result};
 use larder_device_proto::MAX_PUSH_ENTRIES;
@@ -209,7 +210,11 @@ impl Round<'_> {
         }
 
         let needs_new_node = Self::would_affect_other_links(row);
-        let (node, steps) = self.writer.replace(at, remote, &local, needs_new_node)?;
+        let (node, mut steps) = self.writer.replace(at, remote, &local, needs_new_node)?;
+        // Only a commit makes the server keep its copy of a published file.
+        if steps.is_empty() && published::new_match(row).is_some() {
+            steps.push(confirmation_step(node, &local));
+        }
 
         // If the steps reuse the server's node, it keeps its hard links. A new node has none.
         let new_id = ItemId {

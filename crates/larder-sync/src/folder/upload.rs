@@ -15,13 +15,11 @@ use super::remote::{list_folder, list_tree, remote_item};
 use super::root::LocalRoot;
 use super::summary::is_server_failure;
 use super::uplink::Uplink;
-use super::writer::{FOLDER_MODE, ServerWriter, node_name};
+use super::writer::{FOLDER_MODE, ServerWriter, confirmation_step, node_name};
 use crate::local_transfers::{LocalTransfer, LocalTransfers, TransferControl, is_interrupted};
 use crate::parallel::{group_by_size, parallel_map};
 use crate::shared_ids::SharedIds;
-use larder_core::{
-    Attrs, DrivePath, Error, ErrorKind, Node, NodeId, NodeWithXattrs, OutboxStep, Result,
-};
+use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, NodeWithXattrs, OutboxStep, Result};
 use larder_device_proto::{
     MAX_MISSING_QUERY_IDS, MAX_PUSH_ENTRIES, MAX_UPLOAD_BYTES, Origin, RemoteChange,
 };
@@ -840,21 +838,7 @@ impl UploadRound<'_> {
         // that the file still exists, makes its chunks durable, and makes the server keep a copy of
         // a published file.
         if steps.is_empty() {
-            steps.push(match item.content.clone() {
-                ItemContent::File(head) => OutboxStep::Content {
-                    node,
-                    was: Some(head.clone()),
-                    head,
-                    mtime,
-                },
-                _ => OutboxStep::Attrs {
-                    node,
-                    attrs: Attrs {
-                        mtime: Some(mtime),
-                        ..Attrs::default()
-                    },
-                },
-            });
+            steps.push(confirmation_step(node, &item));
         }
 
         let original = Original {

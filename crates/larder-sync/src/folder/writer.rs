@@ -421,3 +421,23 @@ fn changed_nodes(step: &OutboxStep) -> Vec<NodeId> {
 pub(super) fn node_name(path: &[u8]) -> Result<Name> {
     Name::new(larder_policy::folder_sync::path::name(path))
 }
+
+/// Returns a step that commits `item` again, without changing the server's `node`.
+pub(super) fn confirmation_step(node: NodeId, item: &Item) -> OutboxStep {
+    let mtime = item.attributes.mtime;
+    match &item.content {
+        ItemContent::File(content) => OutboxStep::Content {
+            node,
+            was: Some(content.clone()),
+            head: content.clone(),
+            mtime,
+        },
+        _ => OutboxStep::Attrs {
+            node,
+            attrs: Attrs {
+                mtime: Some(mtime),
+                ..Attrs::default()
+            },
+        },
+    }
+}

@@ -132,6 +132,15 @@ impl HostedContents {
         }
     }
 
+    /// Returns true if a file would be lost with its host devices, because the server lacks part of
+    /// the content or only caches it.
+    pub fn is_hosted_only(&self, file: &Node) -> Result<bool> {
+        let (Some(record), Some(root)) = (self.record(file)?, file.manifest_root()) else {
+            return Ok(false);
+        };
+        Ok(record.keep != KeepHosted::Always || self.is_incomplete(root)?)
+    }
+
     /// Declares that the content comes from a folder that the server shows in place.
     pub fn mark_in_place(&self) {
         self.is_in_place.store(true, Ordering::Release);
