@@ -19,6 +19,13 @@ impl Device {
         self.larder(&["push", "--wait", "--timeout", "60"])
     }
 
+    fn schedule(&self, every: &str) {
+        let folder = self.path("");
+        let create = ["admin", "schedule", "create", "--every", every];
+        self.larder(&[&create[..], &[text(&folder), super::REMOTE]].concat())
+            .ok();
+    }
+
     fn problem(&self) -> Value {
         self.env.json(&["status"], TIMEOUT_SECS)["device_problems"][0]["code"].clone()
     }
@@ -233,4 +240,27 @@ fn syncing_a_published_folder_gives_the_server_its_own_copy() {
             .ok("GET", &format!("{DAV}/{name}"), &[], b"");
         assert!(file.body == name.repeat(10_000).as_bytes());
     }
+}
+
+#[test]
+fn a_schedule_that_ends_with_its_login_is_a_problem() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    device.schedule("change");
+    device.push().ok();
+
+    let logins = env.json(&["access", "list"], TIMEOUT_SECS);
+    let id = logins[0]["id"].as_str().expect("there is an id");
+    env.run(&["access", "remove", id], TIMEOUT_SECS).ok();
+    device.env.log_in(server.address());
+    assert!(eventually(|| device
+        .larder(&["folders"])
+        .stdout
+        .contains("its schedule ended")));
+    assert_eq!(device.push().code(), 1);
+
+    device.schedule("change");
+    device.push().ok();
+    assert_eq!(device.problem(), Value::Null);
 }

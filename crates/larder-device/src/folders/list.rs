@@ -86,6 +86,8 @@ pub struct SyncOptions {
 pub struct Approval {
     /// The schedule's ID.
     pub id: String,
+    /// The device that the schedule belongs to, which a new login may replace.
+    pub(super) device_id: Option<String>,
     local_path: Option<String>,
     remote_path: Option<String>,
     sync_deletions: bool,
@@ -97,6 +99,7 @@ impl From<&ScheduleEntry> for Approval {
     fn from(schedule: &ScheduleEntry) -> Self {
         Self {
             id: schedule.schedule_id.clone(),
+            device_id: schedule.device_id.clone(),
             local_path: schedule.local_path.clone(),
             remote_path: schedule.remote_path.clone(),
             sync_deletions: schedule.sync_deletions,
@@ -170,11 +173,21 @@ impl From<&Error> for Failure {
 #[serde(deny_unknown_fields)]
 pub(super) struct Entry {
     pub folder: Folder,
-    /// False while the folder's schedule is disabled.
-    pub is_enabled: bool,
+    pub state: EntryState,
     pub has_run: bool,
     /// Why the last run failed, for a folder that is not watched.
     pub failure: Option<Failure>,
+}
+
+/// Whether a stored folder runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum EntryState {
+    Enabled,
+    /// The user has disabled the folder's schedule.
+    Disabled,
+    /// The folder's schedule ended when this machine logged in as a new device.
+    Orphaned,
 }
 
 /// Returns the folders in the data directory `data`, whether or not a process is running them.

@@ -3,7 +3,7 @@
 //! The server decides when a timed schedule runs, by granting a lease. An approved `on_change`
 //! schedule is watched like any other stored folder, and needs its lease only for the reports.
 
-use super::list::{Failure, Folder};
+use super::list::{EntryState, Failure, Folder};
 use super::runner::{FolderEnv, Outcome, Runner, Trigger, stopped_error};
 use super::service::Folders;
 use super::status;
@@ -173,11 +173,16 @@ impl Schedules {
         }
         let mut entries = Vec::new();
         for mut entry in state.entries.clone() {
+            let approval = entry.folder.schedule.as_ref();
+            let is_orphan = approval.is_some_and(|old| old.device_id.as_ref() != Some(&device_id));
             match schedules
                 .iter()
                 .find(|schedule| entry.folder.approves(schedule))
             {
-                Some(schedule) => entry.is_enabled = schedule.enabled,
+                Some(schedule) if schedule.enabled => entry.state = EntryState::Enabled,
+                Some(_) => entry.state = EntryState::Disabled,
+                // Nobody has chosen to stop syncing this folder.
+                None if is_orphan => entry.state = EntryState::Orphaned,
                 None if approved_before.contains(&entry.folder) => continue,
                 None => {}
             }

@@ -3,7 +3,7 @@
 //! A single run takes its folder over from the watching thread, which starts again afterward. That
 //! is how the user confirms held deletions, for example.
 
-use super::list::{self, Entry, Failure, Folder, FolderMode};
+use super::list::{self, Entry, EntryState, Failure, Folder, FolderMode};
 use super::published;
 use super::runner::{EventSink, FolderEnv, Outcome, RunEvent, Runner, Trigger, stopped_error};
 use super::status;
@@ -126,12 +126,14 @@ impl Folders {
         let has_run = earlier.is_some_and(|entry| entry.has_run);
 
         // A folder can have several timed schedules, but is watched only once.
-        entries.retain(|Entry { folder: other, .. }| {
+        entries.retain(|entry| {
+            let other = &entry.folder;
             let is_same_schedule =
                 folder.schedule.is_some() && other.schedule_id() == folder.schedule_id();
             let is_same_watch =
                 other.overlaps(&folder) && other.is_watched() && folder.is_watched();
-            !is_same_schedule && !is_same_watch
+            let is_orphan = entry.state == EntryState::Orphaned && other.overlaps(&folder);
+            !is_same_schedule && !is_same_watch && !is_orphan
         });
         if entries.len() >= MAX_FOLDERS {
             let message = format!("a device can have at most {MAX_FOLDERS} folders");
@@ -141,7 +143,7 @@ impl Folders {
         let schedule_id = folder.schedule_id().map(str::to_owned);
         entries.push(Entry {
             folder,
-            is_enabled: true,
+            state: EntryState::Enabled,
             has_run,
             failure: None,
         });
@@ -250,7 +252,10 @@ impl Folders {
 
     /// Stops the threads of folders that are no longer wanted, and starts the missing ones.
     fn reconcile(self: &Arc<Self>, state: &mut State) {
-        let enabled = state.entries.iter().filter(|entry| entry.is_enabled);
+        let enabled = state
+            .entries
+            .iter()
+            .filter(|entry| entry.state == EntryState::Enabled);
         let wanted: Vec<Folder> = enabled.map(|entry| entry.folder.clone()).collect();
         for runner in &state.runners {
             if runner.trigger != Trigger::Command && !wanted.contains(&runner.folder) {

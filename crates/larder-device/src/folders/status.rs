@@ -1,6 +1,6 @@
 //! Describes folders to the user.
 
-use super::list::{self, Entry, FOLDERS_FILE, Failure, Folder, FolderMode};
+use super::list::{self, Entry, EntryState, FOLDERS_FILE, Failure, Folder, FolderMode};
 use super::runner::{Outcome, RunnerState};
 use larder_rest_proto::{DeviceFolder, FolderState, ScheduleEntry};
 use larder_system::shell::shell_quote;
@@ -13,8 +13,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Describes the folders in the data directory `data`, given that no process is running them.
 pub fn without_process(data: &Path) -> Vec<DeviceFolder> {
     let stopped = |entry: &Entry| {
-        if !entry.is_enabled {
-            return describe(&entry.folder, FolderState::Disabled, None);
+        if entry.state != EntryState::Enabled {
+            return between_runs(entry);
         }
         let data = data.to_string_lossy();
         let reason = "the device's process is not running";
@@ -65,7 +65,8 @@ pub(super) fn unapproved(schedule: &ScheduleEntry) -> DeviceFolder {
 pub(super) fn between_runs(entry: &Entry) -> DeviceFolder {
     let folder = &entry.folder;
     match &entry.failure {
-        _ if !entry.is_enabled => describe(folder, FolderState::Disabled, None),
+        _ if entry.state == EntryState::Orphaned => orphaned(folder),
+        _ if entry.state == EntryState::Disabled => describe(folder, FolderState::Disabled, None),
         Some(failure) => failed(folder, failure),
         None if !entry.has_run => never_ran(folder, None),
         None if folder.is_watched() => describe(folder, FolderState::Waiting, None),
@@ -115,6 +116,18 @@ fn describe(folder: &Folder, state: FolderState, reason: Option<&str>) -> Device
         state,
         reason: reason.map(str::to_owned),
         next_step: None,
+    }
+}
+
+fn orphaned(folder: &Folder) -> DeviceFolder {
+    let reason = "its schedule ended when this machine logged in as a new device";
+    let id = shell_quote(folder.schedule_id().unwrap_or_default());
+    DeviceFolder {
+        next_step: Some(format!(
+            "Set it up again with `larder admin schedule create`, or stop syncing it with `larder \
+             folders remove {id}`."
+        )),
+        ..describe(folder, FolderState::Failed, Some(reason))
     }
 }
 
