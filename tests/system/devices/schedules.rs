@@ -122,6 +122,13 @@ fn a_device_syncs_its_folders_on_schedule() {
     device.log_in(server.address());
     run_after(&env, &device, || clock.set(SECS_PER_DAY));
     assert_eq!(problem(), Value::Null);
+    for command in [&["push", "--wait"][..], &["status"]] {
+        let output = device.run(command, 60).ok();
+        assert!(
+            output.stdout.contains("sent, except in scheduled folders"),
+            "{output}"
+        );
+    }
     assert_eq!(
         content(&mut client, "/dav/home/nightly/letter").as_deref(),
         Some("dear")

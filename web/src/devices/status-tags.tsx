@@ -23,7 +23,13 @@ export function StatusTags(props: { device: Device }) {
             <Show when={state().transfers.mode === "paused"}>
               <Tag icon="pause" text={texts().paused} class="attention" />
             </Show>
-            <Show when={!state().transfers.unsent_changes && !state().problems.length}>
+            <Show
+              when={
+                !state().transfers.unsent_changes &&
+                !state().problems.length &&
+                state().folders.every((folder) => folder.state === "up_to_date")
+              }
+            >
               <Tag icon="check" text={texts().sent} class="good" />
             </Show>
             <Show when={state().transfers.unsent_changes}>

@@ -270,11 +270,21 @@ fn format_response(response: &PushResponse, verbose: bool) -> String {
         table = transfer_text::table(list, transfer_text::MAX_ROWS);
     }
 
-    let is_sent = response.unsent.is_all_sent() && response.device_problems.is_empty();
-    format!(
-        "{}{fields}{table}",
-        if is_sent { "All changes sent\n" } else { "" }
-    )
+    if response.unsent.is_all_sent() && response.device_problems.is_empty() {
+        let exception = scheduled_exception(&response.unsent);
+        format!("All changes sent{exception}\n{fields}{table}")
+    } else {
+        format!("{fields}{table}")
+    }
+}
+
+/// Returns the words that follow "all sent". Nothing watches a scheduled folder between its runs.
+pub fn scheduled_exception(unsent: &UnsentChanges) -> &'static str {
+    if unsent.folders.is_empty() {
+        ""
+    } else {
+        ", except in scheduled folders"
+    }
 }
 
 /// Adds a device's problems, each with its next step.

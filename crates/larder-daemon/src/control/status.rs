@@ -21,7 +21,7 @@ use larder_drive::{Audience, Drive, LocalState, is_in_tree};
 use larder_policy::Tick;
 use larder_policy::transfer::percent_of;
 use larder_rest_api::{ServerProblem, describe_space};
-use larder_rest_proto::{DeviceFolder, SpaceUsage, TransferList};
+use larder_rest_proto::{DeviceFolder, FolderState, SpaceUsage, TransferList};
 use larder_services::HOME;
 use larder_sync::{HeldChanges, PublishStatus, UploadState};
 use larder_system::clock::tick;
@@ -190,12 +190,12 @@ pub struct UnsentChanges {
 }
 
 impl UnsentChanges {
-    /// Returns true if the server has all changes.
+    /// Returns true if the server has all changes, apart from those that wait for a schedule.
     pub fn is_all_sent(&self) -> bool {
         self.changes == 0
             && self.being_written.is_empty()
             && !self.project_gone
-            && self.folders.is_empty()
+            && self.folders.iter().all(|folder| folder.state.is_settled())
     }
 
     fn add(&mut self, other: Self) {
@@ -464,7 +464,9 @@ impl RequestHandler {
                 unsent.changes += unsent_local_files(device);
                 status.folders = device.folders().list();
                 unsent.folders.clone_from(&status.folders);
-                unsent.folders.retain(|folder| !folder.state.is_settled());
+                unsent
+                    .folders
+                    .retain(|folder| folder.state != FolderState::UpToDate);
             }
         }
         Ok(status)
@@ -594,8 +596,13 @@ impl RequestHandler {
                 response.unsent.folders = device.folders().flush(FLUSH_TIMEOUT);
             } else {
                 let remaining = wait.saturating_sub(tick().since(started));
-                let unsettled = device.folders().flush(remaining);
-                failures.extend(unsettled.into_iter().map(folder_error));
+                for folder in device.folders().flush(remaining) {
+                    if folder.state.is_settled() {
+                        response.unsent.folders.push(folder);
+                    } else {
+                        failures.push(folder_error(folder));
+                    }
+                }
             }
             response.unsent.changes += unsent_local_files(device);
         }

@@ -429,7 +429,7 @@ impl Folders {
     }
 
     /// Compares the watched folders now, and waits up to `timeout` until every folder is settled
-    /// or needs the user. Returns the folders that are not settled.
+    /// or needs the user. Returns the folders that are not known to be up to date.
     pub fn flush(&self, timeout: Duration) -> Vec<DeviceFolder> {
         let started = Instant::now();
         for runner in &self.state.lock().runners {
@@ -444,7 +444,7 @@ impl Folders {
                 run.is_busy() && !run.seems_hung(Instant::now())
             });
             let mut folders = self.list();
-            folders.retain(|folder| !folder.state.is_settled());
+            folders.retain(|folder| folder.state != FolderState::UpToDate);
             let may_settle = folders.iter().any(|folder| match folder.state {
                 FolderState::Syncing | FolderState::Waiting => true,
                 FolderState::Failed | FolderState::NeverRan => is_retrying,

@@ -3,7 +3,7 @@
 
 use crate::backup;
 use crate::commands::limit::{add_server_limits, mode, summary};
-use crate::commands::push::{add_changes, add_device_problems, add_folders};
+use crate::commands::push::{add_changes, add_device_problems, add_folders, scheduled_exception};
 use crate::output::{self, Fields, Table, count, files, prefixed, size};
 use crate::transfer_text;
 use larder_client::PeersStatus;
@@ -128,7 +128,10 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
 
     if let Some(unsent) = &status.unsent {
         if unsent.is_all_sent() && status.device_problems.is_empty() {
-            fields.add("Changes", "all sent");
+            fields.add(
+                "Changes",
+                format!("all sent{}", scheduled_exception(unsent)),
+            );
         }
         add_changes(&mut fields, unsent, detail.verbose);
     }
