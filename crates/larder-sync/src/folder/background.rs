@@ -16,7 +16,7 @@ use crate::local_transfers::{LocalTransfer, is_interrupted};
 use crate::parallel::MAX_THREADS;
 use crate::receiver::{ReceiveControl, Receiver};
 use crate::watcher::FolderChanges;
-use larder_core::{ManifestRoot, NodeId, Result, Stop, stop};
+use larder_core::{Error, ErrorKind, ManifestRoot, NodeId, Result, Stop, stop};
 use larder_device_proto::{Cancel, Origin};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::conflict::Side;
@@ -30,6 +30,11 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long an upload that has filled the server's disk is not repeated. Otherwise, every small
+/// save in the folder would send the file again. A single `larder sync` run tries at once.
+const NO_SPACE_DELAY: Duration = Duration::from_secs(30 * 60);
 
 /// The background transfers of a folder, with one thread for each direction.
 pub(super) struct BackgroundTransfers {
@@ -80,12 +85,27 @@ enum Phase {
     Finished(Outcome),
 }
 
+impl Phase {
+    fn should_requeue(&self) -> bool {
+        match self {
+            Phase::Held => true,
+            Phase::Finished(Outcome {
+                rejection: Some((at, _)),
+                ..
+            }) => at.elapsed() >= NO_SPACE_DELAY,
+            _ => false,
+        }
+    }
+}
+
 #[derive(Default)]
 struct Outcome {
     /// The transferred bytes that no summary has counted yet.
     uncounted_bytes: u64,
     /// The content that was uploaded, which saves reading the file again.
     uploaded: Option<ManifestRoot>,
+    /// When the server ran out of space in the middle of the upload, and its message.
+    rejection: Option<(Instant, String)>,
 }
 
 impl Drop for Transfer {
@@ -194,14 +214,22 @@ impl BackgroundTransfers {
 
     /// Returns the content of `file` if a transfer has brought its chunks to the server. A
     /// second call returns `None`, in case the server has rejected the commit for lack of them.
-    pub(super) fn take_uploaded(&self, file: &ComparedFile<'_>) -> Option<ManifestRoot> {
+    ///
+    /// # Errors
+    /// `NoSpace` if the transfer has recently filled the server's disk.
+    pub(super) fn take_uploaded(&self, file: &ComparedFile<'_>) -> Result<Option<ManifestRoot>> {
         let mut state = self.queue.state.lock();
-        let Transfer { copy, phase, .. } = state.transfers.get_mut(file.path)?;
-        match phase {
-            Phase::Finished(outcome) if copy.change_token == file.change_token => {
-                outcome.uploaded.take()
-            }
-            _ => None,
+        let Some(Transfer { copy, phase, .. }) = state.transfers.get_mut(file.path) else {
+            return Ok(None);
+        };
+        let outcome = match phase {
+            Phase::Finished(outcome) if copy.change_token == file.change_token => outcome,
+            _ => return Ok(None),
+        };
+
+        match &outcome.rejection {
+            Some((_, message)) => Err(Error::new(ErrorKind::NoSpace, message.clone())),
+            None => Ok(outcome.uploaded.take()),
         }
     }
 }
@@ -225,7 +253,7 @@ impl QueueState {
                 match earlier.remove(path) {
                     Some(mut transfer) if transfer.copy == copy => {
                         transfer.listed = planned.list(root, path, *to, copy.size_bytes);
-                        if matches!(transfer.phase, Phase::Held) {
+                        if transfer.phase.should_requeue() {
                             transfer.phase = Phase::Queued;
                         }
                         self.transfers.insert(path.clone(), transfer);
@@ -356,8 +384,13 @@ impl Job<'_> {
             }
             tracing::debug!(%error, path = display_path(&self.path), "transfer failed");
 
-            // If the server responds and nothing has moved, the error concerns only this file.
             let has_progressed = outcome.uncounted_bytes > bytes_before;
+            if self.copy.to == Side::Remote && error.kind() == ErrorKind::NoSpace && has_progressed
+            {
+                outcome.rejection = Some((Instant::now(), error.to_string()));
+            }
+
+            // If the server responds and nothing has moved, the error concerns only this file.
             if self.stop.is_set()
                 || !is_server_failure(&error)
                 || (!has_progressed && self.origin.project().is_ok())

@@ -192,9 +192,10 @@ impl Round<'_> {
                         path,
                         change_token,
                     };
-                    let uploaded = self
-                        .background
-                        .and_then(|transfers| transfers.take_uploaded(&file));
+                    let uploaded = match self.background {
+                        Some(transfers) => transfers.take_uploaded(&file)?,
+                        None => None,
+                    };
                     local.content = ItemContent::File(match uploaded {
                         Some(content) => content,
                         None => {

@@ -2,11 +2,12 @@
 
 use super::watched::finish_transfers;
 use super::{Device, devices, server};
-use larder_core::Error;
+use larder_core::{Error, ErrorKind};
 use larder_rest_proto::{TransferActivity, TransferDirection};
 use larder_sync::ChangedFolders;
 use larder_sync::folder::{FolderSync, SyncSummary};
 use larder_testkit::{Random, Request};
+use std::time::Duration;
 
 const FILM_BYTES: u64 = 5 << 20;
 
@@ -184,4 +185,36 @@ fn deleting_a_file_ends_its_upload() {
         "{summary:?}"
     );
     assert_eq!(one.transfers.list(), []);
+}
+
+#[test]
+fn a_save_does_not_repeat_an_upload_that_has_filled_the_server() -> Result<(), Error> {
+    let (server, [one, _]) = devices(["note"]);
+    let sync = one.open();
+    sync.transfer_in_background()?;
+    one.write_film();
+    let mut uploads = 0;
+    *server.fault.lock() = Some(Box::new(move |request: Request<'_>| {
+        if matches!(request, Request::Chunks) {
+            uploads += 1;
+            if uploads == 2 {
+                return Err(Error::new(ErrorKind::NoSpace, "the disk is full"));
+            }
+        }
+        Ok(())
+    }));
+    while !sync
+        .run(ChangedFolders::All, &|_| {})?
+        .transferring
+        .is_empty()
+    {
+        sync.watcher().changes().wait(Duration::from_secs(60));
+    }
+
+    one.write("note", "new");
+    let summary = sync.run(ChangedFolders::All, &|_| {})?;
+
+    assert_eq!((summary.sent, summary.sent_bytes), (1, 3));
+    assert_eq!(summary.failed["film.mp4"], "the disk is full");
+    Ok(())
 }
