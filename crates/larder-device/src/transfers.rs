@@ -397,10 +397,13 @@ fn totals(rows: &[DeviceTransfer], line_bytes_per_s: u64) -> TransferTotals {
     let done_bytes = sum(|row| row.done_bytes);
     let total_bytes = sum(|row| row.total_bytes);
 
-    // Small files are gone before they have a speed of their own.
+    // Small files are gone before they have a speed of their own, and an upload has none until its
+    // first request ends.
     let mut state = rows.first().map(|row| row.state);
     let mut speed_bytes_per_s = sum(|row| row.speed_bytes_per_s);
-    if rows.len() > 1 && rows[0].state.is_running() && line_bytes_per_s > speed_bytes_per_s {
+    let is_unmeasured = state == Some(TransferActivity::Active) && speed_bytes_per_s == 0;
+    let is_shared = rows.len() > 1 && rows[0].state.is_running();
+    if (is_unmeasured || is_shared) && line_bytes_per_s > speed_bytes_per_s {
         state = Some(TransferActivity::Active);
         speed_bytes_per_s = line_bytes_per_s;
     }
@@ -552,6 +555,15 @@ mod tests {
             totals(&vec![row(Save, Paused); 10], 400).speed_bytes_per_s,
             0
         );
+    }
+
+    #[test]
+    fn an_upload_has_the_speed_of_the_line_during_its_first_request() {
+        let first = DeviceTransfer {
+            speed_bytes_per_s: 0,
+            ..row(Save, Active)
+        };
+        assert_eq!(totals(&[first], 40).left_s, Some(2));
     }
 
     #[test]

@@ -190,8 +190,8 @@ pub fn announce_login(context: &CliContext, url: &str) {
             && let Ok(PushResponse { held: Some(_), .. }) = client::decode(&response)
         {
             eprintln!(
-                "larder: {0} has changes from before this login, and uploads nothing until you \
-                 review them with `larder push {0}`",
+                "larder: {} has changes from before this login, and uploads nothing until you \
+                 review them with `larder push`",
                 escape::line(&dir.to_string_lossy())
             );
         }

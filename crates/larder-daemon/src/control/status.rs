@@ -735,10 +735,13 @@ impl<'a> CoveredProject<'a> {
         let status = session.pusher.status()?;
         if status.entries > 0 || failures.is_empty() {
             let reason = status.stall_reason.unwrap_or_else(|| "timed out".into());
-            let error = Error::unavailable(format!(
+            let mut error = Error::unavailable(format!(
                 "{} not sent: {reason}",
                 changes_are(status.entries)
             ));
+            if session.pusher.uploads().pause_reason()?.is_some() {
+                error = error.with_hint("`larder transfers` lists the files that wait");
+            }
             failures.push(if self.prefix.is_empty() {
                 error
             } else {

@@ -143,11 +143,16 @@ impl From<&Error> for Outcome {
 
 impl From<&SyncSummary> for Outcome {
     fn from(summary: &SyncSummary) -> Self {
-        let failed = |reason| Self::Failed(Failure { reason, hint: None });
         if let Some(warning) = summary.warnings.first() {
-            failed(warning.clone())
+            Self::Failed(Failure {
+                reason: warning.clone(),
+                hint: None,
+            })
         } else if let Some((path, reason)) = summary.failed.first_key_value() {
-            failed(format!("{path} was not synced: {reason}"))
+            Self::Failed(Failure {
+                reason: format!("{path} was not synced: {reason}"),
+                hint: Some("if it need not be synced, add it to .larderignore".to_owned()),
+            })
         } else if let Some(path) = summary.mounted.first() {
             Self::Failed(Failure {
                 reason: format!("{path} is a mount point, and was skipped"),

@@ -212,7 +212,7 @@ fn format_connection(server: &ServerResponse, limits: &LimitsResponse) -> String
         (None, Some(_)) => format!("{url}, connected"),
         (None, None) => format!("{url}, connecting"),
         (Some(error), Some(synced)) => format!("{error}; last synced {}", to_local(synced)),
-        (Some(error), None) => format!("{error}; not reached since startup"),
+        (Some(error), None) => error.clone(),
     }
 }
 
