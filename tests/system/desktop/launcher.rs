@@ -21,14 +21,7 @@ fn the_launcher_mounts_the_drive_and_controls_its_transfers_offline() {
     }
     desktop.sh("test -f $D/holiday.mkv");
 
-    desktop.click("Pause");
-    desktop.wait_for_output("larder transfers --json", r#""state":"paused""#);
-    desktop.click("Resume");
-    desktop.wait_for_output("larder transfers --json", r#""paused":[]"#);
-
-    desktop.sh("xdotool key alt+p");
-    desktop.wait_for_output("larder transfers --json", r#""mode":"paused""#);
-
+    // This comes first, because a pause changes the height of the rows above the list.
     desktop.sh("xdotool key alt+b");
     // The button is at the end of the same row.
     let (x, y) = desktop.wait_for_text("aardvark");
@@ -36,6 +29,14 @@ fn the_launcher_mounts_the_drive_and_controls_its_transfers_offline() {
     desktop.wait_until("the program to be unblocked", || {
         !desktop.sh("larder block").contains("aardvark")
     });
+
+    desktop.click("Pause");
+    desktop.wait_for_output("larder transfers --json", r#""state":"paused""#);
+    desktop.click("Resume");
+    desktop.wait_for_output("larder transfers --json", r#""paused":[]"#);
+
+    desktop.sh("xdotool key alt+p");
+    desktop.wait_for_output("larder transfers --json", r#""mode":"paused""#);
 }
 
 #[test]

@@ -411,7 +411,7 @@ fn another_user_logs_the_first_out_unless_a_mount_is_running() {
 fn publish_and_count_mirrors(laptop: &Laptop, to: &str) -> usize {
     laptop.run(&["publish", "films", to]).ok();
     let _process = run_folders(&mut laptop.command(&[]));
-    laptop.run(&["push", "--wait"]).ok();
+    laptop.run(&["push", "films", "--wait"]).ok();
 
     let known = KnownProjects::read(&laptop.caches()[0]).expect("the list is read");
     known.publications.len()

@@ -76,6 +76,17 @@ fn copy_downloads_its_content_while_uploads_are_paused() {
 fn copy_downloads_its_content_if_it_exceeds_the_quota() {
     let Some(world) = World::new() else { return };
     let (device, _) = cold_device(&world);
+
+    // A device that knows the quota rejects the copy, so it must have finished connecting.
+    assert_eq!(device.names().len(), 1);
+    device.env.wait_until_idle();
+    world
+        .server()
+        .client()
+        .ok("PUT", "/dav/home/marker", &[], b"");
+    assert!(eventually(|| device.names().len() == 2));
+    device.env.wait_until_idle();
+
     let quota = format!(r#"{{"quota":{}}}"#, FILE_BYTES * 3 / 2);
     world
         .server()
