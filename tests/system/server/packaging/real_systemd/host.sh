@@ -53,6 +53,12 @@ boot() {
     grep -qx "passed $stage" "$root/stage.log"
 }
 
+# With --keep-unit, all containers get the same control group, and would see each other's services.
+if [ ! -d /run/systemd/system ]; then
+    exec {lock}<"$0"
+    flock "$lock"
+fi
+
 for line in "${@:4}"; do
     read -ra words <<<"$line"
     boot "${words[@]}"
