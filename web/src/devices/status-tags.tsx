@@ -27,7 +27,7 @@ export function StatusTags(props: { device: Device }) {
               when={
                 !state().transfers.unsent_changes &&
                 !state().problems.length &&
-                state().folders.every((folder) => folder.state === "up_to_date")
+                !state().folders?.some((folder) => folder.state !== "up_to_date")
               }
             >
               <Tag icon="check" text={texts().sent} class="good" />
