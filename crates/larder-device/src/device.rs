@@ -9,6 +9,7 @@
 //! as a problem, and the others keep working.
 
 use crate::credentials::fetch_drive;
+use crate::disk::StoreDisk;
 use crate::folders::{self, Folder, FolderEnv, Folders, MachineSettings, PublishMirrors};
 use crate::follower::DeviceFollower;
 use crate::known_projects::{KnownProject, KnownProjects, ProjectState};
@@ -23,11 +24,12 @@ use larder_bandwidth::limit_table::{LimitTable, LimitUpdate, ModeChoice, RateLim
 use larder_bandwidth::limiter::{Limiter, LimiterStop};
 use larder_client::{CallMetrics, SharedConnections};
 use larder_core::{DrivePath, Error, ErrorKind, ProjectNumber, Result, Stop};
+use larder_drive::backpressure::{Backpressure, UploadOutlook};
 use larder_drive::fetch::FetchSettings;
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{Worker, has_autosaves};
 use larder_policy::{NetworkMode, Rate};
-use larder_store::{Capacity, ProjectStore};
+use larder_store::{Capacity, CapacityStore, ProjectStore};
 use larder_sync::evictor::FreeReport;
 use larder_sync::{CachedProject, ConflictPolicy, Evictor, FeedFailure, LocalTransfers};
 use larder_system::data_directory::create_private;
@@ -84,6 +86,7 @@ pub struct Device {
     is_stopped: AtomicBool,
     /// Set by the first project that opens. All projects share the connections.
     warm_up: OnceLock<Option<Worker<Stop>>>,
+    backpressure_worker: Worker<Backpressure>,
     limit_syncer: Worker<LimitSyncer>,
     _limiter_worker: Worker<LimiterStop>,
 }
@@ -186,6 +189,14 @@ impl Device {
             None => Err(shutting_down_error()),
         });
 
+        let upload_state = Arc::downgrade(&state);
+        let expedite = move || match upload_state.upgrade() {
+            Some(state) => expedite_uploads(&state.read()),
+            None => UploadOutlook::Stopped,
+        };
+        let disk = StoreDisk::new(maintenance.store.clone(), capacity.clone(), expedite);
+        let backpressure = Backpressure::new(Arc::new(disk));
+
         let activity = watch::Sender::default();
         let local_transfers = LocalTransfers::default();
         let queued = activity.clone();
@@ -216,12 +227,14 @@ impl Device {
             list_requests: Notify::new(),
             is_stopped: AtomicBool::new(false),
             warm_up: OnceLock::new(),
+            backpressure_worker: backpressure.start()?,
             limit_syncer,
             _limiter_worker: limiter.spawn()?,
             deps: DeviceDeps {
                 login,
                 maintenance,
                 capacity,
+                backpressure,
                 limiter,
                 client,
                 connections,
@@ -273,6 +286,11 @@ impl Device {
         &self.deps.limiter
     }
 
+    /// Returns the service that admits the writes of all mounts to the disk.
+    pub fn backpressure(&self) -> &Backpressure {
+        &self.deps.backpressure
+    }
+
     /// Returns the transfers of files outside the mounts.
     pub fn local_transfers(&self) -> &LocalTransfers {
         &self.deps.local_transfers
@@ -296,7 +314,10 @@ impl Device {
     /// Starts running the folders. A command that opens the device for a moment does not call this.
     pub fn start_folders(self: &Arc<Self>, machine: MachineSettings) -> Result<()> {
         let deps = &self.deps;
+        let store = deps.maintenance.store.clone();
         let env = FolderEnv {
+            data: self.data.clone(),
+            cache: Arc::new(CapacityStore::for_fetches(store, deps.capacity.clone())),
             mirrors: Arc::<Self>::downgrade(self),
             login: deps.login.clone(),
             client: deps.login.guarded_sibling(&deps.client, |_| true),
@@ -684,6 +705,8 @@ impl Device {
             SystemEvent::NetworkChanged if self.connection_failure().is_none() => {}
             SystemEvent::NetworkChanged | SystemEvent::NetworkLost => self.reconnect(),
             SystemEvent::Sleep | SystemEvent::Wake => {
+                self.backpressure()
+                    .set_sleeping(event == SystemEvent::Sleep);
                 for session in self.sessions() {
                     if let Some(fetcher) = session.drive.fetcher() {
                         fetcher.set_sleeping(event == SystemEvent::Sleep);
@@ -778,6 +801,7 @@ impl Device {
     /// Stops syncing, and cancels every wait for the server.
     pub fn stop(&self) {
         self.is_stopped.store(true, Ordering::SeqCst);
+        self.backpressure_worker.shut_down();
         self.folders.stop();
         // The evictor stops first, because fetches may be waiting for free space.
         self.evictor.stop();
@@ -868,6 +892,18 @@ fn new_limiter(
         true
     });
     Ok(limiter)
+}
+
+/// Expedites the uploads whose content is in the store, and returns the best of their outlooks.
+fn expedite_uploads(state: &DeviceState) -> UploadOutlook {
+    let mut best = UploadOutlook::Stopped;
+    for session in state.sessions.values().flatten() {
+        if session.published_files.get().is_none() {
+            let outlook = session.pusher.expedite().unwrap_or(UploadOutlook::Failing);
+            best = best.max(outlook);
+        }
+    }
+    best
 }
 
 /// Returns all projects for the evictor, including those that cannot be opened.

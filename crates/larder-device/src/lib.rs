@@ -14,6 +14,7 @@
 //! - `problems` lists what needs the user's attention, with `sent_marker` for unmounted drives.
 //! - `transfers` lists and controls everything that moves, and `paused_paths` stores its pauses.
 //! - `reports` sends the device's state to the server, and `wanted_files` fetches what it asks for.
+//! - `disk` makes room for the writers that wait for space.
 //! - `blocked_programs` lists the programs that may not download.
 //! - `desktop_thumbnails` shows the server's thumbnails in file managers.
 //! - `commands` makes `copy`, `send` and `receive` obey the device.
@@ -27,6 +28,7 @@ pub mod credentials;
 pub mod desktop_thumbnails;
 pub mod device;
 pub mod discovery;
+mod disk;
 pub mod folders;
 mod follower;
 pub mod known_projects;

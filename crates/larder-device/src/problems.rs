@@ -28,6 +28,8 @@ const PATIENCE: Duration = Duration::from_secs(3600);
 const BULK_DOWNLOAD_BYTES: u64 = 1 << 30;
 /// A media player downloads more than [`BULK_DOWNLOAD_BYTES`], but from few files.
 const BULK_DOWNLOAD_FILES: usize = 100;
+/// Maximum number of incomplete files that a problem names.
+const MAX_NAMED_FILES: usize = 10;
 
 /// Something on a device that needs the user's attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +81,8 @@ pub enum DeviceProblemCode {
     ProjectUnavailable,
     /// The disk of this device or of the server is full.
     DiskFull,
+    /// A file lacks a write, because the disk of this device was full.
+    Incomplete,
     /// The unsent changes exceed a quota.
     QuotaFull,
     /// Changes from before a new login wait for the user's decision.
@@ -117,6 +121,7 @@ impl DeviceProblemCode {
             Self::ProjectGone => "project gone",
             Self::ProjectUnavailable => "project unavailable",
             Self::DiskFull => "disk full",
+            Self::Incomplete => "file incomplete",
             Self::QuotaFull => "quota full",
             Self::Held => "changes held",
             Self::Rejected => "change rejected",
@@ -203,6 +208,14 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
         }
     }
 
+    if let Some(program) = device.backpressure().rejected_program() {
+        problems.push(DeviceProblem::new(
+            DeviceProblemCode::DiskFull,
+            format!("{program} could not write, because this device's disk is full"),
+            "Uploading makes room: run `larder push` to see what holds it up. Otherwise, free up \
+             space on the disk, or run `larder unpin PATH`.",
+        ));
+    }
     if only.is_none() {
         problems.extend(device.folders().list().iter().filter_map(of_folder));
     }
@@ -371,6 +384,7 @@ fn mirror_problems(session: &RemoteSession) -> Vec<DeviceProblem> {
 /// Adds the problems that are read from the outbox and from the conflict records.
 fn add_stored_problems(session: &RemoteSession, problems: &mut Vec<DeviceProblem>) -> Result<()> {
     problems.extend(upload_problem(&session.pusher.status()?));
+    problems.extend(incomplete_problem(&session.drive.incomplete_files()?));
 
     let conflicts = conflicts_below(&session.drive, &DrivePath::default())?;
     let (rejected, both_kept): (Vec<_>, Vec<_>) = conflicts
@@ -408,6 +422,30 @@ fn add_stored_problems(session: &RemoteSession, problems: &mut Vec<DeviceProblem
         });
     }
     Ok(())
+}
+
+fn incomplete_problem(files: &[DrivePath]) -> Option<DeviceProblem> {
+    let first = files.first()?;
+    let named = files.iter().take(MAX_NAMED_FILES);
+    let mut names = named
+        .map(DrivePath::to_string)
+        .collect::<Vec<_>>()
+        .join(", ");
+    if files.len() > MAX_NAMED_FILES {
+        names += &format!(" and {} more", files.len() - MAX_NAMED_FILES);
+    }
+
+    let verb = if files.len() == 1 { "is" } else { "are" };
+    let problem = DeviceProblem::new(
+        DeviceProblemCode::Incomplete,
+        format!("{names} {verb} incomplete, because this device's disk was full"),
+        "Copy or save each file again, or accept it as it is with `touch FILE`. Upload a file that \
+         is larger than the free space with `larder copy`.",
+    );
+    Some(DeviceProblem {
+        count: Some(files.len()),
+        ..problem.about(&first.to_string())
+    })
 }
 
 fn connection_problem(failure: &FeedFailure, server: &str) -> Option<DeviceProblem> {

@@ -15,6 +15,7 @@ use larder_core::{
     DrivePath, Error, Name, Node, NodeId, ProjectNumber, Result, Stop, Timestamp, existing,
 };
 use larder_device_proto::{Origin, RulesRecord};
+use larder_drive::backpressure::Backpressure;
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{Clock, Drive, DriveDeps, Fetcher, FilteredCatalog, Placements, Worker, fetch};
 use larder_policy::NetworkMode;
@@ -38,6 +39,7 @@ pub(crate) struct DeviceDeps {
     /// The store, and the device's own drive, which holds its settings.
     pub maintenance: Maintenance,
     pub capacity: Arc<Capacity>,
+    pub backpressure: Arc<Backpressure>,
     pub limiter: Arc<Limiter>,
     /// The client whose connections the projects use.
     pub client: ApiClient,
@@ -178,6 +180,7 @@ impl RemoteSession {
         let activity = device.activity.clone();
         fetcher.set_read_listener(move || activity.send_replace(()));
         let drive = own_drive.open_remote_sibling(deps, fetcher, placements)?;
+        drive.quota().set_backpressure(device.backpressure.clone());
 
         let device = server.device.clone();
         let label: LabelFn =

@@ -39,6 +39,7 @@
 
 pub mod acl;
 pub mod actor;
+pub mod backpressure;
 mod cache;
 pub mod clock;
 mod components;

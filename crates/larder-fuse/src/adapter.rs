@@ -16,7 +16,9 @@ use fuser::{
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen,
     ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow, WriteFlags,
 };
-use larder_drive::{Handle, MakeKind, Mount};
+use larder_core::chunker;
+use larder_drive::backpressure::SpaceNeed;
+use larder_drive::{Handle, MakeKind};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -244,7 +246,9 @@ impl Filesystem for Adapter {
         let op = self.0.operation(Op::Create, parent, req);
         let mode = new_mode(mode, umask);
         self.0
-            .reply(op, reply, move |view| view.create(&entry, mode, flags));
+            .run_with_space(op, SpaceNeed::Open, None, move |view, op| {
+                reply.send(op.run(|| view.create(&entry, mode, flags)));
+            });
     }
 
     fn read(
@@ -289,9 +293,8 @@ impl Filesystem for Adapter {
             write_flags,
             flags: flags.0,
         };
-        let may_wait = |mount: &Mount| write.may_wait(mount);
         let op = self.0.operation(Op::Write, ino, req);
-        self.0.write(op, may_wait, data, move |view, op, data| {
+        self.0.write(op, write, data, move |view, op, data| {
             reply.send(op.run(|| view.write(&caller, &write, data)));
         });
     }
@@ -453,8 +456,11 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let op = self.0.operation(Op::Fallocate, ino, req);
-        self.0.reply(op, reply, move |view| {
-            view.allocate(Handle(fh.0).at(offset), length, mode)
+        let at = Handle(fh.0).at(offset);
+        let is_punching = mode & libc::FALLOC_FL_PUNCH_HOLE != 0;
+        let allocated_len = if is_punching { 0 } else { length };
+        self.0.allocate(op, at, allocated_len, move |view, op| {
+            reply.send(op.run(|| view.allocate(at, length, mode)));
         });
     }
 
@@ -493,8 +499,11 @@ impl Filesystem for Adapter {
             .0
             .operation_between(Op::CopyFileRange, ino, to_ino, req);
         let thread = req.pid();
-        self.0
-            .reply(op, reply, move |view| view.copy(thread, from, to, len));
+        // Stored content is copied by reference, so only the chunk at an edge needs space.
+        let need = SpaceNeed::Accepted(len.min(chunker::MAX_BYTES as u64));
+        self.0.run_with_space(op, need, Some(to), move |view, op| {
+            reply.send(op.run(|| view.copy(thread, from, to, len)));
+        });
     }
 
     fn ioctl(

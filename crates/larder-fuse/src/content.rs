@@ -12,6 +12,7 @@ use crate::names::{NameArgs, to_name};
 use crate::view::View;
 use fuser::{Errno, FileAttr, FopenFlags, WriteFlags};
 use larder_core::NodeId;
+use larder_drive::backpressure::SpaceNeed;
 use larder_drive::fetch::ReadContext;
 use larder_drive::{Allocate, FileOffset, Handle, Inode, Mount, NewMode, OpenFlags, Seek};
 
@@ -48,6 +49,15 @@ impl WriteRequest {
     /// fsync after such a write, but not if the file bypasses the page cache.
     fn is_synchronous(&self) -> bool {
         self.flags & libc::O_DSYNC != 0
+    }
+
+    /// Returns what a write of `len` bytes needs disk space for.
+    pub(crate) fn space_need(&self, len: usize) -> SpaceNeed {
+        if self.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+            SpaceNeed::Accepted(len as u64)
+        } else {
+            SpaceNeed::Write(len as u64)
+        }
     }
 
     /// Returns true if the write may have to wait for a server.

@@ -5,10 +5,10 @@ use crate::ThumbnailProvider;
 use crate::attributes::CallingProcess;
 use crate::blocked_opens::Blocked;
 use crate::cache::pages::PendingRead;
-use crate::content::{ReadRequest, is_read_only};
+use crate::content::{ReadRequest, WriteRequest, is_read_only};
 use crate::errno::{self, FuseResult};
 use crate::names::NameArgs;
-use crate::procfs::PROCFS;
+use crate::procfs::{self, PROCFS};
 use crate::replies::ReplyWith;
 use crate::requests::Op;
 use crate::threads::blocking_pool::BlockingPool;
@@ -19,8 +19,9 @@ use crate::views::Views;
 use bytes::Bytes;
 use fuser::{Errno, INodeNo, Request};
 use larder_core::{Error, ErrorKind};
-use larder_drive::fetch::ReadContext;
-use larder_drive::{Actor, FileOffset, Inode, Mount, StartedRead};
+use larder_drive::backpressure::{Admission, SpaceNeed, SpaceRequest};
+use larder_drive::fetch::{ProcessLookup, ReadContext};
+use larder_drive::{Actor, FileOffset, Inode, StartedRead};
 use std::any::Any;
 use std::ffi::OsStr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -58,6 +59,56 @@ impl Operation {
             return None;
         }
         self.view.thumbnails.lock().clone()
+    }
+
+    /// Admits the request to a device's disk, or returns the request that has to wait for space.
+    fn try_admit(&self, need: SpaceNeed) -> Result<(), SpaceRequest> {
+        let Some(backpressure) = self.view.drive.quota().backpressure() else {
+            return Ok(());
+        };
+        if self.rejection.is_some() || backpressure.try_admit_quickly(need) {
+            return Ok(());
+        }
+
+        let (pid, program) = match PROCFS.process(self.pid) {
+            Some(process) => (process.pid, process.name),
+            None => (self.pid, "a program".to_owned()),
+        };
+        let request = SpaceRequest {
+            need,
+            pid,
+            program,
+            is_interrupted: procfs::is_told_to_exit,
+        };
+        if backpressure.try_admit(&request) {
+            Ok(())
+        } else {
+            Err(request)
+        }
+    }
+
+    /// Waits for disk space without a thread, and then runs `work` in a pool. If the request gets
+    /// no space, `work` sends the error. `target` is where the request writes.
+    fn wait_for_space(
+        mut self,
+        request: SpaceRequest,
+        target: Option<FileOffset>,
+        work: impl FnOnce(&View, Operation) + Send + 'static,
+    ) {
+        let view = self.view.clone();
+        let pool = view.shared.content_pool.clone();
+        let on_end = move |admission| {
+            self.rejection = match admission {
+                Admission::Granted => None,
+                Admission::NoSpace => Some(Errno::ENOSPC),
+                Admission::Interrupted => Some(Errno::EINTR),
+            };
+            let pool = self.view.shared.content_pool.clone();
+            pool.run(Box::new(move || work(&self.view.clone(), self)));
+        };
+        pool.run(Box::new(move || {
+            view.mount.wait_for_space(request, target, on_end)
+        }));
     }
 
     fn span(&self) -> tracing::span::EnteredSpan {
@@ -278,6 +329,39 @@ impl Dispatcher {
         self.finish();
     }
 
+    /// Like [`Dispatcher::run`], for a request that needs disk space. `target` is where it writes.
+    pub(crate) fn run_with_space(
+        &self,
+        op: Operation,
+        need: SpaceNeed,
+        target: Option<FileOffset>,
+        work: impl FnOnce(&View, Operation) + Send + 'static,
+    ) {
+        match op.try_admit(need) {
+            Ok(()) => self.dispatch(op, work),
+            Err(request) => op.wait_for_space(request, target, work),
+        }
+        self.finish();
+    }
+
+    /// Runs a fallocate request once the disk has room to fill the holes in `len` bytes at `at`.
+    pub(crate) fn allocate(
+        &self,
+        op: Operation,
+        at: FileOffset,
+        len: u64,
+        work: impl FnOnce(&View, Operation) + Send + 'static,
+    ) {
+        self.run(op, move |view, op| {
+            // After an error, `work` fails in the same way.
+            let needed = op.begin(|| Ok(view.mount.unallocated_bytes(at, len)?));
+            match op.try_admit(SpaceNeed::Write(needed.unwrap_or(0))) {
+                Ok(()) => work(view, op),
+                Err(request) => op.wait_for_space(request, Some(at), work),
+            }
+        });
+    }
+
     fn dispatch(&self, op: Operation, work: impl FnOnce(&View, Operation) + Send + 'static) {
         let view = op.view.clone();
         if !view.may_fetch() {
@@ -373,6 +457,9 @@ impl Dispatcher {
         flags: i32,
         work: impl FnOnce(&View, Operation) + Send + 'static,
     ) {
+        if flags & libc::O_TRUNC != 0 {
+            return self.run_with_space(op, SpaceNeed::Open, None, work);
+        }
         if !is_read_only(flags) {
             return self.run(op, work);
         }
@@ -457,16 +544,21 @@ impl Dispatcher {
         self.finish();
     }
 
-    /// Runs a write request on this thread, unless it may have to wait for a fetch.
+    /// Runs a write request on this thread, unless it may have to wait for space or a fetch.
     pub(crate) fn write(
         &self,
         op: Operation,
-        may_wait: impl FnOnce(&Mount) -> bool,
+        write: WriteRequest,
         data: &[u8],
         work: impl FnOnce(&View, Operation, &[u8]) + Send + 'static,
     ) {
-        if op.view.may_fetch() && may_wait(&op.view.mount) {
+        if let Err(request) = op.try_admit(write.space_need(data.len())) {
             // fuser reuses the buffer of `data` for the next request.
+            let data = data.to_vec();
+            op.wait_for_space(request, Some(write.at), move |view, op| {
+                work(view, op, &data)
+            });
+        } else if op.view.may_fetch() && write.may_wait(&op.view.mount) {
             let data = data.to_vec();
             self.dispatch(op, move |view, op| work(view, op, &data));
         } else {

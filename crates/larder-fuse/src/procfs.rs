@@ -237,15 +237,29 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
         .map(str::trim)
 }
 
+/// Returns true if a process is dying, or has a pending signal that asks it to exit. A program that
+/// handles Ctrl-C, such as rsync, cannot do so until its request gets a reply.
+pub(crate) fn is_told_to_exit(pid: u32) -> bool {
+    const EXIT_MASK: u64 = 1 << (libc::SIGHUP - 1)
+        | 1 << (libc::SIGINT - 1)
+        | 1 << (libc::SIGQUIT - 1)
+        | 1 << (libc::SIGTERM - 1);
+    let status = std::fs::read_to_string(proc_dir(pid).join("status")).unwrap_or_default();
+    let pending = signals(&status, "SigPnd:") | signals(&status, "ShdPnd:");
+    pending & !signals(&status, "SigBlk:") & EXIT_MASK != 0 || PROCFS.has_exited(pid)
+}
+
+/// Returns a mask of signals from the status of a process, with signal 1 at bit 0.
+fn signals(status: &str, name: &str) -> u64 {
+    let mask = field(status, name).and_then(|mask| u64::from_str_radix(mask, 16).ok());
+    mask.unwrap_or(0)
+}
+
 /// Returns true if the process has been killed, or has exited with all its threads. A killed
 /// process that is waiting on a mount lingers until its request gets a reply.
 fn is_dying(status: &str) -> bool {
-    // The masks of pending signals start with signal 1 at bit 0.
     const SIGKILL_MASK: u64 = 1 << (libc::SIGKILL - 1);
-    let is_killed = |name| {
-        let signals = field(status, name).and_then(|signals| u64::from_str_radix(signals, 16).ok());
-        signals.is_some_and(|signals| signals & SIGKILL_MASK != 0)
-    };
+    let is_killed = |name| signals(status, name) & SIGKILL_MASK != 0;
     let is_zombie = field(status, "State:").is_some_and(|state| state.starts_with('Z'));
     is_killed("SigPnd:")
         || is_killed("ShdPnd:")

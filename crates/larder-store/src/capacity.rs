@@ -15,7 +15,7 @@ use bytes::Bytes;
 use larder_core::{ChunkId, Result};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// An eviction shrinks the log to `limit / EVICTION_DIVISOR` bytes below the limit. While it runs,
 /// fetches may exceed the limit by the same amount.
@@ -24,10 +24,9 @@ const EVICTION_DIVISOR: u64 = 8;
 const MAX_FETCH_WAIT: Duration = Duration::from_secs(2);
 /// The maximum time that a local write waits for an eviction on a full disk.
 const MAX_LOCAL_WAIT: Duration = Duration::from_secs(20);
-/// The maximum number of local writes that may wait for `MAX_LOCAL_WAIT` at once. Additional writes
-/// wait only for [`MAX_FETCH_WAIT`], because a mount has just eight request threads, and some
-/// writes run on them.
-const MAX_LOCAL_WAITERS: usize = 4;
+/// After an eviction that made no room, fetches fail without another one for this multiple of its
+/// duration. Otherwise, playing a film on a disk full of pins would scan the index for each chunk.
+const FUTILE_PAUSE_FACTOR: u32 = 10;
 
 /// The reason why the evictor has to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,8 +64,8 @@ struct CapacityState {
     evictions_started: u64,
     /// The value of `evictions_started` when an eviction last finished, successful or not.
     last_finished_eviction: u64,
-    /// The number of local writes that are currently waiting for up to [`MAX_LOCAL_WAIT`].
-    local_waiters: usize,
+    /// See [`FUTILE_PAUSE_FACTOR`].
+    futile_until: Option<Instant>,
     is_shut_down: bool,
 }
 
@@ -80,7 +79,7 @@ impl Capacity {
             block_threshold,
             evictions_started: 0,
             last_finished_eviction: 0,
-            local_waiters: 0,
+            futile_until: None,
             is_shut_down: false,
         };
         let state = Mutex::new(state);
@@ -209,7 +208,7 @@ impl Capacity {
 
     /// Wakes the evictor because `wanted_bytes` of chunks do not fit on the disk. Returns the
     /// number of the eviction to wait for before retrying.
-    fn request_space(&self, wanted_bytes: u64) -> u64 {
+    pub fn request_space(&self, wanted_bytes: u64) -> u64 {
         let mut state = self.state.lock();
         let already_wanted = match state.reason {
             Some(EvictionReason::DiskFull { wanted_bytes }) => wanted_bytes,
@@ -224,9 +223,9 @@ impl Capacity {
         state.evictions_started + 1
     }
 
-    /// Returns true while a local write waits for an eviction.
-    fn has_waiting_writer(&self) -> bool {
-        self.state.lock().local_waiters > 0
+    /// Returns true once the eviction with this number has finished, successfully or not.
+    pub fn has_finished(&self, number: u64) -> bool {
+        self.state.lock().last_finished_eviction >= number
     }
 
     /// Waits up to `max_wait` for eviction `number` to finish. Returns true if it did.
@@ -235,18 +234,8 @@ impl Capacity {
         let is_pending = |state: &mut CapacityState| {
             state.last_finished_eviction < number && !state.is_shut_down
         };
-
-        let is_local_write = max_wait > MAX_FETCH_WAIT;
-        if is_local_write && state.local_waiters < MAX_LOCAL_WAITERS {
-            state.local_waiters += 1;
-            self.changed
-                .wait_while_for(&mut state, is_pending, max_wait);
-            state.local_waiters -= 1;
-        } else {
-            let wait = max_wait.min(MAX_FETCH_WAIT);
-            self.changed.wait_while_for(&mut state, is_pending, wait);
-        }
-
+        self.changed
+            .wait_while_for(&mut state, is_pending, max_wait);
         state.last_finished_eviction >= number
     }
 }
@@ -261,7 +250,7 @@ pub struct CapacityStore {
 
 impl CapacityStore {
     /// Returns the store for reads and local writes. Locally written chunks exist nowhere else yet,
-    /// so they are not subject to backpressure.
+    /// so they may exceed the limit and use the reserve below the floor.
     pub fn for_local_writes(store: Arc<LogStore>, capacity: Arc<Capacity>) -> Self {
         Self {
             store,
@@ -289,31 +278,47 @@ impl CapacityStore {
         }
     }
 
-    /// Runs `write`, which needs `len` bytes of space. If the disk is full, triggers an eviction
-    /// and retries once.
-    fn with_eviction<T>(&self, len: u64, write: impl Fn() -> Result<T>) -> Result<T> {
-        let result = write();
-        let is_full = result.as_ref().is_err_and(|error| error.kind().is_full());
-        if !is_full || !self.could_fit(len)? {
-            return result;
+    /// Runs `write`, which stores `len` bytes. Fetched chunks have to stay above the floor.
+    fn store_chunks<T>(&self, len: u64, write: impl Fn() -> Result<T>) -> Result<T> {
+        if !self.is_for_fetches {
+            return self.with_eviction(len, MAX_LOCAL_WAIT, write);
         }
-        let max_wait = if self.is_for_fetches {
-            MAX_FETCH_WAIT
-        } else {
-            MAX_LOCAL_WAIT
-        };
-        let eviction = self.capacity.request_space(len);
-        if self.capacity.wait_for_eviction(eviction, max_wait) {
+
+        self.capacity.wait_for_capacity(|| self.store.log_bytes())?;
+        self.with_eviction(len, MAX_FETCH_WAIT, || {
+            self.store.check_space(len)?;
             write()
-        } else {
-            result
-        }
+        })
     }
 
-    /// Returns true if `len` bytes would fit on the disk with the whole log evicted.
-    fn could_fit(&self, len: u64) -> Result<bool> {
-        let available_bytes = self.store.available_bytes()?.unwrap_or(u64::MAX);
-        Ok(available_bytes.saturating_add(self.store.log_bytes()?) >= len)
+    /// Runs `write`, which needs `len` bytes of space. If the disk is full, waits up to `max_wait`
+    /// for an eviction, and retries once.
+    fn with_eviction<T>(
+        &self,
+        len: u64,
+        max_wait: Duration,
+        write: impl Fn() -> Result<T>,
+    ) -> Result<T> {
+        let result = write();
+        let is_full = result.as_ref().is_err_and(|error| error.kind().is_full());
+        if !is_full || !self.store.could_fit(len)? {
+            return result;
+        }
+
+        let started_at = Instant::now();
+        let futile_until = self.capacity.state.lock().futile_until;
+        if self.is_for_fetches && futile_until.is_some_and(|until| started_at < until) {
+            return result;
+        }
+
+        let eviction = self.capacity.request_space(len);
+        let has_finished = self.capacity.wait_for_eviction(eviction, max_wait);
+        let result = if has_finished { write() } else { result };
+        if result.is_err() {
+            let pause = FUTILE_PAUSE_FACTOR * started_at.elapsed().min(MAX_FETCH_WAIT);
+            self.capacity.state.lock().futile_until = Some(Instant::now() + pause);
+        }
+        result
     }
 }
 
@@ -334,10 +339,7 @@ impl ChunkStore for CapacityStore {
 
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
         self.capacity.lru.touch(id);
-        if self.is_for_fetches {
-            self.capacity.wait_for_capacity(|| self.store.log_bytes())?;
-        }
-        let outcome = self.with_eviction(body.len() as u64, || self.store.put(lease, id, body))?;
+        let outcome = self.store_chunks(body.len() as u64, || self.store.put(lease, id, body))?;
 
         if let Some(received) = &self.received {
             received.add([*id]);
@@ -349,11 +351,8 @@ impl ChunkStore for CapacityStore {
         for (id, _) in chunks {
             self.capacity.lru.touch(id);
         }
-        if self.is_for_fetches {
-            self.capacity.wait_for_capacity(|| self.store.log_bytes())?;
-        }
         let len: u64 = chunks.iter().map(|(_, body)| body.len() as u64).sum();
-        self.with_eviction(len, || self.store.put_all(lease, chunks))?;
+        self.store_chunks(len, || self.store.put_all(lease, chunks))?;
 
         if let Some(received) = &self.received {
             received.add(chunks.iter().map(|(id, _)| *id));
@@ -393,11 +392,7 @@ impl ChunkStore for CapacityStore {
     }
 
     fn check_space(&self, len: u64) -> Result<()> {
-        self.with_eviction(len, || self.store.check_space(len))
-    }
-
-    fn has_waiting_writer(&self) -> bool {
-        self.capacity.has_waiting_writer()
+        self.with_eviction(len, MAX_LOCAL_WAIT, || self.store.check_space(len))
     }
 }
 
@@ -457,22 +452,5 @@ mod tests {
         assert!(!capacity.wait_for_eviction(eviction, Duration::ZERO));
         capacity.finish_eviction(Some(700));
         assert!(capacity.wait_for_eviction(eviction, Duration::ZERO));
-    }
-
-    #[test]
-    fn reports_waiting_local_writers() {
-        let capacity = Capacity::new(800);
-        let eviction = capacity.request_space(10);
-        assert!(!capacity.has_waiting_writer());
-        std::thread::scope(|scope| {
-            let writer = scope.spawn(|| capacity.wait_for_eviction(eviction, Duration::MAX));
-            while !capacity.has_waiting_writer() {
-                std::thread::yield_now();
-            }
-            assert!(capacity.next_request(Duration::ZERO).is_some());
-            capacity.finish_eviction(Some(700));
-            assert!(writer.join().expect("no panic"));
-        });
-        assert!(!capacity.has_waiting_writer());
     }
 }

@@ -194,12 +194,6 @@ pub trait ChunkStore: Send + Sync {
     fn possess(&self, _ids: &[ChunkId]) -> Result<()> {
         Ok(())
     }
-
-    /// Returns true while a local write is waiting for eviction to free space on a full disk. Other
-    /// writes may then block too. This call takes well under a microsecond.
-    fn has_waiting_writer(&self) -> bool {
-        false
-    }
 }
 
 /// Returns `NoSpace` if fewer than `len` bytes are free.

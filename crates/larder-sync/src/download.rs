@@ -38,7 +38,11 @@ pub struct Download<'a> {
     done_bytes: AtomicU64,
     received_bytes: AtomicU64,
     transfer: Option<&'a LocalTransfer>,
+    check_space: Option<SpaceCheck<'a>>,
 }
+
+/// Checks that the disk has room for a number of bytes.
+type SpaceCheck<'a> = &'a (dyn Fn(u64) -> Result<()> + Sync);
 
 /// A chunk that the local file lacks.
 struct MissingChunk {
@@ -67,12 +71,19 @@ impl<'a> Download<'a> {
             done_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             transfer: None,
+            check_space: None,
         })
     }
 
     /// Also reports the progress to `transfer`.
     pub fn reporting_to(mut self, transfer: &'a LocalTransfer) -> Self {
         self.transfer = Some(transfer);
+        self
+    }
+
+    /// Calls `check_space` before each write, because other downloads fill the same disk.
+    pub(crate) fn checking_space(mut self, check_space: SpaceCheck<'a>) -> Self {
+        self.check_space = Some(check_space);
         self
     }
 
@@ -338,13 +349,17 @@ impl<'a> Download<'a> {
         if body.len() != wanted.length {
             return Err(invalid_manifest_error());
         }
+
+        let written_bytes = body.len() as u64 * wanted.offsets.len() as u64;
+        if let Some(check_space) = self.check_space {
+            check_space(written_bytes)?;
+        }
         for offset in &wanted.offsets {
             file.write_all_at(body, *offset).map_err(local_file_error)?;
         }
 
         // Count the bytes only after the last write. A retry writes all offsets again, and would
         // otherwise count some of them twice.
-        let written_bytes = body.len() as u64 * wanted.offsets.len() as u64;
         self.done_bytes.fetch_add(written_bytes, Ordering::Relaxed);
         Ok(())
     }

@@ -110,6 +110,9 @@ pub struct StatusResponse {
     pub peers: Option<PeersStatus>,
     /// Files that could not be stored, with reasons; `None` if there are none.
     pub not_stored: Option<Vec<String>>,
+    /// The programs whose writes wait for uploads to make room on a device's disk.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub waiting_for_space: Vec<String>,
     /// The files that were open during a crash, and were recovered in the last week.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub interrupted: Vec<String>,
@@ -458,6 +461,7 @@ impl RequestHandler {
                 synced: synced_at.min().flatten().map(rfc3339),
             });
             status.transfers = Some(self.transfers(selected, None)?);
+            status.waiting_for_space = device.backpressure().waiting_programs();
 
             let unsent = status.unsent.get_or_insert_default();
             if selected.is_none() {

@@ -148,6 +148,7 @@ impl Folder {
         settings.max_delete.percent = Some(100);
 
         let deps = FolderDeps {
+            cache: None,
             transfers: larder_sync::LocalTransfers::default(),
             origin: self.origin.clone(),
             project: "home".to_owned(),

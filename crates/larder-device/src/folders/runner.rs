@@ -11,12 +11,14 @@ use larder_client::ApiClient;
 use larder_core::{Error, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_rest_proto::RunOutcome;
+use larder_store::ChunkStore;
 use larder_store::workers::WaitQueue;
 use larder_sync::folder::{OwnFiles, SyncSummary};
 use larder_sync::{FolderChanges, LocalTransfers};
 use parking_lot::Mutex;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -52,11 +54,21 @@ pub(crate) struct FolderEnv {
     pub client: ApiClient,
     pub limiter: Arc<Limiter>,
     pub transfers: LocalTransfers,
+    /// The device's data directory, and the cache in it.
+    pub data: PathBuf,
+    pub cache: Arc<dyn ChunkStore>,
     pub mirrors: Weak<dyn PublishMirrors>,
     pub machine: MachineSettings,
 }
 
 impl FolderEnv {
+    /// Returns the device's cache if evicting from it makes room in the folder `local`.
+    pub fn cache_on_disk_of(&self, local: &Path) -> Option<Arc<dyn ChunkStore>> {
+        let device = |path: &Path| Some(path.metadata().ok()?.dev());
+        let is_same_disk = device(local)? == device(&self.data)?;
+        is_same_disk.then(|| self.cache.clone())
+    }
+
     /// Returns the files that `folder` has to leave out.
     pub fn own_files(&self, folder: &Folder) -> OwnFiles {
         let paths = folder.own_files.iter().map(|path| path.0.clone());

@@ -9,7 +9,7 @@
 
 use super::Mount;
 use super::table::OpenFileTable;
-use super::working_file::WorkingFile;
+use super::working_file::{BlockedWrite, WorkingFile};
 use crate::{Drive, Worker};
 use larder_core::{
     Error, LazyManifest, ManifestRoot, Node, NodeContent, NodeId, Result, SECOND_NS, Stop,
@@ -254,6 +254,17 @@ impl WorkingFile {
         let clock = self.shared.drive.clock();
         let started = clock.monotonic();
         let mut data = self.data.lock();
+        // A new file that waits for space is in the middle of being copied. Recovering it would
+        // leave a fragment behind, such as one of rsync's temporary files.
+        let is_waiting = *self.blocked_write.lock() == Some(BlockedWrite::Waiting);
+        if is_waiting
+            && data.root.size_bytes == 0
+            && let Some(changed_at) = &mut data.changed_at
+        {
+            *changed_at = started.min(*changed_at + CHECK_INTERVAL);
+            return Ok(false);
+        }
+
         let delay = (data.autosave_duration * DELAY_FACTOR).clamp(MIN_DELAY, MAX_DELAY);
         let is_due = data.changed_at.is_some_and(|at| at + delay <= started);
         if !is_due || self.is_removed()? {
@@ -363,7 +374,7 @@ impl WorkingFile {
         }
     }
 
-    fn commit_record(&self, op: Op) -> Result<()> {
+    pub(super) fn commit_record(&self, op: Op) -> Result<()> {
         let drive = &self.shared.drive;
         let commit = Commit::new(drive.now(), vec![op], Durability::Process);
         drive.catalog().commit(commit).map(drop)

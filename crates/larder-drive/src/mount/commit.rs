@@ -50,6 +50,7 @@ struct Snapshot {
     layer: Arc<Layer>,
     base: Base,
     staged: StagingSnapshot,
+    staged_cost: u64,
     /// The start offset and bytes of the append stream, which buffers the data at the end of the
     /// file.
     stream_tail: (u64, Vec<u8>),
@@ -123,6 +124,12 @@ impl WorkingFile {
             result => result,
         };
         self.record_outcome(result.as_ref().err());
+
+        if result.is_ok()
+            && let Err(error) = self.list_if_incomplete()
+        {
+            tracing::warn!(%error, node = self.id.0, "cannot list an incomplete file");
+        }
         result
     }
 
@@ -365,6 +372,7 @@ impl WorkingFile {
             layer,
             base: data.base(),
             staged: data.staging.snapshot(),
+            staged_cost: data.staged_cost,
             stream_tail: (start, bytes),
             mtime: self.live.lock().mtime(),
             lease: self.lease(&mut data),
@@ -523,10 +531,12 @@ impl WorkingFile {
         data.frozen = None;
         data.staged_since_recount = 0;
         data.obsolete_staged_bytes = 0;
+        data.staged_cost = data.staged_cost.saturating_sub(snapshot.staged_cost);
 
         if has_newer_changes {
             let size = data.size;
             data.hole_bytes = data.holes_in(0, size);
+            self.reserve_commit_space(&data);
             return true;
         }
 
@@ -549,6 +559,7 @@ impl WorkingFile {
                 data.stream = None;
             }
         }
+        self.reserve_commit_space(&data);
         false
     }
 

@@ -186,14 +186,12 @@ impl Mount {
         Ok(Arc::new(WorkingFile::new(self.shared.clone(), node, pin)))
     }
 
-    /// Returns true if a write through `handle` may have to wait, either for a server or for space
-    /// on a device's full disk. `offset` is the offset of the write, or `None` for an append.
+    /// Returns true if a write through `handle` may have to wait for a server. `offset` is the
+    /// offset of the write, or `None` for an append.
     pub fn may_wait(&self, handle: Handle, offset: Option<u64>) -> bool {
-        self.drive.chunks().has_waiting_writer()
-            || self
-                .table
-                .handle(handle)
-                .is_ok_and(|open| open.file.may_wait(offset))
+        self.table
+            .handle(handle)
+            .is_ok_and(|open| open.file.may_wait(offset))
     }
 
     /// Writes `data` at `offset`. Returns the number of bytes written, which is less than the

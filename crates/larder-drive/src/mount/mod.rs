@@ -34,6 +34,7 @@ mod files;
 mod final_commit;
 mod group;
 mod id_blocks;
+mod incomplete;
 mod inodes;
 mod live_attrs;
 mod names;
@@ -63,7 +64,7 @@ use larder_store::catalog::Attrs;
 use larder_store::workers::Task;
 pub use live_attrs::Xattr;
 pub use names::Renamed;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 pub use read::{PartialRead, StartedRead};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -304,6 +305,7 @@ impl Drive {
             staging_dir,
             queue,
             autosave_task: Task::new(&autosave::POOL),
+            incomplete_lock: Mutex::default(),
             publications: RwLock::default(),
         });
         let mount = Mount {

@@ -32,6 +32,16 @@ impl Mount {
         open.file.allocate(offset, end, mode)
     }
 
+    /// Returns how many of the `len` bytes at `at` are in holes or past the end of the file.
+    ///
+    /// # Errors
+    /// `Invalid` for an invalid handle; errors from reading the manifest.
+    pub fn unallocated_bytes(&self, at: FileOffset, len: u64) -> Result<u64> {
+        let open = self.table.writer(at.handle)?;
+        let data = open.file.lock_all()?;
+        Ok(data.unallocated_in(at.offset, at.offset.saturating_add(len)))
+    }
+
     /// Returns the start of the next data or hole, at or after `offset`. There is a hole at the end
     /// of every file. Source: lseek(2).
     ///
@@ -195,8 +205,12 @@ impl WorkingFile {
             let needed = self.lock_all()?.unallocated_in(offset, end);
             // Check without holding the file's lock, because the check may wait for garbage
             // collection.
-            self.shared.drive.quota().check_room(needed)?;
-            self.shared.drive.chunks().check_space(needed)?;
+            let drive = &self.shared.drive;
+            drive.quota().check_room(needed)?;
+            // On a device, the request has already been admitted to the disk.
+            if drive.quota().backpressure().is_none() {
+                drive.chunks().check_space(needed)?;
+            }
         }
 
         let mut data = self.lock_for_change()?;

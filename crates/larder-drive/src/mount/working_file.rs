@@ -18,6 +18,7 @@ use larder_core::{Error, ErrorKind, MemoryBudget, Node, NodeId, Result, existing
 use larder_policy::ReadAhead;
 use larder_policy::slicing::Slicing;
 use larder_store::Lease;
+use larder_store::log::SpaceReservation;
 use larder_store::workers::Task;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use std::ops::Range;
@@ -58,6 +59,18 @@ pub(super) struct SharedMountState {
     /// Held for reading while a file is being published. During that time, the file's growth may be
     /// counted twice: in the open file and in the outbox.
     pub publications: RwLock<()>,
+    /// Held while the list of incomplete files is changed.
+    pub incomplete_lock: Mutex<()>,
+}
+
+/// A write for which a device's disk had no space.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BlockedWrite {
+    Waiting,
+    /// The file is incomplete until `offset` is written after all, or the file is emptied.
+    Failed {
+        offset: u64,
+    },
 }
 
 /// A block for the worker thread to split into chunks.
@@ -94,6 +107,9 @@ pub(super) struct WorkingFile {
     pub separate_file_guard: Mutex<Option<WriteGuard>>,
     /// Changed only while `data` is locked.
     pub growth: OpenFileGrowth,
+    /// On a device, the disk space that the next commit needs. Changed only while `data` is locked.
+    commit_space: Option<SpaceReservation>,
+    pub blocked_write: Mutex<Option<BlockedWrite>>,
     /// The key of this file's autosave, if it may have one.
     pub autosave_key: Mutex<Option<Vec<u8>>>,
     /// The number of handles that change the file.
@@ -150,6 +166,12 @@ impl WorkingFile {
             separate_file: Mutex::default(),
             separate_file_guard: Mutex::default(),
             growth: OpenFileGrowth::new(shared.drive.quota().clone()),
+            commit_space: shared
+                .drive
+                .quota()
+                .backpressure()
+                .map(|backpressure| backpressure.reservation()),
+            blocked_write: Mutex::default(),
             autosave_key: Mutex::default(),
             writers: AtomicUsize::new(0),
             retries: AtomicUsize::new(0),
@@ -289,7 +311,11 @@ impl WorkingFile {
     pub fn chunk_on_worker(ChunkJob { file, block, lease }: ChunkJob) {
         let chunked = catch_unwind(AssertUnwindSafe(|| file.chunk_block(&lease, &block)));
         let chunked = chunked.unwrap_or_else(|_| Err(Error::internal("storing a chunk panicked")));
-        let _ = file.data.lock().finish_chunking(block, chunked);
+
+        let mut data = file.data.lock();
+        let _ = data.finish_chunking(block, chunked);
+        file.reserve_commit_space(&data);
+        drop(data);
         file.block_chunked.notify_all();
     }
 
@@ -342,6 +368,13 @@ impl WorkingFile {
                 Err(_) => break,
                 Ok(()) => written += part.len(),
             }
+        }
+
+        let mut blocked = self.blocked_write.lock();
+        if let Some(BlockedWrite::Failed { offset }) = *blocked
+            && at.is_none_or(|at| (at..at + written as u64).contains(&offset))
+        {
+            *blocked = None;
         }
         Ok(written)
     }
@@ -496,8 +529,18 @@ impl WorkingFile {
             self.wait_for_chunking(&mut data);
             data.resize(size)?;
         }
+        if size == 0 {
+            *self.blocked_write.lock() = None;
+        }
         self.record_change(&mut data, size);
         Ok(())
+    }
+
+    /// Keeps other content from taking the disk space that the accepted writes will need.
+    pub fn reserve_commit_space(&self, data: &OpenFileData) {
+        if let Some(reservation) = &self.commit_space {
+            reservation.set(data.commit_cost());
+        }
     }
 
     /// Records that the file has something to publish.
@@ -520,6 +563,7 @@ impl WorkingFile {
         data.live_changed_from = data.live_changed_from.min(offset);
         self.mark_dirty(data);
         self.growth.set(data.growth_bytes(0));
+        self.reserve_commit_space(data);
         self.live.lock().record_write(
             data.size,
             data.size - data.hole_bytes,

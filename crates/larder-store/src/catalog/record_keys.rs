@@ -44,6 +44,9 @@ pub mod settings {
     /// recovery, in the catalog's encoding.
     pub const INTERRUPTED_FILES: &[u8] = b"interrupted-files";
 
+    /// The files that lack a write because a device's disk was full, in the catalog's encoding.
+    pub const INCOMPLETE_FILES: &[u8] = b"incomplete-files";
+
     /// The 32-byte key with which a server encrypts cursors.
     pub const CURSOR_KEY: &[u8] = b"seal-key";
 

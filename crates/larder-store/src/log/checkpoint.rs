@@ -8,9 +8,6 @@ use super::format::superblock::{self, IndexState, Superblock};
 use larder_core::{Error, ErrorKind, Result, Timestamp};
 use std::sync::Arc;
 
-/// A project's cache keeps a disk space reserve only once its log has at least this many bytes.
-const RESERVE_THRESHOLD_BYTES: u64 = 4 << 20;
-
 impl Engine {
     /// Moves all committed changes into the index.
     ///
@@ -137,20 +134,8 @@ impl Engine {
         *superblock = next;
 
         self.tables.write().frozen = None;
-        if self.needs_reserve() {
-            self.reserve.replenish();
-        }
+        self.reserve.replenish();
         Ok(())
-    }
-
-    /// Returns true if the store should keep a disk space reserve. A nearly empty project cache
-    /// does not, because a device may have many such caches.
-    fn needs_reserve(&self) -> bool {
-        let is_small_cache = self.settings.is_cache
-            && self
-                .log_bytes()
-                .is_ok_and(|bytes| bytes < RESERVE_THRESHOLD_BYTES);
-        !is_small_cache
     }
 
     /// Merges tables of the index. Writes can continue during the merge.

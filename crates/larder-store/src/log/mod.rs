@@ -7,6 +7,7 @@
 //! - `segment-list`: the segments that are expected to exist
 //! - `superblock` and `lock`
 //! - `backup-state`: the contents of the backup in an object store, if any (see [`backup`])
+//! - `floor`: the free space that a device leaves on its disk
 //! - `reserve`: disk space that is released when the disk is full
 //! - `staging/`: files being written, which are cleaned up by the code that creates them
 //!
@@ -27,6 +28,7 @@ mod end_marks;
 mod engine;
 mod feed;
 mod feed_index;
+mod floor;
 mod format;
 mod index;
 mod inventory;
@@ -55,6 +57,7 @@ pub(crate) use {
 pub use appender::SyncStats;
 pub use backup_format::fetch_cost_bytes;
 pub use disk::Disk;
+pub use floor::{Headroom, SpaceReservation, floor_bytes};
 pub use inventory::Inventory;
 pub use io_trace::{IoEvent, IoOperation, IoTrace};
 pub use maintenance::access::Throttle;
@@ -295,6 +298,22 @@ impl LogStore {
             return Ok(drive_bytes);
         }
         self.engine.reserve.available_bytes()
+    }
+
+    /// Measures how close the disk is to the point at which new content stops.
+    pub fn headroom(&self) -> Result<Headroom> {
+        self.engine.reserve.headroom()
+    }
+
+    /// Returns an empty reservation, which counts against the [headroom](LogStore::headroom) of a
+    /// cache.
+    pub fn space_reservation(&self) -> SpaceReservation {
+        self.engine.reserve.reservation()
+    }
+
+    /// Returns true unless `len` bytes would not even fit with the whole log evicted.
+    pub fn could_fit(&self, len: u64) -> Result<bool> {
+        Ok(self.free_bytes()?.saturating_add(self.log_bytes()?) >= len)
     }
 
     /// Returns the approximate length of the log in bytes. This is cheap.
@@ -703,6 +722,10 @@ fn open_engine(
             }
             outcome => outcome?,
         }
+    }
+    if settings.is_cache {
+        // Other programs may fill a laptop's disk before the first checkpoint.
+        engine.reserve.replenish();
     }
     Ok(engine)
 }

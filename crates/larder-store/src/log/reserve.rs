@@ -6,6 +6,7 @@
 //! half is for opening the store and for checkpoints.
 
 use super::disk::Disk;
+use super::floor::{Headroom, SpaceReservation, floor_bytes};
 use super::format::position::LogPosition;
 use super::settings::LogSettings;
 use larder_core::{Error, ErrorKind, Result};
@@ -24,6 +25,8 @@ const CATALOG_CHECKS_PER_RESERVE: u64 = 32;
 const CHUNK_CHECKS_PER_RESERVE: u64 = 8;
 /// The size of the reserve file is the reserve size divided by this.
 const FILE_DIVISOR: u64 = 2;
+/// A cache rejects chunks once the free space is down to its floor divided by this.
+const FLOOR_DIVISOR: u64 = 4;
 
 /// The basis on which [`Reserve::check`] decided that a chunk fits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +45,11 @@ pub(crate) struct Reserve {
     reserve_bytes: u64,
     /// The free space that must remain after a chunk is written.
     min_free_bytes: u64,
+    /// For a cache, the free space at which new content stops. Its writers check this themselves,
+    /// because chunks of accepted data may go below it.
+    floor_bytes: Option<u64>,
+    /// The sum of all [`SpaceReservation`]s.
+    accepted_bytes: Arc<AtomicU64>,
     /// Bytes that may be appended before the free space is measured again.
     bytes_until_check: AtomicU64,
     /// The last measurement of [`Reserve::usable_bytes`]: the end of the log and the space in
@@ -56,16 +64,23 @@ impl Reserve {
         let (free, size) = disk.free_and_size_bytes()?;
         let max_bytes = size / DISK_DIVISOR;
         let reserve_bytes = settings.reserve_bytes.min(max_bytes);
-        // Compaction moves the live records of a segment before it deletes the segment. Without
-        // this space, a full disk whose segments are all half full would stay full.
-        let min_free_bytes = reserve_bytes
-            .max(settings.segment_bytes.into())
-            .min(max_bytes);
+        let floor_bytes = settings.is_cache.then(|| floor_bytes(size));
+        let min_free_bytes = match floor_bytes {
+            Some(floor_bytes) => floor_bytes / FLOOR_DIVISOR,
+            // Compaction moves the live records of a segment before it deletes the segment. Without
+            // this space, a full disk whose segments are all half full would stay full.
+            None => reserve_bytes
+                .max(settings.segment_bytes.into())
+                .min(max_bytes),
+        };
+
         let bytes_until_check = AtomicU64::new(0);
         let reserve = Self {
             disk,
             reserve_bytes,
             min_free_bytes,
+            floor_bytes,
+            accepted_bytes: Arc::default(),
             bytes_until_check,
             last_measurement: Mutex::new(None),
         };
@@ -110,16 +125,41 @@ impl Reserve {
         }
     }
 
-    /// Returns how many bytes of chunks [`Reserve::check`] still accepts.
+    /// Returns how many more bytes of new content fit.
     pub(crate) fn available_bytes(&self) -> Result<u64> {
-        Ok(self.disk.free_bytes()?.saturating_sub(self.min_free_bytes))
+        Ok(self.headroom()?.above_floor())
     }
 
-    /// Returns how many bytes have to be freed before [`Reserve::check`] accepts `len` more bytes
-    /// of chunks.
+    /// Measures how close the disk is to the point at which new content stops.
+    pub(crate) fn headroom(&self) -> Result<Headroom> {
+        let Some(floor_bytes) = self.floor_bytes else {
+            return Ok(Headroom {
+                free_bytes: self.disk.free_bytes()?,
+                floor_bytes: self.min_free_bytes,
+            });
+        };
+
+        // In this order, data that is stored in between counts twice instead of not at all.
+        let accepted_bytes = self.accepted_bytes.load(Ordering::Relaxed);
+        let refill_bytes = (self.reserve_bytes / FILE_DIVISOR).saturating_sub(self.file_bytes());
+        let free_bytes = self.disk.free_bytes()?;
+        Ok(Headroom {
+            free_bytes: free_bytes.saturating_sub(accepted_bytes + refill_bytes),
+            floor_bytes,
+        })
+    }
+
+    pub(crate) fn reservation(&self) -> SpaceReservation {
+        SpaceReservation::new(self.accepted_bytes.clone())
+    }
+
+    /// Returns how many bytes have to be freed before `len` more bytes of new content fit.
     pub(crate) fn shortfall(&self, len: u64) -> Result<u64> {
         // Freed space first fills the reserve file, if that is too short.
-        let needed = self.min_free_bytes + self.reserve_bytes / FILE_DIVISOR + len;
+        let kept_bytes = self.floor_bytes.unwrap_or(self.min_free_bytes)
+            + self.accepted_bytes.load(Ordering::Relaxed)
+            + self.reserve_bytes / FILE_DIVISOR;
+        let needed = kept_bytes.saturating_add(len);
         Ok(needed.saturating_sub(self.disk.free_bytes()? + self.file_bytes()))
     }
 

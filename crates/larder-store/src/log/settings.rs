@@ -1,6 +1,7 @@
 //! A store's settings, and the dependencies that the application must provide. Servers use the
 //! defaults, and devices use `larder_sync::evictor::log_settings`.
 
+use super::floor::floor_bytes;
 use super::io_trace::IoTrace;
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ pub struct LogSettings {
     /// file system.
     pub reserve_bytes: u64,
     /// True if the store is a cache: a server also has its content, except for unsent local
-    /// changes.
+    /// changes. A cache leaves a [floor](floor_bytes) of free space for other programs.
     pub is_cache: bool,
 }
 
@@ -42,15 +43,23 @@ const HEADROOM_DISK_DIVISOR: u64 = 64;
 /// The limit from [`HEADROOM_DISK_DIVISOR`] is never less than this, because checkpoints need space
 /// too.
 const MIN_HEADROOM_BYTES: u64 = 20 << 20;
+/// A segment of a cache is limited to the size of the file system divided by this, so that a
+/// compaction needs only a small part of the space below the floor.
+const CACHE_SEGMENT_DISK_DIVISOR: u64 = 400;
 
 impl LogSettings {
     /// Returns these settings, adapted to a file system of `disk_bytes`.
     pub(crate) fn for_file_system(self, disk_bytes: u64) -> Self {
-        let max_bytes = (disk_bytes / HEADROOM_DISK_DIVISOR).max(MIN_HEADROOM_BYTES);
+        let mut max_bytes = (disk_bytes / HEADROOM_DISK_DIVISOR).max(MIN_HEADROOM_BYTES);
+        let mut reserve_bytes = self.reserve_bytes.min(max_bytes);
+        if self.is_cache {
+            max_bytes = (disk_bytes / CACHE_SEGMENT_DISK_DIVISOR).max(MIN_SEGMENT_BYTES);
+            reserve_bytes = reserve_bytes.min(floor_bytes(disk_bytes));
+        }
+
         let segment_bytes = self
             .segment_bytes
             .min(u32::try_from(max_bytes).unwrap_or(u32::MAX));
-        let reserve_bytes = self.reserve_bytes.min(max_bytes);
         Self {
             segment_bytes,
             reserve_bytes,

@@ -164,8 +164,4 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
         }
         self.possession.add(self.project, ids)
     }
-
-    fn has_waiting_writer(&self) -> bool {
-        self.shared().has_waiting_writer()
-    }
 }

@@ -426,7 +426,10 @@ impl Job<'_> {
         };
         self.listed.check()?;
         let (_, partial) = self.root.open_staging_file(&self.path, content)?;
-        let download = Download::new(self.origin, node, content)?.reporting_to(&self.listed);
+        let check_space = |bytes| self.root.check_space(&self.path, bytes);
+        let download = Download::new(self.origin, node, content)?
+            .reporting_to(&self.listed)
+            .checking_space(&check_space);
 
         // Starting over for each version would never finish a file that is saved often.
         if let Some((_, old_content)) = self.superseded.as_ref().and_then(PlannedCopy::remote_file)

@@ -11,6 +11,7 @@ use larder_core::{DrivePath, Error, ErrorCode, ErrorKind, Name, Node, NodeId, Re
 use larder_device_proto::{Origin, SplitProject};
 use larder_drive::Clock;
 use larder_policy::folder_sync::{ItemId, MaxDelete, Options};
+use larder_store::ChunkStore;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,8 @@ pub struct FolderDeps {
     pub ids: SharedIds,
     /// Lists the files that are copied, and says which of them are paused.
     pub transfers: LocalTransfers,
+    /// The device's cache, if it is on the same disk as the folder. It shrinks to make room.
+    pub cache: Option<Arc<dyn ChunkStore>>,
     /// The source of time.
     pub clock: Clock,
     /// Returns the name of the trash subfolder for a run at the given time.

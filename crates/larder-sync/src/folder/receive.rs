@@ -59,12 +59,12 @@ impl RoundControl<'_, '_> {
 impl ReceiveControl for RoundControl<'_, '_> {
     fn prepare(&self) -> Result<Option<File>> {
         let size_bytes = self.download.size_bytes();
+        let root = &self.round.root;
+        root.check_space(self.path, size_bytes - self.download.done_bytes())?;
+
         if size_bytes < SMALL_FILE_BYTES {
             return Ok(None);
         }
-
-        let root = &self.round.root;
-        root.check_space(self.path, size_bytes - self.download.done_bytes())?;
         Ok(root.entry(self.path).and_then(|entry| entry.open()).ok())
     }
 
@@ -334,8 +334,10 @@ impl Round<'_> {
                 staged = entry;
 
                 let file = partial.file();
-                let download =
-                    Download::new(self.origin, node, manifest_root)?.reporting_to(&transfer);
+                let check_space = |bytes| self.root.check_space(path, bytes);
+                let download = Download::new(self.origin, node, manifest_root)?
+                    .reporting_to(&transfer)
+                    .checking_space(&check_space);
                 self.complete_download(path, &download, &transfer, file, receiver)?;
                 entry::set_file_attributes(file, &wanted, self.with_xattrs)
                     .and_then(|()| flush(file))
@@ -471,6 +473,12 @@ impl Round<'_> {
                     .list(self.root, path, Side::Local, size_bytes);
                 files.push((NodeId(id.number), manifest_root, transfer));
             }
+        }
+
+        // On a full disk, each file is checked before it is requested.
+        let batch_bytes = files.iter().map(|(_, root, _)| root.allocated_bytes).sum();
+        if self.root.check_space(b"the folder", batch_bytes).is_err() {
+            return;
         }
 
         let files: Vec<_> = files

@@ -13,6 +13,8 @@ use crate::part_file::{PART_SUFFIX, supports_syncfs};
 use larder_core::{ChunkId, Error, ErrorKind, ManifestRoot, Result, Timestamp};
 use larder_policy::folder_sync::path::{join, name, parent};
 use larder_policy::folder_sync::{ChangeToken, ItemId, LocalAliases, TreePath};
+use larder_store::ChunkStore;
+use larder_store::log::floor_bytes;
 use parking_lot::{Mutex, RwLock};
 use rustix::fd::OwnedFd;
 use rustix::fs::{self, FileType, Mode, OFlags, RawDir};
@@ -66,6 +68,8 @@ pub(super) struct LocalRoot {
     stat: EntryStat,
     /// Whether paths may lead into other file systems.
     pub(super) may_cross_mounts: bool,
+    /// The device's cache, if it is on the same disk.
+    pub(super) cache: Option<Arc<dyn ChunkStore>>,
     /// The name of this run's trash subfolder.
     pub(super) trash_name: String,
     /// Total size of the items that this run has moved to the trash.
@@ -107,6 +111,7 @@ impl LocalRoot {
             dir,
             stat,
             may_cross_mounts: false,
+            cache: None,
             trash_name,
             trashed_bytes: AtomicU64::new(0),
             probe_lock: Mutex::default(),
@@ -446,17 +451,26 @@ impl LocalRoot {
         Ok(listed.unwrap_or_else(|| name.to_vec()))
     }
 
-    /// Checks that the disk has enough free space for a file.
+    /// Checks that `size_bytes` fit above the disk's floor, after evicting cached content if needed.
     ///
     /// # Errors
     /// `NoSpace`, or any local I/O error.
     pub(super) fn check_space(&self, path: &[u8], size_bytes: u64) -> Result<()> {
         let disk = fs::fstatvfs(&self.dir).map_err(|e| Self::io_error(path, e.into()))?;
-        if size_bytes > disk.f_bavail.saturating_mul(disk.f_frsize) {
-            return Err(Error::new(
-                ErrorKind::NoSpace,
-                "the local disk has no space for it",
-            ));
+        let floor_bytes = floor_bytes(disk.f_blocks.saturating_mul(disk.f_frsize));
+        let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+
+        let fits = match &self.cache {
+            Some(cache) => cache.check_space(size_bytes).is_ok(),
+            // Some FUSE file systems do not report their size.
+            None => disk.f_blocks == 0 || size_bytes <= free_bytes.saturating_sub(floor_bytes),
+        };
+        if !fits {
+            let message = format!(
+                "the local disk has no space for it, because {} MiB have to stay free",
+                floor_bytes >> 20
+            );
+            return Err(Error::new(ErrorKind::NoSpace, message));
         }
         Ok(())
     }

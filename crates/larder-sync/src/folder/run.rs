@@ -716,11 +716,13 @@ impl FolderSync {
 
     /// Opens the local folder. `trash_name` is the name of the trash subfolder for this run.
     pub(super) fn open_root(&self, trash_name: String) -> Result<LocalRoot> {
-        LocalRoot::open(
+        let mut root = LocalRoot::open(
             &self.deps.local,
             trash_name,
             self.journal.lock().aliases().clone(),
-        )
+        )?;
+        root.cache.clone_from(&self.deps.cache);
+        Ok(root)
     }
 
     fn remote_tree<'a>(

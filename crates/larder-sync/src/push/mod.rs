@@ -33,6 +33,7 @@ use crate::{ConflictPolicy, LabelFn, Mirror, SyncDeps};
 use chunk_upload::ChunkUploader;
 pub(crate) use chunk_upload::fitting_request_bytes;
 use larder_core::{Error, ErrorKind, Result, Timestamp};
+use larder_drive::backpressure::UploadOutlook;
 use larder_drive::{Stoppable, Worker};
 use larder_policy::push::{BATCH_WINDOW, PushEvent};
 use larder_store::workers::{Pool, Task, WaitQueue};
@@ -52,6 +53,8 @@ const UNSAVED_RETRY_DELAY: Duration = Duration::from_secs(1);
 const UNSAVED_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often work that cannot start, such as held changes, is looked at again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often an unreachable server is tried while a writer waits for disk space.
+const URGENT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 static POOL: Pool = Pool::new("larder-push", 4, 64);
 
@@ -135,8 +138,16 @@ struct PushState {
     waiters: usize,
     /// Whether the next step should send everything without delay.
     flush_requested: bool,
-    /// The kind and the message of the error that has stalled the changes.
-    stall: Option<(ErrorKind, String)>,
+    stall: Option<Stall>,
+}
+
+/// The last failure of the changes that are still unsent.
+struct Stall {
+    kind: ErrorKind,
+    reason: String,
+    at: Instant,
+    /// The bytes that had been uploaded by then.
+    sent_bytes: u64,
 }
 
 impl Pusher {
@@ -207,7 +218,10 @@ impl Pusher {
         } else if let Some(reason) = self.uploads().pause_reason()? {
             (None, Some(reason))
         } else {
-            state.stall.clone().unzip()
+            let stall = state.stall.as_ref();
+            stall
+                .map(|stall| (stall.kind, stall.reason.clone()))
+                .unzip()
         };
 
         Ok(PushStatus {
@@ -279,6 +293,31 @@ impl Pusher {
                 return Ok(true);
             }
         }
+    }
+
+    /// Sends the outbox without the usual delays, because a writer is waiting for its disk space.
+    /// Returns how the upload is going.
+    pub fn expedite(&self) -> Result<UploadOutlook> {
+        let is_sent = self.shared.mirror.queue_state()?.len == 0;
+        if is_sent || self.shared.chunk_upload.hold().is_some() || self.needs_user()? {
+            return Ok(UploadOutlook::Stopped);
+        }
+
+        let mut state = self.shared.state.lock();
+        state.flush_requested = true;
+        self.shared.task.wake();
+        let Some(stall) = &state.stall else {
+            return Ok(UploadOutlook::Progressing);
+        };
+        // A stall is cleared only when a whole batch has been sent, which can take hours.
+        if self.shared.chunk_upload.sent_bytes() > stall.sent_bytes {
+            return Ok(UploadOutlook::Progressing);
+        }
+
+        if stall.kind == ErrorKind::Unavailable && stall.at.elapsed() >= URGENT_RETRY_INTERVAL {
+            state.retry_requested = true;
+        }
+        Ok(UploadOutlook::Failing)
     }
 
     /// Returns true if the unsent changes are held or paused, so that waiting would not help.
@@ -479,11 +518,24 @@ impl PushTask {
 
     fn record_stall(&self, error: &Error) {
         let mut state = self.state.lock();
-        let stall = Some((error.kind(), error.to_string()));
-        if !state.stopped && state.stall != stall {
+        if state.stopped {
+            return;
+        }
+
+        let reason = error.to_string();
+        if state
+            .stall
+            .as_ref()
+            .is_none_or(|last| last.reason != reason)
+        {
             tracing::warn!(%error, "upload stalled");
-            state.stall = stall;
             self.wakeup.notify_all();
         }
+        state.stall = Some(Stall {
+            kind: error.kind(),
+            reason,
+            at: Instant::now(),
+            sent_bytes: self.chunk_upload.sent_bytes(),
+        });
     }
 }

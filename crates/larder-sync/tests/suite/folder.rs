@@ -111,6 +111,7 @@ impl Device {
 
     fn open(&self) -> FolderSync {
         let deps = FolderDeps {
+            cache: None,
             transfers: self.transfers.clone(),
             origin: self.server.clone(),
             project: "home".to_owned(),

@@ -101,6 +101,13 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
             format!("rejected until the server grants new IDs: {reason}"),
         );
     }
+    if !status.waiting_for_space.is_empty() {
+        let programs = status.waiting_for_space.join(", ");
+        fields.add(
+            "Waiting",
+            format!("{programs}, until uploads make room on the disk"),
+        );
+    }
     fields.add_each("Not stored", status.not_stored.iter().flatten());
     let interrupted = status
         .interrupted

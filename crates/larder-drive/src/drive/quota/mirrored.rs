@@ -5,11 +5,12 @@
 //! less the growth in the outbox and in open files.
 
 use super::Quota;
+use crate::backpressure::Backpressure;
 use larder_core::{Error, ErrorKind, Result};
 use larder_device_proto::QuotaSpace;
 use parking_lot::Mutex;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// How long writes are rejected without asking a server that has failed to respond.
@@ -24,6 +25,7 @@ pub(super) struct MirroredQuota {
     open_bytes: AtomicU64,
     /// The monotonic time before which the server is not asked again.
     retry_at: Mutex<Duration>,
+    backpressure: OnceLock<Arc<Backpressure>>,
 }
 
 /// Counts the unpublished growth of one open file against the quota, until it is dropped.
@@ -53,6 +55,16 @@ impl Drop for OpenFileGrowth {
 }
 
 impl Quota {
+    /// Makes the project's mounts ask `backpressure` for disk space. Call this before mounting.
+    pub fn set_backpressure(&self, backpressure: Arc<Backpressure>) {
+        self.mirrored.backpressure.get_or_init(|| backpressure);
+    }
+
+    /// Returns the service that admits writes to a device's disk, or `None` on a server.
+    pub fn backpressure(&self) -> Option<&Arc<Backpressure>> {
+        self.mirrored.backpressure.get()
+    }
+
     /// Sets the quota usage that the server reported for the mirrored project. `None` means no
     /// quota.
     pub fn set_server_space(&self, space: Option<QuotaSpace>) {

@@ -9,7 +9,7 @@ use crate::WriteGuard;
 use crate::drive::temp_file::StagingDir;
 use larder_core::{
     Error, ErrorKind, LazyManifest, MINUTE_NS, ManifestEntry, ManifestRoot, MemoryBudget,
-    Reservation, Result, Timestamp,
+    Reservation, Result, Timestamp, chunker,
 };
 use larder_store::Lease;
 use layer::{BackingStore, Fragment, Layer};
@@ -138,6 +138,8 @@ pub(super) struct OpenFileData {
     /// The number of staged bytes that autosaves have stored, but could not free because the file
     /// was being written.
     pub obsolete_staged_bytes: u64,
+    /// The estimated size in bytes of the chunks that the staged writes will become.
+    pub staged_cost: u64,
     /// Protects chunks that neither a commit nor an autosave refers to yet.
     pub lease: Option<Arc<Lease>>,
     /// Increases with every change.
@@ -185,6 +187,7 @@ impl OpenFileData {
             staging,
             staged_since_recount: 0,
             obsolete_staged_bytes: 0,
+            staged_cost: 0,
             lease: None,
             generation: 0,
             committed_generation: 0,
@@ -288,6 +291,7 @@ impl OpenFileData {
     pub fn stage(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
         self.staging.write(offset, bytes)?;
         self.staged_since_recount += bytes.len() as u64;
+        let range_count = self.live.len();
         if offset > self.size {
             self.overlay(Fragment {
                 offset: self.size,
@@ -300,7 +304,22 @@ impl OpenFileData {
             len: bytes.len() as u64,
             backing: BackingStore::Staged,
         });
+
+        self.staged_cost += bytes.len() as u64;
+        if self.live.len() > range_count {
+            // Even one changed byte replaces a whole chunk, and is more likely to hit a large one.
+            self.staged_cost += 2 * chunker::AVG_BYTES as u64;
+        }
         Ok(())
+    }
+
+    /// Estimates how many bytes of chunks the next commit will store.
+    pub fn commit_cost(&self) -> u64 {
+        let buffered_bytes = match &self.stream {
+            Some(stream) if stream.dirty => stream.end() - stream.start(),
+            _ => 0,
+        };
+        (self.staged_cost + buffered_bytes).min(self.size - self.hole_bytes)
     }
 
     /// Writes bytes that end in or after the stream, without blocking. Returns false if the memory
@@ -384,6 +403,7 @@ impl OpenFileData {
                 self.staging.write(at, bytes)?;
                 at += bytes.len() as u64;
             }
+            self.staged_cost += end - start;
             self.live.insert(Fragment {
                 offset: start,
                 len: end - start,
@@ -406,7 +426,7 @@ impl OpenFileData {
         };
         let start = last_byte.offset.checked_sub(u64::from(skip))?;
         let ends_with_chunk = u64::from(skip) + 1 == u64::from(chunk_len);
-        let can_grow = (chunk_len as usize) < larder_core::chunker::MAX_BYTES;
+        let can_grow = (chunk_len as usize) < chunker::MAX_BYTES;
         if !ends_with_chunk || !can_grow {
             return None;
         }

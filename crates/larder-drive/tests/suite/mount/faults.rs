@@ -132,8 +132,4 @@ impl ChunkStore for FaultyChunks {
     fn available_bytes(&self) -> Result<Option<u64>> {
         Ok(self.full.load(Ordering::Acquire).then_some(0))
     }
-
-    fn has_waiting_writer(&self) -> bool {
-        !self.gate.lock().waiting.is_empty()
-    }
 }

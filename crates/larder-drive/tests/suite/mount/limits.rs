@@ -64,28 +64,6 @@ fn files_can_be_truncated_on_a_full_disk() {
 }
 
 #[test]
-fn a_write_may_wait_while_another_waits_for_space() {
-    let world = World::new(Backend::Memory);
-    let (_, handle) = world.create("file");
-    let (_, other) = world.create("other");
-    world
-        .mount
-        .write(other, 0, b"bytes")
-        .expect("the file is written");
-    let may_wait = || world.mount.may_wait(handle, Some(0));
-    assert!(!may_wait());
-    world.chunks.close_gate();
-    let while_blocked = std::thread::scope(|scope| {
-        scope.spawn(|| world.mount.flush(other).expect("the file is published"));
-        world.chunks.wait_for_blocked_writer();
-        let while_blocked = may_wait();
-        world.chunks.open_gate();
-        while_blocked
-    });
-    assert_eq!((while_blocked, may_wait()), (true, false));
-}
-
-#[test]
 fn a_write_that_fails_changes_nothing() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let staging = folder.path().join("staging");

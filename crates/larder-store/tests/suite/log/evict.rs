@@ -117,19 +117,13 @@ fn marked_leased_and_newly_used_chunks_are_not_evicted() {
 }
 
 #[test]
-fn an_empty_mirror_reserves_no_disk_space() {
+fn a_new_cache_reserves_disk_space() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let settings = LogSettings {
         is_cache: true,
         ..SMALL
     };
-    let store = LogStore::open(folder.path(), settings, &log_deps()).expect("the store opens");
+    let _store = LogStore::open(folder.path(), settings, &log_deps()).expect("the store opens");
     let reserve = folder.path().join("reserve");
-    set(&store, "name", Some(b"value"));
-    store.checkpoint().expect("the index is written");
-    assert!(!reserve.exists());
-    (0..250).for_each(|i| _ = put(&store, &body(i)));
-    set(&store, "name", Some(b"another value"));
-    store.checkpoint().expect("the index is written");
     assert!(reserve.exists(), "files can be deleted on a full disk");
 }
