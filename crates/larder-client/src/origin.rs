@@ -518,6 +518,7 @@ impl Origin for HttpOrigin {
             cursor,
             more: changes.more,
             space,
+            free_mib: changes.free_mib,
             locks: changes
                 .locks
                 .iter()

@@ -70,6 +70,7 @@ fn changes_after(
                 cursor,
                 more,
                 space: space(drive, service.usage_scope)?,
+                free_mib: free_mib(drive),
                 locks: Vec::new(),
             });
         }
@@ -77,6 +78,11 @@ fn changes_after(
         // The response would be too large, so try again with half as many entries.
         limit = count.min(limit).div_ceil(2).max(1);
     }
+}
+
+/// Returns the free space of the server, which the device's user also sees over WebDAV.
+pub(crate) fn free_mib(drive: &Drive) -> Option<u64> {
+    drive.quota().free_bytes().ok().map(|bytes| bytes >> 20)
 }
 
 /// Returns the project's space usage if it has a quota. These are the same numbers that the

@@ -1,6 +1,6 @@
 //! Tells a device which of its projects are unchanged, so that they need no request of their own.
 
-use crate::changes::space;
+use crate::changes::{free_mib, space};
 use crate::device_id;
 use http::{Response, request};
 use larder_api_common::notifications::check_feed;
@@ -79,5 +79,6 @@ fn check_project(
     Ok(Some(WireUnchanged {
         cursor: project.encode_cursor(&feed.end)?,
         space: space(drive, handle.usage_audience)?,
+        free_mib: free_mib(drive),
     }))
 }

@@ -89,6 +89,9 @@ pub struct WireChanges {
     /// The project's quota usage, or `None` if it has no quota.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub space: Option<WireSpace>,
+    /// The free space of the server in whole MiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub free_mib: Option<u64>,
     /// On the last page, the locks that block changes by this device.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<WireLock>,
@@ -110,6 +113,9 @@ pub struct WireUnchanged {
     /// The quota usage, if the project has a quota.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub space: Option<WireSpace>,
+    /// The free space of the server in whole MiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub free_mib: Option<u64>,
 }
 
 /// The quota usage of a project.

@@ -121,6 +121,8 @@ pub struct FeedPage {
     pub more: bool,
     /// The project's quota usage, or `None` if it has no quota.
     pub space: Option<QuotaSpace>,
+    /// The free space of the server in whole MiB, if it is known.
+    pub free_mib: Option<u64>,
     /// On the last page, the locks that block changes by this device.
     pub locks: Vec<RemoteLock>,
 }

@@ -345,6 +345,12 @@ impl FollowTask {
     /// Applies a page of changes. After the last page, also fetches the rules, and returns true.
     fn follow(&self, work: &Work) -> Result<bool> {
         let mirror = &self.deps.mirror;
+        if let Some((_, unchanged)) = &work.unchanged {
+            self.deps
+                .drive
+                .quota()
+                .set_server_free_mib(unchanged.free_mib);
+        }
         let is_unchanged = match &work.unchanged {
             Some((position, unchanged)) if !work.reads_feed => mirror.skip_unchanged(
                 &parse_cursor(&position.after)?,

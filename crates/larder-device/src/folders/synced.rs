@@ -100,7 +100,7 @@ pub(super) fn run(
         own_files: env.own_files(folder),
         data_dir: pair.data.clone(),
         transfers: env.transfers.clone(),
-        cache: env.cache_on_disk_of(&runner.folder.local),
+        cache: env.cache_on_disk_of(&folder.local),
         clock: Clock::system(),
         trash_folder_name,
         random: random::fill,

@@ -196,13 +196,19 @@ impl Quota {
     }
 
     /// Returns the used and available space as shown to `audience`. The available quota (see
-    /// [`Quota::space`]) is capped at the free disk space.
+    /// [`Quota::space`]) is capped at the free space of the server. Until a device has reached its
+    /// server, the device's own disk counts instead.
     pub fn usage_for(&self, audience: Audience) -> Result<Usage> {
         let Counts {
             nodes,
             allocated_bytes,
         } = self.catalog.counts()?;
-        let free_bytes = self.free_bytes()?;
+        // File managers refuse to copy more than this, although uploads would keep making room.
+        let server_free_bytes = *self.mirrored.server_free_bytes.lock();
+        let free_bytes = match server_free_bytes {
+            Some(bytes) => bytes,
+            None => self.free_bytes()?,
+        };
         let (used_bytes, available_bytes) = match self.space(audience)? {
             Some(space) => (space.used_bytes, space.available_bytes.min(free_bytes)),
             // A shared quota may apply that this audience does not see. Exclude deleted files here

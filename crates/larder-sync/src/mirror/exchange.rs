@@ -89,6 +89,7 @@ impl Mirror {
             cursor,
             more,
             space,
+            free_mib,
             locks,
         } = page?;
         let acknowledged = self.acknowledged_cursor()?;
@@ -96,6 +97,9 @@ impl Mirror {
             self.check_acknowledged(last, &cursor)?;
         }
         self.set_space(space);
+        if let Some(drive) = self.drive.get().and_then(Weak::upgrade) {
+            drive.quota().set_server_free_mib(free_mib);
+        }
         if !more {
             *self.remote_locks.lock() = locks;
         }

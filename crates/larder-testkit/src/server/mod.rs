@@ -442,6 +442,7 @@ impl Origin for Server {
             cursor,
             more,
             space: *self.space.lock(),
+            free_mib: None,
             locks: Vec::new(),
         })
     }

@@ -21,6 +21,8 @@ const REFRESH_RETRY_DELAY: Duration = Duration::from_secs(60);
 pub(super) struct MirroredQuota {
     /// The usage on the server, or `None` if no quota is known.
     server_space: Mutex<Option<QuotaSpace>>,
+    /// The free space of the server, if it has been reported since startup.
+    pub(super) server_free_bytes: Mutex<Option<u64>>,
     /// The sum of all [`OpenFileGrowth`]s.
     open_bytes: AtomicU64,
     /// The monotonic time before which the server is not asked again.
@@ -69,6 +71,11 @@ impl Quota {
     /// quota.
     pub fn set_server_space(&self, space: Option<QuotaSpace>) {
         *self.mirrored.server_space.lock() = space;
+    }
+
+    /// Sets the free space that the server reported, in MiB.
+    pub fn set_server_free_mib(&self, mib: Option<u64>) {
+        *self.mirrored.server_free_bytes.lock() = mib.map(|mib| mib.saturating_mul(1 << 20));
     }
 
     /// Returns true on a device whose project is known to have a quota.

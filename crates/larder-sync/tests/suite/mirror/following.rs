@@ -79,6 +79,7 @@ fn an_unchanged_project_reconnects_without_a_request() {
         let unchanged = WireUnchanged {
             cursor: position.after.clone(),
             space: None,
+            free_mib: None,
         };
         follower.notify_checked(position.clone(), Some(unchanged));
         wait_for(|| follower.failure().is_none());
