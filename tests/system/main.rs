@@ -101,6 +101,7 @@ mod devices {
     mod random_kills;
     mod rules;
     mod schedules;
+    mod small_disk;
     mod times;
     mod torture;
     mod transfer_list;

@@ -316,18 +316,16 @@ fn unstored_file_reuses_the_space_of_deleted_files() {
     world.shut_down(device);
 }
 
-/// Writes a new file while the device's disk is full. The file is created before the disk is
-/// filled, because otherwise there might be no space for its name, and thus no file to store or
-/// lose.
+/// Writes a new file, and fills the device's disk before the accepted data has been stored.
 fn write_on_full_disk(world: &RemoteWorld, name: &str, body: &[u8]) -> std::io::Result<()> {
     let mut file = File::create(world.file(name))?;
     file.sync_all()?;
+    file.write_all(body)?;
     let mut ballast =
         File::create(world.device.data_dir().join("ballast")).expect("file was created");
     for block_size in [1 << 20, 4096, 1] {
         while ballast.write_all(&vec![7; block_size]).is_ok() {}
     }
-    file.write_all(body)?;
     file.sync_all()
 }
 
@@ -357,7 +355,7 @@ fn every_command_reports_files_rejected_by_a_full_disk() {
             .device
             .run(&["push", &mount, "--wait", "--timeout", "20"], 60)
     };
-    let body = world.random_bytes(16 * MIB);
+    let body = world.random_bytes(2 * MIB);
     let error = write_on_full_disk(&world, "large", &body).expect_err("the disk is full");
     assert_eq!(error.raw_os_error(), Some(libc::ENOSPC), "{error}");
     assert!(
@@ -394,8 +392,7 @@ fn every_command_reports_files_rejected_by_a_full_disk() {
     assert!(read_from_server(&world, "large") == world.read("large").expect("the file is read"));
     assert!(world.device.json(&["status"], 30)["not_stored"].is_null());
     // Unmounting reports what is lost.
-    write_on_full_disk(&world, "lost", &world.random_bytes(16 * MIB))
-        .expect_err("the disk is full");
+    write_on_full_disk(&world, "lost", &world.random_bytes(2 * MIB)).expect_err("the disk is full");
     let unmounted = world.device.run(&["umount", &mount], 60);
     assert!(
         unmounted.code() != 0 && unmounted.stderr.contains("/lost"),

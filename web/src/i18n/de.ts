@@ -731,6 +731,7 @@ export const features: FeatureTexts = {
         project_gone: "Ein Projekt ist nicht mehr da",
         project_unavailable: "Ein Projekt lässt sich nicht öffnen",
         disk_full: "Ein Datenträger ist voll",
+        incomplete: "Eine Datei ist unvollständig",
         quota_full: "Das Kontingent ist voll",
         held: "Änderungen warten auf deine Entscheidung",
         rejected: "Eine Änderung wurde abgelehnt",

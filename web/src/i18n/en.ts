@@ -733,6 +733,7 @@ export const features = {
         project_gone: "A project is gone",
         project_unavailable: "A project cannot be opened",
         disk_full: "A disk is full",
+        incomplete: "A file is incomplete",
         quota_full: "The quota is full",
         held: "Changes are waiting for your decision",
         rejected: "A change was rejected",
