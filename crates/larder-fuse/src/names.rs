@@ -205,7 +205,13 @@ impl View {
         let removed =
             self.mount
                 .rmdir(&args.actor, self.folder(args.ino), &to_name(&args.name)?)?;
+        let id = removed.id;
         self.remember_unlinked(removed);
+
+        // A folder with excluded files is only hidden.
+        if self.drive.has_rules() && self.mount.node(id).is_ok_and(|folder| folder.nlink > 0) {
+            self.mount.inodes().renumber_folder(id);
+        }
         Ok(())
     }
 

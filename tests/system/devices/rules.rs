@@ -144,10 +144,7 @@ fn excluded_folder_disappears_from_every_frontend() {
         is_missing(&photo) && names(&world.file("Photos")).is_empty()
     });
     assert_eq!(list_names(&mut client, "Photos"), Vec::<String>::new());
-    assert_eq!(
-        errno(fs::remove_dir(world.file("Photos"))),
-        Some(Errno::NOTEMPTY.raw_os_error())
-    );
+    fs::remove_dir(world.file("Photos")).expect("the folder disappears from the mount");
     assert_eq!(
         status(&mut client, "DELETE", "/dav/home/Photos", b""),
         409,
@@ -163,6 +160,48 @@ fn excluded_folder_disappears_from_every_frontend() {
     wait_until(&world, || {
         names(&world.device.mount_point()) == ["Photos", "Videos"] && fs::metadata(&film).is_ok()
     });
+    world.shut_down(device);
+}
+
+#[test]
+fn a_removed_folder_keeps_its_excluded_files_and_returns_with_a_visible_one() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    for folder in ["trip", "trip/day"] {
+        world.send("MKCOL", folder, &[]);
+        world.put(&format!("{folder}/one.raw"), b"excluded");
+        world.put(&format!("{folder}/one.jpg"), b"visible");
+    }
+    let device = world.mount();
+    rules(&world, &["add", "exclude *.raw"]);
+    let trip = world.file("trip");
+    assert_eq!(names(&trip), ["day", "one.jpg"]);
+    assert_eq!(names(&trip.join("day")), ["one.jpg"]);
+
+    // The name can be used again, even while a process still has the old folder open.
+    world.proxy.redirect(None);
+    let old_folder = fs::File::open(&trip).expect("the folder opens");
+    fs::remove_dir_all(&trip).expect("the folder is removed");
+    fs::create_dir(&trip).expect("the name is free");
+    fs::write(trip.join("new"), b"x").expect("the file is written");
+    assert_eq!(names(&trip), ["new"]);
+    drop(old_folder);
+    fs::remove_dir_all(&trip).expect("the folder is removed");
+
+    device.kill();
+    world.proxy.redirect(Some(world.server().address()));
+    let device = world.mount();
+    world.device.run(&["push", "--wait"], 60).ok();
+    assert!(is_missing(&trip) && names(&world.device.mount_point()).is_empty());
+    let mut admin = world.server().client();
+    assert_eq!(list_names(&mut admin, "trip"), ["day", "one.raw"]);
+    assert_eq!(list_names(&mut admin, "trip/day"), ["one.raw"]);
+
+    world.put("trip/day/two.jpg", b"visible");
+    wait_until(&world, || trip.join("day/two.jpg").exists());
+    fs::remove_file(trip.join("day/two.jpg")).expect("the file is removed");
+    assert_eq!(names(&trip), ["day"]);
     world.shut_down(device);
 }
 

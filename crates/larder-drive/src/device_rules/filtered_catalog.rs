@@ -2,11 +2,13 @@
 //!
 //! Excluded nodes do not appear in lookups or listings. Creating, renaming or linking to an
 //! excluded name fails, so hidden nodes are never replaced or mixed with visible nodes. A folder
-//! with hidden contents cannot be deleted or trashed. Lookup by id still works, so files that are
-//! already open remain usable.
+//! is never deleted or trashed together with hidden contents. Lookup by id still works, so files
+//! that are already open remain usable.
 
+use super::folder_move::FolderMove;
 use super::match_cache::MatchCache;
 use super::name_check::{NameCheck, Phase};
+use super::removed_folders::marked;
 use super::{DeviceRules, Placements};
 use crate::names::trash_layout::is_entry_folder;
 use larder_core::{Error, Name, Node, NodeId, Result, Timestamp, stop};
@@ -70,10 +72,36 @@ impl FilteredCatalog {
         Ok(folder_rules.may_hide().then_some(folder_rules))
     }
 
+    /// Returns true unless this catalog serves a single request, for which no device keeps marks.
+    fn supports_removed_folders(&self) -> bool {
+        self.match_cache.is_none()
+    }
+
+    /// Returns true if `node` is neither excluded by the `rules` of `parent`, nor a removed folder.
+    fn is_shown(
+        &self,
+        rules: &FolderRules,
+        parent: NodeId,
+        name: &Name,
+        node: &Node,
+    ) -> Result<bool> {
+        let is_removed = node.is_folder()
+            && self.supports_removed_folders()
+            && marked(&*self.inner, parent, name)? == Some(node.id);
+        Ok(!is_removed && rules.placement(name, node.kind).is_shown())
+    }
+
+    fn plan_folder_move(&self, ops: &[Op], phase: Phase) -> Result<Option<FolderMove<'_>>> {
+        if !self.supports_removed_folders() {
+            return Ok(None);
+        }
+        FolderMove::plan(self.name_check(self.placements.current(), phase), ops)
+    }
+
     /// Returns `node`, the target of `name` in `parent`, unless the rules hide it.
     fn require_visible(&self, parent: NodeId, name: &Name, node: Node) -> Result<Node> {
         match self.hiding_rules(parent)? {
-            Some(folder_rules) if !folder_rules.placement(name, node.kind).is_shown() => {
+            Some(folder_rules) if !self.is_shown(&folder_rules, parent, name, &node)? => {
                 Err(Error::not_found(format!("{name} does not exist")))
             }
             _ => Ok(node),
@@ -111,8 +139,7 @@ impl FilteredCatalog {
             after = Some(last.name.clone());
             for entry in page {
                 stop::check()?;
-                let decision = rules.placement(&entry.name, entry.node.kind);
-                if decision.is_shown() {
+                if self.is_shown(&rules, parent, &entry.name, &entry.node)? {
                     visible.push(entry);
                 }
             }
@@ -167,6 +194,10 @@ impl Catalog for FilteredCatalog {
         // Scan folders before the commit, so that the scan does not block other commits.
         let mut check = self.name_check(device_rules, Phase::Prepare);
         check.check_all(ops)?;
+
+        // Planning loads the folders that the commit will need.
+        let is_folder_move = self.plan_folder_move(ops, Phase::Prepare)?.is_some();
+        let ops = if is_folder_move { &ops[1..] } else { ops };
         ops.iter().try_for_each(|op| match op {
             Op::Unlink {
                 parent,
@@ -185,11 +216,14 @@ impl Catalog for FilteredCatalog {
         })
     }
 
-    fn commit(&self, commit: Commit) -> Result<Committed> {
+    fn commit(&self, mut commit: Commit) -> Result<Committed> {
         let device_rules = self.placements.current();
         if !device_rules.rules.is_empty() {
             self.name_check(device_rules, Phase::Apply)
                 .check_all(&commit.ops)?;
+            if let Some(plan) = self.plan_folder_move(&commit.ops, Phase::Apply)? {
+                plan.apply_to(&mut commit);
+            }
         }
         self.inner.commit(commit)
     }

@@ -7,17 +7,22 @@
 //! - `filtered_catalog` filters a catalog, and `match_cache` caches rule matches along a path.
 //! - `path` computes the path of a node, and `rule_changes` finds the names affected by a rule
 //!   change.
+//! - `removed_folders` and `folder_move` let a device remove, trash or replace a folder whose
+//!   excluded files have to stay on the server.
 //!
 //! See `docs/design/devices.md`.
 
 mod filtered_catalog;
+mod folder_move;
 mod match_cache;
 mod name_check;
 mod path;
+mod removed_folders;
 mod rule_changes;
 
 pub use filtered_catalog::FilteredCatalog;
 pub use path::NodePath;
+pub(crate) use removed_folders::RemovedFolders;
 
 use larder_core::{DrivePath, Node, NodeId, NodeKind, Result};
 use larder_device_proto::RulesRecord;

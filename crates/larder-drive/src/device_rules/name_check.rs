@@ -1,9 +1,12 @@
 //! Rejects commits that would replace hidden nodes or mix them with visible nodes.
 
 use super::match_cache::MatchCache;
-use larder_core::{Error, ErrorKind, Name, Node, NodeId, NodeKind, Result, stop};
+use super::removed_folders::marked;
+use larder_core::{
+    Error, ErrorKind, Location, Name, Node, NodeId, NodeKind, Result, existing, stop,
+};
 use larder_store::Op;
-use larder_store::catalog::{Catalog, DirEntry, entries};
+use larder_store::catalog::{Catalog, DirEntry, PAGE_SIZE, Replace, paginate};
 
 /// Checks the names that the operations of a commit use.
 pub(super) struct NameCheck<'a> {
@@ -21,12 +24,79 @@ pub(super) enum Phase {
     Apply,
 }
 
-impl NameCheck<'_> {
-    fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
+impl<'a> NameCheck<'a> {
+    pub(super) fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
         match self.phase {
             Phase::Prepare => self.catalog.lookup(parent, name),
             Phase::Apply => self.catalog.lookup_local(parent, name),
         }
+    }
+
+    /// Iterates over all entries of a folder, including the hidden ones.
+    pub(super) fn entries(
+        &self,
+        folder: NodeId,
+    ) -> impl Iterator<Item = Result<DirEntry>> + use<'a> {
+        let Self { catalog, phase, .. } = *self;
+        paginate(move |last: Option<&DirEntry>| {
+            let after = last.map(|last| &last.name);
+            match phase {
+                Phase::Prepare => catalog.list(folder, after, PAGE_SIZE),
+                Phase::Apply => catalog.list_local(folder, after, PAGE_SIZE),
+            }
+        })
+    }
+
+    /// Returns true if the rules may hide something at any depth below `folder`.
+    pub(super) fn may_hide_in(&mut self, folder: NodeId) -> Result<bool> {
+        Ok(self.match_cache.rules_in(self.catalog, folder)?.may_hide())
+    }
+
+    /// Returns true for a folder that was removed only on this device.
+    pub(super) fn is_removed(&self, parent: NodeId, name: &Name, node: &Node) -> Result<bool> {
+        Ok(node.is_folder() && marked(self.catalog, parent, name)? == Some(node.id))
+    }
+
+    /// Returns true if an entry of `parent` is excluded, or is a removed folder.
+    pub(super) fn is_hidden(&mut self, parent: NodeId, entry: &DirEntry) -> Result<bool> {
+        let rules = self.match_cache.rules_in(self.catalog, parent)?;
+        let is_shown = rules.placement(&entry.name, entry.node.kind).is_shown();
+        Ok(!is_shown || self.is_removed(parent, &entry.name, &entry.node)?)
+    }
+
+    /// Returns the folder at `to` if only hidden things keep a rename from replacing it.
+    pub(super) fn replaceable_folder(
+        &mut self,
+        to: &Location,
+        replace: Replace,
+    ) -> Result<Option<NodeId>> {
+        let (parent, name) = to;
+        if !self.may_hide_in(*parent)? {
+            return Ok(None);
+        }
+        let Some(folder) = existing(self.lookup(*parent, name))?.filter(Node::is_folder) else {
+            return Ok(None);
+        };
+        let is_removed = self.is_removed(*parent, name, &folder)?;
+        if !is_removed && !matches!(replace, Replace::Posix) {
+            return Ok(None);
+        }
+
+        let mut has_entries = false;
+        for entry in self.entries(folder.id) {
+            if !self.is_hidden(folder.id, &entry?)? {
+                return Ok(None);
+            }
+            has_entries = true;
+        }
+        Ok((is_removed || has_entries).then_some(folder.id))
+    }
+
+    /// Returns the error for a change that the hidden entry `name` of `folder` prevents.
+    pub(super) fn not_empty_error(&self, folder: NodeId, name: &Name) -> Error {
+        let path = self.match_cache.path(self.catalog, folder, name);
+        let message = format!("the folder contains {path}, which is hidden on this device");
+        Error::new(ErrorKind::NotEmpty, message)
     }
 
     /// Rejects `name` if the rules would hide a new node of this `kind` there, or if they hide the
@@ -38,6 +108,12 @@ impl NameCheck<'_> {
         }
 
         let existing_kind = match self.lookup(parent, name) {
+            Ok(node) if kind != NodeKind::Folder && self.is_removed(parent, name, &node)? => {
+                let path = self.match_cache.path(self.catalog, parent, name);
+                return Err(Error::denied(format!(
+                    "{path} is still a folder on the server, because it contains excluded files"
+                )));
+            }
             Ok(node) => Some(node.kind),
             // Leave it to the operation itself, which reports a more specific error if it needs the
             // name or the parent to exist.
@@ -78,17 +154,13 @@ impl NameCheck<'_> {
                 continue;
             }
 
-            for entry in entries(self.catalog, folder) {
+            for entry in self.entries(folder) {
                 stop::check()?;
                 let DirEntry { name, node } = entry?;
                 let decision = folder_rules.placement(&name, node.kind);
                 // A passage is an excluded folder that is shown only to reach something inside it.
                 if !decision.is_shown() || decision.is_passage {
-                    let hidden_path = self.match_cache.path(self.catalog, folder, &name);
-                    let message = format!(
-                        "the folder contains {hidden_path}, which is hidden on this device"
-                    );
-                    return Err(Error::new(ErrorKind::NotEmpty, message));
+                    return Err(self.not_empty_error(folder, &name));
                 }
                 if node.is_folder() {
                     folders.push(node.id);

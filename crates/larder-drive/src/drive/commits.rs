@@ -5,6 +5,7 @@ use super::attribute_limit;
 use super::losses::{LossObserver, Losses};
 use super::shared_time::SharedTime;
 use crate::actor::Authors;
+use crate::device_rules::{Placements, RemovedFolders};
 use crate::horizon::Horizon;
 use crate::privileges::{Privileges, RestoredPrivileges};
 use crate::{
@@ -31,6 +32,8 @@ pub struct Commits {
     copy_locks: Arc<KeyedLocks>,
     privileges: Arc<Privileges>,
     subscribers: Subscribers,
+    /// The rules of a device. `None` on a server.
+    placements: Option<Arc<Placements>>,
     loss_observer: Arc<OnceLock<LossObserver>>,
     horizon: Horizon,
     /// Hidden folders left behind by failed copies and restores whose rollback also failed.
@@ -47,6 +50,7 @@ pub(super) struct CommitDeps {
     pub(super) authors: Authors,
     pub(super) known_time: Arc<SharedTime>,
     pub(super) copy_locks: Arc<KeyedLocks>,
+    pub(super) placements: Option<Arc<Placements>>,
 }
 
 impl Commits {
@@ -62,6 +66,7 @@ impl Commits {
             authors: Arc::new(commit_deps.authors),
             known_time: commit_deps.known_time,
             copy_locks: commit_deps.copy_locks,
+            placements: commit_deps.placements,
             privileges: Arc::default(),
             loss_observer: Arc::default(),
             horizon: Horizon::default(),
@@ -112,6 +117,15 @@ impl Commits {
 
     pub(super) fn subscribers(&self) -> &Subscribers {
         &self.subscribers
+    }
+
+    /// Returns the folders that were removed only on this device.
+    pub(crate) fn removed_folders(&self) -> RemovedFolders<'_> {
+        RemovedFolders {
+            catalog: &*self.catalog,
+            clock: &self.clock,
+            subscribers: &self.subscribers,
+        }
     }
 
     /// Calls `observer` after each commit that changes the tree, except for restores and undos.
@@ -272,6 +286,7 @@ impl Commits {
         self.known_time.record_commit(pending.at());
         let changes = commit(pending.at())?;
         self.subscribers.notify(&changes);
+        self.review_removed_folders(&changes);
         Ok(changes)
     }
 
@@ -351,6 +366,15 @@ impl Commits {
             mount: actor.mount,
             changes,
         });
+        self.review_removed_folders(changes);
+    }
+
+    fn review_removed_folders(&self, changes: &[CatalogChange]) {
+        let placements = self.placements.as_ref();
+        let has_rules = placements.is_some_and(|placements| !placements.current().rules.is_empty());
+        if has_rules && let Err(error) = self.removed_folders().review_changes(changes) {
+            tracing::warn!(%error, "a removed folder may stay hidden until the next start");
+        }
     }
 
     fn apply(

@@ -1,6 +1,6 @@
 //! Applies new selective sync rules, and notifies mounts of the names that appear or disappear.
 
-use crate::device_rules::PlacementsUpdate;
+use crate::device_rules::{PlacementsUpdate, RemovedFolders};
 use crate::{Clock, Subscribers};
 use larder_core::Result;
 use larder_device_proto::RulesRecord;
@@ -11,6 +11,7 @@ pub struct RulesUpdate<'a> {
     pub(super) catalog: &'a dyn Catalog,
     pub(super) clock: &'a Clock,
     pub(super) subscribers: &'a Subscribers,
+    pub(super) removed_folders: RemovedFolders<'a>,
     /// `None` for a drive that shows everything.
     pub(super) update: Option<PlacementsUpdate<'a>>,
 }
@@ -34,6 +35,10 @@ impl RulesUpdate<'_> {
             update.apply(record);
         }
         let has_changed = update.report(local_catalog, |changes| subscribers.notify(changes))?;
+        if has_changed {
+            self.removed_folders.review_all()?;
+        }
+
         // Waiting for the mounts must not delay the next update.
         drop(self);
         if has_changed {

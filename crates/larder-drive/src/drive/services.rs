@@ -265,7 +265,7 @@ impl Drive {
             background_hasher.register(&deps);
         }
 
-        let tree = Tree::new(catalog.clone(), placements);
+        let tree = Tree::new(catalog.clone(), placements.clone());
         let files_in_use = Arc::<FilesInUse>::default();
         let quota = Arc::new(Quota::new(
             &deps,
@@ -280,8 +280,13 @@ impl Drive {
             authors: Authors::new(settings.local_name, settings.owner.clone(), is_server),
             known_time: known_time.clone(),
             copy_locks,
+            placements,
         };
         let commits = Commits::new(&deps, commit_deps);
+        // A crash may have come between a change and the review that follows it.
+        if !is_server && let Err(error) = commits.removed_folders().review_all() {
+            tracing::warn!(%error, "a removed folder may stay hidden until the next start");
+        }
 
         let media = Arc::new(Media {
             catalog: catalog.clone(),
@@ -401,6 +406,7 @@ impl Drive {
             catalog: self.catalog(),
             clock: self.clock(),
             subscribers: self.subscribers(),
+            removed_folders: self.commits.removed_folders(),
             update,
         }
     }

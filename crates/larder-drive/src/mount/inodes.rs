@@ -151,9 +151,20 @@ impl Inodes {
             .unwrap_or(original)
     }
 
-    /// Returns the folder with this inode number. Folders are never renumbered.
+    /// Returns the folder with this inode number.
     pub fn folder(&self, inode: Inode) -> NodeId {
+        if self.renumbered.load(Ordering::Acquire) > 0
+            && let Some(id) = self.state.read().nodes.get(&inode)
+        {
+            return *id;
+        }
         self.numbering.id(inode.0)
+    }
+
+    /// Gives a new number to a removed folder that may come back. The kernel never revives the old
+    /// inode, which lives on for as long as it is the working directory of a process.
+    pub fn renumber_folder(&self, id: NodeId) {
+        self.renumber(&mut self.state.write(), id);
     }
 
     /// Returns what `inode` refers to.
@@ -213,14 +224,17 @@ impl Inodes {
         };
         state.replaced.insert(old, replaced);
         state.replaced_by_node.entry(id).or_default().push(old);
+        state.needs_lookup.insert(id);
+        self.renumber(&mut state, id);
+    }
 
+    fn renumber(&self, state: &mut InodeMaps, id: NodeId) {
         let new = self.numbering.replacement(state.allocated_count);
         state.allocated_count += 1;
         if let Some(previous) = state.current.insert(id, new) {
             state.nodes.remove(&previous);
         }
         state.nodes.insert(new, id);
-        state.needs_lookup.insert(id);
 
         state.enforce_limit(|id| Inode(self.numbering.number(id)));
         self.renumbered

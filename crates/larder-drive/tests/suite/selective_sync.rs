@@ -303,7 +303,8 @@ fn a_folder_with_hidden_entries_is_not_removed() {
     }
     assert_rejected(
         ErrorKind::NotEmpty,
-        f.filtered.mount().rmdir(actor, root, &name("a")),
+        f.filtered
+            .remove(actor, root, &name("a"), Unlink::EmptyFolder),
     );
     assert_eq!(f.paths(&f.unfiltered).len(), before.len() - 3);
     f.filtered
@@ -313,6 +314,80 @@ fn a_folder_with_hidden_entries_is_not_removed() {
     f.filtered
         .rename(actor, (root, name("note")), (f.id("a"), name("d")))
         .expect("the file is moved");
+}
+
+#[test]
+fn a_mount_removes_folders_of_excluded_files_only_from_its_own_view() {
+    let f = fixture("exclude *.iso", &["a/", "a/b/", "a/b/c.iso"]);
+    let before = f.paths(&f.unfiltered);
+    let mount = f.filtered.mount();
+    let rmdir = |parent, folder| mount.rmdir(&f.actor, f.id(parent), &name(folder));
+    let make = |kind| mount.make(&f.actor, (NodeId::ROOT, name("a")), kind, 0o700);
+
+    assert_rejected(ErrorKind::NotEmpty, rmdir("/", "a"));
+    rmdir("a", "b").expect("the folder is removed");
+    rmdir("/", "a").expect("the folder is removed");
+    assert_eq!(f.paths(&f.filtered), [""; 0]);
+    assert_eq!(f.paths(&f.unfiltered), before);
+
+    assert_rejected(ErrorKind::Denied, make(MakeKind::File));
+    assert_eq!(
+        make(MakeKind::Folder).expect("the name is free").mode,
+        0o700
+    );
+    assert_eq!(f.paths(&f.filtered), ["/a"]);
+    rmdir("/", "a").expect("the folder is removed");
+
+    assert_eq!(reported(&f, "exclude *.iso\npin x", 2), [""; 0]);
+    assert_eq!(reported(&f, "exclude *.tmp", 3), ["+a", "+b", "+c.iso"]);
+    assert_eq!(f.paths(&f.filtered), before);
+}
+
+#[test]
+fn trashing_a_folder_leaves_its_excluded_files_and_can_be_undone() {
+    let trash = [".Trash-1/", ".Trash-1/files/"];
+    let f = fixture(
+        "exclude *.iso\nexclude a/keep/x",
+        &[&TREE[..], &trash].concat(),
+    );
+    let before = [f.paths(&f.filtered), f.paths(&f.unfiltered)];
+    let excluded = || ["a/b.iso", "a/keep/x"].map(|path| f.id(path));
+    let ids = excluded();
+    let mount = f.filtered.mount();
+    let rename = |from, to| {
+        let [from, to] = [from, to].map(|folder| (f.id(folder), name("a")));
+        mount
+            .rename(&f.actor, from, to, RenameFlags::NoReplace)
+            .expect("the folder is moved");
+    };
+
+    rename("/", ".Trash-1/files");
+    assert_rejected(ErrorKind::NotFound, mount.lookup(NodeId::ROOT, &name("a")));
+    assert_eq!(excluded(), ids);
+
+    rename(".Trash-1/files", "/");
+    assert_eq!([f.paths(&f.filtered), f.paths(&f.unfiltered)], before);
+    assert_eq!(excluded(), ids);
+}
+
+#[test]
+fn replacing_a_folder_keeps_the_excluded_files_of_both_at_their_paths() {
+    let tree = ["a/", "a/x.iso", "a/y", "b/", "b/x.iso", "c/", "c/y"];
+    let f = fixture("exclude *.iso\nexclude c/y", &tree);
+    let excluded = || ["a/x.iso", "b/x.iso", "c/y"].map(|path| f.id(path));
+    let ids = excluded();
+    let mount = f.filtered.mount();
+    let rename = |from, to, flags| {
+        let [from, to] = [from, to].map(|folder| (NodeId::ROOT, name(folder)));
+        mount.rename(&f.actor, from, to, flags)
+    };
+
+    assert_rejected(ErrorKind::Exists, rename("a", "b", RenameFlags::NoReplace));
+    assert_rejected(ErrorKind::NotEmpty, rename("b", "a", RenameFlags::Replace));
+    assert_rejected(ErrorKind::NotEmpty, rename("a", "c", RenameFlags::Replace));
+    rename("a", "b", RenameFlags::Replace).expect("the folder is replaced");
+    assert_eq!(f.paths(&f.filtered), ["/b", "/b/y", "/c"]);
+    assert_eq!(excluded(), ids);
 }
 
 #[test]
