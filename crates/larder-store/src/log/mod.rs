@@ -283,6 +283,14 @@ impl LogStore {
         {
             tracing::warn!(chunk = %id, at = %location.position, %error, "chunk damaged");
             self.engine.disk.record_error();
+
+            // A cache must count the chunk as missing, so that it is fetched again.
+            if self.engine.settings.is_cache {
+                let log = Maintenance::for_quarantine(&self.engine);
+                if let Err(error) = log.quarantine(id, location, error) {
+                    tracing::warn!(%error, chunk = %id, "damaged chunk not quarantined");
+                }
+            }
         }
         if let Some(backup) = &self.backup {
             backup.quarantine_lost_with(id);
