@@ -120,6 +120,10 @@ const EXAMPLES: &[(&str, &str)] = &[
         "larder pin ~/Larder/home/Documents",
     ),
     (
+        "Wait until everything that is pinned is on this device",
+        "larder pin --wait",
+    ),
+    (
         "Let the folder be evicted from the cache again",
         "larder unpin ~/Larder/home/Documents",
     ),

@@ -23,7 +23,7 @@ pub fn add_totals(fields: &mut Fields, list: &TransferList) {
 }
 
 /// Describes what remains in one direction, if anything does.
-fn describe(totals: &TransferTotals) -> Option<String> {
+pub fn describe(totals: &TransferTotals) -> Option<String> {
     let pace = match totals.state? {
         TransferActivity::Active => format!(" at {}/s", size(totals.speed_bytes_per_s)),
         state => format!(", {}", state_label(state)),

@@ -13,6 +13,7 @@
 //! - `recent_login` caches a password login for a few minutes, for commands that require one.
 //! - `problems` lists what needs the user's attention, with `sent_marker` for unmounted drives.
 //! - `transfers` lists and controls everything that moves, and `paused_paths` stores its pauses.
+//! - `pins` says whether everything that is pinned is on the device.
 //! - `reports` sends the device's state to the server, and `wanted_files` fetches what it asks for.
 //! - `disk` makes room for the writers that wait for space.
 //! - `blocked_programs` lists the programs that may not download.
@@ -38,6 +39,7 @@ pub mod meter;
 pub mod origin_file;
 pub mod paused_paths;
 mod peer_server;
+pub mod pins;
 pub mod problems;
 pub mod project_url;
 mod recent_login;

@@ -12,7 +12,7 @@ use crate::project_url::device_directory;
 use crate::sent_marker;
 use crate::session::RemoteSession;
 use larder_core::{DrivePath, ErrorKind, NodeId, ProjectNumber, Result};
-use larder_drive::fetch::Download;
+use larder_drive::fetch::{Download, FailedFetch};
 use larder_rest_proto::{DeviceFolder, FolderState};
 use larder_sync::conflict::conflicts_below;
 use larder_sync::{FeedFailure, PushStatus};
@@ -105,7 +105,7 @@ pub enum DeviceProblemCode {
     Unsent,
     /// An automatic mount is missing, or a drive that is not mounted may have unsent changes.
     NotMounted,
-    /// A fetched or pinned file could not be downloaded.
+    /// A fetched or pinned file cannot be downloaded at the moment, or its fetch has expired.
     DownloadFailed,
     /// A program is downloading a large part of the project.
     BulkDownload,
@@ -368,7 +368,21 @@ fn mirror_problems(session: &RemoteSession) -> Vec<DeviceProblem> {
     if let Some(fetcher) = drive.fetcher() {
         let downloads = fetcher.downloads(NodeId::ROOT);
         problems.extend(downloads.iter().filter_map(download_problem));
-        problems.extend(failed_fetch_problem(session, &fetcher.failures()));
+
+        // Each of these groups has its own next step.
+        let group = |file: &FailedFetch| (!file.is_pinned, !file.is_retried);
+        let mut failures = fetcher.failures();
+        failures.sort_by_key(group);
+        for files in failures.chunk_by(|a, b| group(a) == group(b)) {
+            problems.push(failed_fetch_problem(session, files));
+        }
+    }
+    if let Some(failure) = session.pin_scan_failure() {
+        problems.push(DeviceProblem::new(
+            DeviceProblemCode::CheckFailed,
+            format!("cannot check for pinned files: {}", failure.reason),
+            "Larder keeps trying. Run `larder doctor` if this lasts.",
+        ));
     }
 
     if let Err(error) = add_stored_problems(session, &mut problems) {
@@ -500,24 +514,43 @@ fn upload_problem(status: &PushStatus) -> Option<DeviceProblem> {
     }
 }
 
-fn failed_fetch_problem(
-    session: &RemoteSession,
-    failures: &[(NodeId, String)],
-) -> Option<DeviceProblem> {
-    let (path, reason) = failures
-        .iter()
-        .find_map(|(file, reason)| Some((session.drive.path_of(*file).ok()?, reason)))?;
-    let summary = match failures.len() - 1 {
+/// Describes `files`, which must not be empty, by the first of them.
+fn failed_fetch_problem(session: &RemoteSession, files: &[FailedFetch]) -> DeviceProblem {
+    let first = &files[0];
+    let path = match session.drive.path_of(first.node) {
+        Ok(path) => path.to_string(),
+        Err(_) => format!("file {}", first.node),
+    };
+    let is_disk_full = first.failure.kind.is_full();
+    let reason = if is_disk_full {
+        "the disk of this device is full"
+    } else {
+        &*first.failure.reason
+    };
+    let summary = match files.len() - 1 {
         0 => format!("{path} could not be downloaded: {reason}"),
         more => format!("{path} and {more} more could not be downloaded: {reason}"),
     };
-    let next_step = "List the files with `larder transfers`. Try again with `larder fetch PATH`, \
-                     or give up with `larder admin cancel PATH`.";
-    let problem = DeviceProblem::new(DeviceProblemCode::DownloadFailed, summary, next_step);
-    Some(DeviceProblem {
-        count: Some(failures.len()),
-        ..problem.about(&path.to_string())
-    })
+
+    let remedy = if !first.is_retried {
+        "Try again with `larder fetch PATH`."
+    } else if is_disk_full {
+        "The download continues once you free up disk space."
+    } else {
+        "Larder keeps trying."
+    };
+    let way_out = if first.is_pinned {
+        "unpin"
+    } else {
+        "admin cancel"
+    };
+    let next_step = format!(
+        "{remedy} List the files with `larder transfers`, or give up with `larder {way_out} PATH`."
+    );
+    DeviceProblem {
+        count: Some(files.len()),
+        ..DeviceProblem::new(DeviceProblemCode::DownloadFailed, summary, next_step).about(&path)
+    }
 }
 
 fn download_problem(download: &Download) -> Option<DeviceProblem> {

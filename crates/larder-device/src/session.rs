@@ -19,6 +19,7 @@ use larder_drive::backpressure::Backpressure;
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{Clock, Drive, DriveDeps, Fetcher, FilteredCatalog, Placements, Worker, fetch};
 use larder_policy::NetworkMode;
+use larder_rest_proto::PinState;
 use larder_store::projects::ReceivedChunks;
 use larder_store::{Capacity, CapacityStore, Catalog, KvCatalog};
 use larder_sync::{
@@ -340,6 +341,35 @@ impl RemoteSession {
     /// See [`Pinner::is_idle`].
     pub fn are_pins_queued(&self) -> bool {
         self.pinner.as_ref().is_some_and(Pinner::is_idle)
+    }
+
+    /// Like [`Pinner::state`], but also waits for the changes that the server has announced.
+    pub fn pin_state(&self) -> PinState {
+        let is_catching_up = self.follower.is_catching_up();
+        match self.pinner.as_ref().map(Pinner::state) {
+            Some(PinState::Complete) if is_catching_up => PinState::Checking,
+            state => state.unwrap_or_default(),
+        }
+    }
+
+    /// See [`Pinner::failure`].
+    pub(crate) fn pin_scan_failure(&self) -> Option<fetch::FetchFailure> {
+        self.pinner.as_ref()?.failure()
+    }
+
+    /// Asks the server for new versions of pinned files, and retries those that have failed.
+    pub fn refresh_pins(&self) {
+        let Some(pinner) = &self.pinner else { return };
+        if pinner.state() == PinState::None {
+            return;
+        }
+
+        if self.connection_failure().is_some() {
+            self.reconnect_now();
+        } else {
+            self.follower.notify_changes();
+        }
+        pinner.retry_now();
     }
 
     /// Returns true if the mirror fetches files unasked, which a view of the past does not.

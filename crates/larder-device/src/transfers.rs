@@ -6,6 +6,7 @@
 use crate::device::Device;
 use crate::known_projects::KnownProjects;
 use crate::paused_paths::still_paused_error;
+use crate::pins;
 use crate::session::RemoteSession;
 use larder_bandwidth::limit_table::ModeChoice;
 use larder_core::{Error, NodeId, Result, existing};
@@ -13,8 +14,8 @@ use larder_device_proto::{escape_bytes, unescape_bytes};
 use larder_drive::fetch::{FetchCommand, PausedPaths, is_at_or_below};
 use larder_policy::{Direction, Gate, Hold, NetworkMode, TransferState};
 use larder_rest_proto::{
-    DeviceTransfer, ListedTransfer, PausedPath, TransferActivity, TransferCause, TransferDirection,
-    TransferList, TransferTarget, TransferTotals,
+    DeviceTransfer, ListedTransfer, PausedPath, PinState, TransferActivity, TransferCause,
+    TransferDirection, TransferList, TransferTarget, TransferTotals,
 };
 use larder_sync::UploadState;
 use std::collections::HashSet;
@@ -198,6 +199,11 @@ pub fn list(
 
     let mut list = summarize(rows, &network, max_rows);
     list.unsent_changes = unsent_changes;
+    list.pins = match (target, &scope.nodes[..]) {
+        (None, _) => pins::state(device),
+        (Some(_), [(session, root)]) if *root == NodeId::ROOT => session.pin_state(),
+        (Some(_), _) => PinState::None,
+    };
     if is_counting && list.down.files > 0 {
         list.down.is_counting = true;
         list.down.left_s = None;
@@ -293,7 +299,7 @@ fn downloads(session: &RemoteSession, root: NodeId) -> Result<Vec<DeviceTransfer
         });
     }
 
-    let failed: HashSet<_> = fetcher.failures().into_iter().map(|(id, _)| id).collect();
+    let failed: HashSet<_> = fetcher.failures().iter().map(|file| file.node).collect();
     for file in fetcher.report(root).files {
         let state = match file.progress.state {
             _ if read_files.contains(&file.node) => continue,
@@ -508,8 +514,8 @@ fn not_canceled_error(has_transfers: bool) -> Error {
         return Error::not_found("nothing is being fetched at this path");
     }
     Error::conflict("only fetches, `copy`, `send` and `receive` can be canceled").with_hint(
-        "hold the other transfers with `larder pause PATH`, or end an upload by moving its \
-         file out of the drive",
+        "hold the other transfers with `larder pause PATH`, end a pin with `larder unpin PATH`, \
+         or end an upload by moving its file out of the drive",
     )
 }
 

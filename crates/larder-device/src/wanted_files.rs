@@ -5,13 +5,13 @@
 //! harm.
 
 use larder_client::HttpOrigin;
-use larder_core::{DrivePath, Error, NodeId, Result};
+use larder_core::{DrivePath, Error, ErrorKind, NodeId, Result};
 use larder_drive::fetch::{FetchCommand, FileFetch};
 use larder_drive::{Drive, Fetcher};
 use larder_policy::TransferState;
 use larder_policy::plan::Priority;
 use larder_rest_proto::{TransferChange, WantedFile};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 /// The time between reports while bytes are arriving. It doubles after each report without
@@ -77,7 +77,7 @@ impl WantedFiles {
             return;
         }
 
-        let running = fetcher.report(NodeId::ROOT).files;
+        let running = fetch_states(fetcher);
         for file in wanted {
             let fetch = self.fetches.entry(file.transfer_id.clone()).or_default();
             let result = if fetch.applied.as_ref() == Some(&file) {
@@ -169,6 +169,29 @@ impl Fetch {
             ..TransferChange::default()
         })
     }
+}
+
+/// Returns the fetches as the server's transfers see them. A transfer waits for the network and
+/// for other machines. Any other error fails it, which then cancels its fetch.
+fn fetch_states(fetcher: &Fetcher) -> Vec<FileFetch> {
+    use ErrorKind::{Internal, OutOfMemory, RateLimited, Unavailable};
+    let mut failed = HashSet::new();
+    for file in fetcher.failures() {
+        if !matches!(
+            file.failure.kind,
+            Unavailable | RateLimited | OutOfMemory | Internal
+        ) {
+            failed.insert(file.node);
+        }
+    }
+
+    let mut files = fetcher.report(NodeId::ROOT).files;
+    for file in &mut files {
+        if failed.contains(&file.node) {
+            file.progress.state = TransferState::Failed;
+        }
+    }
+    files
 }
 
 fn shorten(message: &str) -> String {

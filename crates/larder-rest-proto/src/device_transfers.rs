@@ -103,6 +103,35 @@ pub struct TransferList {
     /// The number of changes that the server lacks, including renames and files that are still
     /// being written.
     pub unsent_changes: u64,
+    /// Whether the pinned files are on the device. `none` in the list for a part of a project.
+    #[serde(default)]
+    pub pins: PinState,
+}
+
+/// Whether everything that is pinned is on a device. If several states apply, the last one counts.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum PinState {
+    /// Nothing is pinned.
+    #[default]
+    None,
+    /// Every pinned file that the device knows of can be read offline.
+    Complete,
+    /// The device has yet to look at some folders or changes.
+    Checking,
+    /// Pinned files are being downloaded, or are waiting for the reason in their transfers.
+    Fetching,
+    /// An error holds up a pinned file, and the device's problems say why. The device keeps trying.
+    Blocked,
+}
+
+impl PinState {
+    /// Returns true if no pinned file is missing.
+    pub fn is_settled(self) -> bool {
+        matches!(self, Self::None | Self::Complete)
+    }
 }
 
 /// A transfer with its estimated end.
@@ -149,11 +178,13 @@ impl TransferList {
         self.down.add(other.down);
         self.paused.extend(other.paused);
         self.unsent_changes = self.unsent_changes.saturating_add(other.unsent_changes);
+        self.pins = self.pins.max(other.pins);
     }
 }
 
 impl TransferTotals {
-    fn add(&mut self, other: Self) {
+    /// Adds the totals of another device process.
+    pub fn add(&mut self, other: Self) {
         self.left_s = match (self.files, other.files) {
             (0, _) => other.left_s,
             (_, 0) => self.left_s,

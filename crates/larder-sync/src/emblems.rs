@@ -99,7 +99,6 @@ impl<'a> Emblems<'a> {
         }
         if let Some(fetcher) = drive.fetcher() {
             emblems.mark_downloads(fetcher)?;
-            emblems.are_marks_complete &= !fetcher.has_given_up();
         }
         Ok(emblems)
     }
@@ -111,9 +110,10 @@ impl<'a> Emblems<'a> {
                 self.mark(file.node, Emblem::Paused)?;
             } else if !state.is_finished() {
                 self.mark(file.node, Emblem::Downloading)?;
-            } else if state == TransferState::Failed && self.is_incomplete(file.node)? {
-                self.mark(file.node, Emblem::Failed)?;
             }
+        }
+        for failed in fetcher.failures() {
+            self.mark(failed.node, Emblem::Failed)?;
         }
 
         for download in fetcher.downloads(NodeId::ROOT) {

@@ -251,6 +251,12 @@ impl FeedFollower {
         self.shared.synced_at(&self.shared.state.lock())
     }
 
+    /// Returns true while the server may have changes that are about to be applied.
+    pub fn is_catching_up(&self) -> bool {
+        let state = self.shared.state.lock();
+        !state.is_current && state.failure.is_none()
+    }
+
     /// Returns why the last attempt to fetch the server's changes failed, or `None` after a
     /// success.
     pub fn failure(&self) -> Option<FeedFailure> {
@@ -413,6 +419,9 @@ impl FollowTask {
         state.is_current = state.pending.is_empty();
         if state.failure.is_some() {
             state.failure = None;
+            if let Some(fetcher) = self.deps.drive.fetcher() {
+                fetcher.record_reachable();
+            }
             self.notifier.on_status_change();
         }
     }

@@ -1,17 +1,23 @@
 //! Fetches pinned files and new versions of recently opened files, and stops fetching files that
-//! the device's rules exclude.
+//! are deleted, or that the device's rules exclude.
 //!
 //! The whole tree is scanned at startup and whenever the rules change. Otherwise only changed nodes
 //! are examined. A failed task never delays the others.
+//!
+//! A pinned file that is incomplete is always either ahead of the scan or in the fetcher's queue.
+//! [`Pinner::state`] therefore needs to read neither the catalog nor the cache.
 
-use larder_core::{DrivePath, Error, ErrorKind, Name, NodeId, Result, existing};
+use larder_core::{Error, ErrorKind, Name, NodeId, Result, existing};
+use larder_drive::fetch::{FetchFailure, TRANSIENT_PATIENCE};
 use larder_drive::{
-    CommitEvent, Drive, Frontend, NodePath, PinOutcome, Placements, Stoppable, Subscription, Worker,
+    CommitEvent, DeviceRules, Drive, Fetcher, Frontend, NodePath, PinOutcome, Placements,
+    Stoppable, Subscription, Worker, is_in_tree, is_trash_name,
 };
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
 use larder_policy::selective_sync::Placement;
+use larder_rest_proto::PinState;
 use larder_store::catalog::PAGE_SIZE;
-use larder_store::workers::{Pool, Task, WaitQueue};
+use larder_store::workers::{Pool, Task};
 use larder_store::{CatalogChange, DirEntry};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -33,6 +39,7 @@ static POOL: Pool = Pool::new("larder-pin", 2, 64);
 pub struct Pinner {
     worker: Worker<PinTask>,
     drive: Arc<Drive>,
+    placements: Arc<Placements>,
     queue: Arc<ScanQueue>,
     _changes: Subscription,
 }
@@ -46,13 +53,21 @@ struct PinTask {
 struct ScanQueue {
     state: Mutex<ScanState>,
     task: Task,
-    /// Interrupts [`ScanQueue::pause`].
-    changed: WaitQueue,
 }
 
 struct ScanState {
     needs_full_scan: bool,
     nodes: VecDeque<NodeId>,
+    /// The nodes that have lost a name, which may end their fetches.
+    unlinked: Vec<NodeId>,
+    /// The rules with which the last full scan started.
+    scanned_rules: Arc<DeviceRules>,
+    /// The scan rests until this time, because the fetcher's queue is full.
+    resume_at: Option<Instant>,
+    /// Since when tasks have been failing although the server is reachable.
+    failing_since: Option<Instant>,
+    /// Why tasks are failing, once the user should know.
+    failure: Option<FetchFailure>,
     /// Failed tasks. They are retried after all others.
     failed: VecDeque<ScanTask>,
     retry: Retry,
@@ -72,21 +87,9 @@ struct FolderCursor {
 /// The next scan task.
 enum ScanTask {
     FullScan,
+    Unlinked(Vec<NodeId>),
     Node(NodeId),
     Folder(FolderCursor),
-}
-
-/// The reason why a scan stopped early.
-enum ScanAbort {
-    /// A full rescan is needed, or the pinner has been stopped.
-    Restart,
-    Failed(Error),
-}
-
-impl From<Error> for ScanAbort {
-    fn from(error: Error) -> Self {
-        ScanAbort::Failed(error)
-    }
 }
 
 impl ScanQueue {
@@ -95,6 +98,11 @@ impl ScanQueue {
         let state = ScanState {
             needs_full_scan: true,
             nodes: VecDeque::new(),
+            unlinked: Vec::new(),
+            scanned_rules: Arc::default(),
+            resume_at: None,
+            failing_since: None,
+            failure: None,
             failed: VecDeque::new(),
             retry: Retry::new(MAX_SYNC_DELAY),
             retry_at: None,
@@ -104,45 +112,50 @@ impl ScanQueue {
         Self {
             state: Mutex::new(state),
             task: Task::new(&POOL),
-            changed: WaitQueue::new(),
         }
     }
 
-    fn on_event(&self, event: &CommitEvent<'_>, placements: &Placements, may_replace_opened: bool) {
-        let mut state = self.state.lock();
+    fn request_full_scan(&self) {
+        self.state.lock().needs_full_scan = true;
+        self.task.wake();
+    }
+
+    fn on_event(&self, event: &CommitEvent<'_>, drive: &Drive, placements: &Placements) {
         // An event without changes means that records, such as the rules, have changed.
         if event.changes.is_empty() {
-            state.needs_full_scan = true;
-        } else if may_replace_opened
-            || placements
-                .current()
-                .rules
-                .may_pin_below(&DrivePath::default())
-        {
-            for change in event.changes {
-                match change {
-                    CatalogChange::Linked { node, .. } | CatalogChange::Content(node) => {
-                        state.nodes.push_back(*node);
-                    }
-                    CatalogChange::Unlinked { .. }
-                    | CatalogChange::Attrs(_)
-                    | CatalogChange::Record { .. }
-                    | CatalogChange::Lock(_) => {}
+            return self.request_full_scan();
+        }
+
+        // What is written through a mount is already on this device.
+        let may_replace_opened =
+            event.frontend != Frontend::Mount && !drive.opened_files().is_empty();
+        let may_start_fetch = may_replace_opened || placements.current().has_pins();
+        let may_end_fetch = may_start_fetch || drive.fetcher().is_some_and(Fetcher::has_unfinished);
+
+        let mut state = self.state.lock();
+        for change in event.changes {
+            match change {
+                CatalogChange::Linked { node, .. } | CatalogChange::Content(node)
+                    if may_start_fetch =>
+                {
+                    state.nodes.push_back(*node);
                 }
-            }
-            if state.nodes.len() > MAX_QUEUED_NODES {
-                state.nodes.clear();
-                state.needs_full_scan = true;
+                CatalogChange::Unlinked { node, .. } if may_end_fetch => state.unlinked.push(*node),
+                _ => {}
             }
         }
+        let queued = state.nodes.len() + state.unlinked.len();
+        if queued > MAX_QUEUED_NODES {
+            state.nodes.clear();
+            state.unlinked.clear();
+            state.needs_full_scan = true;
+        }
+        drop(state);
 
         // Wake the pinner only if there is work for it. Waking it for each of thousands of changes
         // would cost as much as the changes themselves.
-        let has_work = state.needs_full_scan || !state.nodes.is_empty();
-        drop(state);
-        if has_work {
+        if queued > 0 {
             self.task.wake();
-            self.changed.notify_all();
         }
     }
 
@@ -157,6 +170,8 @@ impl ScanQueue {
         if state.needs_full_scan {
             state.needs_full_scan = false;
             state.nodes.clear();
+            state.unlinked.clear();
+            state.resume_at = None;
             state.failed.clear();
             state.retry_at = None;
             state.retry.succeeded();
@@ -166,6 +181,14 @@ impl ScanQueue {
             }];
             return Some(ScanTask::FullScan);
         }
+
+        if !state.unlinked.is_empty() {
+            return Some(ScanTask::Unlinked(std::mem::take(&mut state.unlinked)));
+        }
+        if state.resume_at.is_some_and(|at| Instant::now() < at) {
+            return None;
+        }
+        state.resume_at = None;
 
         if let Some(node) = state.nodes.pop_front() {
             return Some(ScanTask::Node(node));
@@ -201,23 +224,9 @@ impl ScanQueue {
         if state.retry_at.is_none() {
             state.retry.succeeded();
         }
-    }
-
-    fn pause(&self, pause: Duration) {
-        let mut state = self.state.lock();
-        self.changed.wait_while_for(
-            &mut state,
-            |state| !state.stopped && !state.needs_full_scan,
-            pause,
-        );
-    }
-
-    fn check_interrupted(&self) -> Result<(), ScanAbort> {
-        let state = self.state.lock();
-        if state.needs_full_scan || state.stopped {
-            Err(ScanAbort::Restart)
-        } else {
-            Ok(())
+        if state.failed.is_empty() {
+            state.failing_since = None;
+            state.failure = None;
         }
     }
 }
@@ -233,14 +242,20 @@ impl Pinner {
         let rules = placements.clone();
         let weak_drive = Arc::downgrade(&drive);
         let on_event = move |event: &CommitEvent<'_>| {
-            // What is written through a mount is already on this device.
-            let may_replace_opened = event.frontend != Frontend::Mount
-                && weak_drive
-                    .upgrade()
-                    .is_some_and(|drive| !drive.opened_files().is_empty());
-            notified.on_event(event, &rules, may_replace_opened);
+            if let Some(drive) = weak_drive.upgrade() {
+                notified.on_event(event, &drive, &rules);
+            }
         };
         let changes = drive.subscribers().subscribe(Box::new(on_event), None);
+        if let Some(fetcher) = drive.fetcher() {
+            // Any number of files may contain the damaged chunk.
+            let queue = Arc::downgrade(&queue);
+            fetcher.set_damage_listener(move || {
+                if let Some(queue) = queue.upgrade() {
+                    queue.request_full_scan();
+                }
+            });
+        }
 
         let shared = Arc::new(PinTask {
             drive,
@@ -254,6 +269,7 @@ impl Pinner {
         Ok(Some(Self {
             worker,
             drive: shared.drive.clone(),
+            placements: shared.placements.clone(),
             queue: shared.queue.clone(),
             _changes: changes,
         }))
@@ -261,8 +277,50 @@ impl Pinner {
 
     /// Returns true if every pinned file that is not on this device has been queued for fetching.
     pub fn is_idle(&self) -> bool {
+        // New versions and new rules are visible a moment before the pinner is notified.
+        if self.drive.subscribers().has_pending_notification() {
+            return false;
+        }
+        let rules = self.placements.current();
+
         let state = self.queue.state.lock();
-        state.is_waiting && !state.needs_full_scan && state.nodes.is_empty()
+        let has_work = !state.is_waiting || state.needs_full_scan || !state.nodes.is_empty();
+        !has_work && Arc::ptr_eq(&state.scanned_rules, &rules)
+    }
+
+    /// Returns whether all pinned files that the mirror knows of are on this device.
+    pub fn state(&self) -> PinState {
+        if !self.placements.current().has_pins() {
+            return PinState::None;
+        }
+
+        // Files pass from the scan to the fetcher, so look at them in that order.
+        let is_idle = self.is_idle();
+        let fetcher = self.drive.fetcher();
+        let fetches = fetcher.map(Fetcher::pinned_fetches).unwrap_or_default();
+        if fetches.failing > 0 || self.failure().is_some() {
+            PinState::Blocked
+        } else if fetches.files > 0 {
+            PinState::Fetching
+        } else if is_idle {
+            PinState::Complete
+        } else {
+            PinState::Checking
+        }
+    }
+
+    /// Returns why the pinned files cannot be determined, unless the device is simply offline.
+    pub fn failure(&self) -> Option<FetchFailure> {
+        self.queue.state.lock().failure.clone()
+    }
+
+    /// Retries the scans and fetches that are backing off after an error.
+    pub fn retry_now(&self) {
+        self.queue.state.lock().retry_at = None;
+        self.queue.task.wake();
+        if let Some(fetcher) = self.drive.fetcher() {
+            fetcher.retry_now();
+        }
     }
 
     /// Stops the pinner. The caller must abort any server request in progress.
@@ -284,7 +342,6 @@ impl Drop for Pinner {
 impl Stoppable for PinTask {
     fn stop(&self) {
         self.queue.state.lock().stopped = true;
-        self.queue.changed.notify_all();
     }
 }
 
@@ -293,19 +350,24 @@ impl PinTask {
     fn step(&self, pending_folders: &mut Vec<FolderCursor>) -> Option<Instant> {
         let Some(task) = self.queue.next(pending_folders) else {
             let state = self.queue.state.lock();
-            return if state.stopped { None } else { state.retry_at };
+            return if state.stopped {
+                None
+            } else {
+                state.resume_at.or(state.retry_at)
+            };
         };
 
         let _span = tracing::debug_span!("pin").entered();
         let outcome = match &task {
             // `next` has already queued the root folder, which starts the scan itself.
             ScanTask::FullScan => self.start_full_scan(),
+            ScanTask::Unlinked(nodes) => self.review_unlinked(nodes),
             ScanTask::Node(id) => self.scan_node(*id, pending_folders),
             ScanTask::Folder(cursor) => self.scan_page(cursor, pending_folders),
         };
         match outcome {
-            Err(ScanAbort::Failed(error)) => self.retry_later(task, &error),
-            Ok(()) | Err(ScanAbort::Restart) => self.queue.succeeded(),
+            Err(error) => self.retry_later(task, &error),
+            Ok(()) => self.queue.succeeded(),
         }
         Some(Instant::now())
     }
@@ -315,44 +377,117 @@ impl PinTask {
     fn retry_later(&self, task: ScanTask, error: &Error) {
         tracing::debug!(%error, "failed to apply the pin rules");
         self.queue.retry_later(task, self.drive.jitter());
+
+        let is_connected = self.drive.fetcher().is_some_and(Fetcher::is_connected);
+        let is_reported = is_connected || !error.is_transient();
+        let mut state = self.queue.state.lock();
+        if !is_reported || !state.scanned_rules.has_pins() {
+            state.failing_since = None;
+            state.failure = None;
+            return;
+        }
+        let since = *state.failing_since.get_or_insert_with(Instant::now);
+        if !error.is_transient() || since.elapsed() >= TRANSIENT_PATIENCE {
+            state.failure.get_or_insert_with(|| error.into());
+        }
     }
 
-    /// Stops fetching excluded files, even if a user requested them, and files that were being
-    /// fetched only for a pin that no longer applies. Then queues the recently opened files that
-    /// have changed.
-    fn start_full_scan(&self) -> Result<(), ScanAbort> {
+    /// Queues the recently opened files that have changed, and ends the fetches that are no longer
+    /// wanted.
+    fn start_full_scan(&self) -> Result<()> {
+        let rules = self.placements.current();
+        let newer_versions = self.drive.opened_files().newer_versions();
+        let mut state = self.queue.state.lock();
+        let has_new_rules = !Arc::ptr_eq(&state.scanned_rules, &rules);
+        state.scanned_rules = rules;
+        state.nodes.extend(newer_versions);
+        drop(state);
+
         let Some(fetcher) = self.drive.fetcher() else {
             return Ok(());
         };
-        let newer_versions = self.drive.opened_files().newer_versions();
-        fetcher.retain(|id, is_only_for_pin| match self.placement(id) {
-            Ok(Placement::Excluded) => false,
-            Ok(Placement::OnDemand) => !is_only_for_pin || newer_versions.contains(&id),
-            Ok(Placement::Pinned) | Err(_) => true,
-        })?;
-
-        self.queue.state.lock().nodes.extend(newer_versions);
+        self.review(fetcher)?;
+        if has_new_rules {
+            // Removing one pin may have made room for the others.
+            fetcher.retry_now();
+        }
         Ok(())
     }
 
+    /// Reviews the fetches if the deletion or move of `nodes` may concern any of them.
+    fn review_unlinked(&self, nodes: &[NodeId]) -> Result<()> {
+        let Some(fetcher) = self.drive.fetcher() else {
+            return Ok(());
+        };
+        let has_entries = |id| {
+            let listed = self.drive.catalog().list_local(id, None, 1);
+            listed.map_or_else(
+                |error| error.kind() != ErrorKind::NotADirectory,
+                |entries| !entries.is_empty(),
+            )
+        };
+        let may_be_fetched = |id: &NodeId| fetcher.is_unfinished(*id) || has_entries(*id);
+
+        if fetcher.has_unfinished() && nodes.iter().any(may_be_fetched) {
+            self.review(fetcher)?;
+        }
+        Ok(())
+    }
+
+    /// Stops fetching deleted and excluded files, even if a user requested them, and files that
+    /// were being fetched only for a pin that no longer applies.
+    fn review(&self, fetcher: &Fetcher) -> Result<()> {
+        for id in fetcher.unfinished() {
+            if matches!(self.placement(id), Ok(Placement::OnDemand)) {
+                fetcher.unpin(id);
+            }
+        }
+
+        let is_newer_version = |id| {
+            let node = self.drive.catalog().node(id);
+            node.is_ok_and(|node| self.drive.opened_files().is_newer_version(&node))
+        };
+        fetcher.retain(|id, is_unrequested| match self.placement(id) {
+            Ok(Placement::Excluded) => false,
+            Ok(Placement::OnDemand) => !is_unrequested || is_newer_version(id),
+            Ok(Placement::Pinned) | Err(_) => true,
+        })
+    }
+
+    /// Returns the placement of a file, which is pinned if any of its names is. A deleted file
+    /// counts as excluded, and so does a file in a trash that no rule pins.
     fn placement(&self, id: NodeId) -> Result<Placement> {
-        let node = self.drive.catalog().node(id)?;
-        Ok(self
-            .placements
-            .decide(self.drive.catalog(), &node)?
-            .placement)
+        let catalog = self.drive.catalog();
+        if !is_in_tree(catalog, id)? {
+            return Ok(Placement::Excluded);
+        }
+        let node = catalog.node(id)?;
+        let names = match node.name {
+            Some(name) if node.nlink == 1 => vec![(node.parent, name)],
+            _ => catalog.names(id)?,
+        };
+
+        let rules = self.placements.current();
+        let mut placement = Placement::Excluded;
+        for (parent, name) in names {
+            let path = NodePath::for_folder(catalog, parent)?
+                .into_path()
+                .join(name);
+            let is_trashed = is_trash_name(path.names()[0].as_bytes());
+            match rules.decide(&path, node.kind).placement {
+                Placement::Pinned => return Ok(Placement::Pinned),
+                Placement::OnDemand if !is_trashed => placement = Placement::OnDemand,
+                Placement::OnDemand | Placement::Excluded => {}
+            }
+        }
+        Ok(placement)
     }
 
     /// Handles a new or changed node.
-    fn scan_node(
-        &self,
-        id: NodeId,
-        pending_folders: &mut Vec<FolderCursor>,
-    ) -> Result<(), ScanAbort> {
+    fn scan_node(&self, id: NodeId, pending_folders: &mut Vec<FolderCursor>) -> Result<()> {
         let node = existing(self.drive.catalog().node(id))?.filter(|node| node.nlink > 0);
         let Some(node) = node else { return Ok(()) };
-        let rules = &self.placements.current().rules;
-        let has_pins = rules.may_pin_below(&DrivePath::default());
+        let has_pins = self.placements.current().has_pins();
         if node.is_folder() && has_pins {
             pending_folders.push(FolderCursor {
                 folder: id,
@@ -365,8 +500,10 @@ impl PinTask {
             return Ok(());
         }
         match self.placement(id)? {
-            Placement::Pinned => self.queue_file(id),
-            Placement::OnDemand if is_newer_version => self.queue_file(id),
+            Placement::Pinned => self.queue_file(id, Fetcher::pin),
+            Placement::OnDemand if is_newer_version => {
+                self.queue_file(id, Fetcher::request_in_background)
+            }
             Placement::OnDemand | Placement::Excluded => Ok(()),
         }
     }
@@ -377,7 +514,7 @@ impl PinTask {
         &self,
         cursor: &FolderCursor,
         pending_folders: &mut Vec<FolderCursor>,
-    ) -> Result<(), ScanAbort> {
+    ) -> Result<()> {
         let listed = self.list_with_pins(cursor.folder, cursor.after.as_ref())?;
         let Some((last, _)) = listed.last() else {
             return Ok(());
@@ -395,10 +532,10 @@ impl PinTask {
                     after: None,
                 });
             } else if is_pinned {
-                match self.queue_file(id) {
-                    // A file that fails must not stop the others.
-                    Err(ScanAbort::Failed(error)) => self.retry_later(ScanTask::Node(id), &error),
-                    outcome => outcome?,
+                let queued = self.queue_file(id, Fetcher::pin);
+                // A file that fails must not stop the others.
+                if let Err(error) = queued {
+                    self.retry_later(ScanTask::Node(id), &error);
                 }
             }
         }
@@ -438,14 +575,20 @@ impl PinTask {
         Ok(with_pins.collect())
     }
 
-    /// Queues the missing chunks of a file for fetching. Waits while too many files are queued.
-    fn queue_file(&self, id: NodeId) -> Result<(), ScanAbort> {
+    /// Passes a file to the fetcher with `request`, or keeps it for later if the queue is full.
+    fn queue_file(
+        &self,
+        id: NodeId,
+        request: fn(&Fetcher, NodeId) -> Result<PinOutcome>,
+    ) -> Result<()> {
         let Some(fetcher) = self.drive.fetcher() else {
             return Ok(());
         };
-        while fetcher.pin(id)? == PinOutcome::QueueFull {
-            self.queue.pause(QUEUE_FULL_DELAY);
-            self.queue.check_interrupted()?;
+        let outcome = request(fetcher, id)?;
+        if outcome == PinOutcome::QueueFull {
+            let mut state = self.queue.state.lock();
+            state.nodes.push_back(id);
+            state.resume_at = Some(Instant::now() + QUEUE_FULL_DELAY);
         }
         Ok(())
     }
@@ -466,6 +609,7 @@ mod tests {
     fn next(queue: &ScanQueue, pending_folders: &mut Vec<FolderCursor>) -> u64 {
         match queue.next(pending_folders).expect("the queue is running") {
             ScanTask::FullScan => 0,
+            ScanTask::Unlinked(nodes) => nodes[0].0,
             ScanTask::Node(id) => id.0,
             ScanTask::Folder(cursor) => cursor.folder.0,
         }

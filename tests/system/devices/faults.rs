@@ -264,7 +264,7 @@ fn revoked_token_suggests_a_login_and_loses_nothing() {
         .to_owned();
     world.server_env.run(&["access", "remove", &id], 30).ok();
     let fetch = || status(&world, "big")["fetches"][0].clone();
-    assert!(eventually(|| fetch()["state"] == "failed"), "{}", fetch());
+    assert!(eventually(|| fetch()["reason"].is_string()), "{}", fetch());
     assert!(
         fetch()["reason"]
             .as_str()
@@ -285,6 +285,7 @@ fn revoked_token_suggests_a_login_and_loses_nothing() {
     device.stop();
     world.device.log_in(world.proxy.address());
     let device = world.mount();
+    assert_eq!(fetch()["priority"], 1, "the fetch continues");
     assert!(world.read("big").expect("the file is read") == big);
     let held = world.device.run(&["push", &file], 30);
     assert_eq!(held.code(), 1, "{held}");

@@ -3,12 +3,14 @@
 
 #![cfg(target_os = "linux")]
 
+use crate::support::disk::SmallDisk;
 use crate::support::remote::{MIB, RemoteWorld, errno};
 use crate::support::server::Server;
-use crate::support::{eventually, within};
+use crate::support::{eventually, is_root, skip, within};
 use rustix::io::Errno;
 use serde_json::Value;
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 /// Maximum time until a pinned file is fetched.
@@ -304,5 +306,125 @@ fn pausing_a_pinned_folder_covers_the_files_that_are_queued_later() {
     assert!(eventually(|| paused_files() == 3));
 
     assert_eq!(run(&["resume", &folder]), "Resumed 3 files\n");
+    world.shut_down(device);
+}
+
+/// Runs `larder pin --check`, and returns the state. The exit status and the ✓ must agree with it.
+#[track_caller]
+fn pin_state(world: &RemoteWorld) -> String {
+    let line = world.device.run(&["status", "--line"], 30).ok().stdout;
+    let output = world.device.run(&["pin", "--check", "--json"], 30);
+    let response: Value = serde_json::from_str(&output.stdout).expect("the output is JSON");
+    let state = response["state"].as_str().expect("there is a state");
+
+    let is_settled = matches!(state, "none" | "complete");
+    assert_eq!(output.code() == 0, is_settled, "{output}");
+    assert!(is_settled || line != "✓\n", "{output}");
+    state.to_owned()
+}
+
+#[test]
+fn a_pin_is_a_problem_on_a_full_disk_and_completes_by_itself() {
+    if !is_root() {
+        return skip("only root can mount a small disk");
+    }
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    let _disk = SmallDisk::mount(world.device.data_dir());
+    let film = world.random_bytes(24 * MIB);
+    world.put("film", &film);
+    let device = world.mount();
+    assert_eq!(pin_state(&world), "none");
+
+    world.device.run(&["limit", "--metered"], 30).ok();
+    run_json(&world, "pin", "film");
+    assert_eq!(pin_state(&world), "fetching");
+    let waited = world.device.run(&["pin", "--wait", "--timeout", "0"], 30);
+    assert!(
+        waited.code() == 1 && waited.stdout.contains("metered"),
+        "{waited}"
+    );
+
+    let filler = world.device.data_dir().join("filler");
+    let disk = rustix::fs::statvfs(world.device.data_dir()).expect("the disk has a size");
+    let filler_bytes = disk.f_bavail * disk.f_frsize - 16 * MIB;
+    fs::write(&filler, vec![1; filler_bytes as usize]).expect("the disk is filled");
+    world.device.run(&["limit", "--online"], 30).ok();
+    assert!(eventually(|| pin_state(&world) == "blocked"));
+    let status = world.device.run(&["status"], 30).stdout;
+    assert!(
+        status.contains("/film could not be downloaded: the disk"),
+        "{status}"
+    );
+
+    fs::remove_file(filler).expect("the disk has room again");
+    let line = || world.device.run(&["status", "--line"], 30).stdout;
+    assert!(within(FETCH_TIMEOUT, || line() == "✓\n"), "{}", line());
+    world.device.run(&["pause"], 30).ok();
+    assert!(world.read("film").expect("the file is cached") == film);
+    world.shut_down(device);
+}
+
+#[test]
+fn waiting_for_pins_covers_the_latest_changes_even_without_a_mount() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    let (_, device) = start_with_pinned_folder(&world);
+    world.put("kept/new", &world.random_bytes(MIB));
+    assert_eq!(
+        world.device.json(&["pin", "--wait"], 60)["state"],
+        "complete"
+    );
+    assert_eq!(missing_bytes(&world, "kept/new"), 0);
+
+    device.stop();
+    world.put("kept/later", &world.random_bytes(MIB));
+    world.device.run(&["pin", "--wait"], 60).ok();
+    world.proxy.redirect(None);
+    let device = world.mount();
+    assert_eq!(missing_bytes(&world, "kept/later"), 0);
+    world.shut_down(device);
+}
+
+#[test]
+fn a_damaged_chunk_of_a_pinned_file_is_fetched_again() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    let content = world.random_bytes(MIB);
+    world.put("file", &content);
+    let mut device = world.mount();
+    run_json(&world, "pin --wait", "file");
+
+    for is_found_by_scrub in [false, true] {
+        world.device.run(&["pause"], 30).ok();
+        device.stop();
+        for entry in fs::read_dir(world.device.data_dir().join("segments")).expect("it is listed") {
+            let path = entry.expect("it is listed").path();
+            let bytes = fs::read(&path).expect("the segment is read");
+            if let Some(offset) = memchr::memmem::find(&bytes, &content[..64]) {
+                let file = fs::File::options()
+                    .write(true)
+                    .open(path)
+                    .expect("it opens");
+                file.write_all_at(&[0; 64], offset as u64)
+                    .expect("it is damaged");
+            }
+        }
+
+        device = world.mount();
+        if is_found_by_scrub {
+            world.device.run(&["admin", "scrub"], 60);
+        } else {
+            world.read("file").expect_err("the device is paused");
+        }
+        assert_eq!(pin_state(&world), "fetching");
+
+        world.device.run(&["resume"], 30).ok();
+        world.device.run(&["pin", "--wait"], 60).ok();
+        assert_eq!(missing_bytes(&world, "file"), 0);
+    }
     world.shut_down(device);
 }

@@ -27,6 +27,7 @@ pub mod manifest;
 pub mod mount;
 pub mod notify;
 pub mod pause;
+pub mod pin;
 pub mod publish;
 pub mod push;
 pub mod rules;

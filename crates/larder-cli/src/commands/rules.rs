@@ -1,5 +1,5 @@
-//! `larder rules`, `larder pin`, `larder exclude` and their opposites, handled by `control::rules`.
-//! `larder-policy` parses the rules.
+//! `larder rules`, `larder unpin`, `larder exclude` and `larder include`, handled by
+//! `control::rules`. `larder-policy` parses the rules.
 
 use crate::context::CliContext;
 use crate::escape;
@@ -64,13 +64,6 @@ enum RulesCommand {
     },
 }
 
-/// Keep a file or folder on this device for offline use
-#[derive(Args, Debug)]
-pub struct PinArgs {
-    /// File or folder in a mounted project
-    path: PathBuf,
-}
-
 /// Stop keeping a pinned file or folder on this device
 #[derive(Args, Debug)]
 pub struct UnpinArgs {
@@ -124,23 +117,6 @@ impl RulesArgs {
             ControlRequest::Rules {
                 device: self.device,
                 change,
-            },
-        )
-    }
-}
-
-impl PinArgs {
-    /// Adds a pin rule and prints all rules.
-    ///
-    /// # Errors
-    /// `Invalid` if the path is not in a remote mount; errors from applying the change.
-    pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let (data, target) = remote(&self.path)?;
-        send_and_print(
-            context,
-            Some(data),
-            ControlRequest::Pin {
-                path: target.bytes(),
             },
         )
     }
@@ -206,7 +182,7 @@ impl RulesCommand {
 }
 
 /// Sends `request` to the drive in `data`, or to the default one, and prints the rules.
-fn send_and_print(
+pub(super) fn send_and_print(
     context: &CliContext,
     data: Option<PathBuf>,
     request: ControlRequest,

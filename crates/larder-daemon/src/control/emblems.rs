@@ -125,6 +125,7 @@ fn revision(opened: &OpenDrive) -> Result<u64> {
             continue;
         };
         fetcher.unfinished().hash(&mut hasher);
+        fetcher.failures().len().hash(&mut hasher);
         for download in fetcher.downloads(NodeId::ROOT) {
             (download.files, download.is_paused).hash(&mut hasher);
         }

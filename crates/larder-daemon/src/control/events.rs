@@ -391,6 +391,7 @@ impl ReportedState {
     fn max_interval(&self) -> Duration {
         match &self.transfers {
             Some(list) if !list.transfers.is_empty() || list.unsent_changes > 0 => WAITING_INTERVAL,
+            Some(list) if !list.pins.is_settled() => WAITING_INTERVAL,
             _ => IDLE_INTERVAL,
         }
     }

@@ -110,7 +110,7 @@ pub struct TransferResponse {
     pub ttl_s: Option<f64>,
     /// The rate limit set by the user, if any.
     pub limit_bytes_per_s: Option<u64>,
-    /// The reason for the failure, if the fetch failed.
+    /// The reason why the fetch has failed, or why it is being retried.
     pub reason: Option<String>,
     /// The same progress again, under the field names of the Focused File Sync specification.
     #[serde(flatten, skip_deserializing)]

@@ -225,6 +225,7 @@ impl RequestHandler {
                 encode(list_or_change_rules(&project()?, device.as_deref(), change))
             }
             ControlRequest::Pin { path } => encode(pin(&project()?, path)),
+            ControlRequest::CheckPins { refresh } => encode(self.check_pins(refresh)),
             ControlRequest::Unpin { path } => {
                 encode(change_pin(&project()?, path, RulesChange::Remove))
             }

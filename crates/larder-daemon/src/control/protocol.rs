@@ -158,6 +158,11 @@ pub enum ControlRequest {
         /// The file or folder to pin.
         path: Vec<u8>,
     },
+    /// Report whether all pinned files of a device are on it.
+    CheckPins {
+        /// Whether to ask the server for changes first, and to retry what has failed.
+        refresh: bool,
+    },
     /// Remove the `pin` rule of a path.
     Unpin {
         /// The file or folder to unpin.
@@ -353,7 +358,11 @@ impl ControlRequest {
     pub(super) fn is_poll(&self) -> bool {
         matches!(
             self,
-            Self::Status { .. } | Self::Transfers { .. } | Self::Emblems { .. } | Self::Metrics
+            Self::Status { .. }
+                | Self::Transfers { .. }
+                | Self::CheckPins { refresh: false }
+                | Self::Emblems { .. }
+                | Self::Metrics
         )
     }
 }

@@ -1,4 +1,4 @@
-//! Implements `transfers`, `pause`, `resume` and `cancel`. `larder_device::transfers` does the
+//! Implements `transfers`, `pause`, `resume`, `cancel` and `pin --check`. `larder_device` does the
 //! work, and this module translates between its targets and the paths in the mounts.
 
 use super::fetches::not_remote_error;
@@ -6,9 +6,10 @@ use super::handlers::RequestHandler;
 use super::protocol::TransferPath;
 use larder_core::{DrivePath, NodeId, Result};
 use larder_device::device::Device;
+use larder_device::problems::{self, DeviceProblem};
 use larder_device::transfers::{self, local_target, node_target};
 use larder_drive::fetch::FetchCommand;
-use larder_rest_proto::{TransferList, TransferTarget};
+use larder_rest_proto::{PinState, TransferList, TransferTarget, TransferTotals};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
@@ -25,7 +26,55 @@ pub struct TransferCommandResponse {
     pub data: String,
 }
 
+/// The response to `larder pin --check` and `larder pin --wait`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PinsResponse {
+    /// Whether all pinned files are on the device.
+    pub state: PinState,
+    /// The device's downloads. Pinned files come last among them.
+    pub down: TransferTotals,
+    /// Why the server cannot be reached. It may then have versions that the device does not know.
+    pub server_error: Option<String>,
+    /// The device's problems, unless all pinned files are there.
+    pub problems: Vec<DeviceProblem>,
+}
+
+impl PinsResponse {
+    /// Adds the response of another device.
+    pub fn add(&mut self, other: Self) {
+        self.state = self.state.max(other.state);
+        self.down.add(other.down);
+        self.server_error = self.server_error.take().or(other.server_error);
+        self.problems.extend(other.problems);
+    }
+}
+
 impl RequestHandler {
+    /// Reports whether the pinned files of all projects are on the device.
+    pub(super) fn check_pins(&self, should_refresh: bool) -> Result<PinsResponse> {
+        let device = self.transferring_device()?;
+        if should_refresh {
+            for session in device.sessions() {
+                session.refresh_pins();
+            }
+        }
+
+        let list = transfers::list(device, None, 0)?;
+        let mut response = PinsResponse {
+            state: list.pins,
+            ..PinsResponse::default()
+        };
+        if list.pins != PinState::None {
+            response.server_error = device.connection_failure().map(|failure| failure.message);
+        }
+        if !list.pins.is_settled() {
+            response.down = list.down;
+            response.problems = problems::list(device, None);
+        }
+        Ok(response)
+    }
+
     /// Lists the transfers at or below `path`, or else those of the selected project or the device.
     pub(super) fn transfers(
         &self,

@@ -65,6 +65,11 @@ impl OpenDrive {
                 }
             });
         self.forget_damaged_files();
+        for session in self.device().iter().flat_map(|device| device.sessions()) {
+            if let Some(fetcher) = session.drive.fetcher() {
+                fetcher.report_damage();
+            }
+        }
 
         let is_canceled = scrubbed.is_err() && stop::check().is_err();
         if !is_canceled && let Ok(record) = self.health_record() {

@@ -74,6 +74,11 @@ impl DeviceRules {
         Self { record, rules }
     }
 
+    /// Returns true if the rules may pin anything.
+    pub fn has_pins(&self) -> bool {
+        self.rules.may_pin_below(&DrivePath::default())
+    }
+
     /// Returns the placement of a path.
     pub fn decide(&self, path: &DrivePath, kind: NodeKind) -> Decision {
         self.rules.placement(path, kind)

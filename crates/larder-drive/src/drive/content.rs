@@ -103,6 +103,9 @@ impl Contents {
             if is_lost && let Some(body) = self.hosted.heal(id) {
                 return Ok(body);
             }
+            if is_lost && let Some(fetcher) = self.fetcher() {
+                fetcher.report_damage();
+            }
             Err(error)
         })
     }

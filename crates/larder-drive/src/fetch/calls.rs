@@ -5,6 +5,7 @@
 //! *focused* call asks peers instead of the server (see `focused_sync`).
 
 use super::readers::Reader;
+use super::requested_files::Phase;
 use super::scheduler::{Call, Scheduler, SchedulerGuard};
 use super::{FetchReason, FetchState, slices};
 use crate::components::jitter;
@@ -30,7 +31,8 @@ const MIN_QUICK_CHUNKS: u32 = 16;
 /// Chunks of a call that were passed to their readers, but are not stored yet.
 #[derive(Default)]
 struct UnstoredChunks {
-    requests: Vec<RequestId>,
+    /// The request and the file of each chunk.
+    requests: Vec<(RequestId, NodeId)>,
     chunks: Vec<(ChunkId, Bytes)>,
 }
 
@@ -78,7 +80,7 @@ impl FetchState {
 
             self.fetch_buffer.insert_unstored(id, body.clone());
             self.deliver(node, &id, &body, should_store);
-            unstored.requests.push(request);
+            unstored.requests.push((request, node));
             unstored.chunks.push((id, body));
 
             // Shared calls and prefetches are never batched. Their chunks can be so small that a
@@ -90,7 +92,7 @@ impl FetchState {
             };
             let can_batch_more = is_quick && should_store && unstored.bytes() < BATCH_BYTES;
             if !can_batch_more {
-                self.store(call.file, lease.as_ref(), std::mem::take(&mut unstored));
+                self.store(lease.as_ref(), std::mem::take(&mut unstored));
             }
             Ok(())
         };
@@ -106,7 +108,7 @@ impl FetchState {
             self.source
                 .chunks(call.file, &ids, &call.cancel, &mut on_chunk)
         };
-        self.store(call.file, lease.as_ref(), unstored);
+        self.store(lease.as_ref(), unstored);
 
         match result {
             Err(error) if call.is_focused => {
@@ -218,16 +220,16 @@ impl FetchState {
         None
     }
 
-    /// Stores chunks of `file`, and reports each to the planner. If `lease` is `None`, the chunks
+    /// Stores chunks, and reports each to the planner. If `lease` is `None`, the chunks
     /// are reported as not stored.
-    fn store(&self, file: NodeId, lease: Option<&Lease>, unstored: UnstoredChunks) {
+    fn store(&self, lease: Option<&Lease>, unstored: UnstoredChunks) {
         let UnstoredChunks { requests, chunks } = unstored;
         let is_batch_stored = match lease {
             Some(lease) if chunks.len() > 1 => self.chunks.put_all(lease, &chunks).is_ok(),
             _ => false,
         };
 
-        for (request, (id, body)) in requests.into_iter().zip(chunks) {
+        for ((request, file), (id, body)) in requests.into_iter().zip(chunks) {
             // If the batch failed, try each chunk individually.
             let is_stored = match lease {
                 None => Ok(false),
@@ -257,6 +259,13 @@ impl FetchState {
             // Deliver the chunk again, for reads that began while it was being stored, even if
             // storing it failed.
             scheduler.readers.deliver(&id, &body, self.read_deadline());
+            if matches!(event, PlannerEvent::Arrived(_)) {
+                let has_recovered = scheduler.requested.record_progress(file, self.now());
+                if has_recovered {
+                    self.feed_task.wake();
+                }
+            }
+
             let was_in_flight = scheduler.close_request(request);
             if was_in_flight {
                 scheduler.dispatch(self.now(), event);
@@ -389,12 +398,44 @@ impl FetchState {
         }
 
         if !unsatisfied.is_empty() {
+            self.record_failed_call(&mut scheduler, call, failure, error);
             let is_outage = scheduler.outage.update(now, self.received()).is_active();
             if is_outage {
                 scheduler.fail_reads(now, Some(error), |_| true);
             }
         }
         self.pump_with_cause(&mut scheduler, Some(error));
+    }
+
+    /// Tells a device's requested files about an error that the planner would retry silently.
+    fn record_failed_call(
+        &self,
+        scheduler: &mut Scheduler,
+        call: &Call,
+        failure: RequestFailure,
+        error: &Error,
+    ) {
+        let is_online = self.is_device() && scheduler.requested.obstacles.is_connected();
+        if !is_online || error.is_held() || scheduler.requested.unfinished_count() == 0 {
+            return;
+        }
+
+        let now = self.now();
+        let phase = scheduler.requested.get(call.file).map(|file| &file.phase);
+        match (failure, phase) {
+            // The host may be away for days, and its files must not fill the planner meanwhile.
+            (RequestFailure::HostUnreachable, Some(&Phase::Transferring { job, .. }))
+                if !call.is_shared =>
+            {
+                scheduler.cancel(now, job);
+                scheduler.requested.fail(call.file, error.into(), now);
+                self.feed_task.wake();
+            }
+            (RequestFailure::HostUnreachable | RequestFailure::Unavailable { .. }, _) => {
+                scheduler.requested.obstacles.record_transient(error, now);
+            }
+            _ => {}
+        }
     }
 }
 

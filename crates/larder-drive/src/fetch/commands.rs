@@ -30,7 +30,7 @@ pub enum FetchCommand {
     Pause,
     /// Resumes a paused fetch.
     Resume,
-    /// Cancels the fetch, keeping the chunks that have already arrived.
+    /// Cancels the fetch, keeping the chunks that have already arrived. A pin stays in effect.
     Cancel,
 }
 
@@ -147,6 +147,16 @@ impl Fetcher {
             .limit_bytes_per_s
     }
 
+    /// Returns true if any requested file may still lack chunks.
+    pub fn has_unfinished(&self) -> bool {
+        self.shared.scheduler.lock().requested.unfinished_count() > 0
+    }
+
+    /// Returns true if the file `id` is requested, and may still lack chunks.
+    pub fn is_unfinished(&self, id: NodeId) -> bool {
+        self.shared.scheduler.lock().requested.get(id).is_some()
+    }
+
     /// Returns the requested files that may still lack chunks.
     pub fn unfinished(&self) -> Vec<NodeId> {
         let scheduler = self.shared.scheduler.lock();
@@ -170,7 +180,7 @@ impl Scheduler {
         let phase = match command {
             FetchCommand::Pause if !was_paused => Phase::Paused,
             FetchCommand::Resume if was_paused => Phase::Waiting,
-            FetchCommand::Cancel => Phase::CANCELLED,
+            FetchCommand::Cancel if !file.is_only_pinned() => Phase::CANCELLED,
             _ => return None,
         };
         file.request.is_paused = command == FetchCommand::Pause;
@@ -188,8 +198,10 @@ impl Scheduler {
             {
                 *local = progress.done;
             }
-            self.requested.set_phase(id, phase, now);
             self.cancel(now, job);
+        }
+        if command == FetchCommand::Cancel {
+            self.requested.end_request(id, phase, now);
         } else {
             self.requested.set_phase(id, phase, now);
         }

@@ -1,22 +1,57 @@
-//! Lists the fetches that have failed, until they are repeated or the user gives up on them.
+//! Lists the fetches that cannot proceed, and those that have expired.
 
 use super::Fetcher;
 use super::downloads::is_at_or_below;
+use super::obstacles::FetchFailure;
 use super::requested_files::Phase;
 use crate::is_in_tree;
-use larder_core::NodeId;
+use larder_core::{Error, NodeId};
+
+/// A pinned or requested file that an error keeps from this device.
+#[derive(Clone, Debug)]
+pub struct FailedFetch {
+    /// The file.
+    pub node: NodeId,
+    /// The error.
+    pub failure: FetchFailure,
+    /// True if a rule pins the file.
+    pub is_pinned: bool,
+    /// False if the request has expired.
+    pub is_retried: bool,
+}
 
 impl Fetcher {
-    /// Returns the files whose fetch has failed, each with the reason. Files that were deleted
-    /// since, or that a program has read completely, are left out.
-    pub fn failures(&self) -> Vec<(NodeId, String)> {
+    /// Returns the files that cannot be fetched now, followed by the expired requests. An expired
+    /// request is left out once its file is deleted, or a program has read it completely.
+    pub fn failures(&self) -> Vec<FailedFetch> {
         let shared = &*self.shared;
-        let mut failures = shared.scheduler.lock().requested.failures();
-        failures.retain(|(id, _)| {
-            let scan = shared.scan_file(*id, None);
+        let scheduler = shared.scheduler.lock();
+        let mut failures = Vec::new();
+        for (id, file) in &scheduler.requested.files {
+            if let Some(failure) = scheduler.requested.failure_of(file) {
+                failures.push(FailedFetch {
+                    node: *id,
+                    failure: failure.clone(),
+                    is_pinned: file.is_pinned,
+                    is_retried: true,
+                });
+            }
+        }
+        let given_up = scheduler.requested.given_up();
+        drop(scheduler);
+
+        for (node, reason) in given_up {
+            let scan = shared.scan_file(node, None);
             let is_complete = scan.is_ok_and(|scan| scan.missing.is_empty());
-            !is_complete && is_in_tree(&*shared.catalog, *id).unwrap_or(true)
-        });
+            if !is_complete && is_in_tree(&*shared.catalog, node).unwrap_or(true) {
+                failures.push(FailedFetch {
+                    node,
+                    failure: FetchFailure::from(&Error::unavailable(reason)),
+                    is_pinned: false,
+                    is_retried: false,
+                });
+            }
+        }
         failures
     }
 
@@ -31,7 +66,7 @@ impl Fetcher {
         let mut failed = Vec::new();
         {
             let requested = &scheduler.lock().requested;
-            for (id, _) in requested.failures() {
+            for (id, _) in requested.given_up() {
                 failed.push((id, requested.files[&id].request.priority));
             }
         }

@@ -13,7 +13,8 @@
 //! - `slices` lets small reads fetch less than a chunk.
 //! - `requested_files` tracks the state of each requested file. `commands` applies user commands to
 //!   it, `planner_feed` passes missing chunks to the planner, `progress` reports progress, and
-//!   `records` persists the requests. `failures` lists the failed ones.
+//!   `records` persists the requests. `failures` lists those that cannot proceed, and `obstacles`
+//!   tracks what holds up all of them.
 //! - `residency` determines how much of a file is local. `network_mode` stops fetches when network
 //!   use is restricted.
 //! - `focused_sync` exchanges a file's missing chunks with peers.
@@ -34,6 +35,7 @@ mod fetch_buffer;
 mod focused_sync;
 mod missing_chunks;
 mod network_mode;
+mod obstacles;
 mod paused_paths;
 mod pinned_files;
 mod planner_feed;
@@ -51,10 +53,12 @@ mod source;
 pub use causes::{Cause, FetchReason};
 pub use commands::{FetchCommand, FetchSummary, GateSource, MAX_REQUESTED_FILES};
 pub use downloads::{Download, is_at_or_below};
+pub use failures::FailedFetch;
 pub use fetch_buffer::PrefetchCounts;
 pub(crate) use missing_chunks::MissingChunks;
+pub use obstacles::{FetchFailure, TRANSIENT_PATIENCE};
 pub use paused_paths::{Pause, PausedPaths};
-pub use pinned_files::PinOutcome;
+pub use pinned_files::{PinOutcome, PinnedFetches};
 pub(crate) use prefetcher::FileReads;
 pub use progress::{FetchCounts, FetchReport, FileFetch};
 pub(crate) use readers::{ChunkBodies, Chunks};
@@ -77,6 +81,7 @@ use parking_lot::{Mutex, RwLock};
 use prefetcher::{PrefetchQueue, Prefetcher};
 use readers::Reader;
 use records::RecordWriter;
+use requested_files::RequestedFiles;
 use scheduler::{Lane, Scheduler};
 use source::ServerChunks;
 use std::sync::Arc;
@@ -136,6 +141,8 @@ struct FetchState {
     gate: RwLock<Option<GateSource>>,
     /// Called whenever a read starts to wait for the server.
     read_listener: RwLock<Box<dyn Fn() + Send + Sync>>,
+    /// Called whenever a read finds a damaged chunk on this device.
+    damage_listener: RwLock<Box<dyn Fn() + Send + Sync>>,
     causes: Mutex<Causes>,
     records: RecordWriter,
     /// The workers of [`Lane::Read`].
@@ -179,7 +186,9 @@ impl Fetcher {
         settings: FetchSettings,
         mode: NetworkMode,
     ) -> Result<Self> {
-        let scheduler = Scheduler::new(settings, mode, records::load(&*deps.catalog)?.into());
+        let retries_failures = server.is_some();
+        let requested = RequestedFiles::new(records::load(&*deps.catalog)?, retries_failures);
+        let scheduler = Scheduler::new(settings, mode, requested);
         let shared = Arc::new(FetchState {
             source,
             server,
@@ -196,6 +205,7 @@ impl Fetcher {
             blocked_programs: RwLock::new(INDEXERS.map(str::to_owned).to_vec()),
             gate: RwLock::default(),
             read_listener: RwLock::new(Box::new(|| {})),
+            damage_listener: RwLock::new(Box::new(|| {})),
             causes: Mutex::default(),
             records: RecordWriter::new(deps),
             read_tasks: std::array::from_fn(|_| Task::new(&READ_POOL)),

@@ -82,6 +82,42 @@ impl Fetcher {
         let now = shared.now();
         let outage = scheduler.outage.update(now, shared.received());
         outage.record_unreachable(now, is_first, shared.deadline);
+        scheduler.requested.obstacles.set_connected(false);
+    }
+
+    /// Records that the server answers again, and retries the fetches that have failed.
+    pub fn record_reachable(&self) {
+        let mut scheduler = self.shared.scheduler.lock();
+        scheduler.requested.obstacles.set_connected(true);
+        drop(scheduler);
+        self.retry_now();
+    }
+
+    /// Returns false between [`Fetcher::record_unreachable`] and [`Fetcher::record_reachable`].
+    pub fn is_connected(&self) -> bool {
+        self.shared
+            .scheduler
+            .lock()
+            .requested
+            .obstacles
+            .is_connected()
+    }
+
+    /// Retries the requested files that are backing off after an error.
+    pub fn retry_now(&self) {
+        let shared = &*self.shared;
+        let mut scheduler = shared.scheduler.lock();
+        if scheduler.requested.unfinished_count() == 0 {
+            return;
+        }
+
+        let now = shared.now();
+        scheduler.requested.retry_now(now);
+        if scheduler.network_mode != NetworkMode::Paused {
+            scheduler.dispatch(now, PlannerEvent::Online);
+        }
+        shared.pump(&mut scheduler);
+        shared.feed_task.wake();
     }
 
     /// Records that the server has stopped responding, for example because the network drops all

@@ -4,7 +4,7 @@
 //! lock while doing so, so `offer_to_planner` checks whether the file was paused or canceled in the
 //! meantime.
 
-use super::requested_files::Phase;
+use super::requested_files::{Phase, RequestedFile};
 use super::residency::{ScanResult, ScannedPrefix, scan};
 use super::scheduler::SchedulerGuard;
 use super::{FetchState, pinned_files, records};
@@ -12,6 +12,9 @@ use larder_core::{Error, ErrorKind, NodeId, Result};
 use larder_policy::plan::{PlannerEvent, Priority, TransferRequest, Urgency};
 use parking_lot::MutexGuard;
 use std::time::{Duration, Instant};
+
+/// The free space at which fetching resumes after the disk was full.
+const RESUME_BYTES: u64 = 2 << 20;
 
 impl FetchState {
     /// Scans the next requested file, and passes its missing chunks to the planner. Returns when
@@ -26,6 +29,23 @@ impl FetchState {
         let timer = scheduler.requested.fire_timers(now);
         if !scheduler.requested.stale_records.is_empty() {
             MutexGuard::unlocked(&mut scheduler, || self.delete_stale_records());
+        } else if let Some(check_at) = scheduler.requested.obstacles.next_space_check() {
+            if now < check_at {
+                return Some(self.instant(check_at.min(timer.unwrap_or(check_at))));
+            }
+
+            // Asking the store is cheaper than downloading chunks that it may reject.
+            let check = || self.chunks.check_space(RESUME_BYTES);
+            let checked = MutexGuard::unlocked(&mut scheduler, check);
+            let requested = &mut scheduler.requested;
+            match checked {
+                Err(error) if error.kind().is_full() && requested.unfinished_count() > 0 => {
+                    requested
+                        .obstacles
+                        .record_full_disk((&error).into(), self.now());
+                }
+                _ => requested.obstacles.record_space(),
+            }
         } else if let Some((id, scanned_prefix)) = scheduler.requested.next(now) {
             let run_scan = || self.shutdown.scope(|| self.scan_file(id, scanned_prefix));
             let scan = MutexGuard::unlocked(&mut scheduler, run_scan);
@@ -46,8 +66,8 @@ impl FetchState {
         let finished = {
             let requested = &mut self.scheduler.lock().requested;
             let mut finished = std::mem::take(&mut requested.stale_records);
-            // A file that has been requested again still needs its record.
-            finished.retain(|id| requested.get(*id).is_none());
+            // A file that has been requested again still needs its record, but a pin needs none.
+            finished.retain(|id| requested.get(*id).is_none_or(RequestedFile::is_only_pinned));
             finished
         };
         let delete_ops = finished.iter().map(|id| records::file_op(*id, None));
@@ -87,15 +107,11 @@ impl FetchState {
 
         let scan = match scan {
             Ok(scan) => scan,
-            Err(error) => {
-                let reason = match error.kind() {
-                    ErrorKind::NotFound => "the file no longer exists".to_owned(),
-                    _ => error.to_string(),
-                };
-                return scheduler
-                    .requested
-                    .set_phase(id, Phase::failed(reason), now);
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let gone = Phase::failed("the file no longer exists".to_owned());
+                return scheduler.requested.set_phase(id, gone, now);
             }
+            Err(error) => return scheduler.requested.fail(id, (&error).into(), now),
         };
 
         file.total_and_local = Some((scan.total, scan.local));

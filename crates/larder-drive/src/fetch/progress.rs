@@ -27,7 +27,7 @@ pub struct FileFetch {
     pub ttl: Option<Duration>,
     /// The rate limit in bytes per second.
     pub limit_bytes_per_s: Option<u64>,
-    /// The reason why the fetch failed, if it did.
+    /// The reason why the fetch has failed, or why it is being retried.
     pub error: Option<String>,
     order: u64,
 }
@@ -111,7 +111,8 @@ impl Scheduler {
             error: if let Phase::Finished(_, error) = &file.phase {
                 error.clone()
             } else {
-                None
+                let failure = self.requested.failure_of(file);
+                failure.map(|failure| failure.reason.to_string())
             },
             order: file.request.order,
         });

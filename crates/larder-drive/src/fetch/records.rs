@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The priority of files that no user has requested.
+pub(super) const LOWEST_PRIORITY: u8 = 0;
+
 /// A request for one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FetchRecord {

@@ -1,11 +1,15 @@
 //! Tracks the state of each requested file and the order in which files are served. Every phase
 //! transition goes through `set_phase`, which keeps the queues, timers and counters consistent.
+//!
+//! On a device, an error never ends the fetch of a file that a user has pinned or requested. The
+//! file stays queued with the reason, and is retried.
 
-use super::records::{FetchRecord, FetchRecords};
+use super::obstacles::{FetchFailure, Obstacles};
+use super::records::{FetchRecord, FetchRecords, LOWEST_PRIORITY};
 use super::residency::ScannedPrefix;
 use larder_core::{Error, ErrorKind, NodeId};
 use larder_policy::plan::{JobId, JobOutcome};
-use larder_policy::{Amount, Tick, TransferState};
+use larder_policy::{Amount, Tick, TransferState, retry};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
@@ -24,6 +28,11 @@ const MAX_FINISHED_FILES: usize = 1000;
 const MAX_RESCANS: u32 = 10;
 /// Delay before each repeated scan.
 const RESCAN_DELAY: Duration = Duration::from_secs(1);
+/// Each file that waits for a retry delays the next one by this much, so that thousands of failing
+/// files cause only a few requests per second.
+const RETRY_SPACING: Duration = Duration::from_millis(250);
+/// The longest wait for a retry, however many files are failing.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(3600);
 
 /// The current phase of a file's fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +71,12 @@ impl Phase {
 pub(super) struct RequestedFile {
     pub(super) request: FetchRecord,
     pub(super) phase: Phase,
+    /// True if a rule pins the file, whether or not a user has also requested it.
+    pub(super) is_pinned: bool,
+    /// Why the last attempt failed, unless there has been progress since.
+    failure: Option<FetchFailure>,
+    /// The time of the first failure since the last progress. The TTL counts from then.
+    failing_since: Option<Tick>,
     /// The size of the whole file and of the part that is on this device, as of the last scan.
     pub(super) total_and_local: Option<(Amount, Amount)>,
     /// The prefix of the file that does not need to be scanned again.
@@ -69,9 +84,37 @@ pub(super) struct RequestedFile {
     /// True if the file was requested again since the last scan started, perhaps because it
     /// changed.
     is_requested_again: bool,
+    /// The number of attempts that have failed in a row.
     rescans: u32,
     /// When the backoff ends or, for a waiting or paused file, when its TTL expires.
     timer: Option<Tick>,
+}
+
+impl RequestedFile {
+    /// Returns true if a user expects the file, unlike one that the device fetches on its own.
+    fn is_promised(&self) -> bool {
+        self.is_pinned || self.request.priority != LOWEST_PRIORITY
+    }
+
+    /// Returns true if a rule pins the file, and no user has requested it.
+    pub(super) fn is_only_pinned(&self) -> bool {
+        self.is_pinned && self.request.priority == LOWEST_PRIORITY
+    }
+
+    /// Returns when the request expires if the file makes no progress from `now` on.
+    fn expires_at(&self, now: Tick) -> Option<Tick> {
+        let ttl = Duration::from_millis(self.request.ttl_ms?);
+        Some(self.failing_since.unwrap_or(now).after(ttl))
+    }
+
+    /// Returns how long to back off while `others` files are waiting for a retry too.
+    fn retry_delay(&self, others: usize) -> Duration {
+        if self.failure.is_none() {
+            return RESCAN_DELAY;
+        }
+        let backoff = retry::delay(self.rescans, retry::MAX_DELAY, u32::MAX);
+        (backoff + RETRY_SPACING * others as u32).min(MAX_RETRY_DELAY)
+    }
 }
 
 /// What the planner must do after the request for an unfinished file was replaced.
@@ -91,6 +134,8 @@ pub(super) struct RequestedFiles {
     /// The files that wait for a scan, by descending priority and then by request order.
     waiting: BTreeSet<(Reverse<u8>, u64, NodeId)>,
     timers: BTreeSet<(Tick, NodeId)>,
+    /// The files in [`Phase::Backoff`].
+    backing_off: BTreeSet<NodeId>,
     /// Finished files, oldest first.
     finished: VecDeque<NodeId>,
     /// Finished files whose records still have to be deleted from the catalog.
@@ -98,21 +143,24 @@ pub(super) struct RequestedFiles {
     /// Indexed by priority.
     chunks_in_planner: [usize; MAX_PRIORITY as usize + 1],
     pub(super) next_order: u64,
-    /// True if a fetch has failed or was canceled since the pins were last scanned.
-    pub(super) has_given_up: bool,
+    pub(super) obstacles: Obstacles,
+    /// False on a server, where an error ends a fetch.
+    retries_failures: bool,
 }
 
-impl From<FetchRecords> for RequestedFiles {
-    fn from(files: FetchRecords) -> Self {
-        let mut requested = Self::default();
+impl RequestedFiles {
+    /// Queues the stored requests.
+    pub(super) fn new(files: FetchRecords, retries_failures: bool) -> Self {
+        let mut requested = Self {
+            retries_failures,
+            ..Self::default()
+        };
         for (id, request) in files {
             requested.add(id, request, None, Tick(0));
         }
         requested
     }
-}
 
-impl RequestedFiles {
     /// Returns the number of unfinished files.
     pub(super) fn unfinished_count(&self) -> usize {
         self.files.len() - self.finished.len()
@@ -123,13 +171,24 @@ impl RequestedFiles {
         self.files.get(&id).filter(|file| !file.phase.is_finished())
     }
 
-    /// Returns the files whose fetch has failed, oldest first, each with the reason.
-    pub(super) fn failures(&self) -> Vec<(NodeId, String)> {
-        let failure = |id: &NodeId| match &self.files.get(id)?.phase {
-            Phase::Finished(TransferState::Failed, reason) => Some((*id, reason.clone()?)),
-            _ => None,
+    /// Returns the requests that have ended with a failure, oldest first, each with the reason.
+    pub(super) fn given_up(&self) -> Vec<(NodeId, String)> {
+        let failure = |id: &NodeId| {
+            let file = self.files.get(id).filter(|file| file.is_promised())?;
+            match &file.phase {
+                Phase::Finished(TransferState::Failed, reason) => Some((*id, reason.clone()?)),
+                _ => None,
+            }
         };
         self.finished.iter().filter_map(failure).collect()
+    }
+
+    /// Returns why a pinned or requested file cannot proceed, although it is still being retried.
+    pub(super) fn failure_of<'a>(&'a self, file: &'a RequestedFile) -> Option<&'a FetchFailure> {
+        if !file.is_promised() || file.phase.is_finished() || file.phase == Phase::Paused {
+            return None;
+        }
+        self.obstacles.failure().or(file.failure.as_ref())
     }
 
     /// Iterates over the files of a priority that wait to be scanned, in the order of their
@@ -157,6 +216,9 @@ impl RequestedFiles {
             request,
             // A placeholder until `set_phase` below.
             phase: Phase::Paused,
+            is_pinned: false,
+            failure: None,
+            failing_since: None,
             total_and_local,
             scanned_prefix: None,
             is_requested_again: false,
@@ -189,7 +251,7 @@ impl RequestedFiles {
             _ => JobUpdate::Nothing,
         };
         let needs_new_job = matches!(update, JobUpdate::Cancel(_));
-        let phase = if needs_new_job {
+        let phase = if needs_new_job || file.phase == Phase::Backoff {
             Phase::Waiting
         } else {
             file.phase.clone()
@@ -200,6 +262,7 @@ impl RequestedFiles {
         self.set_phase(id, Phase::Scanning, now);
         let file = self.files.get_mut(&id)?;
         file.request = request;
+        file.failing_since = None;
         file.is_requested_again = true;
         if needs_new_job {
             // The old job's chunks may never arrive, so scan the file from the start.
@@ -218,6 +281,7 @@ impl RequestedFiles {
         // Leave the old phase.
         let queue_key = (Reverse(file.request.priority), file.request.order, id);
         self.waiting.remove(&queue_key);
+        self.backing_off.remove(&id);
         if let Some(timer) = file.timer.take() {
             self.timers.remove(&(timer, id));
         }
@@ -227,16 +291,12 @@ impl RequestedFiles {
         }
 
         // Enter the new phase.
-        self.has_given_up |= matches!(
-            phase,
-            Phase::Finished(TransferState::Failed | TransferState::Cancelled, _)
-        );
         file.timer = match &phase {
-            Phase::Backoff => Some(now.after(RESCAN_DELAY)),
-            Phase::Waiting | Phase::Paused => file
-                .request
-                .ttl_ms
-                .map(|ttl| now.after(Duration::from_millis(ttl))),
+            Phase::Backoff => {
+                let retry_at = now.after(file.retry_delay(self.backing_off.len()));
+                Some(retry_at.min(file.expires_at(now).unwrap_or(retry_at)))
+            }
+            Phase::Waiting | Phase::Paused => file.expires_at(now),
             _ => None,
         };
         if let Some(timer) = file.timer {
@@ -249,7 +309,11 @@ impl RequestedFiles {
                 self.chunks_in_planner[usize::from(file.request.priority)] += chunks;
             }
             // The chunks that the last scan found missing are no longer being fetched.
-            Phase::Paused | Phase::Backoff => file.scanned_prefix = None,
+            Phase::Paused => file.scanned_prefix = None,
+            Phase::Backoff => {
+                file.scanned_prefix = None;
+                self.backing_off.insert(id);
+            }
             Phase::Finished(..) => {
                 self.finished.push_back(id);
                 self.stale_records.push(id);
@@ -262,6 +326,105 @@ impl RequestedFiles {
             && let Some(oldest) = self.finished.pop_front()
         {
             self.files.remove(&oldest);
+        }
+        if self.unfinished_count() == 0 {
+            self.obstacles.clear();
+        }
+    }
+
+    /// Ends the request for a file with the finished `phase`. A pinned file stays queued for its
+    /// pin. The caller must cancel any job of the file.
+    pub(super) fn end_request(&mut self, id: NodeId, phase: Phase, now: Tick) {
+        let Some(file) = self.get(id).filter(|file| file.is_pinned) else {
+            return self.set_phase(id, phase, now);
+        };
+
+        let is_paused = file.phase == Phase::Paused;
+        let request = FetchRecord {
+            order: file.request.order,
+            is_paused,
+            ..FetchRecord::new(LOWEST_PRIORITY, None, None)
+        };
+        if !is_paused {
+            self.set_phase(id, Phase::Backoff, now);
+        }
+        self.replace_request(id, request, now);
+        self.stale_records.push(id);
+    }
+
+    /// Makes sure that an unfinished file is scanned once more, because it may have changed.
+    pub(super) fn rescan(&mut self, id: NodeId, now: Tick) {
+        let Some(file) = self.files.get_mut(&id) else {
+            return;
+        };
+        file.is_requested_again = true;
+        if file.phase == Phase::Backoff {
+            self.set_phase(id, Phase::Waiting, now);
+        }
+    }
+
+    /// Handles a failed attempt to fetch a file. The caller must cancel any job of the file.
+    pub(super) fn fail(&mut self, id: NodeId, failure: FetchFailure, now: Tick) {
+        let Some(file) = self.files.get_mut(&id) else {
+            return;
+        };
+        if !self.retries_failures || !file.is_promised() {
+            return self.set_phase(id, Phase::failed(failure.reason.to_string()), now);
+        }
+
+        file.failing_since.get_or_insert(now);
+        if failure.kind.is_full() {
+            self.obstacles.record_full_disk(failure, now);
+        } else {
+            file.failure = Some(failure);
+            file.rescans = file.rescans.saturating_add(1);
+        }
+        self.set_phase(id, Phase::Backoff, now);
+    }
+
+    /// Takes all files out of the planner while the disk is full. Returns the jobs to cancel.
+    pub(super) fn hold_for_space(&mut self, now: Tick) -> Vec<JobId> {
+        if self.obstacles.next_space_check().is_none() {
+            return Vec::new();
+        }
+        let transferring = self.transferring.clone();
+        for id in transferring.values() {
+            self.set_phase(*id, Phase::Backoff, now);
+        }
+        transferring.into_keys().collect()
+    }
+
+    /// Records that a chunk of the file `id` has been stored. Returns true if that ends a failure.
+    /// The files that failed in the same way are then retried at once. For example, the host of a
+    /// published folder has come back.
+    pub(super) fn record_progress(&mut self, id: NodeId, now: Tick) -> bool {
+        self.obstacles.record_progress();
+        let Some(file) = self.files.get_mut(&id) else {
+            return false;
+        };
+        file.failing_since = None;
+        let Some(ended) = file.failure.as_ref().map(|failure| failure.kind) else {
+            return false;
+        };
+
+        let mut recovered = Vec::new();
+        for (id, file) in &mut self.files {
+            if file.failure.as_ref().map(|failure| failure.kind) == Some(ended) {
+                file.failure = None;
+                recovered.push(*id);
+            }
+        }
+        for id in recovered {
+            self.rescan(id, now);
+        }
+        true
+    }
+
+    /// Ends every backoff. The reasons stay until there is progress.
+    pub(super) fn retry_now(&mut self, now: Tick) {
+        self.obstacles.skip_backoff(now);
+        for id in self.backing_off.clone() {
+            self.set_phase(id, Phase::Waiting, now);
         }
     }
 
@@ -280,28 +443,29 @@ impl RequestedFiles {
             return false;
         };
 
-        let phase = match outcome {
+        match outcome {
             JobOutcome::Done => {
                 // A job may cover only part of the file, so scan for more missing chunks.
                 file.rescans = 0;
-                Phase::Waiting
+                self.record_progress(id, now);
+                self.set_phase(id, Phase::Waiting, now);
             }
             JobOutcome::Rejected(ErrorKind::Conflict | ErrorKind::NotFound)
                 if file.rescans < MAX_RESCANS =>
             {
                 file.rescans += 1;
-                Phase::Backoff
+                self.set_phase(id, Phase::Backoff, now);
             }
             JobOutcome::Expired | JobOutcome::TimedOut => {
-                Phase::failed(timeout_message(&file.request))
+                let expired = Phase::failed(timeout_message(&file.request));
+                self.end_request(id, expired, now);
             }
-            JobOutcome::Cancelled => Phase::CANCELLED,
-            JobOutcome::Corrupt | JobOutcome::Rejected(_) => match cause {
-                Some(error) => Phase::failed(error.to_string()),
-                None => Phase::failed("the server sent wrong content".to_owned()),
-            },
-        };
-        self.set_phase(id, phase, now);
+            JobOutcome::Cancelled => self.end_request(id, Phase::CANCELLED, now),
+            JobOutcome::Corrupt | JobOutcome::Rejected(_) => {
+                let wrong_content = Error::corrupt("the server sent wrong content");
+                self.fail(id, cause.unwrap_or(&wrong_content).into(), now);
+            }
+        }
         true
     }
 
@@ -312,11 +476,12 @@ impl RequestedFiles {
                 self.timers.remove(&(at, id));
                 continue;
             };
-            let phase = match file.phase {
-                Phase::Backoff => Phase::Waiting,
-                _ => Phase::failed(timeout_message(&file.request)),
-            };
-            self.set_phase(id, phase, now);
+            if file.phase == Phase::Backoff {
+                self.set_phase(id, Phase::Waiting, now);
+            } else {
+                let expired = Phase::failed(timeout_message(&file.request));
+                self.end_request(id, expired, now);
+            }
         }
         self.timers.first().map(|(at, _)| *at)
     }
@@ -324,14 +489,20 @@ impl RequestedFiles {
     /// Returns the next file to scan whose priority has room in the planner, and the prefix that
     /// has already been scanned.
     pub(super) fn next(&mut self, now: Tick) -> Option<(NodeId, Option<ScannedPrefix>)> {
-        let (id, scanned_prefix) = (0..=MAX_PRIORITY).rev().find_map(|priority: u8| {
+        let id = (0..=MAX_PRIORITY).rev().find_map(|priority: u8| {
             let id = self.waiting_with_priority(priority).next()?;
             let has_room = self.chunks_in_planner[usize::from(priority)] < MAX_CHUNKS_IN_PLANNER;
-            has_room.then(|| (id, self.files[&id].scanned_prefix))
+            has_room.then_some(id)
         })?;
         self.set_phase(id, Phase::Scanning, now);
-        self.files.get_mut(&id)?.is_requested_again = false;
-        Some((id, scanned_prefix))
+
+        let file = self.files.get_mut(&id)?;
+        if file.is_pinned && file.is_requested_again {
+            // A chunk of the prefix may have been evicted, or found damaged.
+            file.scanned_prefix = None;
+        }
+        file.is_requested_again = false;
+        Some((id, file.scanned_prefix))
     }
 
     /// Handles a scan that found nothing missing. If the file was requested again meanwhile, it is
@@ -417,6 +588,56 @@ mod tests {
             requested.chunks_in_planner.iter().sum::<usize>(),
             MAX_CHUNKS_IN_PLANNER
         );
+    }
+
+    /// Starts the next file, and lets its job fail.
+    fn reject_next(requested: &mut RequestedFiles, kind: ErrorKind, now: Tick) {
+        let (id, _) = requested.next(now).expect("a file is waiting");
+        start_transfer(requested, id, 1);
+        let error = Error::new(kind, "no");
+        requested.finish_job(JobId(id.0), JobOutcome::Rejected(kind), Some(&error), now);
+    }
+
+    #[test]
+    fn retries_are_spread_out_until_one_of_them_succeeds() {
+        let records = (1..=1000).map(|id| (NodeId(id), request(5, id)));
+        let mut requested = RequestedFiles::new(records.collect(), true);
+        for _ in 0..1000 {
+            reject_next(&mut requested, ErrorKind::Denied, Tick(0));
+        }
+
+        let now = Tick(0).after(Duration::from_secs(1));
+        requested.fire_timers(now);
+        assert_eq!(requested.waiting.len(), 4);
+
+        requested.record_progress(NodeId(1), now);
+        assert_eq!(requested.waiting.len(), 1000);
+        assert!(requested.files.values().all(|file| file.failure.is_none()));
+    }
+
+    #[test]
+    fn a_failing_request_expires_on_time_and_leaves_the_pin() {
+        for is_pinned in [false, true] {
+            let id = NodeId(1);
+            let record = FetchRecord::new(5, Some(Duration::from_secs(10)), None);
+            let mut requested = RequestedFiles::new(vec![(id, record)], true);
+            requested
+                .files
+                .get_mut(&id)
+                .expect("it is queued")
+                .is_pinned = is_pinned;
+
+            let mut now = Tick(0);
+            while requested.stale_records.is_empty() {
+                reject_next(&mut requested, ErrorKind::Denied, now);
+                now = requested.fire_timers(now).expect("a retry is due");
+                requested.fire_timers(now);
+            }
+
+            assert_eq!(now.since(Tick(0)), Duration::from_secs(10));
+            assert_eq!(requested.next(now).is_some(), is_pinned);
+            assert_eq!(requested.given_up().is_empty(), is_pinned);
+        }
     }
 
     #[test]

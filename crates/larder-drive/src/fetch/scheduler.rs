@@ -354,6 +354,9 @@ impl FetchState {
                     } else if scheduler.readers.finish_job(job, outcome, cause) {
                         // The read's callback runs below.
                     } else if scheduler.requested.finish_job(job, outcome, cause, now) {
+                        for held in scheduler.requested.hold_for_space(now) {
+                            scheduler.cancel(now, held);
+                        }
                         self.feed_task.wake();
                     }
                 }

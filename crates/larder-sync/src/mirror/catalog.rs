@@ -225,6 +225,11 @@ impl Mirror {
             None => self.single_flight.record_feed_changes(&remote_changes),
         }
 
+        // Subscribers that have seen a folder before, such as the pinner, need its new names too.
+        let is_first_listing = match request {
+            Some(flight) => self.store.known_entries(flight.folder)? != KnownEntries::Outdated,
+            None => false,
+        };
         let commit = |at| {
             let Committed { changes, .. } = self.store.edit(at, Durability::Process, |txn| {
                 prepare(txn)?;
@@ -233,7 +238,7 @@ impl Mirror {
                 }
                 records.into_iter().try_for_each(|record| txn.apply(record))
             })?;
-            Ok(if request.is_some() {
+            Ok(if is_first_listing {
                 self.single_flight.filter_observed(changes)
             } else {
                 changes

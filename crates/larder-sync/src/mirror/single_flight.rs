@@ -79,7 +79,7 @@ impl Default for SingleFlight {
 /// The exclusive right to query a folder. Dropping it admits the next caller.
 pub(super) struct FlightGuard<'a> {
     single_flight: &'a SingleFlight,
-    folder: NodeId,
+    pub(super) folder: NodeId,
 }
 
 impl SingleFlight {

@@ -111,6 +111,8 @@ fn add_downloads(parts: &mut Vec<String>, list: &TransferList) {
     }
     if list.down.files > reads {
         parts.push(format!("↓ {}", progress(&list.down)));
+    } else if !list.pins.is_settled() {
+        parts.push("↓ pins pending".to_owned());
     }
 }
 
@@ -149,6 +151,15 @@ mod tests {
         };
         assert_eq!(line(&[json!({ "transfers": idle })]), "1 paused path");
         assert_eq!(line(&[json!({ "limits": { "link": "paused" } })]), "paused");
+    }
+
+    #[test]
+    fn check_mark_waits_for_pins_that_have_no_transfer_yet() {
+        let mut status = json!({ "transfers": TransferList::default() });
+        for (pins, expected) in [("checking", "↓ pins pending"), ("complete", "✓")] {
+            status["transfers"]["pins"] = pins.into();
+            assert_eq!(line(std::slice::from_ref(&status)), expected);
+        }
     }
 
     #[test]

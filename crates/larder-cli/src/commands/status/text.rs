@@ -14,7 +14,7 @@ use larder_daemon::control::status::{
 };
 use larder_policy::NetworkMode;
 use larder_rest_api::ServerProblem;
-use larder_rest_proto::{LargeHistory, SpaceUsage, TransferList};
+use larder_rest_proto::{LargeHistory, PinState, SpaceUsage, TransferList};
 use larder_sync::PublishStatus;
 use larder_system::time::to_local;
 
@@ -393,6 +393,13 @@ fn with_transfers(
     let Some(list) = transfers else {
         return fields.to_string();
     };
+    let pins = match list.pins {
+        PinState::None => None,
+        PinState::Complete => Some("all on this device"),
+        PinState::Checking => Some("not checked yet"),
+        PinState::Fetching | PinState::Blocked => Some("not all on this device yet"),
+    };
+    fields.add_each("Pinned", pins);
     transfer_text::add_totals(&mut fields, list);
     format!("{fields}{}", transfer_text::table(list, detail.max_rows))
 }

@@ -515,6 +515,28 @@ fn a_restart_does_not_resume_requests_on_a_paused_or_metered_device() -> Result<
 }
 
 #[test]
+fn a_pin_waits_for_disk_space_and_resumes_by_itself() -> Result<()> {
+    let device = Device::new(3, TIMEOUT);
+    let fetcher = device.drive.fetcher().expect("the content is on a server");
+    let started = Instant::now();
+    device.chunks.full.store(true, Ordering::Release);
+    fetcher.pin(device.file)?;
+    while fetcher.failures().is_empty() {
+        assert!(started.elapsed() < TIMEOUT, "the full disk is reported");
+        std::thread::yield_now();
+    }
+    assert_eq!(fetcher.failures()[0].failure.kind, ErrorKind::NoSpace);
+
+    device.chunks.full.store(false, Ordering::Release);
+    while fetcher.has_unfinished() {
+        assert!(started.elapsed() < TIMEOUT, "the pin completes");
+        std::thread::yield_now();
+    }
+    assert_eq!(device.local_bytes(), 3 * CHUNK_BYTES as u64);
+    Ok(())
+}
+
+#[test]
 fn paused_requests_do_not_block_pinned_files() {
     let device = Device::new(1, TIMEOUT);
     device.server.chunks.hold(&device.ids);
