@@ -202,6 +202,10 @@ def _summary(listing, has_problems):
             lines.append(text("logout"))
         elif not has_problems:
             lines.append(text("window.all-sent"))
+
+    pins = listing.get("pins", "none")
+    if pins != "none":
+        lines.append(text("window.pins-complete" if pins == "complete" else "window.pins-missing"))
     return "\n".join(lines)
 
 
