@@ -70,6 +70,7 @@ test("a device pins, fetches and excludes folders as set on the page", async ({ 
   await choose(page, "Trip", "Always keep");
   await expect(page.getByText(/\+ 3(\.0)? MB, .*B free/)).toBeVisible();
   await expect.poll(() => stateOf(laptop, "Trip/map.bin")).toBe(here);
+  await expect(page.getByText("Kept files are ready offline")).toBeVisible();
   await expect.poll(() => readdir(laptop.path("Trip")), "the choice below it stays").toEqual(["map.bin"]);
   await expectAccessible(page);
 

@@ -4443,6 +4443,11 @@ export interface components {
             /** @description The number of files on all pages, including any that a device's rules hide. */
             total: number;
         };
+        /**
+         * @description Whether everything that is pinned is on a device. If several states apply, the last one counts.
+         * @enum {string}
+         */
+        PinState: "none" | "complete" | "checking" | "fetching" | "blocked";
         /** @description A device whose sync rules pin a file, so that the device always keeps it. */
         PinningDevice: {
             /** @description The device ID. */
@@ -5816,6 +5821,8 @@ export interface components {
             mode: string;
             /** @description The files and folders that the user has paused, even if nothing is waiting there. */
             paused: components["schemas"]["PausedPath"][];
+            /** @description Whether the pinned files are on the device. `none` in the list for a part of a project. */
+            pins?: components["schemas"]["PinState"];
             /** @description The first transfers of each direction, starting with the active ones. */
             transfers: components["schemas"]["ListedTransfer"][];
             /**

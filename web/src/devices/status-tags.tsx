@@ -12,6 +12,8 @@ const texts = () => featureTexts().devices.status;
 export function StatusTags(props: { device: Device }) {
   const offline = () =>
     props.device.last_seen_at ? texts().seen(formatRelativeTime(props.device.last_seen_at)) : texts().offline;
+  const pins = () => props.device.state?.transfers.pins ?? "none";
+  const lacksPins = () => pins() !== "none" && pins() !== "complete";
   return (
     <span class="row wrap">
       <Show when={props.device.online} fallback={<Tag icon="offline" text={offline()} />}>
@@ -27,6 +29,7 @@ export function StatusTags(props: { device: Device }) {
               when={
                 !state().transfers.unsent_changes &&
                 !state().problems.length &&
+                !lacksPins() &&
                 !state().folders?.some((folder) => folder.state !== "up_to_date")
               }
             >
@@ -34,6 +37,12 @@ export function StatusTags(props: { device: Device }) {
             </Show>
             <Show when={state().transfers.unsent_changes}>
               <Tag icon="upload" text={texts().unsent(state().transfers.unsent_changes)} class="attention" />
+            </Show>
+            <Show when={pins() === "complete"}>
+              <Tag icon="check" text={texts().pinsComplete} class="good" />
+            </Show>
+            <Show when={lacksPins()}>
+              <Tag icon="download" text={texts().pinsMissing} class="attention" />
             </Show>
             <Show when={state().conflicts}>
               <Tag icon="warning" text={texts().conflicts(state().conflicts)} class="attention" />

@@ -849,6 +849,8 @@ export const features: FeatureTexts = {
       seen: (time) => `Offline, zuletzt da: ${time}`,
       paused: "Pausiert",
       sent: "Alles ist gesendet",
+      pinsComplete: "Behaltene Dateien sind offline bereit",
+      pinsMissing: "Behaltene Dateien fehlen noch",
       unsent: (n) =>
         `${n === 1 ? "1 Änderung ist" : `${formatNumber(n)} Änderungen sind`} noch nicht gesendet`,
       conflicts: (n) => `${n === 1 ? "1 Datei" : `${formatNumber(n)} Dateien`} an zwei Orten geändert`,

@@ -852,6 +852,8 @@ export const features = {
       seen: (time: string) => `Offline, last seen ${time}`,
       paused: "Paused",
       sent: "All changes sent",
+      pinsComplete: "Kept files are ready offline",
+      pinsMissing: "Kept files are not ready yet",
       unsent: (n: number) => (n === 1 ? "1 change not sent yet" : `${formatNumber(n)} changes not sent yet`),
       conflicts: (n: number) => `${n === 1 ? "1 file" : `${formatNumber(n)} files`} changed in two places`,
     },
