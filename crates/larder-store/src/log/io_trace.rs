@@ -5,8 +5,9 @@
 //! plus any subset of the rest in any order.
 
 use parking_lot::Mutex;
-use std::io;
 use std::ops::Range;
+use std::sync::Arc;
+use std::{fmt, io};
 
 /// One file operation. Names are relative to the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +43,12 @@ pub enum IoOperation {
     Read,
 }
 
+/// A file system whose space a test controls.
+pub trait SimulatedSpace: fmt::Debug + Send + Sync {
+    /// Returns the free space and the size of the file system, in bytes.
+    fn free_and_size_bytes(&self) -> (u64, u64);
+}
+
 /// A recording of file operations, and the faults to inject.
 #[derive(Debug, Default)]
 pub struct IoTrace(Mutex<TraceState>);
@@ -53,6 +60,7 @@ struct TraceState {
     faults: Vec<Fault>,
     /// The file name and offsets of each range that cannot be read.
     bad_blocks: Vec<(String, Range<u64>)>,
+    space: Option<Arc<dyn SimulatedSpace>>,
 }
 
 #[derive(Debug)]
@@ -89,6 +97,12 @@ impl IoTrace {
         self.0.lock().bad_blocks.push((name.to_owned(), range));
     }
 
+    /// Makes the store measure `space` instead of its real file system. A write that extends a file
+    /// by more than the free space fails with `ENOSPC`.
+    pub fn simulate_space(&self, space: Arc<dyn SimulatedSpace>) {
+        self.0.lock().space = Some(space);
+    }
+
     /// Removes all faults.
     pub fn clear_faults(&self) {
         let mut state = self.0.lock();
@@ -111,6 +125,11 @@ impl IoTrace {
         if state.recording {
             state.events.push(event());
         }
+    }
+
+    pub(super) fn free_and_size_bytes(&self) -> Option<(u64, u64)> {
+        let space = self.0.lock().space.clone()?;
+        Some(space.free_and_size_bytes())
     }
 
     pub(super) fn has_bad_block(&self, name: &str, range: Range<u64>) -> bool {

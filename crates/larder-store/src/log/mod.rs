@@ -59,7 +59,7 @@ pub use backup_format::fetch_cost_bytes;
 pub use disk::Disk;
 pub use floor::{Headroom, SpaceReservation, floor_bytes};
 pub use inventory::Inventory;
-pub use io_trace::{IoEvent, IoOperation, IoTrace};
+pub use io_trace::{IoEvent, IoOperation, IoTrace, SimulatedSpace};
 pub use maintenance::access::Throttle;
 pub use maintenance::evict::{EvictionStats, EvictionTarget};
 pub use maintenance::gc::MarkFn;

@@ -41,6 +41,11 @@ impl DiskFile {
                 .check(IoOperation::Write)
                 .map_err(|e| self.io_error("write", e))?;
             let bytes: Vec<u8> = parts.iter().flat_map(|part| part.iter().copied()).collect();
+            if let Some((free, _)) = trace.free_and_size_bytes()
+                && offset + bytes.len() as u64 > self.len()? + free
+            {
+                return Err(self.io_error("write", Errno::NOSPC.into()));
+            }
             trace.remap_blocks(&self.name, offset..offset + bytes.len() as u64);
             trace.record(|| IoEvent::Write(self.name.clone(), offset, bytes));
         }

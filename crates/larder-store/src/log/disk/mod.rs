@@ -302,6 +302,9 @@ impl Disk {
     /// # Errors
     /// `Unavailable` if the data directory is missing; any error from statvfs(2).
     pub(crate) fn free_and_size_bytes(&self) -> Result<(u64, u64)> {
+        if let Some(simulated) = self.trace.as_deref().and_then(IoTrace::free_and_size_bytes) {
+            return Ok(simulated);
+        }
         let free =
             free_bytes(&self.root).map_err(|e| self.io_error("measure the free space of", ROOT, e));
         free.map_err(unavailable_if_missing)
