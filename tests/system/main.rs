@@ -84,6 +84,7 @@ mod devices {
     mod fetching;
     mod file_status;
     mod focused;
+    mod freeing;
     mod healing;
     mod history;
     mod idle;

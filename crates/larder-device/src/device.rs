@@ -30,7 +30,7 @@ use larder_drive::maintenance::Maintenance;
 use larder_drive::{Worker, has_autosaves};
 use larder_policy::{NetworkMode, Rate};
 use larder_store::{Capacity, CapacityStore, ProjectStore};
-use larder_sync::evictor::FreeReport;
+use larder_sync::evictor::{DiskUsage, FreeReport, SkippedProject};
 use larder_sync::{CachedProject, ConflictPolicy, Evictor, FeedFailure, LocalTransfers};
 use larder_system::data_directory::create_private;
 use parking_lot::{Mutex, RwLock};
@@ -55,8 +55,6 @@ pub struct DeviceSettings {
     pub data: PathBuf,
     /// The size limit of the cache.
     pub cache_bytes: u64,
-    /// How long local history is kept, in nanoseconds.
-    pub history_ns: i64,
     /// Settings for fetching chunks from the server.
     pub fetching: FetchSettings,
     /// How to resolve files that changed both locally and on the server.
@@ -221,7 +219,7 @@ impl Device {
                 fetch_pinned: settings.fetch_pinned,
             }),
             listing: Mutex::default(),
-            evictor: Evictor::start(capacity.clone(), &maintenance, cached, settings.history_ns)?,
+            evictor: Evictor::start(capacity.clone(), &maintenance, cached)?,
             peer_listener: OnceLock::new(),
             changes: watch::Sender::default(),
             list_requests: Notify::new(),
@@ -623,9 +621,50 @@ impl Device {
 
     /// Drops the cached content at or below `path`. See [`Evictor::free`].
     pub fn free(&self, session: &RemoteSession, path: &DrivePath) -> Result<FreeReport> {
-        session.drive.opened_files().forget_below(path)?;
-        self.evictor
-            .free(&session.drive, session.unfiltered_catalog(), path)
+        let client = self.deps.login.reload()?.connection()?;
+        let target = session.free_target(&session.id, &self.deps, &client)?;
+        self.evictor.free(&target, path)
+    }
+
+    /// Drops the cached content of all projects. See [`Evictor::free_projects`].
+    pub fn free_all(&self) -> Result<FreeReport> {
+        let projects = self.projects();
+        let client = self.deps.login.reload()?.connection()?;
+        let mut targets = Vec::new();
+        let mut skipped = Vec::new();
+        for project in &projects {
+            // A published folder caches no content.
+            if project.known.state == ProjectState::Publishing {
+                continue;
+            }
+            let name = &project.known.name;
+            let reason = match &project.session {
+                _ if project.is_gone() => {
+                    "the server no longer has it, so this may be the last copy".to_owned()
+                }
+                Err(error) => format!("it cannot be opened: {error}"),
+                Ok(session) => {
+                    targets.push(session.free_target(name, &self.deps, &client)?);
+                    continue;
+                }
+            };
+            let name = name.clone();
+            skipped.push(SkippedProject { name, reason });
+        }
+
+        let mut report = self.evictor.free_projects(&targets)?;
+        report.skipped_projects.extend(skipped);
+        Ok(report)
+    }
+
+    /// Returns how much of the disk is pinned, cached and unsent. See [`Evictor::usage`].
+    pub fn disk_usage(&self) -> Result<DiskUsage> {
+        self.evictor.usage()
+    }
+
+    /// Like [`Device::disk_usage`], for callers that poll. See [`Evictor::recent_usage`].
+    pub fn recent_disk_usage(&self) -> Result<DiskUsage> {
+        self.evictor.recent_usage()
     }
 
     /// Purges the expired local history of all projects, and returns the number of versions.

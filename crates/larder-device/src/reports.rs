@@ -190,11 +190,11 @@ fn execute(device: &Device, command: &DeviceCommand) -> Result<()> {
 }
 
 fn free(device: &Device, target: Option<&TransferTarget>) -> Result<()> {
+    if target.is_none() {
+        return device.free_all().map(drop);
+    }
     for (session, node) in Scope::new(device, target)?.nodes {
-        // A project that is pinned must not keep the others from being freed.
-        if let Err(error) = device.free(&session, &session.drive.path_of(node)?) {
-            tracing::warn!(%error, project = session.id, "failed to free space");
-        }
+        device.free(&session, &session.drive.path_of(node)?)?;
     }
     Ok(())
 }

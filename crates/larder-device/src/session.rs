@@ -22,6 +22,7 @@ use larder_policy::NetworkMode;
 use larder_rest_proto::PinState;
 use larder_store::projects::ReceivedChunks;
 use larder_store::{Capacity, CapacityStore, Catalog, KvCatalog};
+use larder_sync::evictor::FreeTarget;
 use larder_sync::{
     ConflictPolicy, ConflictSettings, Emblems, FeedFailure, FeedFollower, HeldChanges, LabelFn,
     LocalTransfers, Mirror, Pinner, Publication, PublishScanner, PublishSettings, PublishStatus,
@@ -478,6 +479,26 @@ impl RemoteSession {
     /// Returns the client for the server.
     pub fn origin(&self) -> &dyn Origin {
         &*self.origin
+    }
+
+    /// Returns what the evictor needs to free this project, which users know as `name`. `client`
+    /// must be a new connection, because the shared one rejects queries about chunks while uploads
+    /// are paused.
+    pub(crate) fn free_target(
+        &self,
+        name: &str,
+        device: &DeviceDeps,
+        client: &ApiClient,
+    ) -> Result<FreeTarget> {
+        let client = self.login.guarded_sibling(client, |_| true);
+        let server: Arc<dyn Origin> = Arc::new(HttpOrigin::new(client, &self.id));
+        let projects = &device.maintenance.projects;
+        Ok(FreeTarget {
+            name: name.to_owned(),
+            deps: self.deps.clone(),
+            catalog: projects.other_catalog(self.number, self.drive.now())?,
+            server: (!self.is_past()).then_some(server),
+        })
     }
 
     /// Returns the underlying HTTP client, whose calls are not counted in the metrics. Used for

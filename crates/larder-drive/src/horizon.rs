@@ -3,7 +3,7 @@
 //! A reader keeps the version that it started with. History that ended before the oldest reader
 //! began can be purged; later history may be in use and must stay.
 
-use larder_core::Timestamp;
+use larder_core::{NodeId, Timestamp};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -19,6 +19,8 @@ struct HorizonState {
     pins_by_time: BTreeSet<(Timestamp, u64)>,
     /// Each pin's current time, which `cover` may move back.
     pins: HashMap<u64, Timestamp>,
+    /// The file of each pin that belongs to an open file.
+    files: HashMap<u64, NodeId>,
     /// The times of commits that are in progress.
     pending: BTreeSet<(Timestamp, u64)>,
 }
@@ -91,6 +93,25 @@ impl Horizon {
         }
     }
 
+    /// Like [`Horizon::pin`], and lists `file` as open until the pin is dropped.
+    pub(crate) fn pin_file(&self, file: NodeId, now: impl FnOnce() -> Timestamp) -> SnapshotPin {
+        let pin = self.pin(now);
+        self.0.lock().files.insert(pin.id, file);
+        pin
+    }
+
+    /// Returns the open files, each with the time of its oldest pin.
+    pub(crate) fn open_files(&self) -> HashMap<NodeId, Timestamp> {
+        let state = self.0.lock();
+        let mut files = HashMap::new();
+        for (time, id) in &state.pins_by_time {
+            if let Some(file) = state.files.get(id) {
+                files.entry(*file).or_insert(*time);
+            }
+        }
+        files
+    }
+
     /// Assigns a commit its timestamp, and registers it as in progress until the guard is dropped.
     pub(crate) fn begin(&self, now: impl FnOnce() -> Timestamp) -> PendingCommit<'_> {
         let mut state = self.0.lock();
@@ -122,7 +143,9 @@ impl Horizon {
 
 impl Drop for SnapshotPin {
     fn drop(&mut self) {
-        self.horizon.0.lock().unpin(self.id);
+        let mut state = self.horizon.0.lock();
+        state.unpin(self.id);
+        state.files.remove(&self.id);
     }
 }
 

@@ -23,7 +23,7 @@ const PADDING: u64 = MIB / 2;
 const ARGUMENTS: [&str; 4] = ["--cache-size", "64MiB", "--cache-mib", "8"];
 
 /// Returns the disk space that a folder takes, in bytes.
-fn disk_usage(folder: &Path) -> u64 {
+pub fn disk_usage(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder)
         .into_iter()
         .flatten()
@@ -105,6 +105,29 @@ fn only_the_least_recently_used_files_are_evicted() {
         world.read("00").expect("the file is read") == files[0].1,
         "the evicted file is not fetched again"
     );
+    world.shut_down(device);
+}
+
+#[test]
+fn pinned_files_do_not_count_toward_the_limit() {
+    let Some(world) = RemoteWorld::with_mount_args(&ARGUMENTS) else {
+        return;
+    };
+    world.put("pinned", &world.random_bytes(80 * MIB));
+    put_files(&world, 2);
+    let device = world.mount();
+    let pinned = world.file("pinned").display().to_string();
+    world.device.run(&["pin", &pinned], 60).ok();
+    for name in ["00", "pinned", "01"] {
+        world.read(name).expect("the file is read");
+    }
+
+    world.wait_until_idle();
+    for name in ["00", "01"] {
+        assert_eq!(state(&world, name), "Available on this device", "{name}");
+    }
+    world.device.run(&["unpin", &pinned], 60).ok();
+    assert!(eventually(|| log_is_within_limit(&world)));
     world.shut_down(device);
 }
 

@@ -227,7 +227,10 @@ fn freeing_space_keeps_pinned_and_unsent_files() {
         .open(world.file("other"))
         .expect("the file opens for writing");
     let kept = free("other").ok().stdout;
-    assert!(kept.contains("Kept 1 file: open for writing\n"), "{kept}");
+    assert!(
+        kept.contains("Kept 1 file: open in an application\n"),
+        "{kept}"
+    );
     drop(open_file);
 
     let explanation = run_json(&world, "admin why", "kept/below/one");

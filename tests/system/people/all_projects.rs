@@ -561,6 +561,32 @@ fn the_cache_limit_covers_all_projects_and_spares_unsent_work() {
 }
 
 #[test]
+fn freeing_the_top_folder_covers_all_projects_even_while_paused() {
+    let Some(team) = Team::start() else { return };
+    let mut random = Random::seeded();
+    let mounted = team.mount();
+    for file in ["home/a", "photos/b", "private/c"] {
+        fs::write(team.file(file), random.bytes(1 << 20)).expect("the file is written");
+    }
+    team.run(&["push", "--wait"]).ok();
+    team.run(&["pin", &format!("{}/home", team.dir())]).ok();
+    team.run(&["pause"]).ok();
+    fs::write(team.file("photos/unsent"), random.bytes(3 << 20)).expect("the file is written");
+
+    let usage_mib = || {
+        let disk = &team.status()["disk"];
+        ["pinned_bytes", "cached_bytes", "unsent_bytes"]
+            .map(|class| disk[class].as_u64().expect("the size is a number") >> 20)
+    };
+    assert_eq!(usage_mib(), [1, 2, 3]);
+    let freed = team.run(&["free", &team.dir()]).ok();
+    assert!(freed.stdout.starts_with("Freed 2.0 MiB\n"), "{freed}");
+    assert_eq!(usage_mib(), [1, 0, 3]);
+    mounted.stop();
+    team.shut_down();
+}
+
+#[test]
 fn a_damaged_catalog_leaves_the_other_projects_working() {
     let Some(team) = Team::start() else { return };
     team.owner()

@@ -2,8 +2,10 @@
 
 use crate::context::CliContext;
 use crate::output::{count, size};
+use crate::{progress, target};
 use clap::Args;
 use larder_core::Result;
+use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::residency::FreeResponse;
 use larder_sync::evictor::FreeReport;
@@ -18,14 +20,26 @@ pub struct FreeArgs {
 }
 
 impl FreeArgs {
-    /// Removes the local copy and prints how much space was freed.
+    /// Removes the local copy and prints how much space was freed. Exits with status 1 if the server
+    /// has not confirmed a project or a file.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let (store, path) = context.resolve(&self.path)?;
-        context.request_and_show(
-            &store,
-            ControlRequest::Free { path },
-            |response: FreeResponse| format_freed(&response.freed),
-        )
+        let (store, request) = match target::drive_at(&self.path)? {
+            Some(data) => (context.store_in(Some(data))?, ControlRequest::FreeAll),
+            None => {
+                let (store, path) = context.resolve(&self.path)?;
+                (store, ControlRequest::Free { path })
+            }
+        };
+
+        let response = progress::send_request(&store, request)?;
+        context.show(&response, |shown: FreeResponse| format_freed(&shown.freed))?;
+
+        let FreeResponse { freed, .. } = client::decode(&response)?;
+        if freed.skipped_projects.is_empty() && freed.last_copy_files == 0 {
+            Ok(ExitCode::SUCCESS)
+        } else {
+            Ok(ExitCode::FAILURE)
+        }
     }
 }
 
@@ -34,7 +48,11 @@ fn format_freed(response: &FreeReport) -> String {
     let kept = [
         (response.pinned_files, "pinned (see `larder rules`)"),
         (response.unsent_files, "not sent to the server yet"),
-        (response.open_files, "open for writing"),
+        (response.open_files, "open in an application"),
+        (
+            response.last_copy_files,
+            "damaged or missing on the server, so this may be the last copy",
+        ),
         (
             response.fetching_files,
             "being fetched (cancel with `larder admin cancel`)",
@@ -50,6 +68,9 @@ fn format_freed(response: &FreeReport) -> String {
     if response.kept_bytes > 0 {
         let shared = size(response.kept_bytes);
         text += &format!("Kept {shared} in use by other files or applications\n");
+    }
+    for project in &response.skipped_projects {
+        text += &format!("Skipped {}: {}\n", project.name, project.reason);
     }
     text
 }

@@ -244,6 +244,7 @@ impl RequestHandler {
             ControlRequest::Free { path } => {
                 encode(residency::free(&project()?, &DrivePath::parse(path)?))
             }
+            ControlRequest::FreeAll => encode(residency::free_all(opened)),
             ControlRequest::Metrics => encode(self.metrics()),
             ControlRequest::Dismiss { code } => {
                 encode(health::dismiss(opened, code).map(|()| json!({ "dismissed": code })))

@@ -193,6 +193,8 @@ pub enum ControlRequest {
         /// The file or folder to evict.
         path: Vec<u8>,
     },
+    /// Evict the content of all projects from the local cache.
+    FreeAll,
     /// Show or change bandwidth limits.
     Limit {
         /// The user or device that the limits apply to; `None` means the whole server or mount.

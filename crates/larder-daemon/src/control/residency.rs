@@ -2,6 +2,7 @@
 //! project. `larder-sync` does the work and decides what must stay on the device.
 
 use super::fetches::not_remote_error;
+use crate::drive::open_drive::OpenDrive;
 use crate::drive::projects::OpenProject;
 use larder_core::{DrivePath, Result};
 use larder_policy::selective_sync::{Decision, Placement};
@@ -114,5 +115,19 @@ pub fn free(project: &OpenProject<'_>, path: &DrivePath) -> Result<FreeResponse>
     Ok(FreeResponse {
         path: path.to_string(),
         freed: device.free(session, path)?,
+    })
+}
+
+/// Like [`free`], for all projects of a device.
+///
+/// # Errors
+/// `Invalid` if the drive is not a mirror, and errors from the server or the store.
+pub fn free_all(opened: &OpenDrive) -> Result<FreeResponse> {
+    let device = opened
+        .device()
+        .ok_or_else(|| not_remote_error("the drive"))?;
+    Ok(FreeResponse {
+        path: DrivePath::default().to_string(),
+        freed: device.free_all()?,
     })
 }

@@ -23,6 +23,7 @@ use larder_policy::transfer::percent_of;
 use larder_rest_api::{ServerProblem, describe_space};
 use larder_rest_proto::{DeviceFolder, FolderState, SpaceUsage, TransferList};
 use larder_services::HOME;
+use larder_sync::evictor::DiskUsage;
 use larder_sync::{HeldChanges, PublishStatus, UploadState};
 use larder_system::clock::tick;
 use larder_system::json_path;
@@ -88,6 +89,9 @@ pub struct StatusResponse {
     /// Where a server's disk space went, if that was requested and has been measured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub space: Option<SpaceUsage>,
+    /// The disk space that all projects of a device take, if that was requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<DiskUsage>,
     /// The server, if the drive is a mirror.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<ServerResponse>,
@@ -462,6 +466,13 @@ impl RequestHandler {
             });
             status.transfers = Some(self.transfers(selected, None)?);
             status.waiting_for_space = device.backpressure().waiting_programs();
+            if with_space {
+                // A damaged cache must not hide the rest of the status.
+                match device.recent_disk_usage() {
+                    Ok(usage) => status.disk = Some(usage),
+                    Err(error) => tracing::debug!(%error, "cannot measure the cache"),
+                }
+            }
 
             let unsent = status.unsent.get_or_insert_default();
             if selected.is_none() {

@@ -175,7 +175,6 @@ impl OpenDrive {
                 let settings = DeviceSettings {
                     data: settings.data.clone(),
                     cache_bytes,
-                    history_ns: settings.history_ns,
                     fetching: settings.fetching,
                     conflicts: settings.conflicts,
                     fetch_pinned: settings.fetch_pinned,

@@ -61,7 +61,7 @@ impl Device {
     }
 
     /// Runs the evictor once, with a limit that the cache has just exceeded. The log is so short
-    /// that the evictor drops everything that it may, including the local history.
+    /// that the evictor drops everything that it may.
     pub fn evict(&self, projects: Vec<CachedProject>) -> Result<()> {
         let store = &self.cache.store;
         let capacity = Arc::new(Capacity::new(store.log_bytes()? - 1));
@@ -69,8 +69,7 @@ impl Device {
         CapacityStore::for_fetches(store.clone(), capacity.clone()).put_all(&store.lease(), &[])?;
 
         let projects = Box::new(move || Ok(projects.clone()));
-        let history_ns = self.cache.drive.retention().history_ns();
-        let _evictor = Evictor::start(capacity, &self.cache, projects, history_ns)?;
+        let _evictor = Evictor::start(capacity, &self.cache, projects)?;
         wait_for_workers()
     }
 }

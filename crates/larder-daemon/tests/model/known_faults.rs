@@ -48,11 +48,6 @@ const SIGNATURES: &[Signature] = &[
         kinds: &["laptop Save", "laptop Delete", "Wait", "laptop Move"],
     },
     Signature {
-        name: "evicted history",
-        invariants: &[LinksServeOnlyWhatWasShared],
-        kinds: &["ShrinkCache", "Wait"],
-    },
-    Signature {
         name: "move of a revived folder",
         invariants: &[AllSentIsTrue],
         kinds: &["Delete", "PushOnce", "laptop Move", "Purge"],
@@ -222,20 +217,6 @@ fn known_fault_a_link_does_not_pass_to_a_file_that_takes_the_name_much_later() {
         delete(Client::Laptop(Anna), "home/x.txt"),
         Operation::Wait,
         rename(Anna, "home/v.mp4", "home/x.txt"),
-    ]);
-}
-
-#[test]
-#[should_panic(expected = "evicted history: LinksServeOnlyWhatWasShared")]
-fn known_fault_a_full_cache_does_not_make_a_new_file_look_like_a_save() {
-    play([
-        Operation::Server(Command::Share("home/a/x.txt".into())),
-        rename(Ben, "home/a/x.txt", "home/z.txt"),
-        rename(Ben, "home/z.txt", "home/x.txt"),
-        Operation::Laptop(Ben, LaptopEvent::ShrinkCache),
-        Operation::Wait,
-        delete(Client::Laptop(Ben), "home/x.txt"),
-        write(Ben, "home/z.txt"),
     ]);
 }
 

@@ -403,3 +403,16 @@ fn an_offline_version_survives_setting_the_clock_back() {
         write(Anna, "home/x.txt"),
     ]);
 }
+
+#[test]
+fn a_full_cache_does_not_make_a_new_file_look_like_a_save() {
+    play([
+        Operation::Server(Command::Share("home/a/x.txt".into())),
+        rename(Ben, "home/a/x.txt", "home/z.txt"),
+        rename(Ben, "home/z.txt", "home/x.txt"),
+        Operation::Laptop(Ben, LaptopEvent::ShrinkCache),
+        Operation::Wait,
+        Operation::Edit(Client::Laptop(Ben), Edit::Delete("home/x.txt".into())),
+        write(Ben, "home/z.txt"),
+    ]);
+}

@@ -15,6 +15,7 @@ use crate::{
 use larder_core::{Error, ErrorKind, Node, NodeId, OpId, Result, Timestamp};
 use larder_store::{Catalog, CatalogChange, ChunkStore, Commit, Committed, Durability, Expect, Op};
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 /// Checks, applies and announces the commits of a drive.
@@ -158,6 +159,14 @@ impl Commits {
     pub(crate) fn needs_host(&self, state: &Node) -> Result<bool> {
         match (state.manifest_root(), self.hosted.record(state)?) {
             (Some(root), Some(_)) => self.hosted.needs_host(root),
+            _ => Ok(false),
+        }
+    }
+
+    /// Returns true if this drive is on a device, and lacks part of the content of `state`.
+    pub(crate) fn is_uncached(&self, state: &Node) -> Result<bool> {
+        match state.manifest_root() {
+            Some(root) if self.is_device() => self.hosted.is_incomplete(root),
             _ => Ok(false),
         }
     }
@@ -402,6 +411,17 @@ impl Commits {
     /// Pins all current versions, so that none of them is purged until the pin is dropped.
     pub fn pin_snapshot(&self) -> SnapshotPin {
         self.horizon.pin(|| self.clock.now())
+    }
+
+    /// Like [`Commits::pin_snapshot`], for a mount that opens `file`.
+    pub(crate) fn pin_file(&self, file: NodeId) -> SnapshotPin {
+        self.horizon.pin_file(file, || self.clock.now())
+    }
+
+    /// Returns the files that mounts have open. A file's handles may use any content that the file
+    /// has had since the given time.
+    pub fn open_files(&self) -> HashMap<NodeId, Timestamp> {
+        self.horizon.open_files()
     }
 
     /// Returns `time`, or the time of the oldest snapshot that a reader may still be using if that

@@ -5,9 +5,8 @@
 use super::commands::{FetchCommand, MAX_REQUESTED_FILES};
 use super::paused_paths::PausedPaths;
 use super::records::{FetchRecord, LOWEST_PRIORITY};
-use super::residency;
 use super::{FetchState, Fetcher};
-use larder_core::{ChunkId, NodeId, Result, existing};
+use larder_core::{NodeId, Result, existing};
 
 /// The priority of pinned files, below all user priorities.
 pub(super) const PRIORITY: u8 = LOWEST_PRIORITY;
@@ -154,17 +153,5 @@ impl Fetcher {
         self.apply_to_files(FetchCommand::Cancel, unwanted.into_iter())?;
         self.cancel_failures_if(|id, priority| !should_keep(id, priority == PRIORITY));
         Ok(())
-    }
-
-    /// Returns the locally stored chunks of a file, with their lengths in bytes.
-    ///
-    /// # Errors
-    /// `NotFound`; store errors.
-    pub fn resident_chunks(&self, id: NodeId) -> Result<Vec<(ChunkId, u64)>> {
-        let node = self.shared.catalog.node(id)?;
-        match node.manifest_root() {
-            Some(root) => residency::resident_chunks(&*self.shared.chunks, root),
-            None => Ok(Vec::new()),
-        }
     }
 }

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use larder_core::manifest::{self, EXTENT_BYTES, PAGE_EXTENTS};
-use larder_core::{ChunkId, ErrorKind, Extent, ManifestRoot, PageWalk, Result, stop};
+use larder_core::{ChunkId, ErrorKind, Extent, ManifestRoot, Result, stop};
 use larder_policy::Amount;
 use larder_store::ChunkStore;
 use std::collections::{HashMap, HashSet};
@@ -164,30 +164,6 @@ pub(crate) fn file_residency(
     unstored: &[ChunkId],
 ) -> Result<FileResidency> {
     Ok(Scanner::new(chunks, unstored).scan_file(root)?.residency)
-}
-
-/// Returns the chunks of a file that are on this device, with their lengths.
-///
-/// # Errors
-/// Same as [`scan`].
-pub(super) fn resident_chunks(
-    chunks: &dyn ChunkStore,
-    root: &ManifestRoot,
-) -> Result<Vec<(ChunkId, u64)>> {
-    let mut resident = Vec::new();
-    let read = |page: &ChunkId| local_page(chunks, page);
-    PageWalk::default().visit(root, read, |extents, levels| {
-        if levels == 0 {
-            let missing = missing_ids(chunks, extents)?;
-            let local = extents
-                .iter()
-                .filter(|extent| !extent.id.is_hole() && !missing.contains(&extent.id));
-            resident.extend(local.map(|extent| (extent.id, extent.len_bytes)));
-        }
-        let should_continue = true;
-        Ok(should_continue)
-    })?;
-    Ok(resident)
 }
 
 /// Returns a page of a manifest if it is on this device.
@@ -444,8 +420,6 @@ mod tests {
                 (local, chunks.into())
             );
             assert_eq!(result.missing.len() as u64, u64::from(chunks) - local);
-            let resident = resident_chunks(&store, &root).expect("the data is readable");
-            assert_eq!(resident.len() as u64, local);
         }
     }
 

@@ -181,6 +181,17 @@ impl History<'_> {
         Ok(())
     }
 
+    /// Like [`History::check_content_is_available`], for a state that replaces a file. A device's
+    /// history can list evicted content that the server never got, such as a save that was replaced
+    /// right away, so a device must have the content itself.
+    pub(super) fn check_content_can_replace(&self, state: &Node) -> Result<()> {
+        if self.commits.is_uncached(state)? {
+            return Err(Error::invalid("this version is not stored on this device")
+                .with_hint("while the server is reachable, `larder versions` lists its versions"));
+        }
+        self.check_content_is_available(state)
+    }
+
     /// Returns the state of `path` that [`History::restore`] would restore.
     ///
     /// # Errors
@@ -399,7 +410,7 @@ impl History<'_> {
             return Ok(occupant.id);
         }
 
-        self.check_content_is_available(&state.node)?;
+        self.check_content_can_replace(&state.node)?;
         tree.outcome.reverted += 1;
         if let Some(op) = set_content_op(occupant, &state.node)
             && (is_same_node || occupant.nlink == 1)

@@ -149,7 +149,7 @@ impl Mount {
         // Forget the failure of an earlier attempt.
         self.drive.unsaved().remove(id);
         let write_guard = self.drive.files_in_use().mark_writing(id);
-        let pin = self.drive.commits().pin_snapshot();
+        let pin = self.drive.commits().pin_file(id);
         let file = WorkingFile::new(self.shared.clone(), saved.node.clone(), pin);
         *file.autosave_key.lock() = Some(record.key);
         file.load_autosave(&saved, &content)?;

@@ -159,7 +159,7 @@ impl WorkingFile {
 
         // Pin before checking for removal, so that the versions that are current at the time of the
         // check are not purged.
-        let pin = self.shared.drive.commits().pin_snapshot();
+        let pin = self.shared.drive.commits().pin_file(self.id);
         if self.is_removed()? {
             return Ok(false);
         }

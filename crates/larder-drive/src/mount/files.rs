@@ -54,7 +54,7 @@ impl Mount {
 
         let files_in_use = flags.is_modifying().then(|| self.drive.files_in_use());
         let file = self.table.open(id, files_in_use, || {
-            let pin = self.drive.commits().pin_snapshot();
+            let pin = self.drive.commits().pin_file(id);
             let node = match self.drive.catalog().node(id) {
                 // The draft was already removed. Its creator still gets an open, unlinked file.
                 Err(error) if error.kind() == ErrorKind::NotFound => Node {
@@ -169,7 +169,7 @@ impl Mount {
 
     fn load_working_file(&self, id: NodeId) -> Result<Arc<WorkingFile>> {
         // Pin before the node is read, so that its version cannot be purged.
-        let pin = self.drive.commits().pin_snapshot();
+        let pin = self.drive.commits().pin_file(id);
         let node = self.drive.catalog().node(id)?;
         if !node.is_file() {
             let kind = if node.is_folder() {

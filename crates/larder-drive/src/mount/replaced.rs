@@ -74,7 +74,7 @@ impl WorkingFile {
     pub fn renew_pin(&self) {
         let catalog = self.shared.drive.catalog();
         // Pin before the checks, so that the versions that they find are not purged.
-        let pin = self.shared.drive.commits().pin_snapshot();
+        let pin = self.shared.drive.commits().pin_file(self.id);
         // If the file is busy, skip it until the next retry.
         let Some(data) = self.data.try_lock() else {
             return;
@@ -197,7 +197,7 @@ impl Mount {
     fn reopen(&self, inode: Inode, node: Node) -> Result<Arc<WorkingFile>> {
         // Pin before the check, so that a version that the check finds in the history is not purged
         // afterward.
-        let pin = self.drive.commits().pin_snapshot();
+        let pin = self.drive.commits().pin_file(node.id);
         // A device needs no check: it requests the chunks of a version from its server.
         if !self.drive.is_remote() {
             // Read the node before its earlier versions, because a concurrent commit may move its

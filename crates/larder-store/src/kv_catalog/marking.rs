@@ -7,7 +7,9 @@ use super::{KvCatalog, is_mirror, keys, versioned_records};
 use crate::catalog::OldVersion;
 use crate::chunks::ChunkStore;
 use crate::project_kv;
-use larder_core::{ChunkId, ManifestRoot, Node, NodeId, OutboxStep, ProjectNumber, Result};
+use larder_core::{
+    ChunkId, ManifestRoot, Node, NodeId, OutboxStep, ProjectNumber, Result, Timestamp, existing,
+};
 use std::collections::{BTreeMap, HashSet};
 
 /// The key prefixes of nodes and their versions, in the order in which content moves between them.
@@ -137,25 +139,72 @@ impl KvCatalog {
         Ok(found)
     }
 
-    /// Calls `mark_live` for every chunk that a mirror must keep: the chunks of unsent contents,
-    /// drafts, local history, records and the nodes in `in_use`, which must include every node with
-    /// unsent changes. Also reports the manifest pages of other contents that list a locally stored
-    /// chunk. Returns the number of unreadable pages, as [`KvCatalog::mark`] does.
-    ///
-    /// Chunks put under a lease before or during this call must stay leased until it returns. Every
-    /// chunk that a node references is then either leased, reported, or available from the server.
-    pub fn mark_mirror(
+    /// Calls `mark_live` for the manifest pages that list a locally stored chunk. A mirror needs
+    /// these pages to find its cached chunks while it is offline.
+    pub fn mark_pages_of_cached_chunks(
         &self,
         chunks: &dyn ChunkStore,
-        in_use: &HashSet<NodeId>,
         mut mark_live: impl FnMut(&ChunkId),
-    ) -> Result<u64> {
-        self.mark_local_content(
-            chunks,
-            in_use,
-            Some(PageMarker::skipping_missing(chunks)),
-            &mut mark_live,
-        )
+    ) -> Result<()> {
+        let mut pages = PageMarker::skipping_missing(chunks);
+        self.for_each_content(|root| pages.mark_pages_with_local_chunks(root, &mut mark_live))
+    }
+
+    /// Calls `visit` for the content of every node and earlier version, deleted ones included.
+    pub fn for_each_content(
+        &self,
+        mut visit: impl FnMut(&ManifestRoot) -> Result<()>,
+    ) -> Result<()> {
+        for kind in CONTENT_PREFIXES {
+            self.for_each_pair(kind, |_, value| {
+                match decode_node(kind, value)?.manifest_root() {
+                    Some(root) => visit(root),
+                    None => Ok(()),
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Calls `visit` for each version and intermediate state of `file` that was replaced at or
+    /// after `since`.
+    pub fn for_each_earlier_content(
+        &self,
+        file: NodeId,
+        since: Timestamp,
+        mut visit: impl FnMut(&ManifestRoot) -> Result<()>,
+    ) -> Result<()> {
+        for prefix in [keys::versions(file), keys::interims(file)] {
+            self.for_each_pair(&prefix, |_, value| {
+                let old: OldVersion = keys::decode(value)?;
+                match old.node.manifest_root() {
+                    Some(root) if old.ended_at >= since => visit(root),
+                    _ => Ok(()),
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Calls `visit` for each content that a mirror has yet to send: in records such as autosaves,
+    /// in drafts, and in the outbox. Content only moves in that direction, so a concurrent commit
+    /// cannot hide it.
+    pub fn for_each_pending_content(
+        &self,
+        mut visit: impl FnMut(&ManifestRoot) -> Result<()>,
+    ) -> Result<()> {
+        self.for_each_pair(keys::RECORD_ROOTS, |_, value| {
+            visit(&versioned_records::decode_root(value)?)
+        })?;
+        self.for_each_pair(keys::DRAFTS, |key, _| {
+            let id = keys::decode_id(&key[keys::DRAFTS.len()..])?;
+            let draft = existing(crate::Catalog::node(self, id))?;
+            match draft.as_ref().and_then(Node::manifest_root) {
+                Some(root) => visit(root),
+                None => Ok(()),
+            }
+        })?;
+        self.for_each_unsent(visit)
     }
 
     /// Returns the eight-byte id prefixes of all chunks in a mirror that may never have reached the
@@ -167,7 +216,7 @@ impl KvCatalog {
         changed: &HashSet<NodeId>,
     ) -> Result<HashSet<u64>> {
         let mut unsent = HashSet::new();
-        self.mark_local_content(chunks, changed, None, &mut |id| {
+        self.mark_local_content(chunks, changed, &mut |id| {
             unsent.insert(id.prefix());
         })?;
 
@@ -196,15 +245,13 @@ impl KvCatalog {
         Ok(unsent)
     }
 
-    /// Implements [`KvCatalog::mark_mirror`]. If `server_pages` is `None`, the pages of other
-    /// contents are skipped.
+    /// Marks the chunks of records, drafts, local history, the outbox and the nodes in `changed`.
     fn mark_local_content(
         &self,
         chunks: &dyn ChunkStore,
-        in_use: &HashSet<NodeId>,
-        mut server_pages: Option<PageMarker<'_>>,
+        changed: &HashSet<NodeId>,
         mut mark_live: &mut dyn FnMut(&ChunkId),
-    ) -> Result<u64> {
+    ) -> Result<()> {
         let mut local_pages = PageMarker::skipping_missing(chunks);
         self.for_each_pair(keys::RECORD_ROOTS, |_, value| {
             local_pages.mark(&versioned_records::decode_root(value)?, &mut mark_live)?;
@@ -217,10 +264,8 @@ impl KvCatalog {
                 return Ok(());
             };
             // The server may never have had a deleted node.
-            if node.draft || node.nlink == 0 || in_use.contains(&node.id) {
+            if node.draft || node.nlink == 0 || changed.contains(&node.id) {
                 local_pages.mark(root, &mut mark_live)?;
-            } else if let Some(server_pages) = &mut server_pages {
-                server_pages.mark_pages_with_local_chunks(root, &mut mark_live)?;
             }
             Ok(())
         })?;
@@ -236,8 +281,7 @@ impl KvCatalog {
 
         // Scan the outbox last, because content can move there from nodes during the scan, just as
         // it can move to the history.
-        self.for_each_unsent(|root| local_pages.mark(root, &mut mark_live))?;
-        Ok(local_pages.unreadable_pages)
+        self.for_each_unsent(|root| local_pages.mark(root, &mut mark_live))
     }
 
     /// Calls `visit` for each content in the outbox of a device.

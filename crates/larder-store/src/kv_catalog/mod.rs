@@ -31,6 +31,7 @@ mod versioned_records;
 
 pub(crate) use drafts::is_purge_mark;
 pub use keys::{OUTBOX_PREFIX, decode, encode};
+pub use pages::PageMarker;
 pub use space::{HistorySize, ReferencedSpace};
 pub use transact::{ApplyOps, Transactional};
 pub use txn::{Txn, TxnHooks};

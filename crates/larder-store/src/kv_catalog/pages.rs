@@ -23,7 +23,7 @@ pub(super) fn decode_node(kind: &[u8], value: &[u8]) -> Result<Node> {
 type Page = (ChunkId, u8);
 
 /// Walks the manifest pages of many contents.
-pub(super) struct PageMarker<'a> {
+pub struct PageMarker<'a> {
     chunks: &'a dyn ChunkStore,
     /// True if pages may be missing because the store never had them, as in a mirror.
     is_partial: bool,
@@ -31,7 +31,7 @@ pub(super) struct PageMarker<'a> {
     pub(super) reports_chunks: bool,
     seen: HashSet<Page>,
     /// The number of unreadable pages that a scrub has set aside.
-    pub(super) unreadable_pages: u64,
+    pub unreadable_pages: u64,
 }
 
 impl<'a> PageMarker<'a> {
@@ -46,7 +46,7 @@ impl<'a> PageMarker<'a> {
     }
 
     /// Creates a marker that skips the pages that the store does not have.
-    pub(super) fn skipping_missing(chunks: &'a dyn ChunkStore) -> Self {
+    pub fn skipping_missing(chunks: &'a dyn ChunkStore) -> Self {
         let is_partial = true;
         Self::new(chunks, is_partial)
     }
@@ -57,7 +57,7 @@ impl<'a> PageMarker<'a> {
     /// # Errors
     /// Errors from reading pages, except for the errors that [`PageMarker::unreadable_pages`]
     /// counts.
-    pub(super) fn mark(
+    pub fn mark(
         &mut self,
         root: &ManifestRoot,
         mark_live: &mut impl FnMut(&ChunkId),

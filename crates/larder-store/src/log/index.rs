@@ -256,6 +256,19 @@ impl Index {
         Ok(())
     }
 
+    /// Merges all tables, which drops every deleted entry. Does nothing if the output could take
+    /// more than half of the free disk space.
+    ///
+    /// # Errors
+    /// `NoSpace` if the disk fills up meanwhile; `Corrupt` if the index failed.
+    pub(crate) fn merge_all(&self) -> Result<()> {
+        let (free, _) = catch_lsm(|| Ok(free_bytes(&self.folder)?))?;
+        if catch_lsm(|| Ok(self.tree.disk_space()))? > free / 2 {
+            return Ok(());
+        }
+        self.mutate(|| self.tree.major_compact(TABLE_BYTES, LATEST))
+    }
+
     /// Runs one merge step, or returns immediately if there is nothing worth merging. The output is
     /// written before the old tables are deleted, and may use up to half of the free disk space.
     fn merge_step(&self) -> Result<()> {

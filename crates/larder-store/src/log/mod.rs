@@ -399,6 +399,34 @@ impl LogStore {
         )
     }
 
+    /// Returns the space of deleted chunks and keys to the file system, by compacting every segment
+    /// of which more than a tenth is unused. Stops between segments if `should_continue` returns
+    /// false.
+    ///
+    /// # Errors
+    /// `NoSpace` if the disk is too full to compact a segment; those of [`LogStore::collect`].
+    pub fn shrink_log(&self, should_continue: &dyn Fn() -> bool) -> Result<()> {
+        evict::shrink(&Maintenance::begin_deleting(&self.engine)?, should_continue)
+    }
+
+    /// Rewrites the whole index without its deleted entries, if the disk has room for that.
+    pub fn shrink_index(&self) -> Result<()> {
+        let log = Maintenance::begin(&self.engine);
+        log.check_in_place()?;
+        self.engine.checkpoint()?;
+        self.engine.index()?.merge_all()
+    }
+
+    /// Calls `visit` with each stored chunk, and the bytes that it takes in the log.
+    pub fn for_each_chunk(&self, mut visit: impl FnMut(&ChunkId, u64)) -> Result<()> {
+        self.engine.for_each_slot(&[slot::CHUNK], |key, value| {
+            if let slot::Slot::Chunk(location) = slot::Slot::decode(&value)? {
+                visit(&slot::parse_chunk_key(&key)?, location.record_bytes());
+            }
+            Ok(())
+        })
+    }
+
     /// Checks that the index reflects every record that was ever in the log. Garbage collection
     /// must not rely on an incomplete index.
     ///

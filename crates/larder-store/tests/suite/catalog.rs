@@ -630,22 +630,12 @@ fn repeated_manifest_pages_are_read_once() {
         );
         assert_eq!(live, all);
     });
-    for in_use in [HashSet::new(), HashSet::from(files)] {
-        let expected = if in_use.is_empty() {
-            pages.iter().copied().collect()
-        } else {
-            all.clone()
-        };
-        read_each_once(&|| {
-            let mut live = HashSet::new();
-            assert_eq!(
-                f.0.mark_mirror(&chunks, &in_use, |id| _ = live.insert(*id))
-                    .expect("no fault"),
-                0
-            );
-            assert_eq!(live, expected);
-        });
-    }
+    read_each_once(&|| {
+        let mut live = HashSet::new();
+        f.0.mark_pages_of_cached_chunks(&chunks, |id| _ = live.insert(*id))
+            .expect("no fault");
+        assert_eq!(live, pages.iter().copied().collect());
+    });
     let referring = files.map(|file| (ProjectNumber::HOME, file));
     read_each_once(&|| {
         assert_eq!(

@@ -70,7 +70,7 @@ fn start_evictor(capacity: &Arc<Capacity>, jobs: &Maintenance) -> Evictor {
         is_last_copy: false,
     };
     let projects = Box::new(move || Ok(vec![project.clone()]));
-    Evictor::start(capacity.clone(), jobs, projects, 0).expect("the evictor starts")
+    Evictor::start(capacity.clone(), jobs, projects).expect("the evictor starts")
 }
 
 fn wait_until_within_limit(store: &LogStore) {

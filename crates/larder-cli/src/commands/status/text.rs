@@ -16,6 +16,7 @@ use larder_policy::NetworkMode;
 use larder_rest_api::ServerProblem;
 use larder_rest_proto::{LargeHistory, PinState, SpaceUsage, TransferList};
 use larder_sync::PublishStatus;
+use larder_sync::evictor::DiskUsage;
 use larder_system::time::to_local;
 
 /// The amount of detail that is shown.
@@ -66,6 +67,7 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
         };
         fields.add("Size", format!("{}{deleted}", size(status.used_bytes)));
         fields.add("Free", size(status.available_bytes));
+        fields.add_each("On disk", status.disk.as_ref().map(format_disk_usage));
     }
     let is_device = status.server.is_some();
     match &status.space {
@@ -152,6 +154,20 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
         status.transfers.as_ref(),
         detail,
     )
+}
+
+/// Describes what takes up a device's disk.
+fn format_disk_usage(usage: &DiskUsage) -> String {
+    let mut text = format!(
+        "{} pinned, {} cached, {} unsent",
+        size(usage.pinned_bytes),
+        size(usage.cached_bytes),
+        size(usage.unsent_bytes)
+    );
+    if usage.in_use_bytes > 0 {
+        text += &format!(", {} in use", size(usage.in_use_bytes));
+    }
+    text
 }
 
 /// Adds a server's problems, each with its next step.

@@ -24,6 +24,8 @@ const COMPACT_BACKED_UP_PERCENT: u64 = 30;
 /// The threshold on a full disk, which applies until there is room for a chunk again. Free space
 /// then matters more than write amplification.
 const COMPACT_IF_FULL_PERCENT: u64 = 90;
+/// [`compact_thoroughly`] leaves a current segment of less than this many bytes as it is.
+const MIN_ROLLED_BYTES: u64 = 256 << 10;
 /// The backup skips unsent segments only if their live chunks fit in this many segments. It cannot
 /// store its progress before it has uploaded all of these chunks.
 const MAX_EVACUATED_SEGMENTS: u64 = 2;
@@ -85,6 +87,41 @@ pub(crate) fn compact_sparse(
         }
     }
     Ok(blocked)
+}
+
+/// Compacts as if the disk were full, and includes the current segment. `live_chunk_bytes` is as
+/// for [`compact_sparse`].
+///
+/// # Errors
+/// `NoSpace` if a segment had to be skipped; other disk errors. The work done so far is kept.
+pub(crate) fn compact_thoroughly(
+    log: &Maintenance<'_>,
+    live_chunk_bytes: &BTreeMap<u32, u64>,
+    stats: &mut GcStats,
+    should_continue: &dyn Fn() -> bool,
+) -> Result<()> {
+    let mut outcome = Ok(());
+    let end = log.end();
+    let size = u64::from(end.offset());
+    let live_size = live_chunk_bytes.get(&end.segment()).copied().unwrap_or(0);
+    if size >= MIN_ROLLED_BYTES && live_size * 100 / size < COMPACT_IF_FULL_PERCENT {
+        match log.roll() {
+            Err(error) if error.kind().is_full() => outcome = Err(error),
+            rolled => rolled?,
+        }
+    }
+
+    let (end, _) = compaction_bounds(log);
+    for number in sparse_segments(log, end, live_chunk_bytes, COMPACT_IF_FULL_PERCENT)? {
+        if !should_continue() {
+            break;
+        }
+        match compact(log, number, COMPACT_IF_FULL_PERCENT, stats, &mut |_| ()) {
+            Err(error) if error.kind().is_full() => outcome = Err(error),
+            compacted => compacted?,
+        }
+    }
+    outcome
 }
 
 /// Lets a backup that is out of room skip garbage: appends the live records of sparse, unsent

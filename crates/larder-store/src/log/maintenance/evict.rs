@@ -6,7 +6,7 @@
 //! space that will really be freed.
 
 use super::access::Maintenance;
-use super::compaction::{COMPACT_BELOW_PERCENT, compact_sparse};
+use super::compaction::{COMPACT_BELOW_PERCENT, compact_sparse, compact_thoroughly};
 use super::gc::{MarkFn, Sweep, delete_where};
 use crate::log::format::position::LogPosition;
 use crate::log::slot::{CHUNK, RecordLocation, Slot};
@@ -178,6 +178,24 @@ pub(crate) fn evict(
         }
     }
     Ok(stats)
+}
+
+/// Returns the space of deleted chunks and keys to the file system.
+pub(crate) fn shrink(log: &Maintenance<'_>, should_continue: &dyn Fn() -> bool) -> Result<()> {
+    let mut live_chunk_bytes = BTreeMap::new();
+    log.for_each_chunk(CHUNK, |(_, _, slot)| {
+        if let Slot::Chunk(location) = Slot::decode(&slot)? {
+            let segment = location.position.segment();
+            *live_chunk_bytes.entry(segment).or_default() += location.record_bytes();
+        }
+        Ok(())
+    })?;
+    compact_thoroughly(
+        log,
+        &live_chunk_bytes,
+        &mut GcStats::default(),
+        should_continue,
+    )
 }
 
 /// Returns the age of the youngest chunk to delete, if any, and the predicted length of the log in
