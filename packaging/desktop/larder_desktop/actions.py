@@ -146,15 +146,17 @@ def _free(path):
         raise Refused("pinned-above")
 
     report = command.run("free", path)
-    if report["pinned_files"]:
-        raise Refused("pinned-below")
-    if report["fetching_files"]:
+    if report["fetching_files"] and not report["pinned_files"]:
         _unless_missing(lambda: command.run("admin", "cancel", path))
         report = command.run("free", path)
 
-    if report["unsent_files"] or report["open_files"]:
+    if report["last_copy_files"] or report["skipped_projects"]:
+        raise Refused("unconfirmed")
+    if report["pinned_files"]:
+        raise Refused("pinned-below")
+    if report["unsent_files"]:
         raise Refused("unsent")
-    if report["kept_bytes"] and not report["freed_bytes"]:
+    if report["open_files"] or (report["kept_bytes"] and not report["freed_bytes"]):
         raise Refused("in-use")
 
 

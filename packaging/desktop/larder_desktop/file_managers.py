@@ -10,7 +10,7 @@ import time
 import gi
 from gi.repository import Gio, GLib
 
-from . import command
+from . import command, mounts
 from .folders import Folders, decode_name
 from .texts import text
 
@@ -56,6 +56,14 @@ class Menus:
         self.folders = Folders(self.on_change, self.should_keep)
 
     def selection_items(self, files):
+        # The top folder of a mount is selected in its parent, which is not part of the drive.
+        if len(files) == 1 and files[0].is_directory():
+            path = decode_name(files[0].get_uri().removeprefix("file://"))
+            if mounts.is_mount_point(path):
+                folder = self.folders.get(files[0].get_uri())
+                is_device = folder is not None and folder.mode is not None
+                return [self._item("selection", "free", [path])] if is_device else []
+
         paths = []
         emblems = set()
         for file in files:
@@ -83,6 +91,8 @@ class Menus:
         actions = ["browse"]
         if folder.mode is not None:
             actions.append("resume-all" if folder.mode == "paused" else "pause-all")
+            if mounts.is_mount_point(folder.path):
+                actions.append("free")
         return [self._item("background", action, [folder.path]) for action in actions]
 
     def on_change(self, folder, names):

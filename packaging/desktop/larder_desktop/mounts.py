@@ -47,6 +47,11 @@ def containing(path):
     return max(above, key=lambda mount: len(mount.path), default=None)
 
 
+def is_mount_point(path):
+    """Returns true if `path` is the top folder of a mount."""
+    return any(mount.path == path for mount in current())
+
+
 def is_project_root(path):
     """Returns true if `path` is the top folder of a mounted project."""
     path = os.path.abspath(path)
