@@ -312,7 +312,8 @@ fn downloads(session: &RemoteSession, root: NodeId) -> Result<Vec<DeviceTransfer
         rows.push(DeviceTransfer {
             direction: TransferDirection::Down,
             cause: match file.priority {
-                0 => TransferCause::Pin,
+                0 if file.is_pinned => TransferCause::Pin,
+                0 => TransferCause::Read,
                 _ => TransferCause::Fetch,
             },
             target: node_target(session, file.node),

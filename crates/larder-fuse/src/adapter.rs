@@ -2,7 +2,7 @@
 //! through [`Dispatcher`], and sends the reply.
 
 use crate::attributes::SetattrArgs;
-use crate::content::{ReadRequest, WriteRequest};
+use crate::content::{ReadRequest, WriteRequest, read_context};
 use crate::mount::kernel;
 use crate::names::{MknodArgs, new_mode};
 use crate::operation::Dispatcher;
@@ -258,7 +258,7 @@ impl Filesystem for Adapter {
         fh: FileHandle,
         offset: u64,
         size: u32,
-        _: OpenFlags,
+        flags: OpenFlags,
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
@@ -267,6 +267,7 @@ impl Filesystem for Adapter {
         let read = ReadRequest {
             at: Handle(fh.0).at(offset),
             len: size as usize,
+            context: read_context(req.pid(), flags.0),
         };
         self.0.read(op, read, move |parts| {
             reply.send(parts);

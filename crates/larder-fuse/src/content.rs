@@ -9,6 +9,7 @@
 use crate::attributes::CallingProcess;
 use crate::errno::{self, Failure, FuseResult};
 use crate::names::{NameArgs, to_name};
+use crate::procfs::PROCFS;
 use crate::view::View;
 use fuser::{Errno, FileAttr, FopenFlags, WriteFlags};
 use larder_core::NodeId;
@@ -25,6 +26,17 @@ pub(crate) struct ReadRequest {
     pub(crate) at: FileOffset,
     /// Maximum number of bytes to return.
     pub(crate) len: usize,
+    pub(crate) context: ReadContext,
+}
+
+/// Returns the context in which `thread` reads through a handle with these flags of open(2).
+pub(crate) fn read_context(thread: u32, flags: i32) -> ReadContext {
+    let context = ReadContext::new(thread, &PROCFS);
+    if flags & libc::O_NOATIME == 0 {
+        context
+    } else {
+        context.inspecting()
+    }
 }
 
 /// The arguments of a write, except for the bytes.
@@ -142,6 +154,8 @@ impl View {
             return Err(Errno::ESTALE.into());
         }
 
+        self.mount
+            .record_open(handle, read_context(caller.thread, raw_flags));
         self.invalidator.on_open(inode);
         self.running_executables.on_open(inode, handle, raw_flags);
         Ok((handle, self.open_flags(node, flags)))

@@ -521,7 +521,7 @@ impl Dispatcher {
         reply: impl FnOnce(Result<Vec<Bytes>, Errno>) + Send + 'static,
     ) {
         let FileOffset { handle, offset } = request.at;
-        let context = op.context();
+        let context = request.context;
 
         let started = op.begin(|| {
             op.view
@@ -598,9 +598,9 @@ fn read_blocking(
     let outcome = op.begin(|| {
         let read = view
             .mount
-            .read_with_context(handle, offset, request.len, op.context());
+            .read_with_context(handle, offset, request.len, request.context);
         if matches!(&read, Err(error) if error.kind() == ErrorKind::Unavailable) {
-            pause = view.mount.wait_for_resume(handle, op.context());
+            pause = view.mount.wait_for_resume(handle, request.context);
         }
         read.map_err(errno::from_read_error)
     });

@@ -34,6 +34,7 @@ pub mod bucket;
 pub mod bursts;
 pub mod conflict;
 pub mod debounce;
+pub mod documents;
 pub mod duration;
 pub mod folder_sync;
 #[cfg(fuzzing)]

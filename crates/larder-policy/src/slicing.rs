@@ -6,7 +6,7 @@
 use larder_core::{ChunkId, chunker};
 use std::ops::Range;
 
-/// Smaller files are always fetched in whole chunks.
+/// Smaller files are fetched in whole chunks, except to detect their type.
 pub const MIN_FILE_BYTES: u64 = 1 << 20;
 /// A run of adjacent reads of this length is sequential. It is the kernel's default read-ahead.
 const SEQUENTIAL_BYTES: u64 = 128 << 10;

@@ -9,6 +9,8 @@
 //! Prefetches resemble what the run has read. They are inside the smallest folder that contains all
 //! of its reads, have one of the same extensions, and cover the same [`Portion`] of a large file.
 //!
+//! Detecting file types is a run of its own, which prefetches only the start even of small files.
+//!
 //! [`ReadAhead`](crate::ReadAhead) does the same job within a file.
 
 use crate::Tick;
@@ -35,6 +37,12 @@ const MAX_TREND: i8 = 4;
 const MAX_GAP: Duration = Duration::from_secs(2);
 /// A run that has read more different extensions than this is assumed to read every kind of file.
 const MAX_EXTENSIONS: usize = 6;
+/// The number of latest extensions that a run remembers. Only type detection needs so many.
+const MAX_DETECTED_EXTENSIONS: usize = 64;
+/// Type detection gets at least this much of a file, because the kernel reads ahead.
+const MIN_DETECTION_BYTES: u64 = 16 << 10;
+/// The kernel turns the 16 KiB that newer versions of GLib read into a read of this length.
+pub const MAX_DETECTION_BYTES: u64 = 64 << 10;
 /// Maximum number of programs that are tracked at a time.
 const MAX_RUNS: usize = 16;
 /// Maximum number of folder entries that one search examines.
@@ -72,6 +80,8 @@ pub struct Portion {
     pub head_bytes: u64,
     /// The number of bytes at the end.
     pub tail_bytes: u64,
+    /// True if the bytes serve only to detect the file's type.
+    pub is_type_detection: bool,
 }
 
 impl Portion {
@@ -79,6 +89,7 @@ impl Portion {
     pub const WHOLE: Self = Self {
         head_bytes: 4 << 20,
         tail_bytes: 0,
+        is_type_detection: false,
     };
 
     /// Returns the head and the tail of a file of `size_bytes`. Either may be empty.
@@ -115,6 +126,7 @@ impl ReadProgress {
     pub fn record(&mut self, range: &Range<u64>, size_bytes: u64, is_remote: bool) -> bool {
         self.read_bytes += range.end.saturating_sub(range.start);
         self.is_remote |= is_remote;
+        self.ends.is_type_detection = false;
 
         let tail_bytes = size_bytes.saturating_sub(range.start);
         if range.end.min(tail_bytes) > MAX_HEADER_BYTES {
@@ -129,6 +141,14 @@ impl ReadProgress {
         let should_report = is_read && self.is_remote && !self.is_reported;
         self.is_reported |= should_report;
         should_report
+    }
+
+    /// Records that the first `bytes` came from the server to detect the file's type.
+    pub fn record_type_detection(&mut self, bytes: u64) {
+        self.ends.is_type_detection |= self.read_bytes == 0;
+        self.ends.head_bytes = self.ends.head_bytes.max(bytes).max(MIN_DETECTION_BYTES);
+        self.read_bytes += bytes;
+        self.is_remote = true;
     }
 
     /// Returns what was read of a remote file, if that was only its ends. Until the file is closed,
@@ -161,8 +181,15 @@ pub struct TreePrefetch {
 impl TreePrefetch {
     /// Records that `program` has read a file at `now`.
     pub fn record_read(&mut self, now: Tick, program: &str, read: FileRead) {
-        let position = self.runs.iter().position(|(name, _)| name == program);
-        let mut run = Run::default();
+        let is_type_detection = read.portion.is_type_detection;
+        let position = self
+            .runs
+            .iter()
+            .position(|(name, run)| name == program && run.is_type_detection == is_type_detection);
+        let mut run = Run {
+            is_type_detection,
+            ..Run::default()
+        };
         if let Some(position) = position {
             let (_, previous) = self.runs.remove(position);
             if previous.is_continued_by(now, &read) {
@@ -185,16 +212,21 @@ impl TreePrefetch {
         tree: &dyn Tree,
         round_trip_bytes: u64,
     ) -> Vec<(NodeId, Portion)> {
-        match self.runs.iter_mut().find(|(name, _)| name == program) {
-            Some((_, run)) if run.is_search_due() => run.search(tree, round_trip_bytes),
-            _ => Vec::new(),
+        let mut files = Vec::new();
+        for (name, run) in &mut self.runs {
+            if name == program && run.is_search_due() {
+                files.extend(run.search(tree, round_trip_bytes));
+            }
         }
+        files
     }
 }
 
 /// A series of related reads by one program. All sizes are measured by [`Portion::cost`].
 #[derive(Default)]
 struct Run {
+    /// True if the run reads only the files whose extension does not tell their type.
+    is_type_detection: bool,
     /// The path of the last file read.
     path: Vec<(NodeId, Name)>,
     last_read_at: Tick,
@@ -268,9 +300,12 @@ impl Run {
             self.exhausted_folders.clear();
         }
         if !self.reads_extension_of(name) {
+            if self.extensions.len() == MAX_DETECTED_EXTENSIONS {
+                self.extensions.remove(0);
+            }
             self.extensions.push(extension(name).to_vec());
         }
-        if read.size_bytes > SMALL_FILE_BYTES {
+        if !self.reads_whole(read.size_bytes) {
             self.large_portion = Some(read.portion);
         }
 
@@ -300,8 +335,13 @@ impl Run {
         MAX_WINDOW_BYTES.saturating_sub(self.prefetched_bytes + self.credit_bytes)
     }
 
+    /// Returns true if any read by this run fetches all of a file of this size.
+    fn reads_whole(&self, size_bytes: u64) -> bool {
+        size_bytes <= SMALL_FILE_BYTES && !self.is_type_detection
+    }
+
     fn reads_extension_of(&self, name: &Name) -> bool {
-        self.extensions.len() > MAX_EXTENSIONS
+        (self.extensions.len() > MAX_EXTENSIONS && !self.is_type_detection)
             || self
                 .extensions
                 .iter()
@@ -312,7 +352,7 @@ impl Run {
     fn portion_of(&self, name: &Name, size_bytes: u64) -> Option<Portion> {
         if !self.reads_extension_of(name) {
             None
-        } else if size_bytes <= SMALL_FILE_BYTES {
+        } else if self.reads_whole(size_bytes) {
             Some(Portion::WHOLE)
         } else {
             self.large_portion

@@ -443,13 +443,13 @@ impl PinTask {
             }
         }
 
-        let is_newer_version = |id| {
+        let was_opened = |id| {
             let node = self.drive.catalog().node(id);
-            node.is_ok_and(|node| self.drive.opened_files().is_newer_version(&node))
+            node.is_ok_and(|node| self.drive.opened_files().contains(&node))
         };
         fetcher.retain(|id, is_unrequested| match self.placement(id) {
             Ok(Placement::Excluded) => false,
-            Ok(Placement::OnDemand) => !is_unrequested || is_newer_version(id),
+            Ok(Placement::OnDemand) => !is_unrequested || was_opened(id),
             Ok(Placement::Pinned) | Err(_) => true,
         })
     }

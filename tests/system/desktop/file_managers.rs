@@ -236,3 +236,46 @@ fn a_reload_waits_for_a_rename_and_a_folder_is_released_after_leaving_it() {
     desktop.sh("xdotool key alt+Home");
     desktop.wait_for_output("pgrep -cU $UID -f 'admin [e]mblems'", "0");
 }
+
+#[test]
+fn browsing_files_of_mixed_types_downloads_only_what_tells_their_type() {
+    let Some(desktop) = Desktop::start(&["nautilus"]) else {
+        return;
+    };
+    let kinds = [
+        (".json", 200),
+        (".xyz", 900),
+        ("", 100),
+        (".dat", 2000),
+        (".txt", 100),
+        (".mp3", 3000),
+        (".zip", 1500),
+        (".odt", 500),
+        (".csv", 200),
+        (".html", 500),
+    ];
+    let mut folder_bytes = 0;
+    for (extension, size_kib) in kinds {
+        for number in 0..4 {
+            let content = desktop.world.random_bytes(size_kib << 10);
+            desktop.put(&format!("mixed/{number}{extension}"), &content);
+            folder_bytes += size_kib << 10;
+        }
+    }
+    let proxy = &desktop.world.proxy;
+    proxy.set_round_trip(Duration::from_millis(100));
+
+    let before = proxy.bytes_to_devices();
+    desktop.open("nautilus", "mixed");
+    wait_for_emblems(&desktop, "online-only", 40);
+
+    // Once a later document is complete, the earlier files would have been requested too.
+    let document_bytes = 1 << 20;
+    desktop.put("document", &desktop.world.random_bytes(document_bytes));
+    desktop.sh("head -c1 $D/document >/dev/null");
+    desktop.wait_for_output("getfattr -n user.larder.state $D/document", "available");
+
+    let transferred = (proxy.bytes_to_devices() - before) as usize - document_bytes;
+    println!("nautilus has transferred {transferred} of {folder_bytes} bytes");
+    assert!(transferred <= folder_bytes / 50);
+}

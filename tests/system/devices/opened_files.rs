@@ -1,4 +1,4 @@
-//! Tests that a device keeps recently opened files up to date.
+//! Tests that a device completes recently opened files, and keeps them up to date.
 
 use crate::support::eventually;
 use crate::support::remote::{RemoteWorld, names};
@@ -62,7 +62,7 @@ fn a_document_opens_offline_after_a_colleague_has_edited_it() {
     for name in ["old", "freed", "untouched", "report"] {
         world.put(name, &world.random_bytes(1000));
     }
-    world.put("video", &world.random_bytes(20 << 20));
+    world.put("video", &world.random_bytes(33 << 20));
     let device = world.mount();
     names(&world.device.mount_point());
 
@@ -91,5 +91,31 @@ fn a_document_opens_offline_after_a_colleague_has_edited_it() {
 
     world.proxy.redirect(None);
     assert!(world.read("report").is_ok_and(|read| read == report));
+    world.shut_down(device);
+}
+
+#[test]
+fn a_partly_read_document_is_completed_despite_a_restart_and_opens_offline() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    let content = world.random_bytes(3 << 20);
+    world.put("ticket", &content);
+    let device = world.mount();
+    let mut ticket = File::open(world.file("ticket")).expect("the file opens");
+    ticket.read_exact(&mut [0; 100]).expect("the start is read");
+    drop(ticket);
+    world.proxy.redirect(None);
+    device.stop();
+
+    world.proxy.redirect(Some(world.server().address()));
+    let device = world.mount();
+    assert!(eventually(|| state(&world, "ticket") == "available"));
+    world.wait_until_idle();
+    device.stop();
+
+    world.proxy.redirect(None);
+    let device = world.mount();
+    assert!(world.read("ticket").is_ok_and(|read| read == content));
     world.shut_down(device);
 }

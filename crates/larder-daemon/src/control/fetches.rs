@@ -209,6 +209,7 @@ pub fn causes(drive: &Drive, root: &DrivePath) -> Result<Vec<FetchCauseResponse>
             FetchReason::Read(process) => ("read", Some(process)),
             FetchReason::Requested => ("larder fetch", None),
             FetchReason::Pinned => ("pinned", None),
+            FetchReason::Opened => ("opened", None),
             FetchReason::Internal => ("larder itself", None),
         };
         Some(FetchCauseResponse {

@@ -2,8 +2,8 @@
 //! fetched before anyone asks for them.
 //!
 //! A file is remembered by its folder and name, because most editors save by replacing the file. It
-//! counts only if all of it was on the device, so a look at the start of a video costs nothing
-//! later.
+//! counts only if all of it was on the device, or is being completed as a document, so a look at
+//! the start of a film costs nothing later.
 
 use crate::{Clock, Contents, Tree};
 use larder_core::{DAY_NS, DrivePath, HOUR_NS, Location, Name, Node, NodeId, Result, Timestamp};
@@ -52,9 +52,74 @@ impl State {
         Ok(state)
     }
 
+    fn insert(&mut self, location: Location, opened: Opened) {
+        if self.files.len() >= MAX_FILES {
+            let mut times: Vec<Timestamp> = self.files.values().map(|file| file.at).collect();
+            let (_, median, _) = times.select_nth_unstable(MAX_FILES / 2);
+            self.forget(|_, file| file.at <= *median);
+        }
+        self.files.insert(location.clone(), opened);
+        self.unsaved.insert(location);
+    }
+
     fn forget(&mut self, should_forget: impl Fn(&Location, &Opened) -> bool) {
         let forgotten = self.files.extract_if(|at, file| should_forget(at, file));
         self.unsaved.extend(forgotten.map(|(location, _)| location));
+    }
+}
+
+impl OpenedState {
+    fn lock(&self, catalog: &dyn Catalog) -> MappedMutexGuard<'_, State> {
+        MutexGuard::map(self.0.lock(), |state| {
+            state.get_or_insert_with(|| {
+                State::load(catalog).unwrap_or_else(|error| {
+                    tracing::warn!(%error, "failed to load the recently opened files");
+                    State::default()
+                })
+            })
+        })
+    }
+
+    /// Records and stores a document that is about to be completed.
+    pub(super) fn add_document(
+        &self,
+        catalog: &dyn Catalog,
+        clock: &Clock,
+        file: &Node,
+    ) -> Result<()> {
+        if let (Some(location), Some(content)) = (location_of(file), digest_of(file)) {
+            let at = clock.now();
+            self.lock(catalog).insert(location, Opened { at, content });
+        }
+        self.save(catalog, clock)
+    }
+
+    fn save(&self, catalog: &dyn Catalog, clock: &Clock) -> Result<()> {
+        let mut state = self.lock(catalog);
+        let mut ops = Vec::new();
+        for location in std::mem::take(&mut state.unsaved) {
+            let (parent, name) = &location;
+            let file = state.files.get(&location);
+            ops.push(Op::SetRecord {
+                table: RawTable::Opened,
+                key: [&parent.0.to_be_bytes(), name.as_bytes()].concat(),
+                value: file.map(|file| [&file.at.0.to_be_bytes()[..], &file.content].concat()),
+            });
+        }
+        drop(state);
+        if ops.is_empty() {
+            return Ok(());
+        }
+
+        // Subscribers are not notified, because they would take this for a change of the rules.
+        catalog.commit(Commit {
+            at: clock.now(),
+            op_id: None,
+            preconditions: Vec::new(),
+            ops,
+            durability: Durability::Process,
+        })?;
+        Ok(())
     }
 }
 
@@ -70,14 +135,7 @@ pub struct OpenedFiles<'a> {
 
 impl OpenedFiles<'_> {
     fn lock(&self) -> MappedMutexGuard<'_, State> {
-        MutexGuard::map(self.state.0.lock(), |state| {
-            state.get_or_insert_with(|| {
-                State::load(self.catalog).unwrap_or_else(|error| {
-                    tracing::warn!(%error, "failed to load the recently opened files");
-                    State::default()
-                })
-            })
-        })
+        self.state.lock(self.catalog)
     }
 
     /// Records that an application has used the file `id`. Never waits for the server.
@@ -101,15 +159,7 @@ impl OpenedFiles<'_> {
         }
 
         let mut state = self.lock();
-        if state.files.len() >= MAX_FILES {
-            let mut times: Vec<Timestamp> = state.files.values().map(|file| file.at).collect();
-            let (_, median, _) = times.select_nth_unstable(MAX_FILES / 2);
-            state.forget(|_, file| file.at <= *median);
-        }
-        state
-            .files
-            .insert(location.clone(), Opened { at: now, content });
-        state.unsaved.insert(location);
+        state.insert(location, Opened { at: now, content });
 
         let uptime = self.clock.monotonic();
         if state.saved_at.is_some_and(|at| uptime < at + SAVE_INTERVAL) {
@@ -123,6 +173,12 @@ impl OpenedFiles<'_> {
     /// Returns true if no file was opened recently.
     pub fn is_empty(&self) -> bool {
         self.lock().files.is_empty()
+    }
+
+    /// Returns true if a version of `file` was opened recently, and `file` is small enough to keep.
+    pub fn contains(&self, file: &Node) -> bool {
+        file.size_bytes() <= MAX_FILE_BYTES
+            && location_of(file).is_some_and(|location| self.lock().files.contains_key(&location))
     }
 
     /// Returns true if `file` has replaced content that was opened within the last two weeks.
@@ -155,11 +211,16 @@ impl OpenedFiles<'_> {
         files
     }
 
-    /// Stops keeping the files at and below `path` up to date, until they are opened again.
+    /// Stops completing and updating the files at and below `path`, until they are opened again.
     ///
     /// # Errors
     /// Errors of the local store.
     pub fn forget_below(&self, path: &DrivePath) -> Result<()> {
+        if let Some(fetcher) = self.contents.fetcher() {
+            let is_below = |id| self.tree.path_of(id).is_ok_and(|file| path.contains(&file));
+            fetcher.cancel_documents(is_below)?;
+        }
+
         let locations: Vec<Location> = self.lock().files.keys().cloned().collect();
         let mut below = HashSet::new();
         for (parent, name) in locations {
@@ -179,31 +240,7 @@ impl OpenedFiles<'_> {
     /// # Errors
     /// Errors of the local store.
     pub fn save(&self) -> Result<()> {
-        let mut state = self.lock();
-        let mut ops = Vec::new();
-        for location in std::mem::take(&mut state.unsaved) {
-            let (parent, name) = &location;
-            let file = state.files.get(&location);
-            ops.push(Op::SetRecord {
-                table: RawTable::Opened,
-                key: [&parent.0.to_be_bytes(), name.as_bytes()].concat(),
-                value: file.map(|file| [&file.at.0.to_be_bytes()[..], &file.content].concat()),
-            });
-        }
-        drop(state);
-        if ops.is_empty() {
-            return Ok(());
-        }
-
-        // Subscribers are not notified, because they would take this for a change of the rules.
-        self.catalog.commit(Commit {
-            at: self.clock.now(),
-            op_id: None,
-            preconditions: Vec::new(),
-            ops,
-            durability: Durability::Process,
-        })?;
-        Ok(())
+        self.state.save(self.catalog, self.clock)
     }
 }
 

@@ -90,7 +90,7 @@ struct ProjectState {
     server: ServerState,
     files_in_use: Arc<FilesInUse>,
     unsaved: UnsavedFiles,
-    opened: OpenedState,
+    opened: Arc<OpenedState>,
     quota: Arc<Quota>,
     contents: Contents,
     hashes: Hashes,
@@ -307,6 +307,14 @@ impl Drive {
         );
         let search = Search::new(tree.clone(), search_memory);
 
+        let opened = Arc::<OpenedState>::default();
+        if let Some(fetcher) = &server_fetcher {
+            let (opened, catalog, clock) = (opened.clone(), catalog.clone(), clock.clone());
+            fetcher.set_document_listener(Box::new(move |file| {
+                opened.add_document(&*catalog, &clock, file)
+            }));
+        }
+
         let hashes = Hashes::new(deps.clone(), hosted.clone(), background_hasher);
         let contents = Contents {
             chunks,
@@ -332,7 +340,7 @@ impl Drive {
             server,
             files_in_use,
             unsaved,
-            opened: OpenedState::default(),
+            opened,
             quota,
             contents,
             hashes,
@@ -493,7 +501,7 @@ impl Drive {
             server: server.clone(),
             files_in_use,
             unsaved: UnsavedFiles::default(),
-            opened: OpenedState::default(),
+            opened: Arc::default(),
             quota: quota.clone(),
             past: Some((self.clone(), time)),
             past_views: Mutex::default(),

@@ -304,6 +304,7 @@ impl FetchState {
         let bytes = body.len() as u64;
         if let Some(reader) = &reader {
             scheduler.downloads.record(reader, bytes, self.now());
+            self.documents.detector.lock().record_wait(self.now(), file);
         }
 
         let process = reader.and_then(|reader| reader.process);

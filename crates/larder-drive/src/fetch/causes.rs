@@ -1,9 +1,9 @@
 //! Records the reasons for recent fetches, so that users can see what caused the traffic. The list
 //! is purely informational and is not persisted.
 
+use super::Fetcher;
 use super::reading_process::ReadingProcess;
 use super::requested_files::RequestedFiles;
-use super::{Fetcher, pinned_files};
 use larder_core::{NodeId, Timestamp};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,6 +20,8 @@ pub enum FetchReason {
     Requested,
     /// A rule pins the file to this device.
     Pinned,
+    /// The file was opened recently, so the device completes or updates it.
+    Opened,
     /// An internal fetch, with no known reading process or user request.
     Internal,
 }
@@ -31,11 +33,11 @@ impl FetchReason {
         file: NodeId,
         reader: Option<Arc<ReadingProcess>>,
     ) -> Self {
-        let priority = requested.get(file).map(|file| file.request.priority);
-        match (reader, priority) {
+        match (reader, requested.get(file)) {
             (Some(process), _) => FetchReason::Read(process),
-            (None, Some(pinned_files::PRIORITY)) => FetchReason::Pinned,
-            (None, Some(_)) => FetchReason::Requested,
+            (None, Some(file)) if file.is_only_pinned() => FetchReason::Pinned,
+            (None, Some(file)) if file.is_promised() => FetchReason::Requested,
+            (None, Some(_)) => FetchReason::Opened,
             (None, None) => FetchReason::Internal,
         }
     }

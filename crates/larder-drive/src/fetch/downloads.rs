@@ -133,6 +133,12 @@ impl Downloads {
         paused.map(|program| (program.process.clone(), program.context))
     }
 
+    /// Returns the files and folders in which the reads of a program are held.
+    pub(super) fn paused_roots(&self) -> Vec<NodeId> {
+        let roots = self.0.values().flat_map(|program| &program.paused_roots);
+        roots.copied().collect()
+    }
+
     /// Ends the pause of the selected programs, and returns their held reads.
     pub(super) fn release(
         &mut self,

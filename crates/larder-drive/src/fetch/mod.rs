@@ -10,7 +10,7 @@
 //! - `missing_chunks` starts reads, `readers` tracks waiting reads, and `fetch_buffer` holds
 //!   fetched chunks until they are read. `prefetcher` fetches the files that a program will
 //!   probably read next. `downloads` reports and pauses these reads, program by program.
-//! - `slices` lets small reads fetch less than a chunk.
+//! - `slices` lets small reads fetch less than a chunk, and `documents` fetches the rest later.
 //! - `requested_files` tracks the state of each requested file. `commands` applies user commands to
 //!   it, `planner_feed` passes missing chunks to the planner, `progress` reports progress, and
 //!   `records` persists the requests. `failures` lists those that cannot proceed, and `obstacles`
@@ -29,6 +29,7 @@
 mod calls;
 mod causes;
 mod commands;
+mod documents;
 mod downloads;
 mod failures;
 mod fetch_buffer;
@@ -52,6 +53,7 @@ mod source;
 
 pub use causes::{Cause, FetchReason};
 pub use commands::{FetchCommand, FetchSummary, GateSource, MAX_REQUESTED_FILES};
+pub(crate) use documents::FileUse;
 pub use downloads::{Download, is_at_or_below};
 pub use failures::FailedFetch;
 pub use fetch_buffer::PrefetchCounts;
@@ -70,6 +72,7 @@ pub use source::ChunkSource;
 
 use crate::{Clock, DriveDeps, Stoppable, Worker};
 use causes::Causes;
+use documents::Documents;
 use fetch_buffer::FetchBuffer;
 use larder_core::{Error, Result, Stop};
 use larder_device_proto::{MAX_FETCH_CHUNKS, Origin};
@@ -127,6 +130,7 @@ struct FetchState {
     chunks: Arc<dyn ChunkStore>,
     fetch_buffer: FetchBuffer,
     prefetch_queue: PrefetchQueue,
+    documents: Documents,
     /// Number of consecutive chunks that arrived in quick succession.
     quick_arrivals: AtomicU32,
     catalog: Arc<dyn Catalog>,
@@ -195,6 +199,7 @@ impl Fetcher {
             chunks: deps.chunks.clone(),
             fetch_buffer: FetchBuffer::default(),
             prefetch_queue: PrefetchQueue::new(),
+            documents: Documents::new(),
             quick_arrivals: AtomicU32::new(0),
             catalog: deps.catalog.clone(),
             clock: deps.clock.clone(),
@@ -229,6 +234,8 @@ impl Fetcher {
             let mut prefetcher = Prefetcher::default();
             let step = move |state: &FetchState| state.prefetch(&mut prefetcher);
             workers.push(Worker::attach(shared.prefetch_queue.task, &shared, step)?);
+            let step = FetchState::complete_documents;
+            workers.push(Worker::attach(shared.documents.task, &shared, step)?);
         }
         shared.feed_task.wake();
 
@@ -253,6 +260,9 @@ impl Fetcher {
             scheduler.dispatch(shared.now(), event);
         }
 
+        let was_read = |file| reads.iter().any(|read| read.reader.file == file);
+        shared.documents.detector.lock().dismiss(was_read);
+
         scheduler.fail_pending(reads, &error);
         scheduler.fail_held_reads(&error, |process| process.is_one_of(names));
         shared.pump(&mut scheduler);
@@ -271,6 +281,7 @@ impl Fetcher {
     /// Stops fetching. Pending and future reads of missing chunks fail.
     pub fn shut_down(&self) {
         self.shared.stop();
+        self.shared.save_documents();
     }
 }
 

@@ -155,6 +155,9 @@ impl Fetcher {
             });
         }
 
+        if remote.is_some_and(|(_, context)| context.is_type_detection(range)) {
+            return reads.progress.record_type_detection(range.end);
+        }
         let counts_as_read = reads.progress.record(range, size_bytes, remote.is_some());
         if counts_as_read && let Some(reader) = reads.reader.clone() {
             shared.queue_read(reader, Portion::WHOLE);
@@ -387,7 +390,8 @@ impl FetchState {
         chunks.retain(|(id, _)| !self.fetch_buffer.contains(id) && is_unstored(*id));
 
         let mut slices = Vec::new();
-        if is_header_scan && root.size_bytes >= slicing::MIN_FILE_BYTES {
+        let is_large = root.size_bytes >= slicing::MIN_FILE_BYTES;
+        if portion.is_type_detection || (is_header_scan && is_large) {
             parts.retain(|part| chunks.contains(&(part.chunk, part.chunk_bytes)));
             let scheduler = self.scheduler.lock();
             let is_known = |id: &ChunkId| self.is_known(&scheduler, id);

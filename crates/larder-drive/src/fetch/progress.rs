@@ -16,8 +16,10 @@ pub struct FileFetch {
     /// The file.
     pub node: NodeId,
     /// 1 to 10, where 10 is the most urgent. 0 for files that are fetched only because they are
-    /// pinned.
+    /// pinned or were opened.
     pub priority: u8,
+    /// True if a rule pins the file.
+    pub is_pinned: bool,
     /// Progress so far. The state is reported as paused if this file is paused, and also during a
     /// global or download pause.
     pub progress: TransferProgress,
@@ -104,6 +106,7 @@ impl Scheduler {
         let files = self.requested.files.iter().map(|(id, file)| FileFetch {
             node: *id,
             priority: file.request.priority,
+            is_pinned: file.is_pinned,
             progress: self.progress(file, now),
             is_paused: file.phase == Phase::Paused,
             ttl: file.request.ttl_ms.map(Duration::from_millis),

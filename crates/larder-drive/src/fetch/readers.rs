@@ -354,6 +354,12 @@ impl Readers {
         taken
     }
 
+    /// Returns the file of each waiting read.
+    pub(super) fn awaited_files(&self) -> impl Iterator<Item = NodeId> {
+        let waiting = self.jobs.values().filter(|job| job.waiting.is_some());
+        waiting.map(|job| job.reader.file)
+    }
+
     /// Returns the file of each job of the process `pid`.
     pub(super) fn files_of(&self, pid: u32) -> impl Iterator<Item = NodeId> {
         let readers = self.jobs.values().map(|job| &job.reader);

@@ -1,6 +1,8 @@
 //! Identifies the process behind a read. The lookup happens only when data must be fetched, so
 //! local reads pay nothing for it.
 
+use larder_policy::tree_prefetch::MAX_DETECTION_BYTES;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -69,12 +71,25 @@ pub trait ProcessLookup: Sync {
     fn has_exited(&self, pid: u32) -> bool;
 }
 
+/// Why a file is read.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Intent {
+    /// Larder itself needs the content.
+    #[default]
+    Internal,
+    /// An application uses the file.
+    Use,
+    /// An application says that it only inspects the file, for example to detect its type.
+    Inspect,
+}
+
 /// Identifies who is reading. The default is an unknown process.
 #[derive(Clone, Copy, Default)]
 pub struct ReadContext {
     thread: Option<(u32, &'static dyn ProcessLookup)>,
     /// When the reader opened the file, if it reads through a mount.
     pub(super) opened_at: Option<Instant>,
+    pub(super) intent: Intent,
 }
 
 impl ReadContext {
@@ -83,7 +98,21 @@ impl ReadContext {
         Self {
             thread: (thread > 0).then_some((thread, lookup)),
             opened_at: None,
+            intent: Intent::Use,
         }
+    }
+
+    /// Returns the context for reads that do not count as using the file, as with `O_NOATIME`.
+    pub fn inspecting(self) -> Self {
+        Self {
+            intent: Intent::Inspect,
+            ..self
+        }
+    }
+
+    /// Returns true if a read of `range` looks like the one with which GLib detects a file's type.
+    pub(crate) fn is_type_detection(self, range: &Range<u64>) -> bool {
+        self.intent == Intent::Inspect && range.start == 0 && range.end <= MAX_DETECTION_BYTES
     }
 
     /// Returns the context for reading a file that has been open since `opened_at`.

@@ -92,7 +92,7 @@ pub(super) struct RequestedFile {
 
 impl RequestedFile {
     /// Returns true if a user expects the file, unlike one that the device fetches on its own.
-    fn is_promised(&self) -> bool {
+    pub(super) fn is_promised(&self) -> bool {
         self.is_pinned || self.request.priority != LOWEST_PRIORITY
     }
 

@@ -10,6 +10,7 @@ use crate::drive::content::ZEROS;
 use crate::fetch::{ChunkBodies, ChunkPart, Chunks, MissingChunks, PAGE_BYTES, ReadContext};
 use bytes::Bytes;
 use larder_core::{Error, NodeId, Result};
+use larder_policy::documents::MAX_DOCUMENT_BYTES;
 use larder_store::Lease;
 use std::ops::Range;
 use std::sync::Arc;
@@ -91,6 +92,21 @@ impl Mount {
         let open = self.table.handle(handle)?;
         let context = context.open_since(open.opened_at);
         open.file.start_read(to_range(offset, len), context)
+    }
+
+    /// Records that the reader in `context` has opened `handle`. The mount may never see its reads,
+    /// if the kernel has cached them for an earlier reader.
+    pub fn record_open(&self, handle: Handle, context: ReadContext) {
+        if let Some(fetcher) = self.drive.fetcher()
+            && let Ok(open) = self.table.handle(handle)
+            && open.flags.read
+            && fetcher.was_read(open.file.id)
+            && let Ok(node) = self.drive.catalog().node(open.file.id)
+            && node.size_bytes() <= MAX_DOCUMENT_BYTES
+            && let Ok((_, ..100)) = self.drive.local_state(&node)
+        {
+            fetcher.record_use(&mut open.file.usage.lock(), node.id, context);
+        }
     }
 
     /// Returns a read of no bytes that ends with the pause, if the reader in `context` has to wait
@@ -320,12 +336,17 @@ impl WorkingFile {
             let range = offset..end;
             let mut slicing = self.slicing.lock();
             read.wants_slices = slicing.read(&range, file_bytes, &read.missing);
+            read.wants_slices |= context.is_type_detection(&range);
             read.upcoming
                 .extend(slicing.take_chunks_to_complete(file_bytes));
             drop(slicing);
 
             let remote = read.is_remote.then_some((read.node, context));
             fetcher.record_read(&mut self.reads.lock(), &range, file_bytes, remote);
+
+            let reader = read.is_remote.then_some(context);
+            let mut usage = self.usage.lock();
+            fetcher.record_document_read(&mut usage, read.node, &range, file_bytes, reader);
         }
         Ok(read)
     }

@@ -12,7 +12,7 @@ use super::stream::{self, AppendStream, Block, MAX_WRITE_BYTES};
 use super::worker::Queue;
 use crate::drive::quota::OpenFileGrowth;
 use crate::drive::temp_file::StagingDir;
-use crate::fetch::FileReads;
+use crate::fetch::{FileReads, FileUse};
 use crate::{Actor, Drive, SnapshotPin, WriteGuard};
 use larder_core::{Error, ErrorKind, MemoryBudget, Node, NodeId, Result, existing};
 use larder_policy::ReadAhead;
@@ -125,6 +125,8 @@ pub(super) struct WorkingFile {
     pub read_ahead: Mutex<ReadAhead>,
     /// Decides when the file counts as read, for prefetching its neighbors.
     pub reads: Mutex<FileReads>,
+    /// Decides whether the file is completed in the background.
+    pub usage: Mutex<FileUse>,
     /// Decides which reads fetch slices instead of whole chunks.
     pub slicing: Mutex<Slicing>,
 }
@@ -177,6 +179,7 @@ impl WorkingFile {
             retries: AtomicUsize::new(0),
             read_ahead: Mutex::default(),
             reads: Mutex::default(),
+            usage: Mutex::default(),
             slicing: Mutex::default(),
             pin: Mutex::new(pin),
             shared,

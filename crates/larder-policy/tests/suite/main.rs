@@ -1,5 +1,6 @@
 //! Tests the policies for rules, schedules, bandwidth, transfers and synced folders.
 
+mod documents;
 mod folder_sync;
 mod fuzz;
 mod pauses;

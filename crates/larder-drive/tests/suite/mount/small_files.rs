@@ -3,9 +3,11 @@
 
 use super::name;
 use super::world::{RDONLY, ROOT, noise};
-use larder_core::{ChunkId, Manifest, NodeContent, NodeId, NodeKind, Timestamp};
+use larder_core::{ChunkId, DrivePath, Manifest, NodeContent, NodeId, NodeKind, Timestamp};
 use larder_device_proto::RulesRecord;
-use larder_drive::fetch::{FetchCommand, FetchSettings};
+use larder_drive::fetch::{
+    FetchCommand, FetchSettings, ProcessLookup, ReadContext, ReadingProcess,
+};
 use larder_drive::{
     Actor, Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Frontend, Mount,
     Placements,
@@ -42,6 +44,28 @@ fn wait_until(expectation: &str, is_met: impl Fn() -> bool) {
 fn large_chunk(file: u64, index: u64) -> Vec<u8> {
     static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| noise(0, CHUNK_BYTES - 16));
     [&file.to_le_bytes(), &index.to_le_bytes(), &NOISE[..]].concat()
+}
+
+/// Makes every thread a process with this name.
+struct Program(&'static str);
+
+impl ProcessLookup for Program {
+    fn process(&self, pid: u32) -> Option<ReadingProcess> {
+        Some(ReadingProcess {
+            pid,
+            name: self.0.to_owned(),
+            executable: None,
+            is_thumbnailer: false,
+        })
+    }
+
+    fn has_exited(&self, _: u32) -> bool {
+        false
+    }
+}
+
+fn viewer() -> ReadContext {
+    ReadContext::new(1, &Program("viewer"))
 }
 
 /// A device that knows the files `0000.txt`, `0001.txt` and so on, but has none of their content.
@@ -187,6 +211,25 @@ impl Device {
         }
         self.mount.release(handle).expect("the file closes");
         wait_until("the fetcher is idle", || self.fetcher().is_idle());
+    }
+
+    /// Opens a file as an application, and reads its first `len` bytes.
+    fn read_start(&self, number: usize, len: usize, context: ReadContext) {
+        let actor = Actor::new(Frontend::Mount, 0, 0, "");
+        let handle = self.mount.open(&actor, self.files[number], RDONLY);
+        let handle = handle.expect("the file opens");
+        self.mount.record_open(handle, context);
+        self.mount
+            .read_with_context(handle, 0, len, context)
+            .expect("the file is read");
+        self.mount.release(handle).expect("the file closes");
+        wait_until("the fetcher is idle", || self.fetcher().is_idle());
+    }
+
+    fn wait_for_documents(&self) {
+        wait_until("the documents are complete", || {
+            !self.fetcher().is_detecting_documents() && self.fetcher().unfinished().is_empty()
+        });
     }
 
     fn received_bytes(&self) -> u64 {
@@ -416,4 +459,61 @@ fn a_header_scan_also_prefetches_behind_manifest_pages() {
     });
     device.read_pages(2, [0]);
     assert_eq!(device.server.chunks.sent(), 6);
+}
+
+#[test]
+fn a_document_is_completed_and_kept_up_to_date_unless_it_is_large() {
+    for (chunk_count, stored_count) in [(2, 2), (70, 70), (129, 0)] {
+        let device = Device::with_large_files(1, chunk_count);
+        device.read_start(0, 4096, viewer());
+        device.wait_for_documents();
+        assert_eq!(device.stored_count(), stored_count);
+        assert_eq!(device.drive.opened_files().is_empty(), stored_count == 0);
+    }
+}
+
+#[test]
+fn a_document_that_was_read_while_metered_is_completed_when_it_is_next_opened() {
+    let device = Device::with_large_files(1, 8);
+    device.fetcher().set_network_mode(NetworkMode::Metered);
+    device.read_start(0, 4096, viewer());
+    device.wait_for_documents();
+    assert_eq!(device.stored_count(), 0);
+
+    // The kernel has cached the pages, so the mount sees no read.
+    device.fetcher().set_network_mode(NetworkMode::Online);
+    device.read_start(0, 0, viewer());
+    device.wait_for_documents();
+    assert_eq!(device.stored_count(), 8);
+}
+
+#[test]
+fn a_freed_document_is_not_completed() {
+    let device = Device::with_large_files(1, 8);
+    device.read_start(0, 4096, viewer());
+    let opened = device.drive.opened_files();
+    opened
+        .forget_below(&DrivePath::default())
+        .expect("the files are forgotten");
+    device.wait_for_documents();
+    assert_eq!(device.stored_count(), 0);
+}
+
+#[test]
+fn detecting_the_type_of_one_file_does_not_complete_it() {
+    let device = Device::with_large_files(1, 8);
+    device.read_start(0, 4096, viewer().inspecting());
+    device.read_start(0, 4096, ReadContext::new(1, &Program("file")));
+    device.wait_for_documents();
+    assert_eq!(device.received_bytes(), 16_384);
+}
+
+#[test]
+fn detecting_types_costs_one_slice_of_each_small_file_and_few_calls() {
+    let device = Device::with_large_files(40, 1);
+    for number in 0..40 {
+        device.read_start(number, 16_384, viewer().inspecting());
+    }
+    assert_eq!(device.received_bytes(), 40 * 16_384);
+    assert!(device.call_lengths().len() <= 16);
 }
