@@ -8,9 +8,6 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// An eviction scans the whole index, so it is repeated only this often while nothing changes.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
-
 /// The disk that holds a device's store.
 pub(crate) struct StoreDisk {
     store: Arc<LogStore>,
@@ -56,14 +53,14 @@ impl DeviceDisk for StoreDisk {
         self.store.could_fit(bytes).unwrap_or(true)
     }
 
-    fn request_eviction(&self, bytes: u64) -> u64 {
+    fn request_eviction(&self, bytes: u64, max_age: Duration) -> u64 {
         let log_bytes = self.store.log_bytes().ok();
         let released_leases = self.store.leases().release_count();
         let mut last_request = self.last_request.lock();
         if let Some(last) = &*last_request
             && last.log_bytes == log_bytes
             && last.released_leases == released_leases
-            && last.made_at.elapsed() < REPEAT_INTERVAL
+            && last.made_at.elapsed() < max_age
         {
             return last.number;
         }

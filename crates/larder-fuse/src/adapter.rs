@@ -246,7 +246,7 @@ impl Filesystem for Adapter {
         let op = self.0.operation(Op::Create, parent, req);
         let mode = new_mode(mode, umask);
         self.0
-            .run_with_space(op, SpaceNeed::Open, None, move |view, op| {
+            .run_with_space(op, SpaceNeed::Create, None, move |view, op| {
                 reply.send(op.run(|| view.create(&entry, mode, flags)));
             });
     }

@@ -458,7 +458,7 @@ impl Dispatcher {
         work: impl FnOnce(&View, Operation) + Send + 'static,
     ) {
         if flags & libc::O_TRUNC != 0 {
-            return self.run_with_space(op, SpaceNeed::Open, None, work);
+            return self.run_with_space(op, SpaceNeed::Truncate, None, work);
         }
         if !is_read_only(flags) {
             return self.run(op, work);

@@ -313,7 +313,11 @@ impl CapacityStore {
 
         let eviction = self.capacity.request_space(len);
         let has_finished = self.capacity.wait_for_eviction(eviction, max_wait);
-        let result = if has_finished { write() } else { result };
+        if !has_finished {
+            return result;
+        }
+
+        let result = write();
         if result.is_err() {
             let pause = FUTILE_PAUSE_FACTOR * started_at.elapsed().min(MAX_FETCH_WAIT);
             self.capacity.state.lock().futile_until = Some(Instant::now() + pause);

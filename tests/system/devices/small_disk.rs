@@ -19,9 +19,9 @@ use std::time::Duration;
 
 /// The floor of a disk of this size.
 const FLOOR: u64 = 32 * MIB;
-/// How far the index and the compaction of a segment may go below the floor.
-const MAINTENANCE: u64 = 5 * MIB;
-/// The space above the floor.
+/// The space that the store keeps for compaction, on top of the floor.
+const SEGMENT: u64 = 4 * MIB;
+/// The space for new content.
 const ROOM: u64 = 20 * MIB;
 const PHOTO: u64 = 3 * MIB;
 const TIMEOUT_S: u64 = 300;
@@ -65,7 +65,7 @@ impl Laptop {
         };
         assert!(names(&laptop.world.file("")).is_empty());
         let ballast = laptop.local("ballast");
-        let len = (laptop.free_bytes() - FLOOR - ROOM).to_string();
+        let len = (laptop.free_bytes() - FLOOR - SEGMENT - ROOM).to_string();
         process::ok("fallocate", &["-l", &len, text(&ballast)], TIMEOUT_S);
         Some(laptop)
     }
@@ -100,7 +100,7 @@ impl Laptop {
                 std::thread::sleep(Duration::from_millis(2));
             }
         });
-        assert!(lowest >= FLOOR - MAINTENANCE, "only {lowest} bytes free");
+        assert!(lowest >= FLOOR, "only {lowest} bytes free");
         self.assert_server_has_photos();
     }
 
@@ -162,7 +162,7 @@ fn free_bytes(path: PathBuf) -> u64 {
 
 #[test]
 fn twenty_times_the_free_space_can_be_copied_in() {
-    let total_bytes = larder_testkit::reduced(20) * (FLOOR + ROOM);
+    let total_bytes = larder_testkit::reduced(20) * (FLOOR + SEGMENT + ROOM);
     for program in ["cp", "rsync"] {
         let Some(laptop) = Laptop::with_photos(total_bytes) else {
             return;
@@ -213,7 +213,7 @@ fn without_uploads_a_copy_fails_and_its_incomplete_file_is_named() {
 
         let failed = laptop.start_copy("cp").finish(TIMEOUT_S);
         assert!(failed.stderr.contains("No space left"), "{failed}");
-        assert!(laptop.free_bytes() >= FLOOR - MIB);
+        assert!(laptop.free_bytes() >= FLOOR);
         assert!(laptop.problem("disk_full").is_some());
         laptop.save_document();
 
@@ -279,7 +279,7 @@ fn an_oversized_file_fails_before_its_data_is_accepted() {
 
     file.sync_all().expect("accepted data is stored");
     drop(file);
-    assert!(laptop.free_bytes() >= FLOOR - MAINTENANCE);
+    assert!(laptop.free_bytes() >= FLOOR);
     let problem = laptop.problem("incomplete").expect("the file is named");
     assert!(problem["next_step"].to_string().contains("larder copy"));
 
@@ -339,7 +339,7 @@ fn folder_sync_takes_the_space_of_the_cache_and_stops_at_the_floor() {
         "{output}"
     );
     assert!(names(&folder).len() as u64 * MIB / 2 > ROOM * 2 / 3);
-    assert!(laptop.free_bytes() >= FLOOR - MAINTENANCE);
+    assert!(laptop.free_bytes() >= FLOOR);
 
     // With nothing left to evict, files can still be read and saved.
     laptop.assert_server_has_photos();
@@ -352,6 +352,6 @@ fn folder_sync_takes_the_space_of_the_cache_and_stops_at_the_floor() {
         ],
         TIMEOUT_S,
     );
-    assert!(laptop.free_bytes() >= FLOOR - MAINTENANCE);
+    assert!(laptop.free_bytes() >= FLOOR);
     laptop.save_document();
 }

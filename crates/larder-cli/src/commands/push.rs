@@ -317,7 +317,7 @@ pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
     if !being_written.is_empty() {
         fields.add(
             "Next",
-            "close the application, or run `sync FILE` to send an open file as it is now",
+            "let the application finish, or run `sync FILE` to send an open file as it is now",
         );
     }
 

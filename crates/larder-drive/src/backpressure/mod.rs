@@ -36,8 +36,10 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Time without any upload counts this many times toward [`PATIENCE`]. A short wait is still
 /// needed, because another writer may be about to close its file.
 const STOPPED_FACTOR: u32 = 10;
-/// The longest wait of an open, during which the kernel may keep the folder locked.
-const MAX_OPEN_WAIT: Duration = Duration::from_secs(5);
+/// The longest wait of a creation, during which the kernel keeps the folder locked.
+const MAX_CREATE_WAIT: Duration = Duration::from_secs(5);
+/// An eviction scans the whole index, so a series of rejections shares one for this long.
+const MAX_EVICTION_AGE: Duration = Duration::from_secs(10);
 /// Before the machine sleeps, each write waits this long. The kernel gives up freezing after 20 s.
 const SLEEP_DELAY: Duration = Duration::from_millis(500);
 /// How long uploads stay urgent after a wait, so that the line is busy while a copy refills the disk.
@@ -57,8 +59,9 @@ pub trait DeviceDisk: Send + Sync {
     fn could_fit(&self, bytes: u64) -> bool;
 
     /// Asks for room for `bytes`. Returns the number of an eviction that covers everything that the
-    /// server has confirmed so far.
-    fn request_eviction(&self, bytes: u64) -> u64;
+    /// server has confirmed so far. If nothing seems to have changed, that may be an eviction that
+    /// was requested up to `max_age` ago.
+    fn request_eviction(&self, bytes: u64, max_age: Duration) -> u64;
 
     /// Returns true once the eviction with this number has finished.
     fn has_evicted(&self, number: u64) -> bool;
@@ -85,15 +88,17 @@ pub enum SpaceNeed {
     Write(u64),
     /// This many bytes that may use the reserve, such as the dirty pages of a memory mapping.
     Accepted(u64),
-    /// Creating or truncating a file, which would stay empty if its first write failed.
-    Open,
+    /// Creating a file, which would stay empty if its first write failed.
+    Create,
+    /// Opening a file with `O_TRUNC`, which has to wait until its first write fits.
+    Truncate,
 }
 
 impl SpaceNeed {
     fn bytes(self) -> u64 {
         match self {
             Self::Write(bytes) | Self::Accepted(bytes) => bytes,
-            Self::Open => OPEN_BYTES,
+            Self::Create | Self::Truncate => OPEN_BYTES,
         }
     }
 }
@@ -148,16 +153,11 @@ struct Waiter {
     request: SpaceRequest,
     queued_at: Instant,
     checked_at: Instant,
-    phase: Phase,
+    /// How much of [`PATIENCE`] is used up.
+    stalled: Duration,
+    /// The eviction that is the last chance, once all patience is used up.
+    last_eviction: Option<u64>,
     on_end: Box<dyn FnOnce(Admission) + Send>,
-}
-
-#[derive(Clone, Copy)]
-enum Phase {
-    /// Waiting for uploads, which have used up this much of [`PATIENCE`].
-    Uploads(Duration),
-    /// Waiting for this eviction, as the last chance.
-    LastEviction(u64),
 }
 
 impl Backpressure {
@@ -207,7 +207,7 @@ impl Backpressure {
         let mut state = self.state.lock();
         let written_bytes = match request.need {
             SpaceNeed::Write(bytes) => bytes,
-            SpaceNeed::Accepted(_) | SpaceNeed::Open => 0,
+            SpaceNeed::Accepted(_) | SpaceNeed::Create | SpaceNeed::Truncate => 0,
         };
         let limit_bytes = small_save_bytes(room);
         state
@@ -231,14 +231,16 @@ impl Backpressure {
         // Evicting the whole cache would not help a huge fallocate(2).
         let bytes = request.need.bytes();
         let is_too_large = bytes > MIN_SMALL_SAVE_BYTES && !self.disk.could_fit(bytes);
-        if state.is_stopped || is_too_large {
+        // rsync repeats an interrupted write before it acts on the signal.
+        let is_exiting = state.writers.is_exiting(request.pid);
+        if state.is_stopped || is_too_large || is_exiting {
             drop(state);
             return on_end(Admission::NoSpace);
         }
 
         // `cp -r` goes on after an error, and must not wait again for each remaining file.
         let is_impatient =
-            request.need == SpaceNeed::Open || state.writers.was_rejected(request.pid);
+            request.need == SpaceNeed::Create || state.writers.was_rejected(request.pid);
         let stalled = if is_impatient {
             PATIENCE
         } else {
@@ -248,7 +250,8 @@ impl Backpressure {
             request,
             queued_at: now,
             checked_at: now,
-            phase: Phase::Uploads(stalled),
+            stalled,
+            last_eviction: None,
             on_end: Box::new(on_end),
         });
         self.task.wake();
@@ -295,7 +298,7 @@ impl Backpressure {
 
     fn keep_evicting(&self, state: &mut State, bytes: u64) {
         if self.disk.has_evicted(state.eviction) {
-            state.eviction = self.disk.request_eviction(bytes);
+            state.eviction = self.disk.request_eviction(bytes, Duration::MAX);
         }
     }
 
@@ -318,8 +321,7 @@ impl Backpressure {
             let SpaceRequest {
                 need, pid, program, ..
             } = waiter.request;
-            let is_rejected = admission == Admission::NoSpace;
-            state.writers.set_rejected(pid, is_rejected);
+            state.writers.record_end(pid, admission);
             match admission {
                 Admission::Granted => {
                     granted_bytes += need.bytes();
@@ -348,25 +350,23 @@ impl Backpressure {
         is_urgent.then_some(now + interval)
     }
 
-    /// Updates the phase of a waiter. Progress restores its patience only gradually, so that
+    /// Updates the patience of a waiter. Progress restores it only gradually, so that
     /// another program's occasional saves cannot keep an oversized file waiting forever.
     fn advance(&self, waiter: &mut Waiter, outlook: UploadOutlook, now: Instant) {
         let elapsed = now.saturating_duration_since(waiter.checked_at);
         waiter.checked_at = now;
-        let Phase::Uploads(stalled) = waiter.phase else {
-            return;
+        waiter.stalled = match outlook {
+            UploadOutlook::Progressing => waiter.stalled.saturating_sub(elapsed),
+            UploadOutlook::Failing => waiter.stalled + elapsed,
+            UploadOutlook::Stopped => waiter.stalled + STOPPED_FACTOR * elapsed,
         };
 
-        let stalled = match outlook {
-            UploadOutlook::Progressing => stalled.saturating_sub(elapsed),
-            UploadOutlook::Failing => stalled + elapsed,
-            UploadOutlook::Stopped => stalled + STOPPED_FACTOR * elapsed,
-        };
-        waiter.phase = if stalled < PATIENCE || outlook == UploadOutlook::Progressing {
-            Phase::Uploads(stalled)
-        } else {
-            Phase::LastEviction(self.disk.request_eviction(waiter.request.need.bytes()))
-        };
+        if waiter.stalled < PATIENCE {
+            waiter.last_eviction = None;
+        } else if waiter.last_eviction.is_none() {
+            let bytes = waiter.request.need.bytes();
+            waiter.last_eviction = Some(self.disk.request_eviction(bytes, MAX_EVICTION_AGE));
+        }
     }
 
     /// Returns how a wait ends, or `None` if it goes on. Earlier waiters have just been promised
@@ -384,25 +384,26 @@ impl Backpressure {
         }
 
         // In this order, the measurement includes what the eviction has freed.
-        let has_had_last_chance = match waiter.phase {
-            Phase::Uploads(_) => false,
-            Phase::LastEviction(number) => self.disk.has_evicted(number),
-        };
+        let has_had_last_chance = waiter
+            .last_eviction
+            .is_some_and(|number| self.disk.has_evicted(number));
         let mut room = self.headroom();
         room.free_bytes = room.free_bytes.saturating_sub(granted_bytes);
 
         let waited = waiter
             .checked_at
             .saturating_duration_since(waiter.queued_at);
-        let is_open = request.need == SpaceNeed::Open;
+        let is_progressing = outlook == UploadOutlook::Progressing;
+        let is_create = request.need == SpaceNeed::Create;
         // The file's first write can do the waiting, without a lock on the folder.
-        let can_wait_later = is_open && outlook == UploadOutlook::Progressing;
+        let can_wait_later = is_create && (is_progressing || state.rejected_program.is_none());
         if state.fits(request, room) || can_wait_later {
             return Some(Admission::Granted);
         }
 
         if state.is_sleeping && waited >= SLEEP_DELAY {
-            let fits_reserve = request.need.bytes() <= room.for_small_saves();
+            // Only fallocate(2) asks for more than a write, and it stores nothing.
+            let fits_reserve = request.need.bytes().min(OPEN_BYTES) <= room.for_small_saves();
             return Some(if fits_reserve {
                 Admission::Granted
             } else {
@@ -410,22 +411,24 @@ impl Backpressure {
             });
         }
 
-        let is_over = has_had_last_chance || (is_open && waited >= MAX_OPEN_WAIT);
+        let is_over =
+            (has_had_last_chance && !is_progressing) || (is_create && waited >= MAX_CREATE_WAIT);
         is_over.then_some(Admission::NoSpace)
     }
 }
 
 impl State {
     fn fits(&self, request: &SpaceRequest, room: Headroom) -> bool {
-        match request.need {
-            SpaceNeed::Write(bytes) if self.writers.is_bulk(request.pid) => {
-                bytes <= room.above_floor()
-            }
+        let SpaceRequest { need, pid, .. } = *request;
+        match need {
             // Otherwise, a failed copy would go on to create or empty all its remaining files.
-            SpaceNeed::Open if self.writers.was_rejected(request.pid) => {
+            SpaceNeed::Create | SpaceNeed::Truncate if self.writers.was_rejected(pid) => {
                 small_save_bytes(room) <= room.above_floor()
             }
-            need => need.bytes() <= room.for_small_saves(),
+            SpaceNeed::Write(_) | SpaceNeed::Truncate if self.writers.is_bulk(pid) => {
+                need.bytes() <= room.above_floor()
+            }
+            _ => need.bytes() <= room.for_small_saves(),
         }
     }
 }

@@ -1,12 +1,14 @@
 //! Tells small saves from bulk copies, by how much each process has written recently. The size of a
 //! file cannot do that, because a photo is no larger than a document.
 
+use super::Admission;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// The period over which a process's writes are added up. A bulk writer is remembered until it has
-/// made no request for this long.
-const PERIOD: Duration = Duration::from_secs(10);
+/// A process is forgotten once it has made no request for this long.
+const QUIET_PERIOD: Duration = Duration::from_secs(10);
+/// The period over which writes are added up, so that a busy database does not become a bulk writer.
+const COUNTING_PERIOD: Duration = Duration::from_secs(300);
 
 /// The processes that have recently written to a nearly full disk, by process id.
 #[derive(Default)]
@@ -19,11 +21,16 @@ struct RecentWriter {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WriterKind {
-    /// The process has written this many bytes.
-    Small(u64),
+    /// The process has written `total_bytes` in the period that ends at `until`.
+    Small {
+        total_bytes: u64,
+        until: Instant,
+    },
     Bulk,
     /// The process's last wait has ended without space.
     Rejected,
+    /// The process has been told to exit.
+    Exiting,
 }
 
 impl RecentWriters {
@@ -31,49 +38,60 @@ impl RecentWriters {
     pub(super) fn record(&mut self, pid: u32, bytes: u64, limit_bytes: u64, now: Instant) {
         self.0.retain(|_, writer| now < writer.expires_at);
         let writer = self.0.entry(pid).or_insert(RecentWriter {
-            kind: WriterKind::Small(0),
-            expires_at: now + PERIOD,
+            kind: WriterKind::Small {
+                total_bytes: 0,
+                until: now,
+            },
+            expires_at: now,
         });
+        writer.expires_at = now + QUIET_PERIOD;
 
-        if let WriterKind::Small(total_bytes) = &mut writer.kind {
-            *total_bytes = total_bytes.saturating_add(bytes);
-            if *total_bytes <= limit_bytes {
-                return;
+        if let WriterKind::Small { total_bytes, until } = &mut writer.kind {
+            if *until <= now {
+                *total_bytes = 0;
+                *until = now + COUNTING_PERIOD;
             }
-            writer.kind = WriterKind::Bulk;
+            *total_bytes = total_bytes.saturating_add(bytes);
+            if *total_bytes > limit_bytes {
+                writer.kind = WriterKind::Bulk;
+            }
         }
-        writer.expires_at = now + PERIOD;
     }
 
     /// Keeps remembering a process that makes no requests because it is waiting.
     pub(super) fn keep_active(&mut self, pid: u32, now: Instant) {
         if let Some(writer) = self.0.get_mut(&pid) {
-            writer.expires_at = now + PERIOD;
+            writer.expires_at = now + QUIET_PERIOD;
         }
     }
 
     /// Records how a process's wait has ended.
-    pub(super) fn set_rejected(&mut self, pid: u32, is_rejected: bool) {
+    pub(super) fn record_end(&mut self, pid: u32, admission: Admission) {
         let Some(writer) = self.0.get_mut(&pid) else {
             return;
         };
-        if is_rejected {
-            writer.kind = WriterKind::Rejected;
-        } else if writer.kind == WriterKind::Rejected {
-            writer.kind = WriterKind::Bulk;
-        }
+        writer.kind = match (admission, writer.kind) {
+            (Admission::NoSpace, _) => WriterKind::Rejected,
+            (Admission::Interrupted, _) => WriterKind::Exiting,
+            (Admission::Granted, WriterKind::Rejected) => WriterKind::Bulk,
+            (Admission::Granted, kind) => kind,
+        };
     }
 
     /// Returns true if a process has to stay above the floor.
     pub(super) fn is_bulk(&self, pid: u32) -> bool {
         matches!(
             self.kind(pid),
-            Some(WriterKind::Bulk | WriterKind::Rejected)
+            Some(WriterKind::Bulk | WriterKind::Rejected | WriterKind::Exiting)
         )
     }
 
     pub(super) fn was_rejected(&self, pid: u32) -> bool {
         self.kind(pid) == Some(WriterKind::Rejected)
+    }
+
+    pub(super) fn is_exiting(&self, pid: u32) -> bool {
+        self.kind(pid) == Some(WriterKind::Exiting)
     }
 
     fn kind(&self, pid: u32) -> Option<WriterKind> {

@@ -32,7 +32,7 @@ impl DeviceDisk for Mutex<Disk> {
         bytes <= 100 * MIB
     }
 
-    fn request_eviction(&self, _: u64) -> u64 {
+    fn request_eviction(&self, _: u64, _: Duration) -> u64 {
         let disk = &mut *self.lock();
         disk.free_bytes += std::mem::take(&mut disk.evictable_bytes);
         1
@@ -141,22 +141,48 @@ fn occasional_saves_do_not_keep_an_oversized_file_waiting() {
 }
 
 #[test]
-fn only_an_open_gives_up_on_a_slow_eviction() {
+fn a_writer_outlasts_a_slow_eviction() {
     let mut world = World::new();
     world.disk.lock().is_evictor_busy = true;
-    assert_eq!(world.after(600, Stopped), None);
+    assert_eq!(world.after(600, Failing), None);
 
+    world.disk.lock().is_evictor_busy = false;
+    assert_eq!(world.after(60, Progressing), None);
+}
+
+#[test]
+fn a_creation_never_waits_for_long() {
+    let mut world = World::new();
     world.disk.lock().free_bytes = 0;
-    world.queue(EDITOR, SpaceNeed::Open);
-    assert_eq!(world.after(5, Stopped), Some(Admission::NoSpace));
+    world.queue(EDITOR, SpaceNeed::Create);
+    assert_eq!(world.after(1, Failing), Some(Admission::Granted));
+
+    // The copy is rejected meanwhile.
+    world.after(20, Failing);
+    world.disk.lock().is_evictor_busy = true;
+    world.queue(EDITOR, SpaceNeed::Create);
+    assert_eq!(world.after(5, Failing), Some(Admission::NoSpace));
+}
+
+#[test]
+fn a_slow_copy_is_a_bulk_writer_but_a_database_is_not() {
+    let start = Instant::now();
+    let mut writers = RecentWriters::default();
+    for second in 0..3600 {
+        let now = start + Duration::from_secs(second);
+        writers.record(COPY, 100 << 10, 8 * MIB, now);
+        writers.record(EDITOR, 16 << 10, 8 * MIB, now);
+    }
+    assert!(writers.is_bulk(COPY) && !writers.is_bulk(EDITOR));
 }
 
 #[test]
 fn small_saves_and_accepted_data_use_half_of_the_reserve() {
     let world = World::new();
     assert!(!world.admits(COPY, SpaceNeed::Write(1)));
+    assert!(!world.admits(COPY, SpaceNeed::Truncate));
     assert!(world.admits(COPY, SpaceNeed::Accepted(MIB)));
-    assert!(world.admits(EDITOR, SpaceNeed::Open));
+    assert!(world.admits(EDITOR, SpaceNeed::Create));
     assert!(world.admits(EDITOR, SpaceNeed::Write(3 * MIB)));
 
     world.disk.lock().free_bytes = FLOOR / 2;
@@ -168,9 +194,9 @@ fn a_failed_copy_opens_no_more_files_until_uploads_resume() {
     let mut world = World::new();
     assert_eq!(world.after(20, Failing), Some(Admission::NoSpace));
 
-    world.queue(COPY, SpaceNeed::Open);
+    world.queue(COPY, SpaceNeed::Create);
     assert_eq!(world.after(1, Failing), Some(Admission::NoSpace));
-    world.queue(COPY, SpaceNeed::Open);
+    world.queue(COPY, SpaceNeed::Create);
     assert_eq!(world.after(1, Progressing), Some(Admission::Granted));
 }
 

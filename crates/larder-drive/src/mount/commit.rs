@@ -95,8 +95,15 @@ impl ChunkIo for SnapshotIo<'_> {
             .shared
             .drive
             .chunks()
-            .put(&self.snapshot.lease, id, body)
-            .map(drop)
+            .put(&self.snapshot.lease, id, body)?;
+
+        let mut data = self.file.data.lock();
+        data.stored_cost = self
+            .snapshot
+            .staged_cost
+            .min(data.stored_cost + body.len() as u64);
+        self.file.reserve_commit_space(&data);
+        Ok(())
     }
 
     fn push_extent(&mut self, id: ChunkId, len_bytes: u64) -> Result<()> {
@@ -515,6 +522,7 @@ impl WorkingFile {
     /// Merges the frozen changes back into the uncommitted ones.
     fn unfreeze(&self) {
         let mut data = self.data.lock();
+        data.stored_cost = 0;
         if let Some(frozen) = data.frozen.take() {
             data.live.underlay(&frozen);
         }
@@ -532,6 +540,7 @@ impl WorkingFile {
         data.staged_since_recount = 0;
         data.obsolete_staged_bytes = 0;
         data.staged_cost = data.staged_cost.saturating_sub(snapshot.staged_cost);
+        data.stored_cost = 0;
 
         if has_newer_changes {
             let size = data.size;

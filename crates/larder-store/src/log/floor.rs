@@ -1,7 +1,7 @@
 //! The floor of free space that a device leaves on a disk.
 //!
 //! New content stops at the floor. The space below it is a reserve: small saves may use a half,
-//! commits of accepted data three quarters, and deletions and compaction all of it.
+//! commits of accepted data three quarters, and deletions all of it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const DISK_DIVISOR: u64 = 100;
 /// Leaves room for a few documents and a checkpoint.
 const MIN_FLOOR_BYTES: u64 = 32 << 20;
-/// Leaves room to compact a segment of the default size after small saves have used their share.
+/// Enough for a desktop session to keep working.
 const MAX_FLOOR_BYTES: u64 = 512 << 20;
 /// On a tiny disk, the floor is at most its size divided by this.
 const TINY_DISK_DIVISOR: u64 = 5;

@@ -64,14 +64,16 @@ impl Reserve {
         let (free, size) = disk.free_and_size_bytes()?;
         let max_bytes = size / DISK_DIVISOR;
         let reserve_bytes = settings.reserve_bytes.min(max_bytes);
-        let floor_bytes = settings.is_cache.then(|| floor_bytes(size));
+
+        // Compaction moves the live records of a segment before it deletes the segment. Without
+        // this space, a full disk whose segments are all half full would stay full.
+        let compaction_bytes = u64::from(settings.segment_bytes);
+        let floor_bytes = settings
+            .is_cache
+            .then(|| floor_bytes(size) + compaction_bytes);
         let min_free_bytes = match floor_bytes {
             Some(floor_bytes) => floor_bytes / FLOOR_DIVISOR,
-            // Compaction moves the live records of a segment before it deletes the segment. Without
-            // this space, a full disk whose segments are all half full would stay full.
-            None => reserve_bytes
-                .max(settings.segment_bytes.into())
-                .min(max_bytes),
+            None => reserve_bytes.max(compaction_bytes).min(max_bytes),
         };
 
         let bytes_until_check = AtomicU64::new(0);
@@ -147,6 +149,18 @@ impl Reserve {
             free_bytes: free_bytes.saturating_sub(accepted_bytes + refill_bytes),
             floor_bytes,
         })
+    }
+
+    /// Makes the file system release the space of deleted segments, if `len` bytes do not fit yet.
+    /// Btrfs and XFS would otherwise do that up to half a minute later.
+    pub(crate) fn await_freed_space(&self, len: u64) -> Result<()> {
+        if self.shortfall(len)? > 0
+            && let Ok(folder) = std::fs::File::open(self.disk.root())
+        {
+            // An error may be about any file on the disk.
+            let _ = rustix::fs::syncfs(folder);
+        }
+        Ok(())
     }
 
     pub(crate) fn reservation(&self) -> SpaceReservation {

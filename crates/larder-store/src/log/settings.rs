@@ -43,9 +43,12 @@ const HEADROOM_DISK_DIVISOR: u64 = 64;
 /// The limit from [`HEADROOM_DISK_DIVISOR`] is never less than this, because checkpoints need space
 /// too.
 const MIN_HEADROOM_BYTES: u64 = 20 << 20;
-/// A segment of a cache is limited to the size of the file system divided by this, so that a
-/// compaction needs only a small part of the space below the floor.
+/// A segment of a cache is limited to the size of the file system divided by this, because room
+/// to compact one segment stays free on top of the floor.
 const CACHE_SEGMENT_DISK_DIVISOR: u64 = 400;
+/// Uploads are confirmed in batches of this size. On a full disk, freeing one batch from a larger
+/// segment would rewrite several times as much.
+const MAX_CACHE_SEGMENT_BYTES: u64 = 64 << 20;
 
 impl LogSettings {
     /// Returns these settings, adapted to a file system of `disk_bytes`.
@@ -53,7 +56,8 @@ impl LogSettings {
         let mut max_bytes = (disk_bytes / HEADROOM_DISK_DIVISOR).max(MIN_HEADROOM_BYTES);
         let mut reserve_bytes = self.reserve_bytes.min(max_bytes);
         if self.is_cache {
-            max_bytes = (disk_bytes / CACHE_SEGMENT_DISK_DIVISOR).max(MIN_SEGMENT_BYTES);
+            max_bytes = (disk_bytes / CACHE_SEGMENT_DISK_DIVISOR)
+                .clamp(MIN_SEGMENT_BYTES, MAX_CACHE_SEGMENT_BYTES);
             reserve_bytes = reserve_bytes.min(floor_bytes(disk_bytes));
         }
 

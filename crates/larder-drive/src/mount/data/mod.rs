@@ -140,6 +140,8 @@ pub(super) struct OpenFileData {
     pub obsolete_staged_bytes: u64,
     /// The estimated size in bytes of the chunks that the staged writes will become.
     pub staged_cost: u64,
+    /// The part of `staged_cost` that the running commit has already stored.
+    pub stored_cost: u64,
     /// Protects chunks that neither a commit nor an autosave refers to yet.
     pub lease: Option<Arc<Lease>>,
     /// Increases with every change.
@@ -188,6 +190,7 @@ impl OpenFileData {
             staged_since_recount: 0,
             obsolete_staged_bytes: 0,
             staged_cost: 0,
+            stored_cost: 0,
             lease: None,
             generation: 0,
             committed_generation: 0,
@@ -319,7 +322,8 @@ impl OpenFileData {
             Some(stream) if stream.dirty => stream.end() - stream.start(),
             _ => 0,
         };
-        (self.staged_cost + buffered_bytes).min(self.size - self.hole_bytes)
+        let cost = (self.staged_cost + buffered_bytes).min(self.size - self.hole_bytes);
+        cost.saturating_sub(self.stored_cost)
     }
 
     /// Writes bytes that end in or after the stream, without blocking. Returns false if the memory

@@ -177,6 +177,10 @@ pub(crate) fn evict(
             break;
         }
     }
+
+    if stats.gc.segments > 0 {
+        log.reserve.await_freed_space(target.available_bytes)?;
+    }
     Ok(stats)
 }
 
