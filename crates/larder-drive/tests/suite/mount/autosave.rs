@@ -4,13 +4,18 @@ use super::device::Device;
 use super::faults::FaultyChunks;
 use super::world::{RDWR, ROOT, World, name, noise};
 use larder_core::{Result, Timestamp};
+use larder_drive::backpressure::{
+    Backpressure, DeviceDisk, SpaceNeed, SpaceRequest, UploadOutlook,
+};
 use larder_drive::{Clock, Drive, DriveDeps, DriveSettings, Handle, OpenFlags};
 use larder_store::KvCatalog;
 use larder_store::catalog::{Attrs, versions};
+use larder_store::log::{Headroom, SpaceReservation};
 use larder_store::memory::MemoryKv;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 const HALF_A_MINUTE: i64 = 30_000_000_000;
 const MIB: usize = 1 << 20;
@@ -268,5 +273,61 @@ fn a_device_sends_recovered_files_even_if_the_server_removed_them() -> Result<()
     device.settle(&[]);
     assert_eq!(device.uploaded("old"), b"one two");
     assert_eq!(device.uploaded("new"), b"three");
+    Ok(())
+}
+
+/// A device's disk on which writers wait forever.
+struct FullDisk;
+
+impl DeviceDisk for FullDisk {
+    fn headroom(&self) -> Result<Headroom> {
+        Ok(Headroom {
+            free_bytes: 0,
+            floor_bytes: 0,
+        })
+    }
+
+    fn reservation(&self) -> SpaceReservation {
+        SpaceReservation::default()
+    }
+
+    fn could_fit(&self, _: u64) -> bool {
+        true
+    }
+
+    fn request_eviction(&self, _: u64, _: Duration) -> u64 {
+        0
+    }
+
+    fn has_evicted(&self, _: u64) -> bool {
+        true
+    }
+
+    fn expedite_uploads(&self) -> UploadOutlook {
+        UploadOutlook::Progressing
+    }
+}
+
+#[test]
+fn a_new_file_that_waits_for_space_leaves_no_fragment() -> Result<()> {
+    let disk = Disk::default();
+    let world = disk.start()?;
+    let backpressure = Backpressure::new(Arc::new(FullDisk));
+    world.drive.quota().set_backpressure(backpressure);
+    let (_, handle) = world.create(".photo.jpg.a1B2c3");
+    world.mount.append(handle, b"half")?;
+
+    let request = SpaceRequest {
+        need: SpaceNeed::Write(4),
+        pid: 1,
+        program: "rsync".into(),
+        is_interrupted: |_| false,
+    };
+    world
+        .mount
+        .wait_for_space(request, Some(handle.at(4)), drop);
+    wait(&world)?;
+
+    assert!(names(&disk.crash(world)?)?.is_empty());
     Ok(())
 }
