@@ -346,11 +346,16 @@ impl RemoteSession {
 
     /// Like [`Pinner::state`], but also waits for the changes that the server has announced.
     pub fn pin_state(&self) -> PinState {
-        let is_catching_up = self.follower.is_catching_up();
+        let is_catching_up = self.is_catching_up();
         match self.pinner.as_ref().map(Pinner::state) {
             Some(PinState::Complete) if is_catching_up => PinState::Checking,
             state => state.unwrap_or_default(),
         }
+    }
+
+    /// Returns true while the server may have pins or files that are about to become known.
+    pub fn is_catching_up(&self) -> bool {
+        self.fetches_pins() && self.follower.is_catching_up()
     }
 
     /// See [`Pinner::failure`].

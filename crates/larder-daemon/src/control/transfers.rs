@@ -60,7 +60,14 @@ impl RequestHandler {
             }
         }
 
-        let list = transfers::list(device, None, 0)?;
+        // A project may have got its first pin in the web app while the device was off.
+        let sessions = device.sessions();
+        let is_catching_up = sessions.iter().any(|session| session.is_catching_up());
+        let mut list = transfers::list(device, None, 0)?;
+        if is_catching_up {
+            list.pins = list.pins.max(PinState::Checking);
+        }
+
         let mut response = PinsResponse {
             state: list.pins,
             ..PinsResponse::default()

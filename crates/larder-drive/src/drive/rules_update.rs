@@ -34,17 +34,18 @@ impl RulesUpdate<'_> {
                 .commit(Commit::new(self.clock.now(), vec![op], Durability::Power))?;
             update.apply(record);
         }
-        let has_changed = update.report(local_catalog, |changes| subscribers.notify(changes))?;
-        if has_changed {
-            self.removed_folders.review_all()?;
-        }
+        let reported = update.report(local_catalog, |changes| subscribers.notify(changes));
+        let outcome = match reported {
+            Ok(false) => return Ok(()),
+            Ok(true) => self.removed_folders.review_all(),
+            Err(error) => Err(error),
+        };
 
         // Waiting for the mounts must not delay the next update.
         drop(self);
-        if has_changed {
-            subscribers.notify_records();
-            subscribers.flush();
-        }
-        Ok(())
+        // The rules are in effect even after an error, so their pins have to be fetched.
+        subscribers.notify_records();
+        subscribers.flush();
+        outcome
     }
 }
