@@ -13,7 +13,7 @@
 //! - `recent_login` caches a password login for a few minutes, for commands that require one.
 //! - `problems` lists what needs the user's attention, with `sent_marker` for unmounted drives.
 //! - `transfers` lists and controls everything that moves, and `paused_paths` stores its pauses.
-//! - `pins` says whether everything that is pinned is on the device.
+//! - `pins` says whether everything that is pinned is on the device, and `fit` whether more fits.
 //! - `reports` sends the device's state to the server, and `wanted_files` fetches what it asks for.
 //! - `disk` makes room for the writers that wait for space.
 //! - `blocked_programs` lists the programs that may not download.
@@ -30,6 +30,7 @@ pub mod desktop_thumbnails;
 pub mod device;
 pub mod discovery;
 mod disk;
+pub mod fit;
 pub mod folders;
 mod follower;
 pub mod known_projects;

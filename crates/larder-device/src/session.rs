@@ -467,6 +467,11 @@ impl RemoteSession {
         self.mirror.local()
     }
 
+    /// Like [`RemoteSession::unfiltered_catalog`], but asks the server for unlisted folders.
+    pub(crate) fn complete_catalog(&self) -> &dyn Catalog {
+        &*self.mirror
+    }
+
     /// Returns the node at `path`, even if a rule hides it.
     ///
     /// # Errors

@@ -431,3 +431,43 @@ fn a_damaged_chunk_of_a_pinned_file_is_fetched_again() {
     }
     world.shut_down(device);
 }
+
+#[test]
+fn pin_and_fetch_reject_what_cannot_stay() {
+    if !is_root() {
+        return skip("only root can mount a small disk");
+    }
+    let Some(world) = RemoteWorld::with_mount_args(&["--cache-size", "64MiB"]) else {
+        return;
+    };
+    let _disk = SmallDisk::mount(world.device.data_dir());
+    for name in ["one", "two"] {
+        world.put(name, &world.random_bytes(80 * MIB));
+    }
+    let device = world.mount();
+    let assert_rejected = |command, name, place| {
+        let path = world.file(name).display().to_string();
+        let output = world.device.run(&[command, &path], 30);
+        let reason = format!("/{name} needs 80.0 MiB, but the {place}");
+        assert!(
+            output.code() != 0 && output.stderr.contains(&reason),
+            "{output}"
+        );
+    };
+
+    assert_rejected("fetch", "one", "cache");
+
+    // The first pin counts although none of it has arrived.
+    world.device.run(&["limit", "--metered"], 30).ok();
+    run_json(&world, "pin", "one");
+    assert_rejected("pin", "two", "disk");
+    assert_rejected("fetch", "two", "disk");
+    assert_eq!(run_json(&world, "pin", "one")["text"], "pin /one\n");
+
+    // Cached content makes way for a pin.
+    world.device.run(&["limit", "--online"], 30).ok();
+    world.device.run(&["pin", "--wait"], 60).ok();
+    run_json(&world, "unpin", "one");
+    assert_eq!(run_json(&world, "pin --wait", "two")["state"], "complete");
+    world.shut_down(device);
+}

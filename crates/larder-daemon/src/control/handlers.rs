@@ -20,6 +20,7 @@ use crate::metrics::Metrics;
 use crate::notify::Notifier;
 use larder_bandwidth::limiter::Limiter;
 use larder_core::{DrivePath, Error, Result};
+use larder_device::fit::{self, Purpose};
 use larder_device::session::RemoteSession;
 use larder_drive::maintenance::TaskProgress;
 use larder_drive::{Audience, Drive, Stoppable};
@@ -168,7 +169,9 @@ impl RequestHandler {
                     ttl: ttl_ms.map(Duration::from_millis),
                     limit_bytes_per_s,
                 };
-                let response = fetches::fetch(&project()?.drive, &path, options)?;
+                let project = project()?;
+                check_fit(&project, &path, Purpose::Fetch)?;
+                let response = fetches::fetch(&project.drive, &path, options)?;
                 // The request may have changed the rate limit of a running fetch.
                 if let Some(limiter) = self.limiter() {
                     limiter.accounts().refresh_rates();
@@ -491,8 +494,17 @@ fn list_or_change_rules(
     })
 }
 
+/// Checks that the files at and below `path` can stay on this device.
+fn check_fit(project: &OpenProject<'_>, path: &DrivePath, purpose: Purpose) -> Result<()> {
+    match (project.opened.device(), project.remote_session()) {
+        (Some(device), Some(session)) => fit::check(device, session, path, purpose),
+        _ => Ok(()),
+    }
+}
+
 /// Pins a file or folder, and reports how many bytes still need to be fetched.
 fn pin(project: &OpenProject<'_>, path: Vec<u8>) -> Result<RulesResponse> {
+    check_fit(project, &DrivePath::parse(path.clone())?, Purpose::Pin)?;
     let rules = change_pin(project, path.clone(), RulesChange::Add)?;
     let node = project.drive.resolve(&DrivePath::parse(path)?)?.id;
     // Ignore errors, for example if there are too many files to count. The rule has taken
