@@ -15,6 +15,7 @@ use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::transfers::PinsResponse;
 use larder_device::credentials::RegisteredServer;
 use larder_device::project_url::device_directory;
+use larder_drive::maintenance::TaskProgress;
 use larder_rest_proto::PinState;
 use larder_system::clock::tick;
 use larder_system::data_directory::contains_drive;
@@ -64,7 +65,11 @@ impl PinArgs {
             progress::send_request(&context.store_in(Some(data))?, request)?;
         }
 
-        let response = self.poll(context)?;
+        let bar = progress::Bar::default();
+        let response = self.poll(context, &bar);
+        bar.clear();
+
+        let response = response?;
         context.show(&json!(response), |response: PinsResponse| {
             format_response(&response)
         })?;
@@ -76,7 +81,7 @@ impl PinArgs {
     }
 
     /// Asks all devices until their answer is final, or the time is up.
-    fn poll(&self, context: &CliContext) -> Result<PinsResponse> {
+    fn poll(&self, context: &CliContext, bar: &progress::Bar) -> Result<PinsResponse> {
         let mut devices = Device::all(context)?;
         let timeout = if self.check {
             CHECK_TIMEOUT
@@ -100,13 +105,23 @@ impl PinArgs {
                 return Ok(response);
             }
 
-            // Say what the command is waiting for, and again whenever the reason changes.
+            // Explain a wait that may need the user, and again whenever its reason changes.
             let hold = response.down.state.filter(|state| !state.is_running());
-            let reason = Some((response.state, hold));
-            if is_known && reason != announced && !context.options.json {
+            let is_stuck = response.state == PinState::Blocked || response.server_error.is_some();
+            let reason = (is_stuck || hold.is_some()).then_some((response.state, hold));
+            if reason.is_some() && reason != announced && !context.options.json {
+                bar.clear();
                 eprint!("{}", escape::lines(&format_response(&response)));
-                announced = reason;
             }
+            announced = reason;
+
+            let step = transfer_text::describe(&response.down);
+            bar.show(&TaskProgress {
+                step: step.unwrap_or_else(|| "Checking".to_owned()),
+                done: 0,
+                total: 0,
+                bytes: false,
+            });
             screen::pause();
         }
     }
