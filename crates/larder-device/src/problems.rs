@@ -540,13 +540,12 @@ fn failed_fetch_problem(session: &RemoteSession, files: &[FailedFetch]) -> Devic
         "Larder keeps trying."
     };
     let way_out = if first.is_pinned {
-        "unpin"
+        "`larder unpin` and the path that you pinned"
     } else {
-        "admin cancel"
+        "`larder admin cancel PATH`"
     };
-    let next_step = format!(
-        "{remedy} List the files with `larder transfers`, or give up with `larder {way_out} PATH`."
-    );
+    let next_step =
+        format!("{remedy} List the files with `larder transfers`, or give up with {way_out}.");
     DeviceProblem {
         count: Some(files.len()),
         ..DeviceProblem::new(DeviceProblemCode::DownloadFailed, summary, next_step).about(&path)
