@@ -8,7 +8,7 @@
 //! The server may apply the steps one by one, so no step puts an excluded file into the trash.
 
 use super::name_check::NameCheck;
-use super::removed_folders::mark_op;
+use super::removed_folders::{mark_op, marked};
 use crate::names::trash_layout::is_entry_folder;
 use larder_core::{Error, Location, Name, Node, NodeContent, NodeId, NodeKind, Result, existing};
 use larder_store::catalog::{NewNode, Replace, Unlink, XattrMode};
@@ -18,7 +18,7 @@ use std::collections::{HashMap, HashSet};
 /// The attributes that hold a folder's ACLs, which must keep protecting the excluded files.
 const ACL_XATTRS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
 
-/// The steps that replace the rename of a folder.
+/// The steps that replace the rename or creation of a folder.
 pub(super) struct FolderMove<'a> {
     names: NameCheck<'a>,
     ops: Vec<Op>,
@@ -31,11 +31,26 @@ pub(super) struct FolderMove<'a> {
 }
 
 impl<'a> FolderMove<'a> {
-    /// Returns the steps if `ops` start with a rename that could delete hidden entries.
+    fn new(names: NameCheck<'a>, replaced: Option<(Location, NodeId)>) -> Self {
+        Self {
+            names,
+            ops: Vec::new(),
+            stand_ins: HashMap::new(),
+            vacated: HashSet::new(),
+            replaced,
+        }
+    }
+
+    /// Returns the steps if hidden entries are in the way of the first of `ops`.
     ///
     /// # Errors
     /// `NotEmpty` if a visible entry would take the place of a hidden one; catalog errors.
     pub(super) fn plan(mut names: NameCheck<'a>, ops: &[Op]) -> Result<Option<Self>> {
+        if let Some(Op::Create { parent, name, node }) = ops.first()
+            && node.kind == NodeKind::Folder
+        {
+            return Self::plan_creation(names, (*parent, name.clone()), node.clone());
+        }
         let Some(Op::Rename { from, to, replace }) = ops.first() else {
             return Ok(None);
         };
@@ -51,13 +66,7 @@ impl<'a> FolderMove<'a> {
             return Ok(None);
         }
 
-        let mut plan = Self {
-            names,
-            ops: Vec::new(),
-            stand_ins: HashMap::new(),
-            vacated: HashSet::new(),
-            replaced: replaced.map(|target| (to.clone(), target)),
-        };
+        let mut plan = Self::new(names, replaced.map(|target| (to.clone(), target)));
         // Whatever is in a trash was visible when it was deleted.
         if !is_entry_folder(plan.names.catalog, from.0)? {
             plan.leave_hidden_entries(&source)?;
@@ -78,7 +87,36 @@ impl<'a> FolderMove<'a> {
         Ok(Some(plan))
     }
 
-    /// Replaces the rename at the start of `commit`.
+    /// Returns the steps if a removed folder has the name of the new folder `node`. Showing the
+    /// removed folder again would let its share links publish the new files.
+    fn plan_creation(
+        mut names: NameCheck<'a>,
+        at: Location,
+        mut node: Box<NewNode>,
+    ) -> Result<Option<Self>> {
+        if marked(names.catalog, at.0, &at.1)?.is_none() {
+            return Ok(None);
+        }
+        let Some(removed) = names.replaceable_folder(&at, Replace::Nothing)? else {
+            return Ok(None);
+        };
+        // The group and others must not gain access to the excluded files.
+        node.mode &= names.catalog.node(removed)?.mode | !0o077;
+
+        let id = node.id;
+        let temporary = (at.0, temporary_name(id)?);
+        let (parent, name) = temporary.clone();
+        let mut plan = Self::new(names, Some((at.clone(), removed)));
+        plan.ops.push(Op::Create { parent, name, node });
+        for entry in plan.names.entries(removed) {
+            plan.move_entry(removed, entry?, id)?;
+        }
+        plan.ops.push(mark_op(at.0, &at.1, None));
+        plan.rename(temporary, at, Replace::Posix);
+        Ok(Some(plan))
+    }
+
+    /// Replaces the operation at the start of `commit`.
     pub(super) fn apply_to(self, commit: &mut Commit) {
         commit.ops.splice(..1, self.ops);
 
@@ -221,7 +259,7 @@ impl<'a> FolderMove<'a> {
     }
 }
 
-/// Returns the name that a stand-in has until the original folder has moved away.
-fn temporary_name(stand_in: NodeId) -> Result<Name> {
-    Name::new(format!("Excluded files {stand_in}"))
+/// Returns the name that a new folder has until it takes the place of the original.
+fn temporary_name(folder: NodeId) -> Result<Name> {
+    Name::new(format!("Excluded files {folder}"))
 }

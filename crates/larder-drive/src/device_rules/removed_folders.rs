@@ -55,7 +55,7 @@ pub(crate) struct RemovedFolders<'a> {
 
 impl RemovedFolders<'_> {
     /// Returns the removed folder that still has this name on the server.
-    pub(crate) fn find(&self, parent: NodeId, name: &Name) -> Result<Option<NodeId>> {
+    fn find(&self, parent: NodeId, name: &Name) -> Result<Option<NodeId>> {
         let Some(id) = marked(self.catalog, parent, name)? else {
             return Ok(None);
         };
@@ -67,17 +67,14 @@ impl RemovedFolders<'_> {
     pub(crate) fn hide(&self, mount: u64, parent: NodeId, name: &Name, node: NodeId) -> Result<()> {
         self.store(mark_op(parent, name, Some(node)))?;
         let name = name.clone();
-        self.notify_from(mount, CatalogChange::Unlinked { parent, name, node });
+        self.subscribers.notify_commit(CommitEvent {
+            frontend: Frontend::Mount,
+            mount,
+            changes: &[CatalogChange::Unlinked { parent, name, node }],
+        });
 
         // A file may have arrived since the caller found the folder empty.
         self.review(node)
-    }
-
-    /// Shows the folder `node`, which the mount with the number `mount` has created again.
-    pub(crate) fn show(&self, mount: u64, parent: NodeId, name: Name, node: NodeId) -> Result<()> {
-        self.store(mark_op(parent, &name, None))?;
-        self.notify_from(mount, CatalogChange::Linked { parent, name, node });
-        self.review(parent)
     }
 
     /// Shows the removed folders in which `changes` have made something visible.
@@ -171,13 +168,5 @@ impl RemovedFolders<'_> {
     fn store(&self, op: Op) -> Result<()> {
         let commit = Commit::new(self.clock.now(), vec![op], Durability::Process);
         self.catalog.commit(commit).map(drop)
-    }
-
-    fn notify_from(&self, mount: u64, change: CatalogChange) {
-        self.subscribers.notify_commit(CommitEvent {
-            frontend: Frontend::Mount,
-            mount,
-            changes: &[change],
-        });
     }
 }

@@ -216,11 +216,6 @@ impl OpenedFiles<'_> {
     /// # Errors
     /// Errors of the local store.
     pub fn forget_below(&self, path: &DrivePath) -> Result<()> {
-        if let Some(fetcher) = self.contents.fetcher() {
-            let is_below = |id| self.tree.path_of(id).is_ok_and(|file| path.contains(&file));
-            fetcher.cancel_documents(is_below)?;
-        }
-
         let locations: Vec<Location> = self.lock().files.keys().cloned().collect();
         let mut below = HashSet::new();
         for (parent, name) in locations {
@@ -232,6 +227,10 @@ impl OpenedFiles<'_> {
         }
 
         self.lock().forget(|location, _| below.contains(location));
+        if let Some(fetcher) = self.contents.fetcher() {
+            let is_below = |id| self.tree.path_of(id).is_ok_and(|file| path.contains(&file));
+            fetcher.cancel_documents(is_below)?;
+        }
         self.save()
     }
 

@@ -7,7 +7,7 @@ use crate::{Actor, acl, desktop_trash, retry_on_conflict};
 use larder_core::{
     Error, ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind, Result, existing,
 };
-use larder_store::catalog::{Attrs, NewNode, Replace, Unlink};
+use larder_store::catalog::{NewNode, Replace, Unlink};
 use larder_store::{DirEntry, Durability, Expect, Op};
 use std::sync::atomic::Ordering;
 
@@ -162,32 +162,10 @@ impl Mount {
             content,
             ..self.new_node(actor, location.0, kind, mode)?
         };
-        let ops = acl::create_ops(self.drive.catalog(), location.clone(), &mut new_node, umask)?;
-        let Err(error) = self
-            .drive
-            .commit(actor, Vec::new(), ops, Durability::Process)
-        else {
-            return self.drive.catalog().node(new_node.id);
-        };
-
-        // The name may belong to a folder that was removed only on this device.
-        if error.kind() != ErrorKind::Exists || kind != NodeKind::Folder || !self.drive.has_rules()
-        {
-            return Err(error);
-        }
-        let (parent, name) = location;
-        let removed_folders = self.drive.commits().removed_folders();
-        let node = removed_folders.find(parent, &name)?.ok_or(error)?;
-
-        let attrs = Attrs {
-            mode: Some(new_node.mode),
-            ..Attrs::default()
-        };
-        let ops = vec![Op::SetAttrs { node, attrs }];
+        let ops = acl::create_ops(self.drive.catalog(), location, &mut new_node, umask)?;
         self.drive
             .commit(actor, Vec::new(), ops, Durability::Process)?;
-        removed_folders.show(actor.mount, parent, name, node)?;
-        self.drive.catalog().node(node)
+        self.drive.catalog().node(new_node.id)
     }
 
     /// Adds a name to a node. A draft is published first.

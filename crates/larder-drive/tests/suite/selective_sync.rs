@@ -330,12 +330,14 @@ fn a_mount_removes_folders_of_excluded_files_only_from_its_own_view() {
     assert_eq!(f.paths(&f.filtered), [""; 0]);
     assert_eq!(f.paths(&f.unfiltered), before);
 
+    let removed = f.id("a");
     assert_rejected(ErrorKind::Denied, make(MakeKind::File));
     assert_eq!(
         make(MakeKind::Folder).expect("the name is free").mode,
         0o700
     );
     assert_eq!(f.paths(&f.filtered), ["/a"]);
+    assert_ne!(f.id("a"), removed, "share links refer to the old node");
     rmdir("/", "a").expect("the folder is removed");
 
     assert_eq!(reported(&f, "exclude *.iso\npin x", 2), [""; 0]);
