@@ -178,3 +178,24 @@ fn a_freed_version_does_not_replace_a_file_while_offline() {
     world.proxy.redirect(Some(world.server().address()));
     world.shut_down(device);
 }
+
+#[test]
+fn a_freed_file_that_was_never_sent_is_not_restored() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    let device = world.mount();
+    fs::create_dir(world.file("trip")).expect("the folder is created");
+    world.device.run(&["limit", "--metered"], 60).ok();
+    write(&world, "trip/film", 2 * MIB);
+    fs::remove_file(world.file("trip/film")).expect("the file is deleted");
+    world.device.run(&["limit", "--online"], 60).ok();
+    run(&world, "free", "trip").ok();
+
+    let rejected = run(&world, "restore", "trip/film");
+    assert!(
+        rejected.code() != 0 && !world.file("trip/film").exists(),
+        "{rejected}"
+    );
+    world.shut_down(device);
+}

@@ -168,9 +168,14 @@ impl History<'_> {
         })
     }
 
-    /// Checks that `state` is not an earlier version of a published file that can no longer be
-    /// read.
+    /// Checks that the content of `state` can still be read.
     pub(super) fn check_content_is_available(&self, state: &Node) -> Result<()> {
+        // A device's history can list evicted content that the server never got, such as a file
+        // that was deleted before its upload.
+        if self.commits.is_uncached(state)? {
+            return Err(Error::invalid("this version is not stored on this device")
+                .with_hint("while the server is reachable, `larder versions` lists its versions"));
+        }
         if self.commits.needs_host(state)?
             && self.catalog().node(state.id)?.content != state.content
         {
@@ -179,17 +184,6 @@ impl History<'_> {
             return Err(Error::invalid(message));
         }
         Ok(())
-    }
-
-    /// Like [`History::check_content_is_available`], for a state that replaces a file. A device's
-    /// history can list evicted content that the server never got, such as a save that was replaced
-    /// right away, so a device must have the content itself.
-    pub(super) fn check_content_can_replace(&self, state: &Node) -> Result<()> {
-        if self.commits.is_uncached(state)? {
-            return Err(Error::invalid("this version is not stored on this device")
-                .with_hint("while the server is reachable, `larder versions` lists its versions"));
-        }
-        self.check_content_is_available(state)
     }
 
     /// Returns the state of `path` that [`History::restore`] would restore.
@@ -410,7 +404,7 @@ impl History<'_> {
             return Ok(occupant.id);
         }
 
-        self.check_content_can_replace(&state.node)?;
+        self.check_content_is_available(&state.node)?;
         tree.outcome.reverted += 1;
         if let Some(op) = set_content_op(occupant, &state.node)
             && (is_same_node || occupant.nlink == 1)

@@ -260,7 +260,7 @@ impl Rollback<'_, '_> {
         history
             .commits
             .check_locks(self.restore.batches.actor(), std::slice::from_ref(change))?;
-        history.check_content_can_replace(state)
+        history.check_content_is_available(state)
     }
 
     /// Gives the unused name `at` its earlier `state`. A deleted node is undeleted, which keeps its
