@@ -107,7 +107,8 @@ impl Evictor {
     /// does not keep the others from being freed.
     ///
     /// # Errors
-    /// The error of the first project if all of them fail, or any error from the store.
+    /// `Unavailable` if the server is unreachable; the error of the first project if all of them
+    /// fail; any error from the store.
     pub fn free_projects(&self, targets: &[FreeTarget]) -> Result<FreeReport> {
         let store = &self.task.store;
         let mut selection = Selection::default();
@@ -119,6 +120,10 @@ impl Evictor {
                 confirmed.push(&target.deps);
                 continue;
             };
+            // Without the server, each further project would only wait for its own timeout.
+            if error.kind() == ErrorKind::Unavailable {
+                return Err(error);
+            }
 
             let catalog = &target.catalog;
             catalog.for_each_content(|root| selection.spare(store, root))?;
