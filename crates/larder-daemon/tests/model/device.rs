@@ -4,18 +4,17 @@
 //! because its threads sync whenever they like, on the system's clock.
 
 use crate::clock;
-use crate::disk::{copy_directory, open_store};
+use crate::disk::{LaptopDisk, open_store};
 use crate::operation::User;
 use crate::server::client;
 use crate::tree::Content;
 use larder_client::{ApiClient, SharedConnections};
-use larder_core::Result;
+use larder_core::{Result, existing};
 use larder_drive::MountGroup;
 use larder_drive::maintenance::Maintenance;
 use larder_store::capacity::CapacityStore;
 use larder_store::{Capacity, ChunkStore, workers};
 use larder_sync::{CachedProject, Evictor, evictor};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,7 +24,7 @@ pub struct Device {
     pub cache: Maintenance,
     pub connections: SharedConnections,
     pub client: ApiClient,
-    data: PathBuf,
+    pub disk: Arc<LaptopDisk>,
 }
 
 /// Waits until all background threads have nothing left to do.
@@ -33,9 +32,28 @@ pub fn wait_for_workers() -> Result<()> {
     workers::wait_until_idle(Instant::now() + Duration::from_secs(120))
 }
 
+/// Keeps the pinners and the queues of their fetches from running in the middle of a step, at a
+/// moment that the history does not control. [`workers::release_all`] lets them continue.
+pub fn hold_pinners() -> Result<()> {
+    for name in ["larder-pin", "larder-fetch-feed"] {
+        // No such worker exists before the first pin.
+        existing(workers::hold(
+            name,
+            Instant::now() + Duration::from_secs(120),
+        ))?;
+    }
+    Ok(())
+}
+
 impl Device {
-    pub fn open(user: User, data: PathBuf, addresses: &[String], token: &str) -> Result<Self> {
-        let cache = open_store(&data, evictor::log_settings(0), clock::of_device(user))?;
+    pub fn open(user: User, disk: LaptopDisk, addresses: &[String], token: &str) -> Result<Self> {
+        let disk = Arc::new(disk);
+        let cache = open_store(
+            &disk.data,
+            evictor::log_settings(0),
+            clock::of_device(user),
+            Some(disk.clone()),
+        )?;
         let client = client(&addresses[0], token)?;
         client.set_addresses(addresses);
         Ok(Self {
@@ -43,17 +61,15 @@ impl Device {
             cache,
             connections: SharedConnections::default(),
             client,
-            data,
+            disk,
         })
     }
 
-    /// Returns the data directory as a kill leaves it. The directory is a copy, so that no
+    /// Returns the disk as a kill leaves it. The data directory is a copy, so that no
     /// destructor can save anything.
-    pub fn data_after_crash(&self) -> Result<PathBuf> {
+    pub fn disk_after_crash(&self) -> Result<LaptopDisk> {
         wait_for_workers()?;
-        let copy = self.data.with_added_extension("new");
-        copy_directory(&self.data, &copy)?;
-        Ok(copy)
+        self.disk.copy()
     }
 
     pub fn is_cached(&self, content: Content) -> bool {
@@ -68,8 +84,31 @@ impl Device {
         // Storing a fetch requests the eviction.
         CapacityStore::for_fetches(store.clone(), capacity.clone()).put_all(&store.lease(), &[])?;
 
-        let projects = Box::new(move || Ok(projects.clone()));
-        let _evictor = Evictor::start(capacity, &self.cache, projects)?;
+        if store.available_bytes()? == Some(0) {
+            capacity.request_space(1);
+        }
+
+        let _evictor = self.start_evictor(capacity, projects)?;
         wait_for_workers()
+    }
+
+    pub fn start_evictor(
+        &self,
+        capacity: Arc<Capacity>,
+        projects: Vec<CachedProject>,
+    ) -> Result<Evictor> {
+        Evictor::start(
+            capacity,
+            &self.cache,
+            Box::new(move || Ok(projects.clone())),
+        )
+    }
+
+    /// Returns the store for fetches. It stops at the floor without waiting for an eviction, which
+    /// only runs between steps.
+    pub fn fetch_store(&self) -> CapacityStore {
+        let capacity = Arc::new(Capacity::new(u64::MAX));
+        capacity.shut_down();
+        CapacityStore::for_fetches(self.cache.store.clone(), capacity)
     }
 }

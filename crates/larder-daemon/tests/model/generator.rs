@@ -4,7 +4,7 @@
 //! al., "Swarm testing", 2012.
 
 use crate::operation::{
-    Client, Command, DesktopAction, Edit, LaptopEvent, Operation, SaveStyle, Step, User,
+    Client, Command, DesktopAction, Edit, Fullness, LaptopEvent, Operation, SaveStyle, Step, User,
 };
 use crate::tree::{SLOW_NAMES, Tree, is_within, parent, project};
 use crate::world::{FIRST_FILES, World};
@@ -105,6 +105,8 @@ pub struct Generator {
     random: Random,
     /// Chooses the pauses, in a history that has some. They do not use up the numbers of `random`.
     pauses: Option<Random>,
+    /// Like `pauses`, for a history in which laptops are short of disk space.
+    disks: Option<Random>,
     /// The laptops and synced folders.
     devices: Vec<Client>,
     /// The features, each with the device that it applies to.
@@ -141,7 +143,9 @@ impl Generator {
 
         let steps = MIN_STEPS + random.below((MAX_STEPS - MIN_STEPS).into()) as u32;
         let mut pauses = Random::new(!seed);
+        let mut disks = Random::new(!seed.rotate_left(32));
         Self {
+            disks: disks.one_in(4).then_some(disks),
             pauses: pauses.one_in(3).then_some(pauses),
             features,
             focus: (devices[0], String::new()),
@@ -160,8 +164,8 @@ impl Generator {
 
     /// Returns a step that suits the current state, or `None` at the end of the history.
     pub fn next_step(&mut self, world: &World) -> Option<Step> {
-        // A pause writes nothing, so it can share the number of the next step.
-        if let Some(operation) = self.pause() {
+        // These steps write nothing, so they can share the number of the next step.
+        if let Some(operation) = self.pause().or_else(|| self.manage_disk(world)) {
             return Some(Step {
                 number: self.number + 1,
                 operation,
@@ -192,6 +196,27 @@ impl Generator {
             _ => return None,
         };
         Some(Operation::Laptop(*user, event))
+    }
+
+    /// Sometimes fills or empties a laptop's disk, or chooses what the laptop keeps there.
+    fn manage_disk(&mut self, world: &World) -> Option<Operation> {
+        let random = self.disks.as_mut()?;
+        let user = random.choose(&self.devices).user();
+        let laptop = world.laptop(user)?;
+        let view = world.view(Client::Laptop(user))?;
+        let paths: Vec<&String> = view.files.keys().chain(view.folders.keys()).collect();
+        let path = random.choose(&paths).to_string();
+
+        let event = match random.below(20) {
+            0 | 1 if laptop.fullness.is_some() => LaptopEvent::EmptyDisk,
+            0 => LaptopEvent::FillDisk(Fullness::BelowFloor),
+            1 => LaptopEvent::FillDisk(Fullness::Completely),
+            2 => LaptopEvent::Free(path),
+            3 => LaptopEvent::Free(project(&path).to_owned()),
+            4..7 if laptop.rule.is_none() && path.starts_with("home/") => LaptopEvent::Pin(path),
+            _ => return None,
+        };
+        Some(Operation::Laptop(user, event))
     }
 
     /// Uses five steps out of twelve to leave an upload half done, with changes sent ahead of it.

@@ -2,16 +2,19 @@
 
 use crate::clock;
 use crate::device::Device;
-use crate::operation::User;
+use crate::disk::LaptopDisk;
+use crate::operation::{Fullness, User};
 use crate::replica::Replica;
 use crate::server::Server;
 use crate::tree::{Content, Tree, in_project, overlap, project};
 use larder_core::{ErrorKind, NodeId, ProjectNumber, Result};
 use larder_drive::Handle;
 use larder_policy::NetworkMode;
+use larder_store::Capacity;
 use larder_sync::StepOutcome;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// More upload steps than any outbox of a history needs.
@@ -47,6 +50,8 @@ pub struct Laptop {
     pub mode: NetworkMode,
     pub rule: Option<Rule>,
     pub has_small_cache: bool,
+    /// How far other programs have filled the disk.
+    pub fullness: Option<Fullness>,
     /// Why the last sync left changes unsent.
     pub stall: String,
 }
@@ -57,13 +62,14 @@ impl Laptop {
         Ok(Self {
             user,
             replicas: BTreeMap::new(),
-            device: Device::open(user, data, &addresses, token)?,
+            device: Device::open(user, LaptopDisk::new(data), &addresses, token)?,
             addresses,
             is_stranded: false,
             recording: None,
             mode: NetworkMode::default(),
             rule: None,
             has_small_cache: false,
+            fullness: None,
             stall: String::new(),
         })
     }
@@ -114,6 +120,38 @@ impl Laptop {
     pub fn evict(&self) -> Result<()> {
         let projects = self.replicas.values().map(Replica::as_cached_project);
         self.device.evict(projects.collect())
+    }
+
+    /// Does what `larder free` does.
+    pub fn free(&self, path: &str) -> Result<()> {
+        let projects = self.replicas.values().map(Replica::as_cached_project);
+        let unlimited = Arc::new(Capacity::new(u64::MAX));
+        let evictor = self.device.start_evictor(unlimited, projects.collect())?;
+        let target = self.replicas[project(path)].as_free_target();
+        evictor.free(&target, &in_project(path)).map(drop)
+    }
+
+    pub fn fill_disk(&mut self, fullness: Option<Fullness>) {
+        self.fullness = fullness;
+        self.device.disk.fill(fullness);
+    }
+
+    pub fn has_pin(&self) -> bool {
+        matches!(self.rule, Some(Rule::Pin(_)))
+    }
+
+    /// Runs the pinner, if the laptop has had a pin since it started.
+    pub fn fetch_pinned(&mut self) -> Result<()> {
+        if self.has_pin() || self.replicas["home"].pin_state().is_some() {
+            self.replica("home").fetch_pinned()?;
+        }
+        Ok(())
+    }
+
+    /// Returns true if the status shows that everything is sent, and that all pins are complete.
+    pub fn shows_check_mark(&self) -> Result<bool> {
+        let pins = self.replicas["home"].pin_state();
+        Ok(self.unsent_projects()?.is_empty() && pins.is_none_or(|pins| pins.is_settled()))
     }
 
     pub fn replica(&mut self, path: &str) -> &mut Replica {
@@ -172,9 +210,7 @@ impl Laptop {
                 }
                 pulled => pulled?,
             }
-            if let Some(Rule::Pin(_)) = self.rule {
-                replica.fetch_pinned()?;
-            } else if self.user == User::Anna {
+            if self.user == User::Anna && !self.has_pin() && self.fullness.is_none() {
                 let mut view = Tree::default();
                 view.add_project(replica.deps.drive.catalog(), name)?;
                 for (path, content) in &view.files {
@@ -182,7 +218,7 @@ impl Laptop {
                 }
             }
         }
-        Ok(())
+        self.fetch_pinned()
     }
 
     /// Sends changes until none are left, or the rest have to wait.
@@ -226,7 +262,7 @@ impl Laptop {
     pub fn record(&mut self, path: &str, content: Content) -> Result<()> {
         let replica = self.replica(path);
         let handle = replica.create(path)?;
-        if let Err(error) = replica.mount.write(handle, 0, &content.bytes()) {
+        if let Err(error) = replica.write_to(handle, &content.bytes()) {
             replica.close(handle)?;
             return Err(error);
         }
@@ -293,7 +329,7 @@ impl Laptop {
         self.recording = None;
         self.device = Device::open(
             self.user,
-            self.device.data_after_crash()?,
+            self.device.disk_after_crash()?,
             &self.addresses,
             token,
         )?;

@@ -73,6 +73,15 @@ pub enum Edit {
     Delete(String),
 }
 
+/// How far other programs have filled a laptop's disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fullness {
+    /// Fetches stop, but small saves still fit.
+    BelowFloor,
+    /// No byte is free, so only the store's own reserve is left.
+    Completely,
+}
+
 /// Something that happens to a laptop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LaptopEvent {
@@ -94,6 +103,11 @@ pub enum LaptopEvent {
     Resume,
     /// From now on, the cache is over its limit after every step.
     ShrinkCache,
+    FillDisk(Fullness),
+    /// The other programs delete their files.
+    EmptyDisk,
+    /// Runs `larder free` on a file, a folder or a project.
+    Free(String),
     /// Writes a new file, and keeps it open.
     Record(String),
     Close,
@@ -251,6 +265,10 @@ impl fmt::Display for LaptopEvent {
             Self::Pause(path) => write!(f, "pauses {path}"),
             Self::Resume => write!(f, "resumes its paused files"),
             Self::ShrinkCache => write!(f, "gets a tiny cache"),
+            Self::FillDisk(Fullness::BelowFloor) => write!(f, "has its disk filled past the floor"),
+            Self::FillDisk(Fullness::Completely) => write!(f, "has its disk filled completely"),
+            Self::EmptyDisk => write!(f, "has room on its disk again"),
+            Self::Free(path) => write!(f, "frees {path}"),
             Self::Record(path) => write!(f, "writes {path} and keeps it open"),
             Self::Close => write!(f, "closes its open file"),
             Self::Crash => write!(f, "crashes"),

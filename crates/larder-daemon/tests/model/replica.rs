@@ -2,7 +2,7 @@
 //! the history decides when changes are sent and received.
 
 use crate::clock::{self, random};
-use crate::device::{Device, wait_for_workers};
+use crate::device::{Device, hold_pinners, wait_for_workers};
 use crate::files::Files;
 use crate::operation::User;
 use crate::server::{Server, actor};
@@ -19,8 +19,10 @@ use larder_drive::{
 };
 use larder_policy::NetworkMode;
 use larder_policy::push::PushEvent;
+use larder_rest_proto::PinState;
 use larder_store::log::LogStore;
-use larder_store::{ChunkStore, KvCatalog};
+use larder_store::{ChunkStore, KvCatalog, workers};
+use larder_sync::evictor::FreeTarget;
 use larder_sync::{
     CachedProject, ConflictPolicy, ConflictSettings, Mirror, Pinner, StepOutcome, SyncDeps,
     Uploader, catch_up,
@@ -39,15 +41,22 @@ const OVERWRITE: OpenFlags = OpenFlags {
     truncate: true,
 };
 
+/// More retries than a fetch makes before it reports a problem.
+const MAX_PIN_RETRIES: usize = 16;
+
 /// A project's number on a laptop, and its id on the server.
 pub type ProjectKey = (ProjectNumber, String);
 
 pub struct Replica {
     pub key: ProjectKey,
+    /// Runs from the first pin on, but only between steps.
+    pinner: Option<Pinner>,
     pub mount: Mount,
     pub deps: SyncDeps,
     origin: Arc<HttpOrigin>,
     pub uploader: Uploader,
+    /// True if the last upload step has failed.
+    is_stalled: bool,
     started: Instant,
     /// The cache of all projects.
     chunks: Arc<LogStore>,
@@ -87,7 +96,11 @@ impl Replica {
         let settings = FetchSettings {
             deadline: Duration::from_secs(60),
         };
-        let fetcher = Fetcher::start(origin.clone(), &deps, settings, NetworkMode::Online)?;
+        let fetch_deps = DriveDeps {
+            chunks: Arc::new(device.fetch_store()),
+            ..deps.clone()
+        };
+        let fetcher = Fetcher::start(origin.clone(), &fetch_deps, settings, NetworkMode::Online)?;
         let drive = device
             .cache
             .drive
@@ -105,10 +118,12 @@ impl Replica {
         let started = Instant::now();
         Ok(Self {
             key: (number, id),
+            pinner: None,
             mount: device.mounts.mount(number, &deps.drive),
             uploader: Uploader::new(upload_deps, conflicts, started),
             deps,
             origin,
+            is_stalled: false,
             started,
             chunks: device.cache.store.clone(),
             local,
@@ -140,7 +155,9 @@ impl Replica {
     pub fn push_once(&mut self) -> StepOutcome {
         clock::tick();
         self.uploader.report(PushEvent::FlushRequested);
-        self.uploader.step(self.started + clock::elapsed())
+        let outcome = self.uploader.step(self.started + clock::elapsed());
+        self.is_stalled = matches!(outcome, StepOutcome::Failed(..));
+        outcome
     }
 
     pub fn retry_now(&mut self) {
@@ -152,6 +169,17 @@ impl Replica {
         Ok(self.deps.mirror.queue_state()?.len == 0 && self.deps.drive.unsaved().is_empty())
     }
 
+    /// Returns true if the status would say why changes are not being sent.
+    pub fn has_upload_problem(&self) -> Result<bool> {
+        let is_paused = self.uploader.uploads.pause_reason()?.is_some();
+        let is_rejected = self.uploader.schedule.deferral_reason().is_some();
+        Ok(self.is_stalled
+            || is_rejected
+            || is_paused
+            || self.is_gone()
+            || self.deps.mirror.is_held()?)
+    }
+
     pub fn set_rules(&self, text: &str) -> Result<()> {
         let version = self.origin.rules(None)?.version;
         let record = self.origin.set_rules(None, version, text)?;
@@ -161,14 +189,51 @@ impl Replica {
             .apply(&record, self.deps.mirror.local())
     }
 
-    /// Runs the pinner until it has fetched what it can.
-    pub fn fetch_pinned(&self) -> Result<()> {
-        let pinner = Pinner::start(self.deps.drive.clone())?;
-        wait_for_workers()?;
-        drop(pinner);
+    /// Lets the pinner and its retries run until they have fetched what they can. Only the delays
+    /// are skipped, so a file that the product has given up on stays missing.
+    pub fn fetch_pinned(&mut self) -> Result<()> {
+        let pinner = match &mut self.pinner {
+            Some(pinner) => pinner,
+            none => none.insert(Pinner::start(self.deps.drive.clone())?.expect("there are rules")),
+        };
 
-        // A failed fetch would be retried at a moment that the history does not control.
-        self.fetcher().retain(|_, _| false)
+        workers::release_all();
+        wait_for_workers()?;
+        for _ in 0..MAX_PIN_RETRIES {
+            if pinner.state().is_settled() {
+                break;
+            }
+            pinner.retry_now();
+            wait_for_workers()?;
+        }
+        hold_pinners()
+    }
+
+    /// Returns the state of the pins that the status shows, unless the pinner has not started yet.
+    pub fn pin_state(&self) -> Option<PinState> {
+        self.pinner.as_ref().map(Pinner::state)
+    }
+
+    pub fn as_free_target(&self) -> FreeTarget {
+        FreeTarget {
+            name: self.key.1.clone(),
+            deps: self.deps.clone(),
+            catalog: self.local.clone(),
+            server: Some(self.origin.clone()),
+        }
+    }
+
+    /// Rejects content that does not fit, as the FUSE layer does when no upload will make room.
+    fn admit(&self, len: u64) -> Result<()> {
+        if self.chunks.headroom()?.for_small_saves() < len {
+            return Err(Error::new(ErrorKind::NoSpace, "the disk is full"));
+        }
+        Ok(())
+    }
+
+    pub fn write_to(&self, handle: Handle, bytes: &[u8]) -> Result<()> {
+        self.admit(bytes.len() as u64)?;
+        self.mount.write(handle, 0, bytes).map(drop)
     }
 
     pub fn as_cached_project(&self) -> CachedProject {
@@ -196,6 +261,7 @@ impl Replica {
             return Ok(());
         }
 
+        self.admit(content.size_bytes())?;
         let chunks = &self.chunks;
         let mut store = |_, body: Option<_>| {
             if let Some(body) = body {
@@ -248,6 +314,7 @@ impl Replica {
 
     /// Creates or truncates a file.
     pub fn create(&self, path: &str) -> Result<Handle> {
+        self.admit(1)?;
         if let Ok(node) = self.node(path) {
             return self.mount.open(&self.actor(), node.id, OVERWRITE);
         }
@@ -288,7 +355,7 @@ impl Replica {
     /// Overwrites and closes an open file, and returns the content that it had.
     pub fn save_document(&self, handle: Handle, new: Content) -> Result<Content> {
         let old = self.mount.read(handle, 0, FILE_BYTES as usize)?;
-        let written = self.mount.write(handle, 0, &new.bytes());
+        let written = self.write_to(handle, &new.bytes());
         written.and(self.close(handle))?;
         Ok(Content::of_bytes(&old.concat()))
     }
@@ -341,10 +408,17 @@ impl Replica {
     }
 }
 
+impl Drop for Replica {
+    fn drop(&mut self) {
+        // A held worker cannot exit.
+        workers::release_all();
+    }
+}
+
 impl Files for Replica {
     fn write(&mut self, path: &str, bytes: &[u8]) -> Result<()> {
         let handle = self.create(path)?;
-        let written = self.mount.write(handle, 0, bytes);
+        let written = self.write_to(handle, bytes);
         written.and(self.close(handle))
     }
 

@@ -72,7 +72,7 @@ pub fn client(url: &str, token: &str) -> Result<ApiClient> {
 impl Server {
     /// Opens or creates the data directory `data`, and serves it on `socket`.
     pub fn start(data: PathBuf, socket: &TcpListener) -> Result<Self> {
-        let maintenance = open_store(&data, LogSettings::default(), clock::of_server())?;
+        let maintenance = open_store(&data, LogSettings::default(), clock::of_server(), None)?;
         let deps = ServicesDeps {
             store: maintenance.projects.clone(),
             home: maintenance.drive.clone(),

@@ -4,7 +4,7 @@ use crate::History;
 use crate::generator::FIRST_STEP;
 use crate::operation::User::{Anna, Ben};
 use crate::operation::{
-    Client, Command, DesktopAction, Edit, LaptopEvent, Operation, SaveStyle, Step, User,
+    Client, Command, DesktopAction, Edit, Fullness, LaptopEvent, Operation, SaveStyle, Step, User,
 };
 
 /// Runs `operations` after both laptops have synced, and prints the story.
@@ -411,6 +411,45 @@ fn a_full_cache_does_not_make_a_new_file_look_like_a_save() {
         rename(Ben, "home/a/x.txt", "home/z.txt"),
         rename(Ben, "home/z.txt", "home/x.txt"),
         Operation::Laptop(Ben, LaptopEvent::ShrinkCache),
+        Operation::Wait,
+        Operation::Edit(Client::Laptop(Ben), Edit::Delete("home/x.txt".into())),
+        write(Ben, "home/z.txt"),
+    ]);
+}
+
+#[test]
+fn a_pin_resumes_when_the_disk_has_room_again() {
+    for fullness in [Fullness::BelowFloor, Fullness::Completely] {
+        check([
+            Operation::Laptop(Ben, LaptopEvent::FillDisk(fullness)),
+            Operation::Laptop(Ben, LaptopEvent::Pin("home/a".into())),
+            write(Anna, "home/a/z.txt"),
+            sync(Anna),
+            sync(Ben),
+            Operation::Laptop(Ben, LaptopEvent::Crash),
+        ]);
+    }
+}
+
+#[test]
+fn a_laptop_without_a_free_byte_still_deletes_and_sends() {
+    check([
+        write(Anna, "home/z.txt"),
+        Operation::Laptop(Anna, LaptopEvent::FillDisk(Fullness::Completely)),
+        Operation::Edit(Client::Laptop(Anna), Edit::Delete("home/a".into())),
+        sync(Anna),
+    ]);
+}
+
+#[test]
+fn freeing_does_not_make_a_new_file_look_like_a_save() {
+    play([
+        Operation::Server(Command::Share("home/a/x.txt".into())),
+        rename(Ben, "home/a/x.txt", "home/z.txt"),
+        rename(Ben, "home/z.txt", "home/x.txt"),
+        sync(Ben),
+        Operation::Laptop(Ben, LaptopEvent::Free("home".into())),
+        Operation::Laptop(Anna, LaptopEvent::Free("home".into())),
         Operation::Wait,
         Operation::Edit(Client::Laptop(Ben), Edit::Delete("home/x.txt".into())),
         write(Ben, "home/z.txt"),

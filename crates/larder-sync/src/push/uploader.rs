@@ -87,7 +87,8 @@ pub struct Uploader {
     pub(super) chunk_upload: Arc<ChunkUploader>,
     pub(super) mirror: Arc<Mirror>,
     pub(super) resolutions: Arc<Mutex<Resolutions>>,
-    pub(super) schedule: PushSchedule,
+    /// Decides when entries are sent, and knows which of them the server has rejected.
+    pub schedule: PushSchedule,
     label: LabelFn,
     recovery_folder: LabelFn,
     started_at: Instant,

@@ -57,8 +57,14 @@ invariants! {
     /// A state that lasted a minute on a laptop reaches the server's history.
     OfflineVersionsArrive,
     RevokedChangesAreHeld,
-    /// A laptop that is in sync has its pinned files, and never evicts them.
+    /// A laptop that is in sync has its pinned files if they fit, and never evicts them.
     PinnedFilesAreLocal,
+    /// Whenever a laptop calls its pins complete, it has every pinned file that it knows of.
+    CompletePinsWorkOffline,
+    /// With a network and room on its disk, a laptop reaches ✓ or lists a problem by itself.
+    LaptopsRecover,
+    /// `larder free` drops the files that the server has, unless they are needed.
+    FreeingFrees,
     OpenFilesKeepTheirContent,
     /// In the end, the server, all clients and the export have the same files.
     ReplicasAgree,

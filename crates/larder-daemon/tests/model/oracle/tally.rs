@@ -22,6 +22,8 @@ pub enum Excuse {
     NewerThanBackup,
     /// The content may not fit into its project's quota.
     OverQuota,
+    /// Other programs have left no room for the content on the laptop's disk.
+    DiskFull,
     /// The path is in a folder that has become a project.
     Split,
     /// The path's folder no longer exists, or the path itself has moved.

@@ -1,7 +1,7 @@
 //! Decides whether a client may reject a change.
 
 use super::World;
-use crate::operation::Client;
+use crate::operation::{Client, Fullness};
 use crate::oracle::{Checked, Excuse, Invariant};
 use crate::tree::{Content, LARGE, project};
 use larder_core::{ErrorKind, Result};
@@ -87,6 +87,12 @@ impl World {
                 .any(|own| *own == LARGE || self.work.is_erased(project(source), *own));
 
         match kind {
+            ErrorKind::NoSpace
+                if !attempt.contents.is_empty()
+                    && laptop.fullness == Some(Fullness::Completely) =>
+            {
+                Some(Excuse::DiskFull)
+            }
             ErrorKind::Denied | ErrorKind::Exists | ErrorKind::NotEmpty if is_hidden => {
                 Some(Excuse::Hidden)
             }

@@ -4,7 +4,7 @@ use super::errors::Attempt;
 use super::{Held, World};
 use crate::clock;
 use crate::laptop::{Laptop, Rule};
-use crate::operation::{Client, Edit, LaptopEvent, SaveStyle, User};
+use crate::operation::{Client, Edit, Fullness, LaptopEvent, SaveStyle, User};
 use crate::oracle::{Checked, Excuse, Invariant};
 use crate::tree::{Content, parent};
 use larder_core::NodeId;
@@ -87,6 +87,17 @@ impl World {
             LaptopEvent::ShrinkCache => {
                 laptop.has_small_cache = true;
                 return self.evict(user);
+            }
+            // The oracle cannot follow a file that stays in memory after it is closed.
+            LaptopEvent::FillDisk(Fullness::Completely) if laptop.recording.is_some() => {
+                return Ok(false);
+            }
+            LaptopEvent::FillDisk(fullness) if laptop.fullness.is_none() => {
+                laptop.fill_disk(Some(*fullness))
+            }
+            LaptopEvent::EmptyDisk if laptop.fullness.is_some() => laptop.fill_disk(None),
+            LaptopEvent::Free(path) if is_online && before.has_path(path) => {
+                return self.free(user, path);
             }
             LaptopEvent::Record(path)
                 if laptop.recording.is_none()

@@ -187,10 +187,8 @@ impl World {
         self.check_immediate_reversal(step)?;
         self.previous_step = Some(step.clone());
 
-        for (user, laptop) in &self.laptops {
-            if laptop.has_small_cache {
-                self.evict(*user)?;
-            }
+        for user in User::ALL {
+            self.run_background_work(user)?;
         }
         Ok(had_effect)
     }
@@ -589,6 +587,10 @@ impl World {
 
     /// Removes every obstacle, and syncs all clients until nothing changes.
     fn settle(&mut self) -> Checked {
+        for user in User::ALL {
+            self.check_recovery(user)?;
+        }
+
         for project in self.server.projects.keys() {
             self.server.set_quota(project, None)?;
         }
