@@ -26,6 +26,9 @@ const COMPACT_BACKED_UP_PERCENT: u64 = 30;
 const COMPACT_IF_FULL_PERCENT: u64 = 90;
 /// [`compact_thoroughly`] leaves a current segment of less than this many bytes as it is.
 const MIN_ROLLED_BYTES: u64 = 256 << 10;
+/// [`compact_thoroughly`] rewrites the oldest segment even if it is all live, unless it is this many
+/// times as large as the other sparse segments together.
+const MAX_OLDEST_FACTOR: u64 = 4;
 /// The backup skips unsent segments only if their live chunks fit in this many segments. It cannot
 /// store its progress before it has uploaded all of these chunks.
 const MAX_EVACUATED_SEGMENTS: u64 = 2;
@@ -112,14 +115,34 @@ pub(crate) fn compact_thoroughly(
     }
 
     let (end, _) = compaction_bounds(log);
+    let mut sparse = Vec::new();
     for number in sparse_segments(log, end, live_chunk_bytes, COMPACT_IF_FULL_PERCENT)? {
+        sparse.push((number, log.segments.file(number)?.len()?));
+    }
+
+    let mut remaining_bytes: u64 = sparse.iter().map(|(_, size)| size).sum();
+    for (number, size) in sparse {
         if !should_continue() {
             break;
         }
-        match compact(log, number, COMPACT_IF_FULL_PERCENT, stats, &mut |_| ()) {
+
+        // The tombstones of a segment stay live until all older segments are gone.
+        remaining_bytes -= size;
+        let is_oldest = log.segments.numbers().first() == Some(&number);
+        let below_percent = if is_oldest && size < remaining_bytes * MAX_OLDEST_FACTOR {
+            u64::MAX
+        } else {
+            COMPACT_IF_FULL_PERCENT
+        };
+        match compact(log, number, below_percent, stats, &mut |_| ()) {
             Err(error) if error.kind().is_full() => outcome = Err(error),
             compacted => compacted?,
         }
+    }
+
+    // Rolling releases the blocks that were preallocated for further moves.
+    if outcome.is_ok() && stats.moved_bytes >= MIN_ROLLED_BYTES {
+        log.roll()?;
     }
     outcome
 }

@@ -127,3 +127,27 @@ fn a_new_cache_reserves_disk_space() {
     let reserve = folder.path().join("reserve");
     assert!(reserve.exists(), "files can be deleted on a full disk");
 }
+
+#[test]
+fn shrinking_drops_the_tombstones_behind_a_live_segment() {
+    let folder = tempfile::tempdir().expect("the temporary folder is created");
+    let store = open(folder.path());
+    let shrink = || {
+        store.shrink_log(&|| true).expect("the log shrinks");
+        store.log_bytes().expect("the length is known")
+    };
+    for i in 0..20 {
+        set(&store, &format!("kept {i}"), Some(&body(i)));
+    }
+    let live_bytes = shrink();
+
+    for i in 0..4000 {
+        put(&store, &noise(i, 100));
+    }
+    evict(&store, 0, &LruClock::default(), &[]);
+    assert!(shrink() < live_bytes + 10_000);
+
+    store.shrink_index().expect("the index shrinks");
+    store.rebuild().expect("the index is rebuilt");
+    assert_eq!(value(&store, "kept 7"), Some(body(7)));
+}
