@@ -1,5 +1,5 @@
 //! Tests a drive that is larger than the laptop: writers wait for uploads at a floor of free space,
-//! and fail cleanly if no upload can make room. The laptop's disk is a small ext4 file system.
+//! and fail cleanly if no upload can make room. The laptop's disk is a small real file system.
 
 #![cfg(target_os = "linux")]
 
@@ -24,6 +24,9 @@ const SEGMENT: u64 = 4 * MIB;
 /// The space for new content.
 const ROOM: u64 = 20 * MIB;
 const PHOTO: u64 = 3 * MIB;
+const EXT4: &[&str] = &["mkfs.ext4", "-q", "-m0", "-b4096"];
+/// Btrfs reports both new data and freed space late.
+const BTRFS: &[&str] = &["mkfs.btrfs", "-q"];
 const TIMEOUT_S: u64 = 300;
 
 /// A mounted device with [`ROOM`] for new content, and a folder of photos on another disk.
@@ -36,15 +39,19 @@ struct Laptop {
 
 impl Laptop {
     fn with_photos(total_bytes: u64) -> Option<Self> {
-        let programs = ["mkfs.ext4", "rsync", "fallocate"];
+        Self::formatted_with(EXT4, total_bytes)
+    }
+
+    fn formatted_with(mkfs: &[&str], total_bytes: u64) -> Option<Self> {
+        let programs = [mkfs[0], "rsync", "fallocate"];
         if !support::is_root() || support::missing_requirement(true, &programs).is_some() {
-            support::skip("needs root, FUSE, mkfs.ext4 and rsync");
+            support::skip("needs root, FUSE, mkfs and rsync");
             return None;
         }
         let world = RemoteWorld::new()?;
         let image = world.device.path("disk.img");
-        let format = ["-q", "-m0", "-b4096", text(&image), "256M"];
-        process::ok("mkfs.ext4", &format, TIMEOUT_S);
+        process::ok("truncate", &["-s", "512M", text(&image)], TIMEOUT_S);
+        process::ok(mkfs[0], &[&mkfs[1..], &[text(&image)]].concat(), TIMEOUT_S);
         let disk = SmallDisk::from_image(world.device.path("disk"), &image);
         let data = world.device.path("disk/data");
         fs::create_dir(&data).expect("the folder is created");
@@ -64,9 +71,11 @@ impl Laptop {
             photos,
         };
         assert!(names(&laptop.world.file("")).is_empty());
+        process::ok("sync", &["-f", text(&laptop.local(""))], TIMEOUT_S);
         let ballast = laptop.local("ballast");
         let len = (laptop.free_bytes() - FLOOR - SEGMENT - ROOM).to_string();
         process::ok("fallocate", &["-l", &len, text(&ballast)], TIMEOUT_S);
+        process::ok("sync", &["-f", text(&ballast)], TIMEOUT_S);
         Some(laptop)
     }
 
@@ -172,6 +181,13 @@ fn twenty_times_the_free_space_can_be_copied_in() {
             || free_bytes(laptop.world.file("")) > total_bytes
         ));
         laptop.copy_all(program);
+    }
+}
+
+#[test]
+fn the_floor_holds_on_btrfs() {
+    if let Some(laptop) = Laptop::formatted_with(BTRFS, 6 * ROOM) {
+        laptop.copy_all("cp");
     }
 }
 
@@ -293,28 +309,46 @@ fn an_oversized_file_fails_before_its_data_is_accepted() {
 
 #[test]
 fn uploading_deleting_and_freeing_work_after_another_program_fills_the_disk() {
-    let Some(laptop) = Laptop::with_photos(ROOM / 2) else {
-        return;
-    };
+    for mkfs in [EXT4, BTRFS] {
+        if let Some(laptop) = Laptop::formatted_with(mkfs, ROOM / 2) {
+            clean_up_a_full_disk(&laptop);
+        }
+    }
+}
+
+fn clean_up_a_full_disk(laptop: &Laptop) {
     laptop.run(&["pause"]);
     laptop.start_copy("cp").finish(TIMEOUT_S).ok();
-    let mut other = File::create(laptop.local("other")).expect("the file is created");
-    for len in [1 << 20, 4096] {
-        while other.write_all(&vec![7; len]).is_ok() {}
-        other.sync_all().expect("the file is stored");
-    }
+    let other = File::create(laptop.local("other")).expect("the file is created");
+    let fill = || {
+        for len in [1 << 20, 4096] {
+            while (&other).write_all(&vec![7; len]).is_ok() {}
+            rustix::fs::syncfs(&other).expect("the file is stored");
+        }
+    };
+    fill();
 
     let overwritten = File::create(laptop.world.file("photos/001.jpg"));
     assert_eq!(errno(overwritten), Some(libc::ENOSPC));
     for folder in [laptop.world.file("photos"), laptop.photos.clone()] {
         fs::remove_file(folder.join("000.jpg")).expect("the photo is deleted");
     }
-    laptop.run(&["resume"]);
-    push(&laptop.world.device);
-    laptop.run(&["free", text(&laptop.world.file("photos"))]);
-    assert!(laptop.free_bytes() >= 3 * PHOTO);
+    // The other program keeps taking whatever is released.
+    let photos = laptop.world.file("photos");
+    for command in [
+        &["resume"][..],
+        &["push", "--wait"],
+        &["pin", text(&photos)],
+        &["unpin", text(&photos)],
+        &["free", text(&photos)],
+    ] {
+        fill();
+        laptop.run(command);
+    }
+    assert!(eventually(|| laptop.free_bytes() >= 3 * PHOTO));
 
     other.set_len(0).expect("the space is freed");
+    rustix::fs::syncfs(&other).expect("the space is released");
     laptop.assert_server_has_photos();
 }
 

@@ -44,25 +44,39 @@ impl Headroom {
     }
 }
 
+/// The data that a measurement of the disk may not include.
+#[derive(Default)]
+pub(super) struct PendingSpace {
+    /// The sum of all [`SpaceReservation`]s.
+    pub(super) reserved_bytes: AtomicU64,
+    /// An upper bound for the bytes written since the file system was last flushed.
+    pub(super) unflushed_bytes: AtomicU64,
+}
+
 /// Sets disk space aside for data that has been accepted but not stored, until it is dropped.
 #[derive(Default)]
 pub struct SpaceReservation {
-    total_bytes: Arc<AtomicU64>,
+    pending: Arc<PendingSpace>,
     bytes: AtomicU64,
 }
 
 impl SpaceReservation {
-    pub(super) fn new(total_bytes: Arc<AtomicU64>) -> Self {
+    pub(super) fn new(pending: Arc<PendingSpace>) -> Self {
         let bytes = AtomicU64::new(0);
-        Self { total_bytes, bytes }
+        Self { pending, bytes }
     }
 
     /// Changes the size of the reservation. Calls must not overlap.
     pub fn set(&self, bytes: u64) {
         let previous = self.bytes.swap(bytes, Ordering::Relaxed);
         // The addition wraps around, so it also subtracts.
-        self.total_bytes
+        self.pending
+            .reserved_bytes
             .fetch_add(bytes.wrapping_sub(previous), Ordering::Relaxed);
+        // The new data may be in a staging file.
+        self.pending
+            .unflushed_bytes
+            .fetch_add(bytes.saturating_sub(previous), Ordering::Relaxed);
     }
 }
 

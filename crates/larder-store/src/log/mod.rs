@@ -728,7 +728,10 @@ impl ChunkStore for LogStore {
                 backup.check_capacity(len)?;
             }
             check_fits(len, self.free_bytes()?)
-        })
+        })?;
+        // The caller may write a file of its own, as folder sync does.
+        self.engine.reserve.expect_write(len);
+        Ok(())
     }
 }
 

@@ -6,7 +6,7 @@
 //! half is for opening the store and for checkpoints.
 
 use super::disk::Disk;
-use super::floor::{Headroom, SpaceReservation, floor_bytes};
+use super::floor::{Headroom, PendingSpace, SpaceReservation, floor_bytes};
 use super::format::position::LogPosition;
 use super::settings::LogSettings;
 use larder_core::{Error, ErrorKind, Result};
@@ -27,6 +27,13 @@ const CHUNK_CHECKS_PER_RESERVE: u64 = 8;
 const FILE_DIVISOR: u64 = 2;
 /// A cache rejects chunks once the free space is down to its floor divided by this.
 const FLOOR_DIVISOR: u64 = 4;
+/// Near its floor, a cache flushes Btrfs whenever it has written the floor divided by this.
+const FLUSH_DIVISOR: u64 = 16;
+/// A cache releases half of the reserve file in this many steps, because the program that has filled
+/// the disk may take whatever is released.
+const RELEASE_STEPS: u64 = 32;
+/// Source: BTRFS_SUPER_MAGIC in statfs(2).
+const BTRFS_MAGIC: u32 = 0x9123_683e;
 
 /// The basis on which [`Reserve::check`] decided that a chunk fits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,8 +55,8 @@ pub(crate) struct Reserve {
     /// For a cache, the free space at which new content stops. Its writers check this themselves,
     /// because chunks of accepted data may go below it.
     floor_bytes: Option<u64>,
-    /// The sum of all [`SpaceReservation`]s.
-    accepted_bytes: Arc<AtomicU64>,
+    pending: Arc<PendingSpace>,
+    is_btrfs: bool,
     /// Bytes that may be appended before the free space is measured again.
     bytes_until_check: AtomicU64,
     /// The last measurement of [`Reserve::usable_bytes`]: the end of the log and the space in
@@ -77,12 +84,15 @@ impl Reserve {
         };
 
         let bytes_until_check = AtomicU64::new(0);
+        let is_btrfs =
+            rustix::fs::statfs(disk.root()).is_ok_and(|stat| stat.f_type as u32 == BTRFS_MAGIC);
         let reserve = Self {
             disk,
             reserve_bytes,
             min_free_bytes,
             floor_bytes,
-            accepted_bytes: Arc::default(),
+            pending: Arc::default(),
+            is_btrfs,
             bytes_until_check,
             last_measurement: Mutex::new(None),
         };
@@ -97,6 +107,7 @@ impl Reserve {
     /// # Errors
     /// `NoSpace` if the disk is nearly full, and errors of statvfs(2).
     pub(crate) fn check(&self, len: u64) -> Result<SpaceCheck> {
+        self.expect_write(len);
         let spend = |remaining: u64| remaining.checked_sub(len);
         let is_check_due = self
             .bytes_until_check
@@ -141,8 +152,17 @@ impl Reserve {
             });
         };
 
+        // Btrfs counts dirty pages as free space, so flush them before they could reach the floor.
+        let unflushed_bytes = self.pending.unflushed_bytes.load(Ordering::Relaxed);
+        if self.is_btrfs
+            && unflushed_bytes >= floor_bytes / FLUSH_DIVISOR
+            && unflushed_bytes >= self.disk.free_bytes()?.saturating_sub(floor_bytes) / 2
+        {
+            self.flush_file_system();
+        }
+
         // In this order, data that is stored in between counts twice instead of not at all.
-        let accepted_bytes = self.accepted_bytes.load(Ordering::Relaxed);
+        let accepted_bytes = self.pending.reserved_bytes.load(Ordering::Relaxed);
         let refill_bytes = (self.reserve_bytes / FILE_DIVISOR).saturating_sub(self.file_bytes());
         let free_bytes = self.disk.free_bytes()?;
         Ok(Headroom {
@@ -154,24 +174,36 @@ impl Reserve {
     /// Makes the file system release the space of deleted segments, if `len` bytes do not fit yet.
     /// Btrfs and XFS would otherwise do that up to half a minute later.
     pub(crate) fn await_freed_space(&self, len: u64) -> Result<()> {
-        if self.shortfall(len)? > 0
-            && let Ok(folder) = std::fs::File::open(self.disk.root())
-        {
-            // An error may be about any file on the disk.
-            let _ = rustix::fs::syncfs(folder);
+        if self.shortfall(len)? > 0 {
+            self.flush_file_system();
         }
         Ok(())
     }
 
+    /// Records that `len` bytes are about to be written to this disk.
+    pub(crate) fn expect_write(&self, len: u64) {
+        self.pending
+            .unflushed_bytes
+            .fetch_add(len, Ordering::Relaxed);
+    }
+
+    fn flush_file_system(&self) {
+        self.pending.unflushed_bytes.store(0, Ordering::Relaxed);
+        if let Ok(folder) = std::fs::File::open(self.disk.root()) {
+            // An error may be about any file on the disk.
+            let _ = rustix::fs::syncfs(folder);
+        }
+    }
+
     pub(crate) fn reservation(&self) -> SpaceReservation {
-        SpaceReservation::new(self.accepted_bytes.clone())
+        SpaceReservation::new(self.pending.clone())
     }
 
     /// Returns how many bytes have to be freed before `len` more bytes of new content fit.
     pub(crate) fn shortfall(&self, len: u64) -> Result<u64> {
         // Freed space first fills the reserve file, if that is too short.
         let kept_bytes = self.floor_bytes.unwrap_or(self.min_free_bytes)
-            + self.accepted_bytes.load(Ordering::Relaxed)
+            + self.pending.reserved_bytes.load(Ordering::Relaxed)
             + self.reserve_bytes / FILE_DIVISOR;
         let needed = kept_bytes.saturating_add(len);
         Ok(needed.saturating_sub(self.disk.free_bytes()? + self.file_bytes()))
@@ -210,36 +242,45 @@ impl Reserve {
         *self.last_measurement.lock() = None;
     }
 
-    /// Runs `append`. If the disk is full, releases half of the reserve file and retries once.
+    /// Runs `append`. While the disk is full, releases up to half of the reserve file and retries.
     pub(crate) fn with_reserve<T>(&self, mut append: impl FnMut() -> Result<T>) -> Result<T> {
-        match append() {
-            Err(error) if error.kind().is_full() => {
-                let has_freed_space = self.release_half();
-                if has_freed_space {
-                    append()
-                } else {
-                    Err(error)
-                }
+        loop {
+            let error = match append() {
+                Err(error) if error.kind().is_full() => error,
+                outcome => return outcome,
+            };
+            let has_freed_space = self.release_some().unwrap_or(false);
+            if !has_freed_space {
+                return Err(error);
             }
-            outcome => outcome,
         }
     }
 
-    /// Truncates the file to half its full size. Returns true if that freed any space.
-    fn release_half(&self) -> bool {
+    /// Shortens the file, but not below half its full size. Returns true if that freed any space.
+    fn release_some(&self) -> std::io::Result<bool> {
+        let file = std::fs::File::options()
+            .write(true)
+            .custom_flags(libc::O_NOFOLLOW)
+            .open(self.disk.path(FILE_NAME))?;
+        let len = file.metadata()?.len();
         let half = self.gc_reserve_bytes();
-        let release = || {
-            let file = std::fs::File::options()
-                .write(true)
-                .custom_flags(libc::O_NOFOLLOW)
-                .open(self.disk.path(FILE_NAME))?;
-            let is_larger = file.metadata()?.len() > half;
-            if is_larger {
-                file.set_len(half)?;
-            }
-            Ok::<bool, std::io::Error>(is_larger)
+        if len <= half {
+            return Ok(false);
+        }
+
+        let new_len = match self.floor_bytes {
+            Some(_) if half > 0 => half.max(len - half.div_ceil(RELEASE_STEPS)),
+            _ => half,
         };
-        release().unwrap_or(false)
+        if self.is_btrfs {
+            // Btrfs frees no part of an extent while another part is in use.
+            file.set_len(0)?;
+            self.flush_file_system();
+            let _ = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, new_len);
+        } else {
+            file.set_len(new_len)?;
+        }
+        Ok(true)
     }
 
     /// Returns the length of the file in bytes.
