@@ -213,7 +213,7 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
             DeviceProblemCode::DiskFull,
             format!("{program} could not write, because this device's disk is full"),
             "Uploading makes room: run `larder push` to see what holds it up. Otherwise, free up \
-             space on the disk, or run `larder unpin PATH`.",
+             space on the disk, or run `larder unpin PATH` while the server is reachable.",
         ));
     }
     if only.is_none() {

@@ -281,6 +281,8 @@ fn full_cache_disk_loses_nothing_and_recovers() {
         "{}",
         world.device.log()
     );
+    let incomplete = format!("mine{:03}", kept.len());
+    write(&world, &incomplete, b"whole").expect("the rejected file is written again");
     push(&world.device);
     assert!(read_from_server(&world, "large") == large);
     assert_contents(&world, &files);
@@ -288,7 +290,7 @@ fn full_cache_disk_loses_nothing_and_recovers() {
 }
 
 #[test]
-fn unstored_file_reuses_the_space_of_deleted_files() {
+fn rejected_file_reuses_the_space_of_deleted_files() {
     if let Some(why) = support::missing_requirement(true, &["mount", "umount"]) {
         return support::skip(&why);
     }
@@ -307,8 +309,10 @@ fn unstored_file_reuses_the_space_of_deleted_files() {
     let full = (0..GROWN_DISK_MIB)
         .find(|i| write(&world, &name(*i), &world.random_bytes(2 * MIB)).is_err());
     let full = full.expect("the disk never gets full");
+    // The rejected file is incomplete, so it is written again once there is room.
     (0..full).for_each(|i| fs::remove_file(world.file(&name(i))).expect("the file is removed"));
     world.proxy.redirect(Some(world.server().address()));
+    write(&world, &name(full), &world.random_bytes(2 * MIB)).expect("the file fits now");
     push(&world.device);
     assert!(
         read_from_server(&world, &name(full)) == world.read(&name(full)).expect("the file is read")

@@ -300,6 +300,12 @@ fn an_oversized_file_fails_before_its_data_is_accepted() {
     assert!(problem["next_step"].to_string().contains("larder copy"));
 
     laptop.world.wait_until_idle();
+    process::ok("touch", &["-d@0", text(&laptop.world.file("film"))], 60);
+    let pushed = laptop.world.device.run(&["push", "--wait"], TIMEOUT_S);
+    assert!(
+        pushed.code() == 1 && pushed.stdout.contains("/film is incomplete"),
+        "{pushed}"
+    );
     process::ok("touch", &[text(&laptop.world.file("film"))], 60);
     assert_eq!(laptop.problem("incomplete"), None);
     push(&laptop.world.device);

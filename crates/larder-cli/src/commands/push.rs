@@ -102,16 +102,17 @@ impl PushArgs {
         let has_open_files = !combined.unsent.being_written.is_empty();
         let has_local_files = combined.transfers.iter().flat_map(local_uploads).count() > 0;
         let has_skipped_files = self.wait && (has_open_files || has_local_files);
-        let has_skipped_project = combined.device_problems.iter().any(|problem| {
+        let has_gaps = combined.device_problems.iter().any(|problem| {
             matches!(
                 problem.code,
                 DeviceProblemCode::ProjectUnavailable
                     | DeviceProblemCode::NotMounted
+                    | DeviceProblemCode::Incomplete
                     | DeviceProblemCode::FolderStopped
             )
         });
         let needs_user = combined.held.is_some() || combined.unsent.project_gone;
-        Ok(if needs_user || has_skipped_files || has_skipped_project {
+        Ok(if needs_user || has_skipped_files || has_gaps {
             ExitCode::FAILURE
         } else {
             ExitCode::SUCCESS

@@ -16,8 +16,8 @@ const MAX_INCOMPLETE_FILES: usize = 1000;
 /// A waiting file is chunked early if its staged writes need at least this much space.
 const MIN_CONSOLIDATED_BYTES: u64 = 4 << 20;
 
-/// A file as a failed write has left it. Any later change takes the file off the list.
-#[derive(PartialEq, Serialize, Deserialize)]
+/// A file as a failed write has left it.
+#[derive(Serialize, Deserialize)]
 struct IncompleteFile {
     id: NodeId,
     digest: Option<[u8; 16]>,
@@ -31,6 +31,14 @@ impl From<&Node> for IncompleteFile {
             digest: node.manifest_root().map(|root| root.digest()),
             mtime: node.mtime,
         }
+    }
+}
+
+impl IncompleteFile {
+    /// Returns false once the file has new content or has been touched. An earlier time does not
+    /// count, because `rsync --partial` sets one on the fragment that it keeps.
+    fn describes(&self, node: &Node) -> bool {
+        Self::from(node).digest == self.digest && node.mtime <= self.mtime
     }
 }
 
@@ -100,7 +108,7 @@ fn read_list(drive: &Drive) -> Result<Vec<IncompleteFile>> {
     let mut files = Vec::new();
     for file in decode::<Vec<IncompleteFile>>(&record)? {
         if let Some(node) = existing(catalog.node(file.id))?
-            && IncompleteFile::from(&node) == file
+            && file.describes(&node)
             && is_in_tree(catalog, file.id)?
         {
             files.push(file);
