@@ -471,3 +471,19 @@ fn pin_and_fetch_reject_what_cannot_stay() {
     assert_eq!(run_json(&world, "pin --wait", "two")["state"], "complete");
     world.shut_down(device);
 }
+
+#[test]
+fn only_the_server_can_end_a_wait_for_pins() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    world.put("ticket", b"seat 7");
+    let device = world.mount();
+    run_json(&world, "pin --wait", "ticket");
+
+    world.proxy.redirect(None);
+    let waited = world.device.run(&["pin", "--wait", "--timeout", "2"], 60);
+    assert_eq!(waited.code(), 1, "{waited}");
+    assert_eq!(pin_state(&world), "complete");
+    world.shut_down(device);
+}

@@ -73,11 +73,16 @@ impl PinArgs {
         context.show(&json!(response), |response: PinsResponse| {
             format_response(&response)
         })?;
-        Ok(if response.state.is_settled() {
+        Ok(if self.is_satisfied(&response) {
             ExitCode::SUCCESS
         } else {
             ExitCode::FAILURE
         })
+    }
+
+    /// Returns true if all pinned files are here. `--wait` also needs the server to confirm that.
+    fn is_satisfied(&self, response: &PinsResponse) -> bool {
+        response.state.is_settled() && (self.check || response.server_error.is_none())
     }
 
     /// Asks all devices until their answer is final, or the time is up.
@@ -100,7 +105,7 @@ impl PinArgs {
             refresh = false;
 
             let is_known = response.state != PinState::Checking || response.server_error.is_some();
-            let is_final = response.state.is_settled() || (self.check && is_known);
+            let is_final = self.is_satisfied(&response) || (self.check && is_known);
             if is_final || tick().since(started) >= timeout {
                 return Ok(response);
             }
