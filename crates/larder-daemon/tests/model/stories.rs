@@ -162,10 +162,10 @@ fn late_work_survives_if_it_revives_what_another_laptop_is_trashing() {
 }
 
 #[test]
-fn a_folder_with_hidden_files_cannot_be_trashed() {
+fn a_folder_with_hidden_files_is_trashed_without_them() {
     let hide = Operation::Laptop(Anna, LaptopEvent::Hide("home/a/b".into()));
     check([hide.clone(), trash(Anna, "home/a/x.txt")]);
-    assert!(!every_step_had_effect(&play([hide, trash(Anna, "home/a")])));
+    check([hide, trash(Anna, "home/a")]);
 }
 
 #[test]
