@@ -15,6 +15,7 @@ use std::io::Write;
 use std::os::unix::fs::{FileExt, symlink};
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 /// The floor of a disk of this size.
@@ -102,13 +103,17 @@ impl Laptop {
     fn copy_all(&self, program: &str) {
         let copy = self.start_copy(program);
         let mut lowest = u64::MAX;
-        std::thread::scope(|scope| {
-            let copy = scope.spawn(|| copy.finish(TIMEOUT_S).ok());
-            while !copy.is_finished() {
-                lowest = lowest.min(self.free_bytes());
-                std::thread::sleep(Duration::from_millis(2));
+        let (sender, finished) = mpsc::channel();
+        std::thread::spawn(move || sender.send(copy.finish(TIMEOUT_S)));
+        let output = loop {
+            lowest = lowest.min(self.free_bytes());
+            match finished.recv_timeout(Duration::from_millis(2)) {
+                Err(RecvTimeoutError::Timeout) => {}
+                output => break output.expect("the copy ends"),
             }
-        });
+        };
+
+        output.ok();
         assert!(lowest >= FLOOR, "only {lowest} bytes free");
         self.assert_server_has_photos();
     }
