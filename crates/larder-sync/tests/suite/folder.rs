@@ -36,6 +36,10 @@ use tempfile::TempDir;
 
 /// The name of the synced folder on the server.
 const REMOTE: &str = "docs";
+
+/// Held while a test runs another program. Until it has started, that program shares the open files
+/// of all tests, so a sync would find a file that was just closed still open for writing.
+static CHILD_PROCESS: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 /// The trash directory that receives the files removed by any sync run.
 const TRASH_DIR: &str = ".larder-trash/today";
 
@@ -110,6 +114,8 @@ impl Device {
     }
 
     fn open(&self) -> FolderSync {
+        drop(CHILD_PROCESS.lock());
+
         let deps = FolderDeps {
             cache: None,
             transfers: self.transfers.clone(),

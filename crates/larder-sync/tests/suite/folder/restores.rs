@@ -1,6 +1,6 @@
 //! Tests that a run stops if either side has gone back in time, and only then.
 
-use super::{Device, REMOTE, devices, name};
+use super::{CHILD_PROCESS, Device, REMOTE, devices, name};
 use larder_core::{Cursor, Error, ErrorCode, NodeId};
 use larder_store::Op;
 use larder_store::catalog::{CatalogFeed, Unlink};
@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 /// Copies the contents of a folder with `cp` and the given option.
 fn copy(option: &str, from: &Path, to: &Path) {
+    let _running = CHILD_PROCESS.lock();
     let status = Command::new("cp")
         .arg(option)
         .arg(from.join("."))
