@@ -279,3 +279,18 @@ fn browsing_files_of_mixed_types_downloads_only_what_tells_their_type() {
     println!("nautilus has transferred {transferred} of {folder_bytes} bytes");
     assert!(transferred <= folder_bytes / 50);
 }
+
+#[test]
+fn the_top_folder_offers_to_free_up_space() {
+    let Some(desktop) = Desktop::start(&["nautilus", "tesseract"]) else {
+        return;
+    };
+    desktop.put("docs/apple.txt", &desktop.world.random_bytes(1 << 20));
+    desktop.sh("cat $D/docs/apple.txt >/dev/null");
+    let state = "getfattr --only-values -n user.larder.state $D/docs/apple.txt";
+    desktop.wait_for_output(state, "available");
+
+    desktop.open("nautilus", "../../Larder");
+    choose(&desktop, "nautilus", (900, 500), "Free up space");
+    desktop.wait_for_output(state, "online-only");
+}
