@@ -27,10 +27,11 @@ use std::{fs, io};
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// What a device stores in its data directory. The origin file comes last, so that the remains of
 /// an interrupted removal still have an owner.
-const CACHE_ENTRIES: [&str; 17] = [
+const CACHE_ENTRIES: [&str; 18] = [
     "segments",
     "index",
     "staging",
+    "reserve",
     "segment-list",
     "superblock",
     PEERS_FOLDER,
