@@ -25,21 +25,19 @@ impl Mount {
         if len == 0 {
             return Err(Error::invalid("fallocate: the range is empty"));
         }
-        let end = offset
-            .checked_add(len)
-            .filter(|end| *end <= MAX_FILE_BYTES)
-            .ok_or_else(|| too_large_error("fallocate"))?;
+        let end = allocation_end(offset, len)?;
         open.file.allocate(offset, end, mode)
     }
 
     /// Returns how many of the `len` bytes at `at` are in holes or past the end of the file.
     ///
     /// # Errors
-    /// `Invalid` for an invalid handle; errors from reading the manifest.
+    /// `Invalid` for an invalid handle; `TooLarge`; errors from reading the manifest.
     pub fn unallocated_bytes(&self, at: FileOffset, len: u64) -> Result<u64> {
         let open = self.table.writer(at.handle)?;
+        let end = allocation_end(at.offset, len)?;
         let data = open.file.lock_all()?;
-        Ok(data.unallocated_in(at.offset, at.offset.saturating_add(len)))
+        Ok(data.unallocated_in(at.offset, end))
     }
 
     /// Returns the start of the next data or hole, at or after `offset`. There is a hole at the end
@@ -174,6 +172,13 @@ impl Mount {
         }
         Ok(confirmed)
     }
+}
+
+fn allocation_end(offset: u64, len: u64) -> Result<u64> {
+    offset
+        .checked_add(len)
+        .filter(|end| *end <= MAX_FILE_BYTES)
+        .ok_or_else(|| too_large_error("fallocate"))
 }
 
 /// Minimum size of a copy that refers to chunks on the server. On a home connection, downloading
