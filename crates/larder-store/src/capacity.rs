@@ -12,7 +12,7 @@ use crate::lru_clock::LruClock;
 use crate::projects::ReceivedChunks;
 use crate::workers::WaitQueue;
 use bytes::Bytes;
-use larder_core::{ChunkId, Result};
+use larder_core::{ChunkId, Result, chunker};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -292,35 +292,40 @@ impl CapacityStore {
     }
 
     /// Runs `write`, which needs `len` bytes of space. If the disk is full, waits up to `max_wait`
-    /// for an eviction, and retries once.
+    /// for an eviction, and retries. Other writers may take the freed space first, so a single
+    /// chunk keeps trying for as long as the log shrinks.
     fn with_eviction<T>(
         &self,
         len: u64,
         max_wait: Duration,
         write: impl Fn() -> Result<T>,
     ) -> Result<T> {
-        let result = write();
-        let is_full = result.as_ref().is_err_and(|error| error.kind().is_full());
-        if !is_full || !self.store.could_fit(len)? {
-            return result;
-        }
+        let mut result = write();
+        while result.as_ref().is_err_and(|error| error.kind().is_full())
+            && self.store.could_fit(len)?
+        {
+            let started_at = Instant::now();
+            let futile_until = self.capacity.state.lock().futile_until;
+            if self.is_for_fetches && futile_until.is_some_and(|until| started_at < until) {
+                break;
+            }
 
-        let started_at = Instant::now();
-        let futile_until = self.capacity.state.lock().futile_until;
-        if self.is_for_fetches && futile_until.is_some_and(|until| started_at < until) {
-            return result;
-        }
+            let log_bytes = self.store.log_bytes()?;
+            let eviction = self.capacity.request_space(len);
+            if !self.capacity.wait_for_eviction(eviction, max_wait) {
+                break;
+            }
 
-        let eviction = self.capacity.request_space(len);
-        let has_finished = self.capacity.wait_for_eviction(eviction, max_wait);
-        if !has_finished {
-            return result;
-        }
-
-        let result = write();
-        if result.is_err() {
-            let pause = FUTILE_PAUSE_FACTOR * started_at.elapsed().min(MAX_FETCH_WAIT);
-            self.capacity.state.lock().futile_until = Some(Instant::now() + pause);
+            // A large request may be hopeless even though much can be evicted.
+            result = write();
+            if result.is_ok() || len > chunker::MAX_BYTES as u64 {
+                break;
+            }
+            if self.store.log_bytes()? >= log_bytes {
+                let pause = FUTILE_PAUSE_FACTOR * started_at.elapsed().min(MAX_FETCH_WAIT);
+                self.capacity.state.lock().futile_until = Some(Instant::now() + pause);
+                break;
+            }
         }
         result
     }
