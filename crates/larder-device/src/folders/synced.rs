@@ -108,7 +108,7 @@ pub(super) fn run(
     let sync = FolderSync::open(deps, settings(options, run, login.device.clone()))?;
 
     if run.kind == RunKind::Preview {
-        let Preview { plan, warnings } = sync.preview()?;
+        let Preview { plan, warnings, .. } = sync.preview()?;
         for warning in warnings {
             sink(RunEvent::Warning(warning));
         }
@@ -124,7 +124,7 @@ pub(super) fn run(
                  server's",
             ));
         }
-        check_nothing_to_send(&sync.preview()?.plan)?;
+        check_nothing_to_send(&sync.preview()?)?;
     }
     pair.save(&login.device_id)?;
 
@@ -210,9 +210,9 @@ fn settings(options: &SyncOptions, run: &RunOptions, device: String) -> FolderSe
     }
 }
 
-/// Fails if `plan` changes anything on the server. The previous device may have been revoked
+/// Fails if a run could change anything on the server. The previous device may have been revoked
 /// because of an attack, which the run would resume.
-fn check_nothing_to_send(plan: &SyncPlan) -> Result<()> {
+fn check_nothing_to_send(preview: &Preview) -> Result<()> {
     let changes_server = |action: &&SyncAction| {
         matches!(
             action,
@@ -226,7 +226,7 @@ fn check_nothing_to_send(plan: &SyncPlan) -> Result<()> {
                 }
         )
     };
-    match plan.actions.iter().filter(changes_server).count() {
+    match preview.plan.actions.iter().filter(changes_server).count() + preview.busy_files {
         0 => Ok(()),
         1 => Err(held_error("1 local change")),
         held => Err(held_error(&format!("{held} local changes"))),

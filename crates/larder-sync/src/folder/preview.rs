@@ -25,6 +25,8 @@ pub struct Preview {
     pub plan: SyncPlan,
     /// The reasons for holding back other steps.
     pub warnings: Vec<String>,
+    /// The number of changed local files that have no steps yet, because they are being written.
+    pub busy_files: usize,
 }
 
 impl FolderSync {
@@ -90,7 +92,9 @@ impl FolderSync {
             is_first_sync: is_first_run || is_new_pair,
             ..self.settings.options.clone()
         };
-        self.simulate_rounds(simulation, root, &filter, &options)
+        let (mut preview, copies) = self.simulate_rounds(simulation, root, &filter, &options)?;
+        preview.busy_files = tracker.into_summary().waiting.len();
+        Ok((preview, copies))
     }
 
     fn simulate_rounds(
@@ -166,6 +170,7 @@ impl FolderSync {
         let preview = Preview {
             plan: steps,
             warnings,
+            busy_files: 0,
         };
         Ok((preview, copies))
     }

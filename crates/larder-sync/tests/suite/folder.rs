@@ -150,7 +150,8 @@ impl Device {
     /// Like [`Device::sync`], and asserts that a dry run has predicted the steps.
     #[track_caller]
     fn sync_as_previewed(&self) -> SyncSummary {
-        let Preview { plan, warnings } = self.open().preview().expect("the folders are compared");
+        let Preview { plan, warnings, .. } =
+            self.open().preview().expect("the folders are compared");
         let [mut sent, mut received, mut renamed, mut deleted] = [0; 4];
         for action in &plan.actions {
             match action {

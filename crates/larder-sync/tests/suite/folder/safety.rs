@@ -312,6 +312,8 @@ fn recently_modified_file_is_deferred() {
     let mut device = Device::new(&server());
     device.settings.quiet_period = Duration::from_secs(3600);
     device.write("a", "half");
+    let preview = device.open().preview().expect("the folders are compared");
+    assert_eq!(preview.busy_files, 1);
     let summary = device.try_sync().expect("the folder syncs");
     assert_eq!((summary.waiting.len(), summary.sent), (1, 0));
     device.settings.quiet_period = Duration::ZERO;
