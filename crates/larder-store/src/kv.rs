@@ -131,6 +131,11 @@ pub trait Kv: Send + Sync {
     fn check_complete(&self) -> Result<()> {
         Ok(())
     }
+
+    /// Returns the space for new content on the index's disk, or `None` if it is not limited.
+    fn disk_room_bytes(&self) -> Result<Option<u64>> {
+        Ok(None)
+    }
 }
 
 /// Generates [`Kv`] methods that delegate to another index. For example,
@@ -236,6 +241,12 @@ macro_rules! forward_kv {
             $inner.latest_cursor()
         }
     };
+    (@disk_room_bytes $this:ident => $inner:expr) => {
+        fn disk_room_bytes(&self) -> larder_core::Result<Option<u64>> {
+            let $this = self;
+            $inner.disk_room_bytes()
+        }
+    };
     (@check_complete $this:ident => $inner:expr) => {
         fn check_complete(&self) -> larder_core::Result<()> {
             let $this = self;
@@ -249,7 +260,7 @@ impl<K: Kv + ?Sized> Kv for Arc<K> {
     forward_kv!(
         this => **this;
         get, scan, visit, keys, apply, project, apply_for, wait_durable, changes, changes_for, latest_cursor,
-        check_complete
+        check_complete, disk_room_bytes
     );
 }
 

@@ -215,7 +215,9 @@ impl<K: Kv> Kv for ProjectKv<K> {
         self.kv.changes_for(self.project, after, limit)
     }
 
-    crate::forward_kv!(this => this.kv; wait_durable, changes_for, latest_cursor, check_complete);
+    crate::forward_kv!(this => this.kv;
+        wait_durable, changes_for, latest_cursor, check_complete, disk_room_bytes
+    );
 }
 
 #[cfg(test)]

@@ -123,6 +123,11 @@ impl<'a> Txn<'a> {
         }
     }
 
+    /// See [`Kv::disk_room_bytes`].
+    pub fn disk_room_bytes(&self) -> Result<Option<u64>> {
+        self.kv.disk_room_bytes()
+    }
+
     /// Records an idempotency key.
     pub(super) fn mark_applied(&mut self, id: OpId) -> Result<()> {
         let key = keys::operation(id);

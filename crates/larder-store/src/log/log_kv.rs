@@ -70,4 +70,8 @@ impl Kv for LogKv {
     fn check_complete(&self) -> Result<()> {
         self.0.engine.check_complete()
     }
+
+    fn disk_room_bytes(&self) -> Result<Option<u64>> {
+        self.0.engine.reserve.available_bytes().map(Some)
+    }
 }

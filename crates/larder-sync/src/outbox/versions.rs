@@ -21,6 +21,9 @@ const SMALL_FILE_BYTES: u64 = MIB;
 const THINNING_BYTES: u64 = 256 * MIB;
 /// The maximum total size of unsent versions.
 const MAX_BYTES: u64 = 1024 * MIB;
+/// The total size of unsent versions that is allowed however full the disk is. This is half of the
+/// smallest reserve for small saves.
+const GUARANTEED_BYTES: u64 = 8 * MIB;
 /// The minimum size that a version counts with, which bounds the number of versions.
 const MIN_COST_BYTES: u64 = 32 << 10;
 
@@ -162,7 +165,19 @@ fn cost_if_deserving(
     } else {
         MIN_SMALL_LIFETIME_NS
     };
-    Ok((lifetime_ns >= required_ns).then_some(cost_bytes))
+    let is_kept = lifetime_ns >= required_ns && fits_disk(txn, new_total_bytes)?;
+    Ok(is_kept.then_some(cost_bytes))
+}
+
+/// Returns true if versions of `total_bytes` leave at least as much room for further saves. Unsent
+/// versions cannot be evicted, so they would otherwise fill a small disk during a long flight.
+fn fits_disk(txn: &Txn<'_>, total_bytes: u64) -> Result<bool> {
+    if total_bytes <= GUARANTEED_BYTES {
+        return Ok(true);
+    }
+    Ok(txn
+        .disk_room_bytes()?
+        .is_none_or(|room| total_bytes <= room))
 }
 
 /// Returns true if `step` writes a swap file, a lock file or similar. A file that has been renamed

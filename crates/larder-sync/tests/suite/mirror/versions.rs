@@ -3,9 +3,11 @@
 use super::convergence::{all_content_sizes, apply_step, step};
 use super::device::manifest_root;
 use super::{Device, ROOT, name, tree};
-use larder_core::{HOUR_NS, MINUTE_NS, Result, SECOND_NS, Timestamp};
+use larder_core::{HOUR_NS, MINUTE_NS, NodeId, Result, SECOND_NS, Timestamp};
 use larder_drive::conflict::Conflict;
 use larder_store::catalog::{RawTable, records};
+use larder_store::kv::Kv;
+use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, Op};
 use larder_testkit::{Server, property_config};
 use proptest::prelude::*;
@@ -28,6 +30,20 @@ const SAVES: [fn(&Device, u8) -> Result<()>; 3] = [
 
 fn wait(device: &Device, duration_ns: i64) {
     device.clock.fetch_add(duration_ns, Ordering::Relaxed);
+}
+
+fn save_with_size(device: &Device, node: NodeId, content: u8, size_bytes: u64) -> Result<()> {
+    let mut root = manifest_root(content);
+    root.size_bytes = size_bytes;
+    root.allocated_bytes = root.size_bytes;
+    root.extents[0].len_bytes = root.size_bytes;
+    device.run(Op::SetContent {
+        node,
+        root,
+        mtime: Timestamp(1),
+        interim: None,
+        base: None,
+    })
 }
 
 /// Returns the sizes of all contents that the server has, each of which is its number plus one.
@@ -104,17 +120,7 @@ fn versions_are_thinned_out_and_bounded() -> Result<()> {
     let node = device.create_node(ROOT, "f", Some(0))?;
     let queue_saves = |pause_ns| -> Result<u64> {
         for content in 1..=20 {
-            let mut root = manifest_root(content);
-            root.size_bytes = 100 << 20;
-            root.allocated_bytes = root.size_bytes;
-            root.extents[0].len_bytes = root.size_bytes;
-            device.run(Op::SetContent {
-                node,
-                root,
-                mtime: Timestamp(1),
-                interim: None,
-                base: None,
-            })?;
+            save_with_size(&device, node, content, 100 << 20)?;
             wait(&device, pause_ns);
         }
         Ok(device.mirror.queue_state()?.len - 1)
@@ -126,6 +132,34 @@ fn versions_are_thinned_out_and_bounded() -> Result<()> {
         assert_eq!(queue_saves(59 * SECOND_NS)?, 0);
         assert_eq!(queue_saves(MINUTE_NS)?, 2);
         assert_eq!(queue_saves(2 * HOUR_NS)?, 10);
+    }
+    Ok(())
+}
+
+/// An index on a disk with this many bytes of room.
+struct SmallDiskKv(MemoryKv, u64);
+
+impl Kv for SmallDiskKv {
+    fn disk_room_bytes(&self) -> Result<Option<u64>> {
+        Ok(Some(self.1))
+    }
+
+    larder_store::forward_kv!(this => this.0; get, scan, apply, wait_durable, changes, latest_cursor);
+}
+
+#[test]
+fn versions_leave_room_for_further_saves() -> Result<()> {
+    for (room_mib, kept) in [(0, 2), (21, 5), (1000, 19)] {
+        let disk = SmallDiskKv(MemoryKv::default(), room_mib << 20);
+        let device = Device::with_index(disk, &Server::new());
+        let node = device.create_node(ROOT, "f", Some(0))?;
+        device.settle();
+
+        for content in 1..=20 {
+            save_with_size(&device, node, content, 4 << 20)?;
+            wait(&device, HOUR_NS);
+        }
+        assert_eq!(device.mirror.queue_state()?.len - 1, kept, "{room_mib} MiB");
     }
     Ok(())
 }
