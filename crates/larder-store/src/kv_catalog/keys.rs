@@ -2,7 +2,8 @@
 //! layout.
 //!
 //! Numbers are big endian, so that byte order matches numeric order. The kinds `p`, `e`, `k`, `l`,
-//! `u` and `s` are reserved for a device's mirror: see `larder-sync/src/outbox/keys.rs`.
+//! `u`, `s` and `U` are reserved for a device's mirror: see
+//! `larder-sync/src/outbox/keys.rs`.
 
 use crate::catalog::record_keys::mirror;
 use crate::catalog::{RawTable, RecordTable};

@@ -2,7 +2,7 @@
 //! the server's state for it is ignored.
 
 use super::{keys, known_entries};
-use larder_core::{Location, Name, Node, NodeId, OutboxStep, Result};
+use larder_core::{Location, Name, NodeId, OutboxStep, Result};
 use larder_store::kv_catalog::{Txn, encode};
 use serde::{Deserialize, Serialize};
 
@@ -121,24 +121,30 @@ pub(super) fn release_name(txn: &mut Txn<'_>, location: &Location) -> Result<()>
     mark_draft(txn, location)
 }
 
-/// Resets the stored version of a node, so that any state from the server counts as newer.
+/// Records that a node's version cannot be compared with the server's, so that the server's next
+/// state counts as newer. For example, ten local writes raise the version by ten, but reach the
+/// server as one.
 pub(crate) fn mark_stale(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
-    if let Some(node) = txn.find_node(id)?
-        && !is_node_dirty(txn, id)?
-    {
-        txn.save(&Node { version: 0, ..node });
+    if txn.find_node(id)?.is_some() {
+        txn.write(keys::unordered_version(id), Some(Vec::new()));
     }
     Ok(())
 }
 
+/// Removes the mark of [`mark_stale`], and returns true if the node had it.
+pub(super) fn take_stale_mark(txn: &mut Txn<'_>, id: NodeId) -> Result<bool> {
+    let key = keys::unordered_version(id);
+    let is_stale = txn.read(&key)?.is_some();
+    if is_stale {
+        txn.write(key, None);
+    }
+    Ok(is_stale)
+}
+
 fn unmark_node(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
     unmark(txn, keys::dirty_node(id))?;
-    if node_flag(txn, id)?.is_none()
-        && let Some(node) = txn.find_node(id)?
-    {
-        // Local changes have raised the version. Reset it, so that the server's next state counts
-        // as newer.
-        txn.save(&Node { version: 0, ..node });
+    if node_flag(txn, id)?.is_none() {
+        mark_stale(txn, id)?;
     }
     Ok(())
 }

@@ -54,6 +54,7 @@ impl TxnHooks for DeviceHooks {
         if txn.read(&excess)?.is_some() {
             txn.write(excess, None);
         }
+        dirty::take_stale_mark(txn, node.id)?;
         conflicts::forget(txn, node.id)?;
         file_removal::forget_removal(txn, node.id)?;
         times::forget_server_ctime(txn, node.id)

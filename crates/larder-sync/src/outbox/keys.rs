@@ -11,6 +11,7 @@
 //! | `l`, parent id (8 bytes), name | `DirtyFlag` of a name |
 //! | `u`, node id (8 bytes) | the server's ctime of a node with local changes |
 //! | `s`, node id (8 bytes) | a file's number of local names minus its link count |
+//! | `U`, node id (8 bytes) | empty; the node's version cannot be compared with the server's |
 //!
 //! Everything else is stored in raw records, keyed by node id in `Mirror` and `Removals`, and by
 //! name in `PushState`.
@@ -24,6 +25,7 @@ pub(super) const DIRTY_NODES: &[u8] = b"k";
 const DIRTY_NAMES: &[u8] = b"l";
 const SERVER_CTIMES: &[u8] = b"u";
 const EXCESS_NAMES: &[u8] = b"s";
+const UNORDERED_VERSIONS: &[u8] = b"U";
 
 /// Record key for the id range of new nodes.
 pub(crate) const ID_RANGE: &[u8] = b"range";
@@ -83,6 +85,10 @@ pub(super) fn server_ctime(id: NodeId) -> Vec<u8> {
 
 pub(super) fn excess_names(id: NodeId) -> Vec<u8> {
     [EXCESS_NAMES, &id.0.to_be_bytes()].concat()
+}
+
+pub(super) fn unordered_version(id: NodeId) -> Vec<u8> {
+    [UNORDERED_VERSIONS, &id.0.to_be_bytes()].concat()
 }
 
 /// Returns the number or id that follows the prefix of a key.

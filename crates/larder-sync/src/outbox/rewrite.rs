@@ -497,7 +497,7 @@ fn move_queued(
     {
         let (old_folder, _) = from;
         txn.rename(from, to, Replace::Nothing)?;
-        // If the node has left its folder, no entry may be left to reset that folder's version.
+        // If the node has left its folder, no entry may be left to mark that folder as stale.
         dirty::mark_stale(txn, old_folder)?;
     }
     Ok(())

@@ -68,7 +68,9 @@ fn update_node(txn: &mut Txn<'_>, before: &Node, remote: NodeWithXattrs) -> Resu
     let node = remote.node.clone();
     // Ignore an older version, unless the node is deleted here or has been purged on the server. A
     // node that is recreated after a purge restarts at version 1.
-    if before.version > node.version && !node.was_purged_since(before) && txn.is_alive(node.id)? {
+    let is_stale = dirty::take_stale_mark(txn, node.id)?;
+    let is_older = !is_stale && before.version > node.version;
+    if is_older && !node.was_purged_since(before) && txn.is_alive(node.id)? {
         return Ok(());
     }
 

@@ -154,35 +154,7 @@ fn trees_after(steps: impl IntoIterator<Item = Step>) -> [Tree; 2] {
     // A file with several hard links is up to date only after all of their folders have been
     // listed.
     tree(&mirror);
-    let mut local = tree(&mirror);
-    let remote = tree(&server.catalog);
-    replace_stale_versions(&mut local, &remote);
-    [local, remote]
-}
-
-/// Copies the server's version to files that the mirror has marked as stale (version 0). Only files
-/// with another hard link outside the tree may be marked this way.
-///
-/// When a deleted folder reappears, the mirror marks everything below it as stale, because those
-/// nodes may have been recreated with lower versions. Listing the folder clears the marks. If the
-/// folder is deleted before it is listed, a file stays marked under its other names. The file's
-/// state is still current, because the change feed reports all of its changes.
-fn replace_stale_versions(local: &mut Tree, remote: &Tree) {
-    for (path, local_node) in local {
-        let Some(remote_node) = remote.get(path).map(|remote_node| &remote_node.node) else {
-            continue;
-        };
-        let names = remote
-            .values()
-            .filter(|other| other.node.id == remote_node.id)
-            .count();
-        if local_node.node.version == 0
-            && !remote_node.is_folder()
-            && remote_node.nlink as usize > names
-        {
-            local_node.node.version = remote_node.version;
-        }
-    }
+    [tree(&mirror), tree(&server.catalog)]
 }
 
 proptest! {

@@ -87,7 +87,6 @@ fn a_file_syncs_both_ways_after_its_link_in_a_moved_folder_is_discarded() -> Res
         let outer = device.create_node(ROOT, "outer", None)?;
         let inner = device.create_node(outer, "inner", None)?;
         devices.iter().for_each(Device::settle);
-        // Reconciliation compares only the folders that have been listed.
         tree(&device.mirror);
 
         device.run(Op::Link {
@@ -102,7 +101,7 @@ fn a_file_syncs_both_ways_after_its_link_in_a_moved_folder_is_discarded() -> Res
         device.mirror.set_device("new")?;
         device.mirror.discard_held()?;
         device.settle();
-        assert_eq!(tree(&device.mirror)["/photo"].node.version, 0);
+        assert_eq!(tree(&device.mirror), tree(&server.catalog));
 
         let writer = &devices[writer];
         writer.write(writer.lookup(ROOT, "photo"), 4)?;
@@ -132,23 +131,11 @@ proptest! {
             let _ = apply_step(&device, step, content as u8);
         }
 
-        let mut linked_files = tree(&device.mirror);
-        linked_files.retain(|_, file| file.node.is_file() && file.node.nlink > 1);
-
         let expected = tree(&server.catalog);
         device.mirror.set_device("new").expect("the outbox is held");
         device.mirror.discard_held().expect("the outbox is discarded");
         device.settle();
         prop_assert_eq!(&tree(&server.catalog), &expected);
-
-        // Only a file that had several names can stay marked as stale, as in the test above.
-        let mut actual = tree(&device.mirror);
-        for (path, local) in &mut actual {
-            let was_linked = linked_files.values().any(|file| file.node.id == local.node.id);
-            if was_linked && local.node.version == 0 && let Some(remote) = expected.get(path) {
-                local.node.version = remote.node.version;
-            }
-        }
-        prop_assert_eq!(actual, expected);
+        prop_assert_eq!(tree(&device.mirror), expected);
     }
 }
