@@ -8,8 +8,8 @@ use larder_core::{
 };
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome,
-    ReadHostedChunk, RemoteProject, RulesRecord, SendingPause, SplitProject, TreePage, WaitOutcome,
-    WantedSlices,
+    ReadHostedChunk, RemoteProject, RulesRecord, SendingPause, SplitProject, StatePage, TreePage,
+    WaitOutcome, WantedSlices,
 };
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -112,6 +112,10 @@ impl Origin for CountedOrigin {
 
     fn tree(&self, folders: &[NodeId]) -> Result<TreePage> {
         self.count(Call::Entries, |origin| origin.tree(folders))
+    }
+
+    fn states(&self, names: &[Location], nodes: &[NodeId]) -> Result<StatePage> {
+        self.count(Call::Lookup, |origin| origin.states(names, nodes))
     }
 
     fn hosted_only(&self, files: &[NodeId]) -> Result<Vec<NodeId>> {

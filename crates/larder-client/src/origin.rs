@@ -18,10 +18,11 @@ use larder_core::{
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, MAX_QUERY_NODES, Origin,
     PushOutcome, ReadHostedChunk, RemoteChange, RemoteProject, RulesRecord, SendingPause,
-    SplitProject, TreePage, WaitOutcome, WantedSlices, WireChange, WireChanges, WireEntry,
-    WireLocation, WireLock, WireLockedFiles, WireNodeIds, WirePage, WireProject, WireResolvedPath,
-    WireRulesUpdate, WireSpace, WireSplits, WireTreePage, WireTreeRequest, encode_cursor,
-    escape_bytes, parse_cursor, parse_name, parse_number,
+    SplitProject, StatePage, TreePage, WaitOutcome, WantedSlices, WireChange, WireChanges,
+    WireEntry, WireLocation, WireLock, WireLockedFiles, WireNodeIds, WirePage, WireProject,
+    WireResolvedPath, WireRulesUpdate, WireSpace, WireSplits, WireStatePage, WireStateRequest,
+    WireTreePage, WireTreeRequest, encode_cursor, escape_bytes, parse_cursor, parse_name,
+    parse_number,
 };
 use larder_drive::Clock;
 use larder_rest_proto::{TransferChange, TransferEntry};
@@ -370,6 +371,28 @@ impl Origin for HttpOrigin {
             ));
         }
         Ok(tree)
+    }
+
+    fn states(&self, names: &[Location], nodes: &[NodeId]) -> Result<StatePage> {
+        let request = WireStateRequest {
+            names: names.iter().map(WireLocation::new).collect(),
+            nodes: nodes.iter().map(NodeId::to_string).collect(),
+        };
+        let body = serde_json::to_vec(&request).expect("plain values always serialize");
+        let page: WireStatePage = self.json(Method::POST, "/states", body)?;
+        if !(1..=names.len() + nodes.len()).contains(&page.done) {
+            return Err(self.invalid_response("a wrong number of names and nodes"));
+        }
+
+        Ok(StatePage {
+            done: page.done,
+            changes: page
+                .changes
+                .iter()
+                .map(decode_change)
+                .collect::<Result<_>>()?,
+            cursor: parse_cursor(&page.cursor)?,
+        })
     }
 
     fn hosted_only(&self, files: &[NodeId]) -> Result<Vec<NodeId>> {

@@ -49,6 +49,7 @@ mod ranges;
 mod route;
 mod rules;
 mod shared_commit;
+mod states;
 mod tree;
 mod upload;
 
@@ -223,6 +224,7 @@ impl DeviceApi {
             Route::Entries(id) => tree::entries(service, id, &query).await,
             Route::Tree => tree::subtrees(service, head, body, &query).await,
             Route::Lookup(id) => tree::lookup(service, id, &query).await,
+            Route::States => states::states(service, head, body).await,
             Route::Splits => tree::split_projects(service, caller, head, body).await,
             Route::Chunks(id) => {
                 chunks::send_batch(service, chunks::read_wanted(id, head, body).await?).await

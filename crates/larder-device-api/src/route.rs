@@ -4,7 +4,7 @@
 //! only require read permission.
 
 use crate::describe::RESPONSE_BUDGET_BYTES;
-use crate::{locks, rules};
+use crate::{locks, rules, states};
 use http::{HeaderValue, Method, StatusCode, header};
 use larder_api_common::Failure;
 use larder_core::chunker::MAX_BYTES as CHUNK_MAX_BYTES;
@@ -36,6 +36,7 @@ pub(crate) enum Route {
     Entries(NodeId),
     Tree,
     Lookup(NodeId),
+    States,
     Splits,
     Chunks(NodeId),
     Chunk(NodeId, ChunkId),
@@ -86,6 +87,7 @@ impl Route {
         Ok(Some(match rest {
             [] => Route::Project,
             ["tree"] => Route::Tree,
+            ["states"] => Route::States,
             ["splits"] => Route::Splits,
             ["changes"] => Route::Changes,
             ["news"] => Route::Notifications,
@@ -135,6 +137,9 @@ impl Route {
                 JSON_MEMORY_FACTOR * length.min(MAX_PUSH_BYTES) + RESPONSE_BUDGET_BYTES
             }
             Route::RegisterHosted => JSON_MEMORY_FACTOR * length.min(MAX_PUSH_BYTES),
+            Route::States => {
+                JSON_MEMORY_FACTOR * length.min(states::MAX_BODY_BYTES) + RESPONSE_BUDGET_BYTES
+            }
             Route::Locks => JSON_MEMORY_FACTOR * length.min(locks::MAX_BODY_BYTES),
             Route::Rules(_) => JSON_MEMORY_FACTOR * length.min(rules::MAX_BODY_BYTES),
             Route::UploadChunks => {
@@ -173,6 +178,7 @@ impl Route {
             | Route::Commits
             | Route::Ranges
             | Route::Tree
+            | Route::States
             | Route::Splits
             | Route::HostedOnly
             | Route::FileChunks

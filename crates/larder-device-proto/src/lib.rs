@@ -73,13 +73,13 @@ pub use locks::{
 pub use messages::{
     WireChange, WireChanges, WireCheckResponse, WireIdRange, WireNodeIds, WireNotification,
     WirePage, WireProblem, WireProject, WirePushRequest, WirePushResponse, WireRejection,
-    WireResolvedPath, WireRulesUpdate, WireSpace, WireSplits, WireTreeFolder, WireTreePage,
-    WireTreeRequest, WireUnchanged,
+    WireResolvedPath, WireRulesUpdate, WireSpace, WireSplits, WireStatePage, WireStateRequest,
+    WireTreeFolder, WireTreePage, WireTreeRequest, WireUnchanged,
 };
 pub use node::{WireEntry, WireManifestRoot, WireNode};
 pub use origin::{
     ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, PushRejection, QuotaSpace,
-    ReadHostedChunk, RemoteChange, RemoteProject, SplitProject, TreePage, WaitOutcome,
+    ReadHostedChunk, RemoteChange, RemoteProject, SplitProject, StatePage, TreePage, WaitOutcome,
 };
 pub use peers::{
     MAX_PEER_LIST_BYTES, MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement,

@@ -1,6 +1,7 @@
 //! Request and response bodies. `PROTOCOL.md` has an example of each call, and a test replays those
 //! examples. New fields must be optional, to stay compatible with other releases.
 
+use crate::step::WireLocation;
 use crate::text::parse_number;
 use crate::{
     QuotaSpace, SplitProject, WireDeviceNews, WireEntry, WireLock, WireNode, WireOutboxEntry,
@@ -191,6 +192,27 @@ pub struct WirePushResponse {
     /// the server process, so that a device can detect a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
+}
+
+/// The request of [`Origin::states`](crate::Origin::states).
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WireStateRequest {
+    /// The names to describe.
+    pub names: Vec<WireLocation>,
+    /// The ids of the nodes to describe, as decimal strings.
+    pub nodes: Vec<String>,
+}
+
+/// The JSON form of a [`StatePage`](crate::StatePage).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WireStatePage {
+    /// How many of the names, followed by the nodes, are described.
+    pub done: usize,
+    /// Their state.
+    pub changes: Vec<WireChange>,
+    /// The current position of the change feed.
+    pub cursor: String,
 }
 
 /// A list of nodes, in a query or in its response.

@@ -127,6 +127,18 @@ pub struct FeedPage {
     pub locks: Vec<RemoteLock>,
 }
 
+/// The current state of some names and nodes.
+#[derive(Debug)]
+pub struct StatePage {
+    /// How many of the requested names, followed by the requested nodes, are described. At least
+    /// one.
+    pub done: usize,
+    /// Their state.
+    pub changes: Vec<RemoteChange>,
+    /// The current position of the change feed, which shows whether the server has restarted.
+    pub cursor: Cursor,
+}
+
 /// The server's response to pushed entries.
 #[derive(Debug, Default)]
 pub struct PushOutcome {
@@ -182,6 +194,13 @@ pub trait Origin: Send + Sync {
     /// # Errors
     /// `NotFound` or `NotADirectory` if `folder` is missing or is not a folder.
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>>;
+
+    /// Returns the current state of `names` and then of `nodes`, as far as they fit in one response.
+    /// Takes 1 to [`MAX_QUERY_NODES`](crate::MAX_QUERY_NODES) of both together.
+    ///
+    /// # Errors
+    /// `NotFound` if the project does not exist.
+    fn states(&self, names: &[Location], nodes: &[NodeId]) -> Result<StatePage>;
 
     /// Returns the project of each of `nodes` that left the tree because it or a folder above it
     /// became a project. Takes one request per [`MAX_QUERY_NODES`](crate::MAX_QUERY_NODES) nodes.

@@ -3,10 +3,10 @@
 use crate::clock;
 use bytes::Bytes;
 use larder_client::HttpOrigin;
-use larder_core::{ChunkId, Cursor, Name, NodeId, NodeWithXattrs, OutboxEntry, Result};
+use larder_core::{ChunkId, Cursor, Location, Name, NodeId, NodeWithXattrs, OutboxEntry, Result};
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, RemoteProject, RulesRecord,
-    TreePage, WaitOutcome,
+    StatePage, TreePage, WaitOutcome,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +35,7 @@ impl Origin for SlowLine {
         project() -> Result<RemoteProject>;
         entries(folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage>;
         tree(folders: &[NodeId]) -> Result<TreePage>;
+        states(names: &[Location], nodes: &[NodeId]) -> Result<StatePage>;
         lookup(folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>>;
         chunks(file: NodeId, ids: &[ChunkId], cancel: &Cancel, on: ChunkCallback<'_>) -> Result<()>;
         received_counter() -> u64;

@@ -43,7 +43,7 @@ enum RequestBody {
 }
 
 /// The endpoints, spelled as in `PROTOCOL.md`. The last one changes the owner's password.
-const EXPECTED: [(&str, RequestBody, Row); 31] = [
+const EXPECTED: [(&str, RequestBody, Row); 32] = [
     ("GET /projects/PROJECT", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", RequestBody::Nothing, READ),
     (
@@ -58,6 +58,11 @@ const EXPECTED: [(&str, RequestBody, Row); 31] = [
     ),
     (
         "POST /projects/PROJECT/held/only",
+        RequestBody::Json(r#"{"nodes":["1"]}"#),
+        READ,
+    ),
+    (
+        "POST /projects/PROJECT/states",
         RequestBody::Json(r#"{"nodes":["1"]}"#),
         READ,
     ),

@@ -472,3 +472,47 @@ fn one_request_finds_the_split_projects_of_many_nodes() {
         request(nodes).assert_problem(400, "invalid");
     }
 }
+
+#[test]
+fn one_request_describes_many_names_and_nodes() {
+    let world = World::new();
+    let viewer = world.device("vic");
+    let file = world.put(NodeId::ROOT, "photo", b"x").id.to_string();
+    let request = |body: Value| {
+        world.post(
+            &viewer,
+            "/states",
+            "application/json",
+            body.to_string().as_bytes(),
+        )
+    };
+
+    let at = |parent: &str, name: &str| json!({ "parent": parent, "name": name });
+    let names = [
+        at("1", "photo"),
+        at("1", "free"),
+        at("999", "a"),
+        at(&file, "a"),
+    ];
+    let page = request(json!({ "names": names, "nodes": [file, "999"] })).json();
+    let changes = &page["changes"];
+    assert_eq!(page["done"], 6);
+    assert_eq!(changes[0]["name"]["node"]["id"], file);
+    for free in 1..4 {
+        assert_eq!(changes[free]["name"]["name"], names[free]["name"]);
+        assert!(changes[free]["name"]["node"].is_null());
+    }
+    assert_eq!(changes[4]["node"]["id"], file);
+    assert_eq!(changes[5], json!({ "gone": "999" }));
+
+    let longest = at("18446744073709551615", &"\u{1}".repeat(255));
+    assert_eq!(request(json!({ "names": vec![longest; 1024] })).status, 200);
+    for body in [
+        json!({}),
+        json!({ "nodes": ["x"] }),
+        json!({ "names": [at("1", "a/b")] }),
+        json!({ "names": names, "nodes": vec!["1"; 1021] }),
+    ] {
+        request(body).assert_problem(400, "invalid");
+    }
+}

@@ -10,7 +10,7 @@ use larder_core::{
 use larder_device_proto::{
     FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, Origin, PushOutcome,
     PushRejection, QuotaSpace, RemoteChange, RemoteProject, RulesRecord, SliceProver, SplitProject,
-    TreePage, WaitOutcome,
+    StatePage, TreePage, WaitOutcome,
 };
 use larder_store::catalog::{
     CatalogFeed, Cursor, NewNode, OutboxEntry, OutboxStep, Unlink, splits,
@@ -323,6 +323,22 @@ impl Origin for Server {
         let hook = self.after_listing.lock().take();
         hook.into_iter().for_each(|change| change(self));
         Ok(page)
+    }
+
+    fn states(&self, names: &[Location], nodes: &[NodeId]) -> Result<StatePage> {
+        self.check_reachable()?;
+        self.check(Request::Names)?;
+
+        let mut changes = self.current_state(names.iter().cloned().collect(), BTreeSet::new())?;
+        changes.extend(nodes.iter().map(|&id| match self.node_with_xattrs(id) {
+            Ok(found) if found.node.nlink > 0 => RemoteChange::Node(Box::new(found)),
+            _ => RemoteChange::Gone(id),
+        }));
+        Ok(StatePage {
+            done: names.len() + nodes.len(),
+            changes,
+            cursor: self.catalog.latest_cursor()?,
+        })
     }
 
     fn split_projects(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, SplitProject>> {

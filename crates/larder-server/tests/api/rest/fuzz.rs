@@ -125,6 +125,11 @@ fn mutated_requests_never_cause_an_internal_error() {
             r#"{"folders":["1","2"]}"#,
         ],
         [
+            "POST /api/v1/projects/home/states",
+            JSON,
+            r#"{"names":[{"parent":"1","name":"a"}],"nodes":["1","2"]}"#,
+        ],
+        [
             "POST /api/v1/projects/home/splits",
             JSON,
             r#"{"nodes":["1","2"]}"#,

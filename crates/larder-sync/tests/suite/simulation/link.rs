@@ -2,10 +2,12 @@
 //! are lost, some requests arrive twice, and bytes are corrupted.
 
 use bytes::Bytes;
-use larder_core::{ChunkId, Error, ErrorKind, ManifestRoot, Name, NodeId, NodeWithXattrs, Result};
+use larder_core::{
+    ChunkId, Error, ErrorKind, Location, ManifestRoot, Name, NodeId, NodeWithXattrs, Result,
+};
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, PushRejection, RemoteProject,
-    RulesRecord, TreePage, WaitOutcome,
+    RulesRecord, StatePage, TreePage, WaitOutcome,
 };
 use larder_store::Catalog;
 use larder_store::catalog::{Cursor, OutboxEntry, OutboxStep};
@@ -194,6 +196,10 @@ impl Origin for Link {
 
     fn tree(&self, folders: &[NodeId]) -> Result<TreePage> {
         self.call(|| self.server.tree(folders))
+    }
+
+    fn states(&self, names: &[Location], nodes: &[NodeId]) -> Result<StatePage> {
+        self.call(|| self.server.states(names, nodes))
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {
