@@ -45,6 +45,16 @@ pub(super) struct PageDiff {
     pub replaces_files: bool,
 }
 
+impl PageDiff {
+    /// Returns the last name of the page, unless this is the folder's last page.
+    pub(super) fn continues_after(&self) -> Option<&Name> {
+        match &self.coverage {
+            KnownEntries::UpTo(last) => Some(last),
+            _ => None,
+        }
+    }
+}
+
 /// A catalog that combines a local catalog with the server that it mirrors.
 pub struct Mirror {
     /// The local catalog and the outbox.
@@ -255,10 +265,9 @@ impl Mirror {
         {
             notify(&changes);
         }
-        // An update that did not fit has requested a reconciliation, which is the pusher's job.
+        // An update that did not fit has requested a refresh, which is the pusher's job.
         if let Some(notify) = self.on_queued.get()
-            && let Ok(state) = self.store.queue_state()
-            && state.needs_reconcile
+            && self.store.needs_refresh().unwrap_or(false)
         {
             notify();
         }

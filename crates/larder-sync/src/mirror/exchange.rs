@@ -6,6 +6,7 @@ use super::catalog::Mirror;
 use super::ids::{IdAllocator, UsedBlocks, ids_exhausted_error, no_ids_yet_error};
 use super::sent_times::SentTimes;
 use super::update::{ServerUpdate, cursor_record};
+use crate::outbox::outdated::Item;
 use crate::outbox::{self, QueueState, Rewrite, keys};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, QueuedEntry, Result};
 use larder_device_proto::{FeedPage, PushOutcome, PushRejection, QuotaSpace, RemoteChange};
@@ -13,6 +14,7 @@ use larder_store::catalog::{
     CatalogChange, Cursor, Durability, HostedContent, Op, Outbox, OutboxStep, RawTable, Replace,
     Unlink,
 };
+use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -27,7 +29,7 @@ pub struct MirrorPush {
     /// The number of entries that the server applied.
     pub applied: usize,
     /// Why the next entry was rejected, along with the server's current state of everything that
-    /// was touched.
+    /// the entry touches.
     pub rejected: Option<(PushRejection, Vec<RemoteChange>)>,
 }
 
@@ -324,7 +326,7 @@ impl Mirror {
         Ok(&self.ids)
     }
 
-    /// Registers `listener`, which is called whenever a change or a reconciliation was queued, on
+    /// Registers `listener`, which is called whenever a change or a refresh was queued, on
     /// the thread that queued it.
     pub fn set_queue_listener(&self, listener: Box<dyn Fn() + Send + Sync>) {
         self.on_queued.get_or_init(|| listener);
@@ -496,10 +498,9 @@ impl Mirror {
         })?;
         self.set_space(space);
 
-        Ok(MirrorPush {
-            applied,
-            rejected: rejected.map(|rejection| (rejection, remote_changes)),
-        })
+        let rejected =
+            rejected.map(|rejection| (rejection, changes_about(&entries[applied], remote_changes)));
+        Ok(MirrorPush { applied, rejected })
     }
 
     /// Replaces an entry as decided by [`Mirror::resolve`], and applies the server's state of the
@@ -516,6 +517,28 @@ impl Mirror {
         )
         .map(drop)
     }
+}
+
+/// Returns those of `changes` that describe a name or node which `entry` touches.
+fn changes_about(entry: &QueuedEntry, changes: Vec<RemoteChange>) -> Vec<RemoteChange> {
+    let touched: HashSet<Item> = Item::touched_by(&entry.steps).collect();
+    let has_node = |id| touched.contains(&Item::Node(id));
+    let relevant_part = |change| match change {
+        RemoteChange::Name {
+            parent, ref name, ..
+        } if touched.contains(&Item::Name((parent, name.clone()))) => Some(change),
+        RemoteChange::Name {
+            node: Some(remote), ..
+        }
+        | RemoteChange::Node(remote)
+            if has_node(remote.node.id) =>
+        {
+            Some(RemoteChange::Node(remote))
+        }
+        RemoteChange::Gone(id) if has_node(id) => Some(change),
+        _ => None,
+    };
+    changes.into_iter().filter_map(relevant_part).collect()
 }
 
 /// Returns true if an id request failed only temporarily, because the server is unreachable, has

@@ -82,8 +82,8 @@ impl Mirror {
     }
 
     /// Drops the held changes and ends the hold. Changes from after the login are still sent, and
-    /// the uploader then returns everything else to the server's state by reconciling. After an
-    /// error, the remaining changes stay held.
+    /// the uploader then returns everything else to the server's state. After an error,
+    /// the remaining changes stay held.
     ///
     /// # Errors
     /// `Conflict` if the changes would come back, because they are in a published folder or in a

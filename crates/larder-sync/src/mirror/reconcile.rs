@@ -1,8 +1,6 @@
 //! Reconciliation: compares everything that the mirror knows with the server.
 //!
-//! This is needed when the change feed no longer reaches back to the last known position. It is
-//! also needed after a rejection, because the mirror skipped the server's updates to names while
-//! the rejected change was pending, and those names may no longer exist on the server.
+//! This is needed when the change feed no longer reaches back to the last known position.
 //!
 //! The comparison proceeds in batches, each of which takes one request and covers many small
 //! folders or one page of a large folder. The feed is followed in the meantime, so compared folders
@@ -13,10 +11,11 @@ use super::acknowledged::acknowledged_record;
 use super::catalog::{Mirror, PAGE_SIZE, PageDiff};
 use super::reconcile_progress::{PendingFolders, ReconcileProgress};
 use super::update::{ServerUpdate, cursor_record};
-use crate::outbox::{KnownEntries, ReconcileMarker, finish_reconcile, keys, mark_stale};
+use crate::outbox::{KnownEntries, keys, mark_stale};
 use larder_core::{Cursor, ErrorKind, Name, NodeId, Result};
 use larder_device_proto::{FolderPage, MAX_TREE_FOLDERS, RemoteChange};
 use larder_store::catalog::{CatalogChange, Durability, Op, RawTable, records};
+use larder_store::kv_catalog::Txn;
 use std::collections::{HashMap, VecDeque};
 
 impl Mirror {
@@ -29,16 +28,13 @@ impl Mirror {
     pub fn reconcile(&self, mut on_commit: impl FnMut(&[CatalogChange])) -> Result<()> {
         let mut pending = self.reconcile_queue.lock();
         let mut progress = match ReconcileProgress::load(self.local())? {
-            // Progress without a cursor belongs to `reconcile_some`, and cannot be resumed here.
             Some(progress) if progress.cursor.is_some() => progress,
             _ => {
                 *pending = None;
-                let marker = self.satisfiable_marker()?;
                 // Read the acknowledged cursor before comparing, so that the comparison covers all
                 // changes up to that cursor.
                 let acknowledged = self.acknowledged_cursor()?.map(|cursor| cursor.0);
                 ReconcileProgress {
-                    marker,
                     acknowledged,
                     cursor: Some(self.origin.project()?.cursor.0),
                     ..ReconcileProgress::default()
@@ -52,16 +48,6 @@ impl Mirror {
         let mut is_complete = false;
         while !is_complete {
             is_complete = self.reconcile_batch(&mut progress, &mut pending, &mut on_commit)?;
-        }
-        drop(pending);
-
-        // A concurrent call to `reconcile_some` may have returned early because this call held the
-        // lock, so wake the pusher to try again.
-        if let Some(notify) = self.on_queued.get()
-            && let Ok(state) = self.store.queue_state()
-            && state.needs_reconcile
-        {
-            notify();
         }
         Ok(())
     }
@@ -77,52 +63,6 @@ impl Mirror {
         self.store
             .edit((self.now)(), Durability::Process, |txn| txn.apply(record))?;
         Ok(())
-    }
-
-    /// Advances the reconciliation that follows a rejection by one batch. Returns true if there is
-    /// nothing more to do for now.
-    pub fn reconcile_some(&self) -> Result<bool> {
-        let is_early = false;
-        self.advance_reconcile(is_early)
-    }
-
-    /// Like [`Mirror::reconcile_some`]. If `is_early` is set, a comparison starts although earlier
-    /// entries are unsent. It is then repeated after those have been sent.
-    pub(crate) fn advance_reconcile(&self, is_early: bool) -> Result<bool> {
-        if !self.store.queue_state()?.needs_reconcile {
-            return Ok(true);
-        }
-        // If the lock is taken, a full comparison is in progress.
-        let Some(mut pending) = self.reconcile_queue.try_lock() else {
-            return Ok(true);
-        };
-
-        let mut progress = match ReconcileProgress::load(self.local())? {
-            Some(progress) => progress,
-            None => {
-                let marker = self.satisfiable_marker()?;
-                if marker.is_none() && !is_early {
-                    return Ok(true);
-                }
-                *pending = None;
-                ReconcileProgress {
-                    marker,
-                    ..ReconcileProgress::default()
-                }
-            }
-        };
-
-        let is_complete = self.reconcile_batch(&mut progress, &mut pending, &mut |_| ())?;
-        // Reconciliation requests made in the meantime need another round.
-        Ok(is_complete && !self.store.queue_state()?.needs_reconcile)
-    }
-
-    /// Returns the newest reconciliation request, if a comparison starting now would satisfy it.
-    fn satisfiable_marker(&self) -> Result<Option<ReconcileMarker>> {
-        let marker = self.store.latest_reconcile_marker()?;
-        let oldest_entry = self.store.queued(0, 1)?.first().map(|entry| entry.number);
-        let must_wait = oldest_entry.is_some_and(|number| number < marker.wait_for_entries_below);
-        Ok(if must_wait { None } else { Some(marker) })
     }
 
     /// Returns the folders with known contents, starting at the folder that was compared last.
@@ -169,25 +109,16 @@ impl Mirror {
             Some(name) if progress.folder == Some(first.0) => Some(Name::new(name)?),
             _ => None,
         };
-        let batch = match &after {
-            Some(after) => vec![(first, self.fetch_page(first, Some(after))?)],
-            None => self.fetch_first_pages(folders.iter().copied())?,
-        };
-
         let mut is_restore_ruled_out = false;
-        for (folder, page) in batch {
-            // The folder may be gone on either side.
-            let diff = match page {
-                Some(page) => none_if_gone(self.compare_page(folder, after.as_ref(), page))?,
-                None => None,
-            };
-            if !is_restore_ruled_out && diff.as_ref().is_some_and(|diff| diff.replaces_files) {
-                self.check_recovered()?;
-                is_restore_ruled_out = true;
-            }
+        for (folder, page) in self.fetch_next_pages(folders.make_contiguous(), after.as_ref())? {
+            let diff =
+                self.compare_fetched(folder, after.as_ref(), page, &mut is_restore_ruled_out)?;
+            let last_name = diff.as_ref().and_then(PageDiff::continues_after);
+            progress.folder = Some(folder.0);
+            progress.last_name = last_name.map(|name| name.as_bytes().to_vec());
 
-            let changes = self.store_page(folder, diff, progress)?;
-            on_commit(&changes);
+            let record = ReconcileProgress::record(Some(progress));
+            on_commit(&self.store_page(folder, diff, |txn| txn.apply(record))?);
             let has_more_pages = progress.last_name.is_some();
             if has_more_pages {
                 break;
@@ -195,6 +126,40 @@ impl Mirror {
             folders.pop_front();
         }
         Ok(false)
+    }
+
+    /// Fetches the page that follows `after` in the first of `folders`, or else their first pages.
+    pub(super) fn fetch_next_pages(
+        &self,
+        folders: &[NodeId],
+        after: Option<&Name>,
+    ) -> Result<Vec<(NodeId, Option<FolderPage>)>> {
+        // A request for several folders also brings their descendants.
+        if after.is_some() || folders.len() == 1 {
+            Ok(vec![(folders[0], self.fetch_page(folders[0], after)?)])
+        } else {
+            self.fetch_first_pages(folders.iter().copied())
+        }
+    }
+
+    /// Compares the mirror with a page. Returns `None` if the folder is gone on either side.
+    ///
+    /// # Errors
+    /// The errors of [`Mirror::check_recovered`], unless `is_restore_ruled_out` is set.
+    pub(super) fn compare_fetched(
+        &self,
+        folder: NodeId,
+        after: Option<&Name>,
+        page: Option<FolderPage>,
+        is_restore_ruled_out: &mut bool,
+    ) -> Result<Option<PageDiff>> {
+        let Some(page) = page else { return Ok(None) };
+        let diff = none_if_gone(self.compare_page(folder, after, page))?;
+        if !*is_restore_ruled_out && diff.as_ref().is_some_and(|diff| diff.replaces_files) {
+            self.check_recovered()?;
+            *is_restore_ruled_out = true;
+        }
+        Ok(diff)
     }
 
     /// Fetches the first pages of as many `folders` as fit in one response, which is at least one.
@@ -232,15 +197,14 @@ impl Mirror {
         none_if_gone(self.origin.entries(folder, after, PAGE_SIZE))
     }
 
-    /// Stores a compared page of `folder`, and advances `progress` past it. If the mirror has
+    /// Stores a compared page of `folder`, in one commit with `record_progress`. If the mirror has
     /// already listed the folder beyond that page, it keeps that listing.
-    fn store_page(
+    pub(super) fn store_page(
         &self,
         folder: NodeId,
         diff: Option<PageDiff>,
-        progress: &mut ReconcileProgress,
+        record_progress: impl FnOnce(&mut Txn<'_>) -> Result<()>,
     ) -> Result<Vec<CatalogChange>> {
-        progress.folder = Some(folder.0);
         let _store_guard = self.store_lock.lock();
 
         let mut update = ServerUpdate {
@@ -254,7 +218,6 @@ impl Mirror {
                 ..
             }) => {
                 if let KnownEntries::UpTo(last) = &coverage {
-                    progress.last_name = Some(last.as_bytes().to_vec());
                     let stored_coverage = self.store.known_entries(folder)?;
                     if stored_coverage.covers(last) {
                         coverage = stored_coverage;
@@ -277,9 +240,6 @@ impl Mirror {
                 }
             }
         }
-        update
-            .records
-            .push(ReconcileProgress::record(Some(progress)));
 
         // Mark the listed nodes as stale, so that the server's state wins even if it is older.
         let listed = update.changes.iter().filter_map(|change| match change {
@@ -290,6 +250,7 @@ impl Mirror {
         });
         let listed: Vec<NodeId> = listed.collect();
         self.store_server_state(update, |txn| {
+            record_progress(txn)?;
             listed.into_iter().try_for_each(|id| mark_stale(txn, id))
         })
     }
@@ -315,13 +276,7 @@ impl Mirror {
             changes: remote_changes,
             records,
         };
-        self.store_server_state(update, |txn| {
-            mark_stale(txn, NodeId::ROOT)?;
-            if let Some(marker) = progress.marker {
-                finish_reconcile(txn, marker)?;
-            }
-            Ok(())
-        })
+        self.store_server_state(update, |txn| mark_stale(txn, NodeId::ROOT))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The persisted progress of reconciling a mirror with its server.
 
-use crate::outbox::{ReconcileMarker, keys};
+use crate::outbox::keys;
 use larder_core::{NodeId, Result};
 use larder_store::Op;
 use larder_store::catalog::{Catalog, RawTable};
@@ -10,12 +10,8 @@ use std::collections::VecDeque;
 /// The progress of a reconciliation, stored as JSON.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct ReconcileProgress {
-    /// The reconciliation request that this comparison satisfies. `None` if the server had not yet
-    /// received all the changes that the request depends on.
-    #[serde(rename = "doubt")]
-    pub(super) marker: Option<ReconcileMarker>,
-    /// The server's feed position when the comparison started, if the mirror should continue
-    /// following the feed from there.
+    /// The server's feed position when the comparison started, from which the mirror continues
+    /// to follow the feed.
     pub(super) cursor: Option<Vec<u8>>,
     /// The feed position after the newest changes that had been acknowledged when the comparison
     /// started. Only set along with `cursor`.

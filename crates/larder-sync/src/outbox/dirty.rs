@@ -1,7 +1,9 @@
 //! Dirty flags for the names and nodes that outbox entries touch. While a name or node is dirty,
-//! the server's state for it is ignored.
+//! the server's state for it cannot be applied. The flag records such an update, and the item
+//! becomes [`outdated`] when the flag is cleared.
 
-use super::{keys, known_entries};
+use super::keys;
+use super::outdated::{self, Item};
 use larder_core::{Location, Name, NodeId, OutboxStep, Result};
 use larder_store::kv_catalog::{Txn, encode};
 use serde::{Deserialize, Serialize};
@@ -35,8 +37,8 @@ pub(super) fn mark_all(txn: &mut Txn<'_>, steps: &[OutboxStep], number: u64) -> 
 pub(super) fn unmark_all(txn: &mut Txn<'_>, steps: &[OutboxStep]) -> Result<()> {
     for step in steps {
         let touched = step.touched();
-        for (parent, name) in &touched.names {
-            unmark(txn, keys::dirty_name(*parent, name))?;
+        for location in &touched.names {
+            unmark_name(txn, location)?;
         }
         for id in touched.nodes {
             unmark_node(txn, id)?;
@@ -103,22 +105,38 @@ fn is_dirty(txn: &mut Txn<'_>, key: Vec<u8>) -> Result<bool> {
     Ok(true)
 }
 
-/// Unmarks the name of a deleted draft, or of a file that was removed before it was sent. If an
-/// update from the server was ignored while the name was dirty, the folder will be listed again.
-pub(super) fn unmark_name(txn: &mut Txn<'_>, (parent, name): &Location) -> Result<()> {
-    let has_missed_update = unmark(txn, keys::dirty_name(*parent, name))?;
-    if has_missed_update {
-        known_entries::mark_outdated(txn, *parent)
-    } else {
-        Ok(())
+/// Has `item` fetched from the server as soon as it is not dirty.
+pub(crate) fn request_refresh(txn: &mut Txn<'_>, item: &Item) -> Result<()> {
+    let key = match item {
+        Item::Name((parent, name)) => keys::dirty_name(*parent, name),
+        Item::Node(id) => keys::dirty_node(*id),
+        Item::Folder(id) | Item::Tree(id) => return request_refresh_after(txn, *id, item),
+    };
+    let is_noted_in_flag = is_dirty(txn, key)?;
+    if !is_noted_in_flag {
+        outdated::add(txn, item);
     }
+    Ok(())
 }
 
-/// Like `unmark_name`, for a name in an entry that will never be sent. The name is then marked
-/// again, because removing the entry from the outbox unmarks all of the entry's names.
-pub(super) fn release_name(txn: &mut Txn<'_>, location: &Location) -> Result<()> {
-    unmark_name(txn, location)?;
-    mark_draft(txn, location)
+/// Has `item` fetched from the server as soon as the node `id` is not dirty.
+pub(super) fn request_refresh_after(txn: &mut Txn<'_>, id: NodeId, item: &Item) -> Result<()> {
+    if is_node_dirty(txn, id)? {
+        outdated::wait_for(txn, id, item);
+    } else {
+        outdated::add(txn, item);
+    }
+    Ok(())
+}
+
+/// Takes one step, or a draft, off the flag of a name.
+pub(super) fn unmark_name(txn: &mut Txn<'_>, location: &Location) -> Result<()> {
+    let (parent, name) = location;
+    let has_missed_update = unmark(txn, keys::dirty_name(*parent, name))?;
+    if has_missed_update {
+        outdated::add(txn, &Item::Name(location.clone()));
+    }
+    Ok(())
 }
 
 /// Records that a node's version cannot be compared with the server's, so that the server's next
@@ -142,7 +160,11 @@ pub(super) fn take_stale_mark(txn: &mut Txn<'_>, id: NodeId) -> Result<bool> {
 }
 
 fn unmark_node(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
-    unmark(txn, keys::dirty_node(id))?;
+    let has_missed_update = unmark(txn, keys::dirty_node(id))?;
+    if has_missed_update {
+        outdated::add(txn, &Item::Node(id));
+        outdated::release(txn, id)?;
+    }
     if node_flag(txn, id)?.is_none() {
         mark_stale(txn, id)?;
     }
@@ -151,7 +173,7 @@ fn unmark_node(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
 
 /// Decrements a dirty flag. Returns true if that cleared the flag and a server update had been
 /// ignored.
-pub(super) fn unmark(txn: &mut Txn<'_>, key: Vec<u8>) -> Result<bool> {
+fn unmark(txn: &mut Txn<'_>, key: Vec<u8>) -> Result<bool> {
     let Some(mut flag) = read_flag(txn, &key)? else {
         return Ok(false);
     };

@@ -220,7 +220,6 @@ pub(super) fn cancel_creation(txn: &mut Txn<'_>, creation: Vec<QueuedEntry>) -> 
     for entry in creation {
         let [step] = &entry.steps[..] else { continue };
         for location in step.touched().names {
-            dirty::release_name(txn, &location)?;
             folders.insert(location.0);
         }
 

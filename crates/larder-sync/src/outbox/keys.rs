@@ -12,6 +12,8 @@
 //! | `u`, node id (8 bytes) | the server's ctime of a node with local changes |
 //! | `s`, node id (8 bytes) | a file's number of local names minus its link count |
 //! | `U`, node id (8 bytes) | empty; the node's version cannot be compared with the server's |
+//! | `R`, `Item` | the progress of fetching an outdated item |
+//! | `W`, node id (8 bytes), `Item` | empty; the outdated item waits for the node's changes |
 //!
 //! Everything else is stored in raw records, keyed by node id in `Mirror` and `Removals`, and by
 //! name in `PushState`.
@@ -26,6 +28,8 @@ const DIRTY_NAMES: &[u8] = b"l";
 const SERVER_CTIMES: &[u8] = b"u";
 const EXCESS_NAMES: &[u8] = b"s";
 const UNORDERED_VERSIONS: &[u8] = b"U";
+pub(super) const DUE_ITEMS: &[u8] = b"R";
+const WAITING_ITEMS: &[u8] = b"W";
 
 /// Record key for the id range of new nodes.
 pub(crate) const ID_RANGE: &[u8] = b"range";
@@ -41,8 +45,8 @@ pub(crate) const GROWTH: &[u8] = b"growth";
 pub(crate) const SERVER_SPACE: &[u8] = b"server-space";
 /// Record key for the progress of reconciliation, in JSON.
 pub(crate) const RECONCILE_PROGRESS: &[u8] = b"comparing";
-/// Record key for the newest `ReconcileMarker`, in JSON.
-pub(super) const RECONCILE_MARKER: &[u8] = b"doubt";
+/// Record key with which older builds noted that any part of the mirror may be outdated.
+pub(super) const ALL_OUTDATED: &[u8] = b"doubt";
 /// Record key for the numbers of the entries that were skipped when later ones were claimed for
 /// sending, and can therefore still be modified. Stored in JSON.
 pub(super) const OPEN_NUMBERS: &[u8] = b"kept-back";
@@ -89,6 +93,10 @@ pub(super) fn excess_names(id: NodeId) -> Vec<u8> {
 
 pub(super) fn unordered_version(id: NodeId) -> Vec<u8> {
     [UNORDERED_VERSIONS, &id.0.to_be_bytes()].concat()
+}
+
+pub(super) fn items_waiting_for(id: NodeId) -> Vec<u8> {
+    [WAITING_ITEMS, &id.0.to_be_bytes()].concat()
 }
 
 /// Returns the number or id that follows the prefix of a key.

@@ -7,6 +7,7 @@
 //! `larder-store/src/catalog/entry_ops.rs` converts steps back into operations, so a new kind of
 //! step needs changes in both places.
 
+use super::outdated::Item;
 use super::queue::QueueState;
 use super::{
     conflicts, dirty, file_removal, keys, known_entries, link_counts, queue, rewrite, versions,
@@ -15,7 +16,7 @@ use larder_core::{
     Error, Location, MAX_CREATE_XATTRS_BYTES, ManifestRoot, Node, NodeId, NodeWithXattrs,
     OutboxStep, Result,
 };
-use larder_store::catalog::{Op, Unlink, is_backup_name};
+use larder_store::catalog::{Op, RawTable, Unlink, is_backup_name};
 use larder_store::kv_catalog::Txn;
 
 /// Names and values of extended attributes.
@@ -78,9 +79,9 @@ pub(crate) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
             dirty::mark_draft(txn, &location)?;
         }
         Some(Creation::Published(id)) => {
-            let (parent, name) = queue_creation(txn, id)?;
+            let location = queue_creation(txn, id)?;
             // Release the draft's mark. The new entry keeps the name dirty from now on.
-            dirty::unmark(txn, keys::dirty_name(parent, &name))?;
+            dirty::unmark_name(txn, &location)?;
         }
         Some(Creation::Immediate(id)) => {
             queue_creation(txn, id)?;
@@ -366,7 +367,6 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
         node: new_node.clone(),
     };
     queue::append_as(txn, entry.op_id, vec![create])?;
-    dirty::release_name(txn, &from)?;
     queue::dequeue(txn, entry)?;
 
     let (old_folder, _) = from;
@@ -392,6 +392,14 @@ pub(crate) fn start_session(txn: &mut Txn<'_>, session_id: u64) -> Result<()> {
             ..state
         },
     );
+
+    if txn
+        .record(RawTable::PushState, keys::ALL_OUTDATED)?
+        .is_some()
+    {
+        dirty::request_refresh(txn, &Item::Tree(NodeId::ROOT))?;
+        txn.set_record(RawTable::PushState, keys::ALL_OUTDATED, None)?;
+    }
 
     // On a device, only files can be drafts.
     for Node {

@@ -10,7 +10,7 @@
 //! - `queue` stores the entries, and `dirty` flags the names and nodes that they touch.
 //! - `server_state` applies the server's state to everything that is not dirty. `link_counts` and
 //!   `times` track where nodes differ from the server's, and `known_entries` tracks how much of
-//!   each folder is known.
+//!   each folder is known. `outdated` lists the updates that could not be applied.
 //! - `rewrite` replaces an entry after a rejection, and `conflicts` shares conflict records.
 //! - `hooks` reacts to the catalog's internal changes, and `keys` defines the storage layout.
 //!
@@ -24,6 +24,7 @@ pub(crate) mod keys;
 mod known_entries;
 mod link_counts;
 mod local;
+pub(crate) mod outdated;
 pub(crate) mod pauses;
 mod queue;
 mod rewrite;
@@ -32,11 +33,11 @@ mod times;
 mod versions;
 
 pub(crate) use conflicts::{mark_revived_step, redacted};
-pub(crate) use dirty::mark_stale;
+pub(crate) use dirty::{mark_stale, request_refresh};
 pub(crate) use known_entries::KnownEntries;
 pub(crate) use local::{apply as apply_local, start_session};
 pub use queue::QueueState;
-pub(crate) use queue::{ReconcileMarker, acknowledge, finish_reconcile};
+pub(crate) use queue::acknowledge;
 pub(crate) use rewrite::{FollowUp, give_up_version, hold, record_sent};
 pub use rewrite::{Redirect, Rewrite};
 pub use server_state::apply_remote;
@@ -50,6 +51,7 @@ use larder_store::catalog::{PAGE_SIZE, RawTable, paginate};
 use larder_store::kv::KeyValue;
 use larder_store::kv_catalog::{OUTBOX_PREFIX, Transactional, Txn};
 use larder_store::{Catalog, Commit, Committed, Durability};
+use outdated::DueItem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -225,12 +227,15 @@ impl MirrorStore {
         )
     }
 
-    /// Returns the newest reconciliation request.
-    pub(crate) fn latest_reconcile_marker(&self) -> Result<ReconcileMarker> {
-        keys::from_json(
-            self.catalog
-                .record(RawTable::PushState, keys::RECONCILE_MARKER)?,
-        )
+    /// Returns up to `limit` items that have to be fetched from the server.
+    pub(crate) fn due_items(&self, limit: usize) -> Result<Vec<DueItem>> {
+        let pairs = self.catalog.pairs(keys::DUE_ITEMS, None, limit)?;
+        pairs.iter().map(DueItem::parse).collect()
+    }
+
+    /// Returns true if [`Mirror::refresh_some`](crate::Mirror::refresh_some) has work to do.
+    pub fn needs_refresh(&self) -> Result<bool> {
+        Ok(!self.due_items(1)?.is_empty())
     }
 
     /// Returns how much of a folder's contents is known.

@@ -3,6 +3,7 @@
 //!
 //! An entry is *open*, and can be modified, until it is *claimed* for sending.
 
+use super::outdated::{self, Item};
 use super::versions::{self, EntryTrailer, Fate};
 use super::{dirty, keys};
 use larder_core::{OpId, OutboxStep, QueuedEntry, Result};
@@ -25,23 +26,6 @@ pub struct QueueState {
     /// Entries numbered below this may have reached the server, and are no longer modified.
     #[serde(rename = "sent")]
     pub sealed_below: u64,
-    /// Whether the mirror must be reconciled with the server once the current entries have been
-    /// sent. Set when an entry is rejected, or when a server update to a name is skipped because a
-    /// local change is pending.
-    #[serde(rename = "in_doubt")]
-    pub needs_reconcile: bool,
-}
-
-/// A reconciliation request, which marks a point at which the mirror may have diverged from the
-/// server.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ReconcileMarker {
-    /// Increases with each new request.
-    count: u64,
-    /// Entries numbered below this must be sent before reconciling. Until then, the server's state
-    /// is ignored for the names and nodes that they touch.
-    #[serde(rename = "before")]
-    pub(crate) wait_for_entries_below: u64,
 }
 
 /// Decodes the entries from a scan of the outbox.
@@ -146,55 +130,16 @@ pub(super) fn dequeue(txn: &mut Txn<'_>, entry: QueuedEntry) -> Result<()> {
 }
 
 /// Removes an entry that the server has applied, if it still exists, and releases its dirty flags
-/// so that the server's state applies again.
+/// so that the server's state applies again. The same commit must apply the server's response.
 pub(crate) fn acknowledge(txn: &mut Txn<'_>, number: u64) -> Result<()> {
-    match get_entry(txn, number)? {
-        Some(entry) => dequeue(txn, entry),
-        None => Ok(()),
-    }
-}
-
-/// Requests reconciliation, because the mirror may have diverged from the server.
-pub(super) fn request_reconcile(txn: &mut Txn<'_>) -> Result<()> {
-    let state = queue_state(txn)?;
-    let latest = latest_reconcile_marker(txn)?;
-    let marker = ReconcileMarker {
-        count: latest.count + 1,
-        wait_for_entries_below: state.next_number,
+    let Some(entry) = get_entry(txn, number)? else {
+        return Ok(());
     };
-    txn.set_record(
-        RawTable::PushState,
-        keys::RECONCILE_MARKER,
-        Some(keys::to_json(&marker)),
-    )?;
+    let described: Vec<Item> = Item::touched_by(&entry.steps).collect();
 
-    if !state.needs_reconcile {
-        save_queue_state(
-            txn,
-            QueueState {
-                needs_reconcile: true,
-                ..state
-            },
-        );
-    }
-    Ok(())
-}
-
-fn latest_reconcile_marker(txn: &Txn<'_>) -> Result<ReconcileMarker> {
-    keys::from_json(txn.record(RawTable::PushState, keys::RECONCILE_MARKER)?)
-}
-
-/// Clears a reconciliation request, unless a newer one has been made.
-pub(crate) fn finish_reconcile(txn: &mut Txn<'_>, marker: ReconcileMarker) -> Result<()> {
-    let state = queue_state(txn)?;
-    if state.needs_reconcile && latest_reconcile_marker(txn)? == marker {
-        save_queue_state(
-            txn,
-            QueueState {
-                needs_reconcile: false,
-                ..state
-            },
-        );
+    dequeue(txn, entry)?;
+    for item in &described {
+        outdated::remove(txn, item)?;
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Rewrites outbox entries, either to coalesce them with later changes or to replace them after a
 //! rejection.
 
+use super::outdated::Item;
 use super::queue::QueueState;
 use super::{
     conflicts, dirty, file_removal, keys, known_entries, queue, server_state, times, versions,
@@ -73,13 +74,12 @@ impl Rewrite {
             records,
         } = self;
 
-        // Append first, so that the reconciliation after this rewrite waits for the new entries.
         for step in appended {
             queue::append(txn, vec![step])?;
         }
 
-        // Rewrite the steps next, because folders may be merged into a folder that those steps
-        // create.
+        // Rewrite the steps before merging, because folders may be merged into a folder that
+        // those steps create.
         rewrite(txn, number, steps)?;
         for (from, to) in merged {
             merge_queued(txn, number, from, *to)?;
@@ -124,7 +124,7 @@ impl FollowUp {
         for record in self.records {
             conflicts::apply_record(txn, record, None)?;
         }
-        queue::request_reconcile(txn)
+        Ok(())
     }
 }
 
@@ -197,7 +197,11 @@ pub(crate) fn give_up_version(txn: &mut Txn<'_>, number: u64) -> Result<()> {
 fn rewrite(txn: &mut Txn<'_>, number: u64, steps: Vec<OutboxStep>) -> Result<()> {
     let entry = queue::get_entry(txn, number)?
         .ok_or_else(|| Error::not_found(format!("outbox entry {number} not found")))?;
-    queue::request_reconcile(txn)?;
+
+    // The mirror shows the result of the old steps, which the server will never confirm.
+    for item in Item::touched_by(&entry.steps) {
+        dirty::request_refresh(txn, &item)?;
+    }
     // Another client changed these nodes, so from now on their times come from the server.
     for id in entry.steps.iter().flat_map(|step| step.touched().nodes) {
         times::forget_server_ctime(txn, id)?;
@@ -508,6 +512,7 @@ fn merge_queued(txn: &mut Txn<'_>, number: u64, from: NodeId, to: NodeWithXattrs
     let id = to.node.id;
     server_state::apply_node(txn, to)?;
     known_entries::mark_merged(txn, id)?;
+    dirty::request_refresh(txn, &Item::Folder(id))?;
 
     let mut later = LaterEntries::touching(from, number, txn)?;
     while let Some(entry) = later.next(txn)? {

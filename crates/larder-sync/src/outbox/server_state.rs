@@ -2,9 +2,10 @@
 //! local changes.
 //!
 //! `dirty` tracks those changes. A node with local changes keeps its last name even if the server
-//! has removed it, and the mirror is then reconciled with the server later.
+//! has removed it, and the name is then fetched again later.
 
-use super::{conflicts, dirty, file_removal, keys, known_entries, link_counts, queue, times};
+use super::outdated::Item;
+use super::{conflicts, dirty, file_removal, keys, known_entries, link_counts, times};
 use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeWithXattrs, Result};
 use larder_device_proto::RemoteChange;
 use larder_drive::conflict::CONFLICT_XATTR;
@@ -13,7 +14,7 @@ use larder_store::catalog::{CatalogChange, RawTable, is_backup_name};
 use larder_store::kv_catalog::Txn;
 
 /// Maximum number of nodes under a restored folder that one commit marks as stale, about 10 MB.
-/// Beyond this, the whole mirror is reconciled instead.
+/// Beyond this, the folder's tree is fetched again instead.
 const MAX_STALE_NODES: usize = 30_000;
 
 /// Applies a change from the server. Node versions older than the stored one are ignored, as are
@@ -106,9 +107,8 @@ fn update_node(txn: &mut Txn<'_>, before: &Node, remote: NodeWithXattrs) -> Resu
     if is_restored {
         mark_tree_stale(txn, node.id)?;
         if node.was_purged_since(before) {
-            // Request reconciliation, because lookups would find purged names until the folder is
-            // listed again.
-            queue::request_reconcile(txn)?;
+            // Lookups would find purged names until the folder is listed again.
+            dirty::request_refresh(txn, &Item::Tree(node.id))?;
         }
     }
     Ok(())
@@ -142,7 +142,7 @@ fn mark_tree_stale(txn: &mut Txn<'_>, top: NodeId) -> Result<()> {
     while let Some(folder) = folders.pop() {
         let names = txn.names_in(folder, budget + 1)?;
         if names.len() > budget {
-            return queue::request_reconcile(txn);
+            return dirty::request_refresh(txn, &Item::Tree(top));
         }
         budget -= names.len();
 
@@ -158,7 +158,7 @@ fn mark_tree_stale(txn: &mut Txn<'_>, top: NodeId) -> Result<()> {
 
         // The server cannot list a folder with local changes until it has received those changes.
         match dirty::node_flag(txn, folder)? {
-            Some(_) => queue::request_reconcile(txn)?,
+            Some(_) => dirty::request_refresh(txn, &Item::Folder(folder))?,
             None => known_entries::mark_outdated(txn, folder)?,
         }
     }
@@ -265,7 +265,7 @@ fn apply_name(
     let is_dirty = dirty::is_node_dirty(txn, id)?;
     if is_dirty {
         if keeps_local_name(txn, &updated)? {
-            return queue::request_reconcile(txn);
+            return dirty::request_refresh_after(txn, id, &Item::Name((parent, name)));
         }
         move_dirty_node(txn, &updated, (parent, name.clone()))?;
     }
@@ -292,11 +292,11 @@ fn apply_name_removal(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId)
             // A file that had several names may still be recorded under another one.
             txn.save(&Node {
                 parent,
-                name: Some(name),
+                name: Some(name.clone()),
                 ..node
             });
         }
-        return queue::request_reconcile(txn);
+        return dirty::request_refresh_after(txn, id, &Item::Name((parent, name)));
     }
     drop_name(txn, parent, name, id)
 }
@@ -416,7 +416,14 @@ fn apply_gone(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
     let Some(mut node) = txn.find_node(id)? else {
         return Ok(());
     };
-    if node.nlink == 0 || node.id == NodeId::ROOT || dirty::is_node_dirty(txn, id)? {
+    if node.nlink == 0 || node.id == NodeId::ROOT {
+        return Ok(());
+    }
+    if dirty::is_node_dirty(txn, id)? {
+        // The local changes may bring the folder back, but not necessarily with the same contents.
+        if node.is_folder() {
+            dirty::request_refresh(txn, &Item::Tree(id))?;
+        }
         return Ok(());
     }
 

@@ -450,15 +450,7 @@ impl PushTask {
             StepOutcome::Idle => {
                 self.state.lock().stall = None;
                 self.wakeup.notify_all();
-
-                // A reconciliation that could not start yet gets no notification when it can.
-                let queue = self.mirror.queue_state();
-                let waits_for_resume = !uploader.paused.waiting.is_empty();
-                if waits_for_resume || queue.is_ok_and(|queue| !queue.needs_reconcile) {
-                    Wait::Change(None)
-                } else {
-                    Wait::Change(Some(now + RECHECK_INTERVAL))
-                }
+                Wait::Change(None)
             }
             StepOutcome::Paused => {
                 if let Err(reason) = self.chunk_upload.check_pause() {

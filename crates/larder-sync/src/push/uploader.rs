@@ -9,7 +9,6 @@ use super::chunk_upload::ChunkUploader;
 use super::entry_facts::{changed_folders, contents};
 use super::paused::PausedEntries;
 use super::uploads::Uploads;
-use crate::outbox::ReconcileMarker;
 use crate::{ConflictPolicy, LabelFn, Mirror, MirrorPush, ResolveOptions, RetryStage, SyncDeps};
 use larder_core::{ChunkId, Error, ErrorKind, QueuedEntry, Result};
 use larder_device_proto::{MAX_PUSH_ENTRIES, PushRejection, RemoteChange};
@@ -82,8 +81,6 @@ pub struct Uploader {
     pub uploads: Arc<Uploads>,
     /// The entries that the last batch has left out because of a pause.
     pub(super) paused: PausedEntries,
-    /// The last reconciliation request that did not wait for the paused entries.
-    reconciled_early: ReconcileMarker,
     pub(super) chunk_upload: Arc<ChunkUploader>,
     pub(super) mirror: Arc<Mirror>,
     pub(super) resolutions: Arc<Mutex<Resolutions>>,
@@ -124,7 +121,6 @@ impl Uploader {
             chunk_upload: Arc::new(ChunkUploader::new(drive, origin, uploads.clone())),
             uploads,
             paused: PausedEntries::default(),
-            reconciled_early: ReconcileMarker::default(),
             mirror,
             resolutions: Arc::new(Mutex::new(Resolutions {
                 policy,
@@ -161,7 +157,7 @@ impl Uploader {
         &self.chunk_upload.drive
     }
 
-    /// Sends one request if the schedule allows it, then advances any pending reconciliation.
+    /// Sends one request if the schedule allows it, then refreshes some outdated items.
     pub fn step(&mut self, now: Instant) -> StepOutcome {
         self.now = Tick(0).after(now.saturating_duration_since(self.started_at));
         self.now_set_at = Instant::now();
@@ -219,13 +215,13 @@ impl Uploader {
             StepOutcome::Sent => {
                 // Pushing takes priority. Once the outbox is idle, this is retried and its error is
                 // reported.
-                if let Err(error) = self.mirror.reconcile_some() {
-                    tracing::debug!(%error, "reconciling failed; retrying later");
+                if let Err(error) = self.mirror.refresh_some() {
+                    tracing::debug!(%error, "refreshing failed; retrying later");
                 }
             }
             StepOutcome::Idle | StepOutcome::Deferred(_) => {
-                let is_reconciled = self.reconcile_some(&outcome)?;
-                if !is_reconciled {
+                let is_current = self.mirror.refresh_some()?;
+                if !is_current {
                     // Count this as progress, so that the next step follows without a delay.
                     return Ok(StepOutcome::Sent);
                 }
@@ -238,19 +234,6 @@ impl Uploader {
             _ => {}
         }
         Ok(outcome)
-    }
-
-    /// Advances a reconciliation without waiting for paused entries, which may stay for weeks.
-    fn reconcile_some(&mut self, outcome: &StepOutcome) -> Result<bool> {
-        if self.paused.waiting.is_empty() || !matches!(outcome, StepOutcome::Idle) {
-            return self.mirror.reconcile_some();
-        }
-        let marker = self.mirror.store.latest_reconcile_marker()?;
-        let is_done = self
-            .mirror
-            .advance_reconcile(marker != self.reconciled_early)?;
-        self.reconciled_early = marker;
-        Ok(is_done)
     }
 
     /// Returns the time until the schedule has something to do.

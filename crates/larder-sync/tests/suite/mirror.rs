@@ -534,6 +534,7 @@ fn names_stay_known_offline_after_drafts_are_removed() {
         (ErrorKind::NotFound, 0)
     );
     server.is_unreachable.store(false, Ordering::Relaxed);
+    assert!(device.refresh_some());
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
 }
 

@@ -750,6 +750,7 @@ fn renaming_a_new_file_reveals_the_remote_file_it_hid() {
     device
         .rename((ROOT, "part"), (ROOT, "whole"))
         .expect("the file is renamed");
+    assert!(device.refresh_some());
     assert_eq!(device.lookup(ROOT, "part"), theirs);
     device.settle();
     assert_eq!(tree(&server.catalog), tree(&device.mirror));

@@ -234,16 +234,14 @@ impl Device {
                 .rewrite(rewritten, changes)
                 .expect("the entry is rewritten");
         }
-        self.reconcile_some();
+        self.refresh_some();
         !entries.is_empty()
     }
 
-    /// Reconciles one more batch with the server. Returns true if there is nothing more to do for
+    /// Refreshes one more batch of outdated items. Returns true if there is nothing more to do for
     /// now.
-    pub fn reconcile_some(&self) -> bool {
-        self.mirror
-            .reconcile_some()
-            .expect("the batch is reconciled")
+    pub fn refresh_some(&self) -> bool {
+        self.mirror.refresh_some().expect("the batch is refreshed")
     }
 
     /// Pushes the whole outbox.
@@ -256,18 +254,10 @@ impl Device {
         );
     }
 
-    /// Pushes the whole outbox, finishes reconciling and applies the change feed.
+    /// Pushes the whole outbox, refreshes the outdated items and applies the change feed.
     pub fn settle(&self) {
         self.push_all();
-        while !self.reconcile_some() {}
-        assert!(
-            !self
-                .mirror
-                .queue_state()
-                .expect("outbox is readable")
-                .needs_reconcile,
-            "everything is sent and reconciled"
-        );
+        while !self.refresh_some() {}
         follow(&self.mirror);
     }
 

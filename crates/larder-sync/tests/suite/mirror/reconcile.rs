@@ -1,10 +1,11 @@
-//! Tests that after a rejection, the mirror is reconciled with the server page by page while local
-//! changes continue.
+//! Tests that a conflict makes the mirror fetch only what the conflict has touched, and that a
+//! reconciliation compares everything page by page.
 
 use super::device::Device;
-use super::{ROOT, name};
-use larder_core::{ErrorKind, NodeId, NodeKind};
+use super::{ROOT, name, tree};
+use larder_core::{ErrorKind, NodeId, NodeKind, Result};
 use larder_store::Op;
+use larder_store::catalog::RawTable;
 use larder_testkit::Server;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +14,7 @@ use std::sync::atomic::Ordering;
 const FOLDERS: usize = 40;
 
 /// Returns a device that needs reconciling, because its last folder has a name that the server does
-/// not have. The server lists one folder per request.
+/// not have. Its outbox has a conflict. The server lists one folder per request.
 fn device_needing_reconcile() -> (Arc<Server>, Device, NodeId) {
     let server = Server::new();
     server.tree_page_entries.store(1, Ordering::Relaxed);
@@ -58,23 +59,68 @@ fn device_needing_reconcile() -> (Arc<Server>, Device, NodeId) {
     (server, two, last_folder)
 }
 
-fn needs_reconcile(device: &Device) -> bool {
+fn needs_refresh(device: &Device) -> bool {
     device
         .mirror
-        .queue_state()
+        .store
+        .needs_refresh()
         .expect("outbox is readable")
-        .needs_reconcile
 }
 
 #[test]
-fn a_reconciliation_that_the_feed_requests_wakes_the_pusher() {
+fn a_conflict_lists_no_folder() {
+    let (server, device, last_folder) = device_needing_reconcile();
+    *server.after_listing.lock() = Some(Box::new(|_| panic!("a folder was listed")));
+    device.settle();
+
+    assert_eq!(
+        device.mirror.conflicts().expect("records are read").len(),
+        1
+    );
+    assert!(
+        device
+            .mirror
+            .local()
+            .lookup(last_folder, &name("gone"))
+            .is_ok()
+    );
+}
+
+#[test]
+fn a_name_that_a_canceled_file_has_hidden_appears_after_a_restart() -> Result<()> {
     let server = Server::new();
     let device = Device::new(&server);
-    let file = device
-        .create_node(ROOT, "file", Some(0))
-        .expect("file was created");
-    device.settle();
-    device.write(file, 1).expect("the file is written");
+    tree(&device.mirror);
+    device.create_node(ROOT, "file", Some(0))?;
+    let theirs = server.create(ROOT, "file", NodeKind::File);
+    device.follow();
+    assert!(!needs_refresh(&device), "the name is still dirty");
+
+    device.remove(ROOT, "file")?;
+    let device = Device::with_index(device.backup(), &server);
+    assert!(device.refresh_some());
+    assert_eq!(
+        device.mirror.local().lookup(ROOT, &name("file"))?.id,
+        theirs
+    );
+    Ok(())
+}
+
+/// Returns a device of an older build, whose whole tree is outdated, and its last folder.
+fn device_with_outdated_tree() -> Result<(Arc<Server>, Device, NodeId)> {
+    let (server, device, last_folder) = device_needing_reconcile();
+    device.run(Op::SetRecord {
+        table: RawTable::PushState,
+        key: b"doubt".to_vec(),
+        value: Some(b"{}".to_vec()),
+    })?;
+    let device = Device::with_index(device.backup(), &server);
+    Ok((server, device, last_folder))
+}
+
+#[test]
+fn an_update_wakes_the_pusher_while_items_are_outdated() -> Result<()> {
+    let (server, device, _) = device_with_outdated_tree()?;
     let (sender, wakeups) = std::sync::mpsc::channel();
     device
         .mirror
@@ -82,33 +128,26 @@ fn a_reconciliation_that_the_feed_requests_wakes_the_pusher() {
 
     server.remove(ROOT, "file");
     device.follow();
-    assert!(needs_reconcile(&device));
     assert_eq!(wakeups.try_recv(), Ok(()));
+    Ok(())
 }
 
 #[test]
-fn reconciling_completes_under_constant_writes() {
-    let (_server, device, last_folder) = device_needing_reconcile();
+fn refreshing_a_tree_completes_under_constant_writes() -> Result<()> {
+    let (_server, device, last_folder) = device_with_outdated_tree()?;
     let mut rounds = 0;
-    while rounds == 0 || needs_reconcile(&device) {
-        device
-            .create_node(ROOT, &format!("new {rounds}"), Some(3))
-            .expect("file was created");
-        device
-            .create_node(ROOT, &format!("more {rounds}"), Some(3))
-            .expect("file was created");
+    while needs_refresh(&device) {
+        device.create_node(ROOT, &format!("new {rounds}"), Some(3))?;
+        device.create_node(ROOT, &format!("more {rounds}"), Some(3))?;
         assert!(device.push(1));
         rounds += 1;
-        assert!(rounds < 4 * FOLDERS, "reconciling never finishes");
+        assert!(rounds < 4 * FOLDERS, "refreshing never finishes");
         assert!(
-            device.mirror.queue_state().expect("outbox is readable").len > 0,
+            device.mirror.queue_state()?.len > 0,
             "the queue is never empty"
         );
     }
-    assert!(
-        rounds > FOLDERS / 2,
-        "reconciling took several rounds: {rounds}"
-    );
+    assert!(rounds > FOLDERS / 2, "only {rounds} rounds");
     assert!(
         device
             .mirror
@@ -116,27 +155,21 @@ fn reconciling_completes_under_constant_writes() {
             .lookup(last_folder, &name("gone"))
             .is_err()
     );
+    Ok(())
 }
 
 #[test]
-fn interrupted_reconciling_resumes_where_it_stopped() {
-    let (server, device, last_folder) = device_needing_reconcile();
-    device.push_all();
-    while !device.reconcile_some() && server.request_count() == 0 {}
-    let initial_requests = server.request_count();
+fn an_interrupted_refresh_resumes_where_it_stopped() -> Result<()> {
+    let (server, device, last_folder) = device_with_outdated_tree()?;
     for _ in 0..FOLDERS / 2 {
-        assert!(!device.reconcile_some(), "more folders are left");
+        assert!(!device.refresh_some(), "more folders are left");
     }
-    let first_half_requests = server.request_count() - initial_requests;
+
     let device = Device::with_index(device.backup(), &server);
     let before = server.request_count();
-    while !device.reconcile_some() {}
-    let remaining_requests = server.request_count() - before;
-    assert!(
-        first_half_requests >= FOLDERS / 2 && remaining_requests <= FOLDERS / 2 + 4,
-        "{first_half_requests} and {remaining_requests} requests"
-    );
-    assert!(!needs_reconcile(&device));
+    while !device.refresh_some() {}
+    let requests = server.request_count() - before;
+    assert!(requests <= FOLDERS / 2 + 4, "{requests} requests");
     assert!(
         device
             .mirror
@@ -144,6 +177,7 @@ fn interrupted_reconciling_resumes_where_it_stopped() {
             .lookup(last_folder, &name("gone"))
             .is_err()
     );
+    Ok(())
 }
 
 #[test]
@@ -151,7 +185,10 @@ fn reconciling_lists_many_folders_per_request() {
     let (server, device, last_folder) = device_needing_reconcile();
     server.tree_page_entries.store(4096, Ordering::Relaxed);
     let before = server.request_count();
-    device.settle();
+    device
+        .mirror
+        .reconcile(|_| ())
+        .expect("the mirror is reconciled");
     let requests = server.request_count() - before;
     assert!(requests < FOLDERS / 2, "{requests} requests");
     assert!(
