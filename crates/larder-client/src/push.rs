@@ -8,10 +8,10 @@ use bytes::Bytes;
 use http::Method;
 use larder_core::{ChunkId, Error, ErrorKind, KeepHosted, NodeId, OutboxEntry, RANGE_BITS, Result};
 use larder_device_proto::{
-    CHUNK_ID_BYTES, Cancel, FrameHeader, HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS,
-    MAX_PUSH_BYTES, MAX_REQUEST_ENTRIES, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, PushOutcome,
-    PushRejection, WireHostedFiles, WireIdRange, WireOutboxEntry, WirePushResponse, WireRejection,
-    parse_cursor,
+    CHUNK_ID_BYTES, Cancel, FrameHeader, HostedFile, LaterConflict, MAX_HOSTED_FILES,
+    MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES, MAX_REQUEST_ENTRIES, MAX_UPLOAD_BYTES,
+    MAX_UPLOAD_CHUNKS, PushOutcome, PushRejection, WireHostedFiles, WireIdRange, WireLaterConflict,
+    WireOutboxEntry, WirePushResponse, WireRejection, parse_cursor,
 };
 
 /// Media type of IDs and chunks.
@@ -141,6 +141,24 @@ impl HttpOrigin {
             return Err(self.invalid_response("a wrong number of entries"));
         }
 
+        let mut later_conflicts = Vec::new();
+        for WireLaterConflict {
+            entry,
+            step,
+            changes,
+        } in pushed.later_conflicts
+        {
+            if !(pushed.done + 1..included).contains(&entry) {
+                return Err(self.invalid_response("a conflict of an unknown entry"));
+            }
+            let changes = changes.iter().map(decode_change).collect::<Result<_>>()?;
+            later_conflicts.push(LaterConflict {
+                entry,
+                step,
+                changes,
+            });
+        }
+
         let rejected = pushed.rejected.map(decode_rejection).transpose()?;
         let changes = pushed
             .changes
@@ -151,6 +169,7 @@ impl HttpOrigin {
         Ok(PushOutcome {
             applied: pushed.done,
             rejected,
+            later_conflicts,
             changes,
             cursor,
         })
@@ -237,7 +256,10 @@ fn parse_ids(bytes: &[u8]) -> Option<Vec<ChunkId>> {
 fn decode_rejection(wire: WireRejection) -> Result<PushRejection> {
     if wire.missing_chunks.is_empty() {
         let kind = ErrorKind::from_name(&wire.kind).unwrap_or(ErrorKind::Invalid);
-        return Ok(PushRejection::Failed(Error::new(kind, wire.message)));
+        return Ok(PushRejection::Failed(
+            Error::new(kind, wire.message),
+            wire.step,
+        ));
     }
     let id = |text: &String| blake3::Hash::from_hex(text).map(|hash| ChunkId(*hash.as_bytes()));
     let missing = wire

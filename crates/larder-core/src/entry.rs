@@ -3,6 +3,7 @@
 
 use crate::time::DAY_NS;
 use crate::{ManifestRoot, NodeId, OpId, OutboxStep, Timestamp};
+use serde::{Deserialize, Serialize};
 
 /// The maximum number of steps in an [`OutboxEntry`].
 pub const MAX_STEPS: usize = 256;
@@ -10,6 +11,32 @@ pub const MAX_STEPS: usize = 256;
 /// How far a device's ctime may be ahead of the server's clock. 24 hours is enough to tolerate a
 /// misconfigured time zone.
 pub const MAX_CLOCK_SKEW_NS: i64 = DAY_NS;
+
+/// The step of an [`OutboxEntry`] that does not fit the server's tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedStep {
+    /// The position of the step in its entry, starting at 0.
+    pub index: usize,
+    /// Why the step cannot be applied.
+    pub reason: StepFailure,
+}
+
+/// Why a step cannot be applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StepFailure {
+    /// A name or a file's content is not what the step expects.
+    Changed,
+    /// A node or folder that the step needs is not in the tree.
+    Missing,
+    /// The node to undelete is not in the history.
+    Purged,
+    /// The node to create has been created before, and has been deleted since.
+    Deleted,
+    /// Any other reason, such as a folder that would contain itself.
+    #[serde(other)]
+    Other,
+}
 
 /// An entry queued in the outbox.
 #[derive(Clone, Debug, PartialEq, Eq)]

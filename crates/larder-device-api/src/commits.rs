@@ -13,10 +13,13 @@ use crate::shared_commit::{shared_count, shared_ops};
 use crate::{Service, device_id};
 use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, response};
-use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result, Role, stop};
+use larder_core::{
+    ChunkId, Error, ErrorKind, FailedStep, NodeId, Result, Role, StepFailure, existing, stop,
+};
 use larder_device_proto::{
-    MAX_PUSH_BYTES, MAX_REQUEST_ENTRIES, MAX_SOURCES, WireChange, WireOutboxEntry, WirePushRequest,
-    WirePushResponse, WireRejection, WireStep, parse_number,
+    MAX_PUSH_BYTES, MAX_PUSH_ENTRIES, MAX_REQUEST_ENTRIES, MAX_SOURCES, WireChange,
+    WireLaterConflict, WireOutboxEntry, WirePushRequest, WirePushResponse, WireRejection, WireStep,
+    parse_number,
 };
 use larder_drive::{Actor, Drive, Frontend, is_in_tree};
 use larder_services::{Caller, ServerRole};
@@ -226,17 +229,90 @@ fn apply_entries(
         rest = remaining;
     }
 
+    let mut step = None;
+    let mut later_conflicts = Vec::new();
+    if rejected.as_ref().is_some_and(Rejection::may_be_conflict) {
+        step = drive
+            .catalog()
+            .find_failed_step(&rest[0].steps, drive.now())?;
+        // These only save requests, so damage in their folders must not fail the response.
+        let budget_bytes = RESPONSE_BUDGET_BYTES.saturating_sub(touched.bytes);
+        later_conflicts =
+            find_conflicts(drive, &entries, applied + 1, budget_bytes).unwrap_or_default();
+    }
+
     // The cursor must cover the described state, and must itself be durable, so the order matters.
     let changes = touched.changes(drive)?;
     let cursor = Some(service.encode_cursor(&drive.catalog().latest_cursor()?)?);
     drive.commits().wait_durable()?;
 
-    let rejected = rejected.map(Rejection::into_wire);
+    let rejected = rejected.map(|rejection| rejection.into_wire(step));
     Ok(WirePushResponse {
         done: applied,
         rejected,
+        later_conflicts,
         changes,
         cursor,
+    })
+}
+
+/// Returns the conflicts among the entries from index `first` on, as far as they fit in
+/// `budget_bytes`. None of the entries is applied, because programs rely on their order.
+fn find_conflicts(
+    drive: &Drive,
+    entries: &[OutboxEntry],
+    first: usize,
+    mut budget_bytes: usize,
+) -> Result<Vec<WireLaterConflict>> {
+    let catalog = drive.catalog();
+    let mut conflicts = Vec::new();
+    for (index, entry) in entries
+        .iter()
+        .enumerate()
+        .skip(first)
+        .take(MAX_PUSH_ENTRIES)
+    {
+        stop::check()?;
+        if !is_cheap_to_try(drive, entry)? {
+            continue;
+        }
+        let Some(step) = catalog.find_failed_step(&entry.steps, drive.now())? else {
+            continue;
+        };
+        // After a lost response, an entry would conflict with its own result.
+        if step.reason != StepFailure::Changed || catalog.is_applied(entry.op_id)? {
+            continue;
+        }
+
+        let mut touched = TouchedSet::default();
+        touched.add(entry);
+        let changes = touched.changes(drive)?;
+        let bytes = changes
+            .iter()
+            .filter_map(WireChange::node)
+            .map(json_bytes)
+            .sum();
+        let Some(remaining_bytes) = budget_bytes.checked_sub(bytes) else {
+            break;
+        };
+        budget_bytes = remaining_bytes;
+        conflicts.push(WireLaterConflict {
+            entry: index,
+            step,
+            changes,
+        });
+    }
+    Ok(conflicts)
+}
+
+/// Returns true if `entry` has one step, whose cost does not depend on the size of a folder.
+fn is_cheap_to_try(drive: &Drive, entry: &OutboxEntry) -> Result<bool> {
+    Ok(match &entry.steps[..] {
+        [OutboxStep::Create { .. } | OutboxStep::Content { .. }] => true,
+        [OutboxStep::Rename { node, .. } | OutboxStep::Unlink { node, .. }] => {
+            existing(drive.catalog().node(*node))?.is_some_and(|node| !node.is_folder())
+        }
+        _ => false,
     })
 }
 
@@ -256,7 +332,19 @@ impl From<Error> for Rejection {
 }
 
 impl Rejection {
-    fn into_wire(self) -> WireRejection {
+    /// Returns true if the cause may lie in the tree, unlike a lock, a full disk or missing chunks.
+    fn may_be_conflict(&self) -> bool {
+        use ErrorKind::{
+            Conflict, Exists, Invalid, IsADirectory, NotADirectory, NotEmpty, NotFound,
+        };
+        self.missing_chunks.is_empty()
+            && matches!(
+                self.error.kind(),
+                Conflict | Exists | Invalid | IsADirectory | NotADirectory | NotEmpty | NotFound
+            )
+    }
+
+    fn into_wire(self, step: Option<FailedStep>) -> WireRejection {
         let kind = match self.error.kind() {
             // Locks expire, so the device should retry.
             ErrorKind::Locked => ErrorKind::Unavailable,
@@ -272,6 +360,7 @@ impl Rejection {
         WireRejection {
             kind: kind.as_str().to_owned(),
             message: self.error.message().to_owned(),
+            step,
             missing_chunks,
         }
     }
@@ -502,11 +591,7 @@ impl TouchedSet {
             };
 
             let Some(change) = change else { continue };
-            if let WireChange::Name {
-                node: Some(node), ..
-            }
-            | WireChange::Node(node) = &change
-            {
+            if let Some(node) = change.node() {
                 bytes += json_bytes(node);
                 included.insert(node.id.clone());
             }
@@ -535,11 +620,11 @@ mod tests {
     #[test]
     fn internal_errors_are_reported_as_retryable() {
         assert_eq!(
-            Rejection::from(Error::internal("x")).into_wire().kind,
+            Rejection::from(Error::internal("x")).into_wire(None).kind,
             "unavailable"
         );
         assert_eq!(
-            Rejection::from(Error::corrupt("x")).into_wire().kind,
+            Rejection::from(Error::corrupt("x")).into_wire(None).kind,
             "corrupt"
         );
     }

@@ -31,13 +31,7 @@ pub(crate) async fn states(
         for subject in parse_request(&body)? {
             stop::check()?;
             let change = state(drive, subject)?;
-            if let WireChange::Name {
-                node: Some(node), ..
-            }
-            | WireChange::Node(node) = &change
-            {
-                bytes += json_bytes(node);
-            }
+            bytes += change.node().map_or(0, json_bytes);
             changes.push(change);
             if bytes > RESPONSE_BUDGET_BYTES {
                 break;

@@ -6,6 +6,7 @@ use crate::text::parse_number;
 use crate::{
     QuotaSpace, SplitProject, WireDeviceNews, WireEntry, WireLock, WireNode, WireOutboxEntry,
 };
+use larder_core::FailedStep;
 use larder_core::Result;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -76,6 +77,17 @@ pub enum WireChange {
     Node(Box<WireNode>),
     /// The id of a node whose last name was removed, as a decimal string.
     Gone(String),
+}
+
+impl WireChange {
+    /// Returns the node whose state the change includes.
+    pub fn node(&self) -> Option<&WireNode> {
+        match self {
+            Self::Name { node, .. } => node.as_deref(),
+            Self::Node(node) => Some(node),
+            Self::Gone(_) => None,
+        }
+    }
 }
 
 /// One page of the change feed.
@@ -186,6 +198,9 @@ pub struct WirePushResponse {
     /// Why the next entry was rejected, or `None` if all were applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejected: Option<WireRejection>,
+    /// Further conflicts, in the order of their entries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub later_conflicts: Vec<WireLaterConflict>,
     /// The current state of everything touched by the applied entries and the rejected entry.
     pub changes: Vec<WireChange>,
     /// A change feed position after the applied entries. If none were applied, it only identifies
@@ -236,9 +251,23 @@ pub struct WireRejection {
     pub kind: String,
     /// A human-readable message.
     pub message: String,
+    /// The step that does not fit the server's tree.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<FailedStep>,
     /// The hex ids of chunks that the entry needs but the server does not have.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_chunks: Vec<String>,
+}
+
+/// The JSON form of a [`LaterConflict`](crate::LaterConflict).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WireLaterConflict {
+    /// The position of the entry in the request.
+    pub entry: usize,
+    /// The step that expects another name or content.
+    pub step: FailedStep,
+    /// The current state of everything that the entry touches.
+    pub changes: Vec<WireChange>,
 }
 
 /// A range of node ids allocated to a device.

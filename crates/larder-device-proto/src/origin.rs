@@ -6,8 +6,8 @@
 use crate::{Cancel, FileChunk, HostedFile, RemoteLock, RulesRecord, SendingPause, WantedSlices};
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Cursor, DrivePath, Error, KeepHosted, Location, Name, NodeId, NodeWithXattrs,
-    OutboxEntry, Result,
+    ChunkId, Cursor, DrivePath, Error, FailedStep, KeepHosted, Location, Name, NodeId,
+    NodeWithXattrs, OutboxEntry, Result,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -147,6 +147,8 @@ pub struct PushOutcome {
     /// Why the next entry was rejected. `None` if all entries were applied, or if the rest need
     /// another request.
     pub rejected: Option<PushRejection>,
+    /// Further conflicts, in the order of their entries. The list may be incomplete.
+    pub later_conflicts: Vec<LaterConflict>,
     /// The current state of everything touched by the applied entries and the rejected entry.
     pub changes: Vec<RemoteChange>,
     /// A change feed position after the applied entries. If none were applied, it only identifies
@@ -160,8 +162,20 @@ pub enum PushRejection {
     /// The entry refers to chunks that the server does not have. These chunks must be uploaded
     /// first.
     MissingChunks(Vec<ChunkId>),
-    /// A precondition failed, or the operation is not possible.
-    Failed(Error),
+    /// A precondition failed, or the operation is not possible. There is no step if the cause
+    /// lies outside the entry, such as a lock or a quota.
+    Failed(Error, Option<FailedStep>),
+}
+
+/// An entry behind the rejected one that would be rejected too, if it were sent on its own.
+#[derive(Debug)]
+pub struct LaterConflict {
+    /// The position of the entry in the request.
+    pub entry: usize,
+    /// The step that expects another name or content.
+    pub step: FailedStep,
+    /// The current state of everything that the entry touches.
+    pub changes: Vec<RemoteChange>,
 }
 
 /// A project on a server, as seen from a device.

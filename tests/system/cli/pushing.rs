@@ -161,7 +161,7 @@ fn rejection_names_the_entry_and_the_reason() {
     let pushed = ann
         .push(&[folder(1, "one"), folder(2, "taken"), folder(3, "three")])
         .expect("the server responds");
-    let Some(PushRejection::Failed(error)) = &pushed.rejected else {
+    let Some(PushRejection::Failed(error, _)) = &pushed.rejected else {
         panic!("{pushed:?}")
     };
     assert_eq!((pushed.applied, error.kind()), (1, ErrorKind::Exists));

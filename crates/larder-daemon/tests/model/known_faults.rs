@@ -5,9 +5,7 @@
 use crate::History;
 use crate::generator::FIRST_STEP;
 use crate::operation::User::{Anna, Ben};
-use crate::operation::{
-    Client, Command, DesktopAction, Edit, LaptopEvent, Operation, SaveStyle, Step,
-};
+use crate::operation::{Client, Command, Edit, LaptopEvent, Operation, SaveStyle, Step};
 use crate::oracle::Invariant::{self, *};
 use crate::stories::{rename, sync, tell, trash, write};
 use crate::world::World;
@@ -51,11 +49,6 @@ const SIGNATURES: &[Signature] = &[
         name: "move of a revived folder",
         invariants: &[AllSentIsTrue],
         kinds: &["Delete", "PushOnce", "laptop Move", "Purge"],
-    },
-    Signature {
-        name: "expired cursor in the trash",
-        invariants: &[NothingReappears],
-        kinds: &["Trash", "Compact", "EmptyTrash"],
     },
     Signature {
         name: "revived version",
@@ -232,21 +225,6 @@ fn known_fault_a_moved_folder_gets_its_purged_files_from_the_cache() {
         push_once,
         rename(Anna, "home/a/b", "home/b"),
         Operation::Server(Command::Purge("home".into())),
-    ]);
-}
-
-#[test]
-#[should_panic(expected = "expired cursor in the trash: NothingReappears")]
-fn known_fault_emptying_the_trash_after_a_compaction_brings_nothing_back() {
-    play([
-        trash(Ben, "home/x.txt"),
-        sync(Ben),
-        Operation::Server(Command::Compact),
-        write(Ben, "home/x.txt"),
-        sync(Ben),
-        save(Client::Phone(Ben), "home/x.txt", SaveStyle::InPlace),
-        trash(Ben, "home/x.txt"),
-        Operation::Desktop(Ben, DesktopAction::EmptyTrash),
     ]);
 }
 

@@ -455,3 +455,20 @@ fn freeing_does_not_make_a_new_file_look_like_a_save() {
         write(Ben, "home/z.txt"),
     ]);
 }
+
+#[test]
+fn emptying_the_trash_after_a_compaction_brings_nothing_back() {
+    check([
+        trash(Ben, "home/x.txt"),
+        sync(Ben),
+        Operation::Server(Command::Compact),
+        write(Ben, "home/x.txt"),
+        sync(Ben),
+        Operation::Edit(
+            Client::Phone(Ben),
+            Edit::Save("home/x.txt".into(), SaveStyle::InPlace),
+        ),
+        trash(Ben, "home/x.txt"),
+        Operation::Desktop(Ben, DesktopAction::EmptyTrash),
+    ]);
+}

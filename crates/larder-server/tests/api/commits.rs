@@ -751,3 +751,70 @@ fn invalid_entry_errors_name_the_field() {
         .post(&ed, "/commits", JSON, &vec![b' '; (4 << 20) + 1])
         .assert_problem(413, "invalid");
 }
+
+#[test]
+fn a_rejection_names_its_step_and_reason() {
+    let (world, ed) = world();
+    let at = |text| location(NodeId::ROOT, text);
+    let deletion = OutboxStep::Unlink {
+        at: at("old"),
+        node: NodeId(FIRST_ID),
+        was: None,
+        what: Removal::Folder,
+    };
+    push_ok(&world, &ed, &[entry(1, vec![folder(FIRST_ID, at("old"))])]);
+    push_ok(&world, &ed, &[entry(2, vec![deletion])]);
+
+    let undelete = OutboxStep::Undelete {
+        node: NodeId(999),
+        to: at("b"),
+    };
+    for (step, reason) in [
+        (folder(FIRST_ID + 2, at("a")), "changed"),
+        (
+            folder(FIRST_ID + 2, location(NodeId(FIRST_ID), "b")),
+            "missing",
+        ),
+        (undelete, "purged"),
+        (folder(FIRST_ID, at("b")), "deleted"),
+        (folder(FIRST_ID + 1, at("b")), "other"),
+    ] {
+        let steps = vec![folder(FIRST_ID + 1, at("a")), step];
+        let response = push(&world, &ed, &[entry(3, steps)]);
+        assert_eq!(
+            response["rejected"]["step"],
+            json!({ "index": 1, "reason": reason })
+        );
+    }
+}
+
+#[test]
+fn later_conflicts_are_reported_and_nothing_overtakes_a_rejection() {
+    let (world, ed) = world();
+    let mkdir = |number: u64, text| {
+        entry(
+            number.into(),
+            vec![folder(FIRST_ID + number, location(NodeId::ROOT, text))],
+        )
+    };
+    push_ok(
+        &world,
+        &ed,
+        &[mkdir(1, "a"), mkdir(2, "b"), mkdir(3, "replayed")],
+    );
+
+    let entries = [
+        mkdir(4, "a"),
+        mkdir(5, "free"),
+        mkdir(3, "replayed"),
+        mkdir(6, "b"),
+    ];
+    let response = push(&world, &ed, &entries);
+    let later = response["later_conflicts"]
+        .as_array()
+        .expect("there is a list");
+    assert_eq!((&response["done"], later.len()), (&json!(0), 1));
+    assert_eq!(later[0]["entry"], 3);
+    assert_eq!(later[0]["changes"][0]["name"]["name"], "b");
+    push_ok(&world, &ed, &[mkdir(7, "free")]);
+}

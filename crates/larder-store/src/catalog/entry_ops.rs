@@ -33,25 +33,8 @@ pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
         }
 
         let mut changes = Vec::new();
-        for step in &entry.steps {
-            if let OutboxStep::Create { node: created, .. } = step {
-                known_alive.insert(created.node.id);
-            } else if let OutboxStep::Undelete { node, .. }
-            | OutboxStep::UndeleteEmpty { node, .. } = step
-            {
-                known_alive.insert(*node);
-            }
-
-            let (preconditions, step_ops) = step_to_ops(step.clone());
-            for expect in preconditions {
-                if let Expect::Alive(id) = &expect {
-                    let is_first_check = known_alive.insert(*id);
-                    if !is_first_check {
-                        continue;
-                    }
-                }
-                ops.push(Op::Expect(expect));
-            }
+        for (preconditions, step_ops) in steps_to_ops(&entry.steps, &mut known_alive) {
+            ops.extend(preconditions.into_iter().map(Op::Expect));
             changes.extend(step_ops);
         }
         ops.extend(changes);
@@ -68,6 +51,38 @@ pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
         }
     }
     ops
+}
+
+/// Applies [`step_to_ops`] to the steps of an entry, without `Alive` checks for the nodes in
+/// `known_alive`. Adds the nodes that the steps create, restore or check to that set.
+pub(crate) fn steps_to_ops(
+    steps: &[OutboxStep],
+    known_alive: &mut HashSet<NodeId>,
+) -> Vec<(Vec<Expect>, Vec<Op>)> {
+    let mut converted = Vec::with_capacity(steps.len());
+    for step in steps {
+        if let OutboxStep::Create { node: created, .. } = step {
+            known_alive.insert(created.node.id);
+        } else if let OutboxStep::Undelete { node, .. } | OutboxStep::UndeleteEmpty { node, .. } =
+            step
+        {
+            known_alive.insert(*node);
+        }
+
+        let (preconditions, ops) = step_to_ops(step.clone());
+        let mut needed = Vec::new();
+        for expect in preconditions {
+            if let Expect::Alive(id) = &expect {
+                let is_first_check = known_alive.insert(*id);
+                if !is_first_check {
+                    continue;
+                }
+            }
+            needed.push(expect);
+        }
+        converted.push((needed, ops));
+    }
+    converted
 }
 
 /// Returns the preconditions for committing `entries` without the `later` entries of their request.

@@ -26,6 +26,7 @@ mod versioned_records;
 pub use backup_names::is_backup_name;
 pub use change::{CatalogChange, CatalogFeed, Committed};
 pub use commit::{Commit, Durability, Expect, MAX_OPS, NewNode, Op};
+pub(crate) use entry_ops::steps_to_ops;
 pub use entry_ops::{backup_preconditions, entries_to_ops, step_to_ops};
 pub use history::{
     Arrival, Author, CatalogHistory, Deleted, FormerName, OldVersion, PastChange, PastChangeKind,
@@ -51,7 +52,7 @@ pub use versioned_records::{
 };
 
 use crate::locks::LockTable;
-use larder_core::{ErrorKind, Name, Node, NodeId, OpId, Result};
+use larder_core::{Error, ErrorKind, FailedStep, Name, Node, NodeId, OpId, Result, Timestamp};
 
 /// The store for nodes, names and all other data except chunk bodies.
 ///
@@ -198,6 +199,21 @@ pub trait Catalog:
     /// # Errors
     /// `Conflict` if an [`Expect`] does not hold; the errors that each [`Op`] names; `NoSpace`.
     fn commit(&self, commit: Commit) -> Result<Committed>;
+
+    /// Returns the first step of a device's entry that would fail at the time `at`. This changes
+    /// nothing, and ignores locks and quotas.
+    ///
+    /// # Errors
+    /// `Unsupported` for a view or a mirror; errors from the index.
+    fn find_failed_step(
+        &self,
+        _steps: &[OutboxStep],
+        _at: Timestamp,
+    ) -> Result<Option<FailedStep>> {
+        Err(Error::unsupported(
+            "this catalog accepts no entries from devices",
+        ))
+    }
 
     /// Returns true if operation `id` has been applied within the retained history.
     fn is_applied(&self, id: OpId) -> Result<bool> {

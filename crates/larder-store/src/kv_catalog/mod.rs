@@ -12,6 +12,7 @@ mod counts;
 mod depth;
 pub mod documents;
 mod drafts;
+mod dry_run;
 mod expect;
 mod history;
 pub(crate) mod hosted;
@@ -48,11 +49,11 @@ use change_tokens::ChangeTokens;
 use counts::Totals;
 use history::queries;
 use larder_core::{
-    Error, ErrorKind, FIRST_TIME_BASED_ID, Name, Node, NodeContent, NodeId, NodeKind, RANGE_BITS,
-    Result, Timestamp,
+    Error, ErrorKind, FIRST_TIME_BASED_ID, FailedStep, Name, Node, NodeContent, NodeId, NodeKind,
+    OutboxStep, RANGE_BITS, Result, Timestamp,
 };
 use parking_lot::Mutex;
-use purge_list::PurgeBacklog;
+use purge_list::{PurgeBacklog, PurgeList};
 use quota::{DeletedFiles, Quota};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -397,6 +398,16 @@ impl Catalog for KvCatalog {
         self.commit_with(commit, None, &mut |txn, ops| {
             ops.into_iter().try_for_each(|op| txn.apply(op))
         })
+    }
+
+    fn find_failed_step(&self, steps: &[OutboxStep], at: Timestamp) -> Result<Option<FailedStep>> {
+        let purge_list = PurgeList::default();
+        let mut txn = Txn::new(&*self.kv, at, &purge_list, None);
+
+        // The lock keeps commits out, so that all steps see the same tree.
+        let totals = self.totals.lock();
+        txn.totals = *totals;
+        dry_run::find_failed_step(&mut txn, steps)
     }
 
     fn locks(&self) -> &LockTable {

@@ -299,7 +299,11 @@ impl<'a> Txn<'a> {
         if self.free_ids.is_empty() {
             // For a single node, a lookup is cheaper than a scan.
             let exists = self.kv.get(&keys::node(id))?.is_some();
-            self.free_ids = if exists { 0..0 } else { id.0..id.0 + 1 };
+            self.free_ids = if exists {
+                0..0
+            } else {
+                id.0..id.0.saturating_add(1)
+            };
             return Ok(exists);
         }
         if !self.free_ids.contains(&id.0) {

@@ -17,10 +17,10 @@ use super::{equivalent, local, moved_folder};
 use crate::mirror::Mirror;
 use crate::outbox::{self, MirrorStore, Redirect, Rewrite};
 use larder_core::{
-    Error, ErrorKind, ManifestRoot, Node, NodeContent, NodeId, NodeWithXattrs, QueuedEntry, Result,
-    Timestamp,
+    FailedStep, ManifestRoot, Node, NodeContent, NodeId, NodeWithXattrs, QueuedEntry, Result,
+    StepFailure, Timestamp,
 };
-use larder_device_proto::{MAX_PUSH_ENTRIES, Origin, RemoteChange};
+use larder_device_proto::{LaterConflict, MAX_PUSH_ENTRIES, Origin, RemoteChange};
 use larder_drive::conflict::{Conflict, ConflictKind, ConflictSubject};
 use larder_drive::desktop_trash::ORIGIN_XATTR;
 use larder_policy::conflict::{ConflictPolicy, Side};
@@ -111,7 +111,7 @@ impl Mirror {
     pub fn resolve(
         &self,
         entry: &QueuedEntry,
-        error: &Error,
+        failed: Option<FailedStep>,
         changes: &[RemoteChange],
         options: &ResolveOptions<'_>,
     ) -> Result<Option<Rewrite>> {
@@ -121,7 +121,9 @@ impl Mirror {
 
         let mut steps = entry.steps.clone();
         let remote = ServerState::from_changes(changes);
-        self.create_or_undelete(entry.number, &mut steps, error.kind(), &remote)?;
+        if let Some(failed) = failed {
+            self.create_or_undelete(entry.number, &mut steps, failed)?;
+        }
         let replacement = self.resolve_steps(entry.number, steps, remote, options)?;
         if options.stage == RetryStage::Recover
             && let Some(recovered) =
@@ -250,53 +252,71 @@ impl Mirror {
             }
             match page.last() {
                 Some(last) if last.number < entry.number => number = last.number + 1,
+                _ if self.only_renames_file(entry)? => {
+                    return Ok(waiting.blocks_without_folder_moves(entry));
+                }
                 _ => return Ok(waiting.blocks(entry)),
             }
         }
     }
 
-    /// Converts between undelete and create steps after a failure.
+    fn only_renames_file(&self, entry: &QueuedEntry) -> Result<bool> {
+        let [OutboxStep::Rename { node, .. }] = entry.steps[..] else {
+            return Ok(false);
+        };
+        Ok(local::local_node(self.local(), node)?.is_some_and(|node| node.is_file()))
+    }
+
+    /// Like [`Mirror::resolve`], for an entry that was `sent` behind the rejected one. Returns `None`
+    /// unless the conflict is certain to remain after the earlier entries have been applied.
+    pub fn resolve_later(
+        &self,
+        sent: &QueuedEntry,
+        conflict: &LaterConflict,
+        options: &ResolveOptions<'_>,
+    ) -> Result<Option<Rewrite>> {
+        // The rewrite of an earlier entry may have changed this one.
+        let current = self.claimed(sent.number)?;
+        if current.is_none_or(|current| current.steps != sent.steps) {
+            return Ok(None);
+        }
+
+        // An earlier entry may bring back a deleted node, by restoring a folder above it.
+        let remote = ServerState::from_changes(&conflict.changes);
+        for step in &sent.steps {
+            let mut needed = step.touched().nodes;
+            if let OutboxStep::Create { node: created, .. } = step {
+                needed.retain(|id| *id != created.node.id);
+            }
+            if !needed.iter().all(|id| remote.exists(*id)) {
+                return Ok(None);
+            }
+        }
+        self.resolve(sent, Some(conflict.step), &conflict.changes, options)
+    }
+
+    /// Turns the undelete of a purged node into a create, and the create of a deleted node into an
+    /// undelete.
     ///
-    /// An undelete that failed because the server has purged the node becomes a create. Nodes are
-    /// converted one at a time, deepest first, because the deepest are purged first. Conversely, a
-    /// create that failed because the server still has the deleted node becomes an undelete.
+    /// For example, the laptop edits `a/x` offline while the phone deletes `a` for good. The laptop
+    /// first tries to undelete the file, and then creates it again from its own copy.
     fn create_or_undelete(
         &self,
         entry_number: u64,
         steps: &mut Vec<OutboxStep>,
-        error: ErrorKind,
-        remote: &ServerState,
+        FailedStep { index, reason }: FailedStep,
     ) -> Result<()> {
-        // A folder that a later entry creates explains the failure, and `resolve_undelete` creates
-        // that folder early. Nothing has been purged in that case.
-        for step in steps.iter() {
-            if let OutboxStep::UndeleteEmpty { node, .. } = step
-                && !remote.exists(*node)
-                && equivalent::is_created_later(&self.store, *node, entry_number)?
-            {
-                return Ok(());
-            }
-        }
-
-        let needs_conversion = |step: &OutboxStep| match step {
-            OutboxStep::Undelete { node, .. } | OutboxStep::UndeleteEmpty { node, .. } => {
-                error == ErrorKind::NotFound && !remote.exists(*node)
-            }
-            OutboxStep::Create { node, .. } => {
-                let id = node.node.id;
-                // An earlier conversion can have produced this step for a parent folder, or for a
-                // file that the entry writes, or moves into a restored folder.
-                let may_have_been_undelete = node.node.is_folder() || steps.len() > 1;
-                error == ErrorKind::Invalid && may_have_been_undelete && !remote.exists(id)
-            }
-            _ => false,
-        };
-        let Some(index) = steps.iter().rposition(needs_conversion) else {
+        let Some(step) = steps.get(index).cloned() else {
             return Ok(());
         };
-
-        match steps[index].clone() {
-            OutboxStep::Undelete { node, to } | OutboxStep::UndeleteEmpty { node, to } => {
+        match (reason, step) {
+            // The server has never had this folder, and `resolve_undelete` creates it early.
+            (StepFailure::Purged, OutboxStep::UndeleteEmpty { node, .. })
+                if equivalent::is_created_later(&self.store, node, entry_number)? => {}
+            (
+                StepFailure::Purged,
+                OutboxStep::Undelete { node, to } | OutboxStep::UndeleteEmpty { node, to },
+            ) => {
                 match local::local_node(self.local(), node)? {
                     // The user has deleted the file, which may never have left this device.
                     Some(file)
@@ -317,16 +337,23 @@ impl Mirror {
                     }
                 }
             }
-            OutboxStep::Create { at, node } if node.node.is_folder() => {
-                steps[index] = OutboxStep::UndeleteEmpty {
-                    node: node.node.id,
-                    to: at,
-                }
-            }
-            OutboxStep::Create { at, node } => {
-                steps[index] = OutboxStep::Undelete {
-                    node: node.node.id,
-                    to: at,
+            (
+                StepFailure::Deleted,
+                OutboxStep::Create {
+                    at: to,
+                    node: created,
+                },
+            ) => {
+                let node = created.node.id;
+                let is_written_later = steps[index + 1..]
+                    .iter()
+                    .any(|step| step.subject() == Some(node) && step.manifest_root().is_some());
+                // The history may have other content, so a file that nothing else writes goes to
+                // the recovery folder instead.
+                if created.node.is_folder() {
+                    steps[index] = OutboxStep::UndeleteEmpty { node, to };
+                } else if is_written_later {
+                    steps[index] = OutboxStep::Undelete { node, to };
                 }
             }
             _ => {}

@@ -337,6 +337,7 @@ impl<'a> ServerWriter<'a> {
                 rejected,
                 changes,
                 cursor,
+                ..
             } = self.origin.push(batch)?;
             changes.into_iter().for_each(&mut observe);
             if applied > 0 {
@@ -346,7 +347,7 @@ impl<'a> ServerWriter<'a> {
             outcomes.extend((0..applied).map(|_| Ok(())));
 
             match rejected {
-                Some(PushRejection::Failed(error)) => match error.kind() {
+                Some(PushRejection::Failed(error, _)) => match error.kind() {
                     // The response reached its size limit. Send the rest in another request.
                     ErrorKind::Unavailable if applied > 0 => {}
                     // The server is responding, so it is not unavailable as a whole. Something

@@ -9,7 +9,9 @@ use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::outdated::Item;
 use crate::outbox::{self, QueueState, Rewrite, keys};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, QueuedEntry, Result};
-use larder_device_proto::{FeedPage, PushOutcome, PushRejection, QuotaSpace, RemoteChange};
+use larder_device_proto::{
+    FeedPage, LaterConflict, PushOutcome, PushRejection, QuotaSpace, RemoteChange,
+};
 use larder_store::catalog::{
     CatalogChange, Cursor, Durability, HostedContent, Op, Outbox, OutboxStep, RawTable, Replace,
     Unlink,
@@ -31,6 +33,8 @@ pub struct MirrorPush {
     /// Why the next entry was rejected, along with the server's current state of everything that
     /// the entry touches.
     pub rejected: Option<(PushRejection, Vec<RemoteChange>)>,
+    /// The conflicts that the server has found behind the rejected entry.
+    pub later_conflicts: Vec<LaterConflict>,
 }
 
 impl Mirror {
@@ -434,6 +438,7 @@ impl Mirror {
             return Ok(MirrorPush {
                 applied: 0,
                 rejected: None,
+                later_conflicts: Vec::new(),
             });
         }
         self.ensure_claims_durable()?;
@@ -458,6 +463,7 @@ impl Mirror {
         let PushOutcome {
             applied,
             rejected,
+            later_conflicts,
             changes: remote_changes,
             cursor,
         } = pushed?;
@@ -500,7 +506,11 @@ impl Mirror {
 
         let rejected =
             rejected.map(|rejection| (rejection, changes_about(&entries[applied], remote_changes)));
-        Ok(MirrorPush { applied, rejected })
+        Ok(MirrorPush {
+            applied,
+            rejected,
+            later_conflicts,
+        })
     }
 
     /// Replaces an entry as decided by [`Mirror::resolve`], and applies the server's state of the

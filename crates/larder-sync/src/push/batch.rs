@@ -43,8 +43,18 @@ pub(super) struct Batch {
     pub(super) is_last: bool,
 }
 
+/// What earlier rejections mean for the next batch.
+#[derive(Clone, Copy)]
+pub(super) struct BatchLimits {
+    /// The maximum number of entries.
+    pub(super) max_len: usize,
+    /// If true, temporary files go first. The server can only find the conflicts of many saves at
+    /// once if it already has the files that those saves rename.
+    pub(super) has_many_conflicts: bool,
+}
+
 impl Batch {
-    /// Selects up to `max_len` entries, searching from the start of `outbox`. If any are found,
+    /// Selects entries within `limits`, searching from the start of `outbox`. If any are found,
     /// they may refer to files in folders whose changes are being held back, so those folders are
     /// added to the cut.
     pub(super) fn next(
@@ -52,11 +62,14 @@ impl Batch {
         paused: &PausedEntries,
         schedule: &mut PushSchedule,
         now: Tick,
-        max_len: usize,
+        limits: BatchLimits,
     ) -> Result<Self> {
         loop {
             let mut batch = Self::search(outbox, paused, schedule, now)?;
-            batch.apply_size_limits(max_len);
+            if limits.has_many_conflicts {
+                batch.keep_temporary_files();
+            }
+            batch.apply_size_limits(limits.max_len);
             if batch.entries.is_empty() {
                 return Ok(batch);
             }
@@ -158,6 +171,25 @@ impl Batch {
     pub(super) fn keep_new_folders(&mut self) {
         self.keep_preferred(&|entry| {
             matches!(&entry.steps[..], [OutboxStep::Create { node, .. }] if node.node.is_folder())
+        });
+    }
+
+    /// If the batch creates files that it later renames over others, leaves out all other entries.
+    fn keep_temporary_files(&mut self) {
+        let mut renamed = HashSet::new();
+        for step in self.entries.iter().flat_map(|entry| &entry.steps) {
+            if let OutboxStep::Rename {
+                node,
+                over: Some(_),
+                ..
+            } = step
+            {
+                renamed.insert(*node);
+            }
+        }
+        self.keep_preferred(&|entry| match &entry.steps[..] {
+            [OutboxStep::Create { node, .. }] => renamed.contains(&node.node.id),
+            _ => false,
         });
     }
 

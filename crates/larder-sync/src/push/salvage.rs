@@ -70,8 +70,8 @@ impl Uploader {
                 self.mirror.reopen(slice::from_ref(&entry))?;
                 Ok(false)
             }
-            Some((PushRejection::Failed(error), changes)) => {
-                self.on_rejected(&entry, error, changes)?;
+            Some((PushRejection::Failed(error, step), changes)) => {
+                self.on_rejected(&entry, error, step, changes)?;
                 Ok(true)
             }
         }

@@ -4,14 +4,15 @@
 //! instructions. Rewrites for rejected entries come from `conflict`.
 
 use super::ConflictSettings;
-use super::batch::Batch;
+use super::batch::{Batch, BatchLimits};
 use super::chunk_upload::ChunkUploader;
 use super::entry_facts::{changed_folders, contents};
 use super::paused::PausedEntries;
 use super::uploads::Uploads;
+use crate::outbox::Rewrite;
 use crate::{ConflictPolicy, LabelFn, Mirror, MirrorPush, ResolveOptions, RetryStage, SyncDeps};
-use larder_core::{ChunkId, Error, ErrorKind, QueuedEntry, Result};
-use larder_device_proto::{MAX_PUSH_ENTRIES, PushRejection, RemoteChange};
+use larder_core::{ChunkId, Error, ErrorKind, FailedStep, QueuedEntry, Result};
+use larder_device_proto::{LaterConflict, MAX_PUSH_ENTRIES, PushRejection, RemoteChange};
 use larder_drive::Drive;
 use larder_drive::conflict::Conflict;
 use larder_policy::push::{PushAction, PushEvent};
@@ -36,6 +37,8 @@ const RETRIES_BEFORE_SALVAGE: u32 = 10;
 /// Maximum number of times that the server may reject one entry for missing chunks that have
 /// already been uploaded.
 const MAX_MISSING_CHUNK_REJECTIONS: u32 = 4096;
+/// From this many conflicts in a cut, more are likely to follow.
+const MANY_CONFLICTS: u32 = 4;
 
 /// The outcome of a step.
 #[derive(Debug)]
@@ -99,10 +102,12 @@ pub struct Uploader {
     first_unreported: u64,
     /// Rejection counts, keyed by entry number.
     rejections: BTreeMap<u64, Rejections>,
-    /// Maximum number of entries per request: twice the number accepted before the last rejection.
-    /// If another device has uploaded the same tree, every entry is rejected, and a fixed size
-    /// would resend all the following entries each time.
+    /// Maximum number of entries per request: twice the number that the last rejected request has
+    /// dealt with. If conflicts can only be found one at a time, a fixed size would resend all the
+    /// following entries for each of them.
     max_batch_len: usize,
+    /// The number of entries that have been rewritten since the last cut was finished.
+    rewritten_in_cut: u32,
 }
 
 impl Uploader {
@@ -136,6 +141,7 @@ impl Uploader {
             first_unreported: 0,
             rejections: BTreeMap::new(),
             max_batch_len: MAX_PUSH_ENTRIES,
+            rewritten_in_cut: 0,
         }
     }
 
@@ -149,6 +155,9 @@ impl Uploader {
         if let PushEvent::Deferred(entry, _) | PushEvent::NoSpace(entry, ..) = &event {
             let files = contents(entry).map(|(file, _)| file);
             self.uploads.progress.lock().blocked.extend(files);
+        }
+        if let PushEvent::CutFinished = event {
+            self.rewritten_in_cut = 0;
         }
         self.schedule.handle(self.now, event);
     }
@@ -275,12 +284,16 @@ impl Uploader {
         self.chunk_upload
             .set_known_pauses(self.paused.paths.clone());
 
+        let limits = BatchLimits {
+            max_len: self.max_batch_len,
+            has_many_conflicts: self.rewritten_in_cut >= MANY_CONFLICTS,
+        };
         Batch::next(
             &self.mirror.store,
             &self.paused,
             &mut self.schedule,
             self.now,
-            self.max_batch_len,
+            limits,
         )
     }
 
@@ -332,7 +345,7 @@ impl Uploader {
             self.report(PushEvent::CutFinished);
         }
         let next_batch_len = if response.rejected.is_some() {
-            2 * response.applied
+            2 * (response.applied + response.later_conflicts.len())
         } else {
             2 * self.max_batch_len
         };
@@ -369,11 +382,23 @@ impl Uploader {
         let entry = &entries[response.applied];
         match rejection {
             // The entry may be accepted in a batch of its own.
-            PushRejection::Failed(error) if is_temporary(error.kind()) && response.applied > 0 => {
+            PushRejection::Failed(error, _)
+                if is_temporary(error.kind()) && response.applied > 0 =>
+            {
                 tracing::debug!(entry = entry.number, %error, "retrying the rest of the batch");
                 Ok(StepOutcome::Sent)
             }
-            PushRejection::Failed(error) => self.on_rejected(entry, error, changes),
+            PushRejection::Failed(error, step) => {
+                let outcome = self.on_rejected(entry, error, step, changes)?;
+                for conflict in response.later_conflicts {
+                    let entry = &entries[conflict.entry];
+                    // After an error, the entry is simply sent again.
+                    if let Err(error) = self.resolve_later(entry, conflict) {
+                        tracing::debug!(entry = entry.number, %error, "cannot resolve a conflict yet");
+                    }
+                }
+                Ok(outcome)
+            }
             PushRejection::MissingChunks(ids) => self.upload_missing_chunks(entry, &ids),
         }
     }
@@ -418,6 +443,7 @@ impl Uploader {
         &mut self,
         entry: &QueuedEntry,
         error: Error,
+        step: Option<FailedStep>,
         changes: Vec<RemoteChange>,
     ) -> Result<StepOutcome> {
         match error.kind() {
@@ -431,7 +457,7 @@ impl Uploader {
             }
             kind if affects_all(kind) => Err(error),
             kind if is_temporary(kind) => Ok(self.defer(entry, &error)),
-            _ => self.resolve(entry, &error, changes),
+            _ => self.resolve(entry, &error, step, changes),
         }
     }
 
@@ -441,6 +467,7 @@ impl Uploader {
         &mut self,
         entry: &QueuedEntry,
         error: &Error,
+        step: Option<FailedStep>,
         changes: Vec<RemoteChange>,
     ) -> Result<StepOutcome> {
         let max_rewrites = MAX_REWRITES.saturating_add(entry.steps.len() as u32);
@@ -458,19 +485,10 @@ impl Uploader {
         };
 
         let resolved = self.with_options(stage, |options| {
-            self.mirror.resolve(entry, error, &changes, options)
+            self.mirror.resolve(entry, step, &changes, options)
         });
-        let mut conflict_count = 0;
         let rewritten = match resolved {
-            Ok(Some(rewrite)) => {
-                tracing::info!(entry = entry.number, %error, ?rewrite, "resolving a conflict");
-                conflict_count = rewrite
-                    .records
-                    .iter()
-                    .filter(|op| Conflict::is_record_op(op))
-                    .count() as u64;
-                self.mirror.rewrite(rewrite, changes)
-            }
+            Ok(Some(rewrite)) => self.apply_rewrite(entry, step, rewrite, changes),
             // No rewrite was found, so the server's error stands.
             Ok(None) => Err(Error::new(error.kind(), error.message())),
             Err(error) => Err(error),
@@ -485,12 +503,6 @@ impl Uploader {
             Err(error) => return Err(error),
         }
 
-        self.rejections_mut(entry).rewrites += 1;
-        let mut resolutions = self.resolutions.lock();
-        resolutions.resolved += 1;
-        resolutions.conflicts += conflict_count;
-        drop(resolutions);
-
         // Rewrites beyond `max_rewrites` go to the recovery folder. If as many of those have been
         // rejected too, stop resending at once, and wait between attempts as for any other failure.
         let is_exhausted = rewrites >= max_rewrites.saturating_mul(2);
@@ -498,6 +510,52 @@ impl Uploader {
             return Ok(self.defer(entry, error));
         }
         Ok(StepOutcome::Sent)
+    }
+
+    /// Rewrites an entry whose conflict the server has reported along with an earlier rejection.
+    fn resolve_later(&mut self, entry: &QueuedEntry, conflict: LaterConflict) -> Result<()> {
+        // Only an actual rejection may bring an entry closer to the recovery folder.
+        if self.rejections.contains_key(&entry.number) {
+            return Ok(());
+        }
+
+        let rewrite = self.with_options(RetryStage::Retry, |options| {
+            self.mirror.resolve_later(entry, &conflict, options)
+        })?;
+        match rewrite {
+            Some(rewrite) => {
+                self.apply_rewrite(entry, Some(conflict.step), rewrite, conflict.changes)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Replaces an entry, and counts the resolution.
+    fn apply_rewrite(
+        &mut self,
+        entry: &QueuedEntry,
+        step: Option<FailedStep>,
+        rewrite: Rewrite,
+        changes: Vec<RemoteChange>,
+    ) -> Result<()> {
+        tracing::info!(
+            entry = entry.number,
+            ?step,
+            ?rewrite,
+            "resolving a conflict"
+        );
+        let records = rewrite.records.iter();
+        let conflict_count = records.filter(|op| Conflict::is_record_op(op)).count();
+        self.mirror.rewrite(rewrite, changes)?;
+
+        if self.rejections_mut(entry).rewrites == 0 {
+            self.rewritten_in_cut += 1;
+        }
+        self.rejections_mut(entry).rewrites += 1;
+        let mut resolutions = self.resolutions.lock();
+        resolutions.resolved += 1;
+        resolutions.conflicts += conflict_count as u64;
+        Ok(())
     }
 
     /// Calls `resolve` with the options for a conflict found at the current time.

@@ -5,6 +5,7 @@ mod download;
 mod eviction;
 mod folder;
 mod full_server;
+mod many_conflicts;
 mod mirror;
 mod order;
 mod overtaking;

@@ -8,7 +8,7 @@ mod faults;
 pub use faults::{Faults, StoreCall};
 
 use bytes::Bytes;
-use larder_core::{ChunkId, Name, Node, NodeId, Result, Timestamp};
+use larder_core::{ChunkId, FailedStep, Name, Node, NodeId, OutboxStep, Result, Timestamp};
 use larder_store::catalog::{
     Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview,
     CatalogRecords, Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, Location,
@@ -121,6 +121,10 @@ impl<S: Catalog> Catalog for Faulty<S> {
 
     fn commit(&self, commit: Commit) -> Result<Committed> {
         self.commit_with_faults(|| self.inner.commit(commit))
+    }
+
+    fn find_failed_step(&self, steps: &[OutboxStep], at: Timestamp) -> Result<Option<FailedStep>> {
+        self.read()?.find_failed_step(steps, at)
     }
 
     larder_store::forward_catalog!(this => this.read()?;

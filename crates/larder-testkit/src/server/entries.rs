@@ -2,9 +2,11 @@
 //! is rejected.
 
 use super::{ROOT, Request, Server};
-use larder_core::{Error, NodeId, Result, Timestamp};
+use larder_core::{Error, FailedStep, NodeId, Result, StepFailure, Timestamp};
+use larder_device_proto::{LaterConflict, RemoteChange};
 use larder_store::catalog::{OutboxEntry, OutboxStep, backup_preconditions, entries_to_ops};
 use larder_store::{Catalog, Commit, Durability, Op};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 impl Server {
@@ -38,6 +40,52 @@ impl Server {
             }
         }
         (count, error)
+    }
+
+    /// Returns the current state of everything that `entries` touch.
+    pub(super) fn touched_state(&self, entries: &[OutboxEntry]) -> Result<Vec<RemoteChange>> {
+        let mut names = BTreeSet::new();
+        let mut nodes = BTreeSet::new();
+        for step in entries.iter().flat_map(|entry| &entry.steps) {
+            let touched = step.touched();
+            names.extend(touched.names);
+            nodes.extend(touched.nodes);
+        }
+
+        // Unlike the change feed, the response also reports nodes whose ancestor folder was
+        // deleted.
+        let mut changes = self.current_state(names, nodes.clone())?;
+        nodes.retain(|id| !self.is_alive(*id));
+        changes.extend(nodes.into_iter().map(RemoteChange::Gone));
+        Ok(changes)
+    }
+
+    pub(super) fn failed_step(&self, entry: &OutboxEntry) -> Result<Option<FailedStep>> {
+        let at = Timestamp(self.time.load(Ordering::Relaxed) as i64 + 1);
+        self.catalog.find_failed_step(&entry.steps, at)
+    }
+
+    /// Returns the conflicts among the entries from index `first` on.
+    pub(super) fn find_conflicts(
+        &self,
+        entries: &[OutboxEntry],
+        first: usize,
+    ) -> Result<Vec<LaterConflict>> {
+        let mut conflicts = Vec::new();
+        for (index, entry) in entries.iter().enumerate().skip(first) {
+            if let Some(step) = self.failed_step(entry)?
+                && step.reason == StepFailure::Changed
+                && !self.catalog.is_applied(entry.op_id)?
+            {
+                let changes = self.touched_state(std::slice::from_ref(entry))?;
+                conflicts.push(LaterConflict {
+                    entry: index,
+                    step,
+                    changes,
+                });
+            }
+        }
+        Ok(conflicts)
     }
 
     /// Applies entries in one commit. `later` holds the remaining entries of the request.

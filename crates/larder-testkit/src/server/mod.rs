@@ -495,31 +495,20 @@ impl Origin for Server {
     fn push(&self, entries: &[OutboxEntry]) -> Result<PushOutcome> {
         self.count_request();
         let (applied, rejected) = self.apply_entries(entries);
-        let mut names = BTreeSet::new();
-        let mut nodes = BTreeSet::new();
-        for step in entries
-            .iter()
-            .take(applied + 1)
-            .flat_map(|entry| &entry.steps)
-        {
-            let touched = step.touched();
-            names.extend(touched.names);
-            nodes.extend(touched.nodes);
-        }
         let hook = self.after_push.lock().take();
         hook.into_iter().for_each(|change| change(self));
         if self.loses_response.swap(false, Ordering::Relaxed) {
             return Err(Error::unavailable("the response was lost"));
         }
-        let mut changes = self.current_state(names, nodes.clone())?;
-        // Unlike the change feed, the response also reports nodes whose ancestor folder was
-        // deleted.
-        changes.extend(
-            nodes
-                .into_iter()
-                .filter(|id| !self.is_alive(*id))
-                .map(RemoteChange::Gone),
-        );
+        let changes = self.touched_state(&entries[..entries.len().min(applied + 1)])?;
+
+        let mut step = None;
+        let mut later_conflicts = Vec::new();
+        if rejected.as_ref().is_some_and(|error| !error.is_transient()) {
+            step = self.failed_step(&entries[applied])?;
+            later_conflicts = self.find_conflicts(entries, applied + 1)?;
+        }
+
         // These cursors do not identify a run of the server, so a device takes each new one for a
         // restart.
         let cursor = if self.lost_cursor.lock().is_some() {
@@ -529,7 +518,8 @@ impl Origin for Server {
         };
         Ok(PushOutcome {
             applied,
-            rejected: rejected.map(PushRejection::Failed),
+            rejected: rejected.map(|error| PushRejection::Failed(error, step)),
+            later_conflicts,
             changes,
             cursor,
         })

@@ -327,3 +327,48 @@ fn open_files_are_saved_with_the_chunks_they_need() {
     assert!(world.get("big") == expected);
     world.shut_down(vec![device]);
 }
+
+#[test]
+fn a_thousand_conflicts_take_at_most_a_hundred_requests() {
+    let Some(world) = World::new() else { return };
+    let one = world.device();
+    let write_all = |device: &Device, author: &str| {
+        for number in 0..1000 {
+            device.write(
+                &format!("{number}.txt"),
+                format!("{author} {number}").as_bytes(),
+            );
+        }
+    };
+    write_all(&one, "first");
+    one.push();
+    let mut two = world.device();
+    assert_eq!(two.names().len(), 1000);
+
+    world.disconnect();
+    write_all(&one, "one");
+    write_all(&two, "two");
+    two.kill();
+    world.reconnect();
+    one.push();
+    one.stop();
+
+    let before = world.proxy.requests();
+    two.mount(&world);
+    two.push();
+    two.env.wait_until_idle();
+    let requests = world.proxy.requests() - before;
+    println!("{requests} requests");
+    assert!(requests <= 100);
+
+    let listed = conflicts(&two);
+    assert_eq!((listed.len(), two.names().len()), (1000, 2000));
+    for conflict in listed.iter().step_by(50) {
+        let [path, copy] =
+            ["path", "copy"].map(|key| &conflict[key].as_str().expect("it is a path")[1..]);
+        let number = path.trim_end_matches(".txt");
+        assert_eq!(two.read(path), format!("one {number}").as_bytes());
+        assert_eq!(two.read(copy), format!("two {number}").as_bytes());
+    }
+    world.shut_down(vec![two]);
+}

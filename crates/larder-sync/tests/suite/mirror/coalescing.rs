@@ -448,7 +448,7 @@ fn reordered_changes_of_one_device_do_not_conflict() {
         .expect("push succeeded")
         .rejected
         .expect("the server rejects an entry");
-    let PushRejection::Failed(rejection) = rejection else {
+    let PushRejection::Failed(_, step) = rejection else {
         panic!("this server has every chunk")
     };
     for stage in [RetryStage::Retry, RetryStage::GiveUp, RetryStage::Recover] {
@@ -465,7 +465,7 @@ fn reordered_changes_of_one_device_do_not_conflict() {
         assert!(
             device
                 .mirror
-                .resolve(&entries[2], &rejection, &changes, &options)
+                .resolve(&entries[2], step, &changes, &options)
                 .expect("the rejection is examined")
                 .is_none()
         );

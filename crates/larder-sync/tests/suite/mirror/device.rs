@@ -208,7 +208,7 @@ impl Device {
         let entries: Vec<QueuedEntry> = entries.map(|(_, entry)| entry).collect();
         let response = self.mirror.push(&entries).expect("push succeeded");
         if let Some((rejected, changes)) = response.rejected {
-            let PushRejection::Failed(error) = rejected else {
+            let PushRejection::Failed(error, step) = rejected else {
                 panic!("this server has every chunk")
             };
             let entry = &entries[response.applied];
@@ -224,7 +224,7 @@ impl Device {
             };
             let resolve = |stage| {
                 self.mirror
-                    .resolve(entry, &error, &changes, &options(stage))
+                    .resolve(entry, step, &changes, &options(stage))
                     .expect("the rejection is resolved")
             };
             let rewritten = resolve(RetryStage::Retry).or_else(|| resolve(RetryStage::GiveUp));

@@ -3,7 +3,7 @@
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, commit, follow, name, tree};
-use larder_core::{Error, Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, Timestamp};
+use larder_core::{Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, Timestamp};
 use larder_drive::conflict::ConflictKind;
 use larder_store::catalog::{Attrs, NewNode, Replace, Unlink};
 use larder_store::{Catalog, Op};
@@ -645,8 +645,7 @@ fn recovery_folder_gets_a_new_id_if_a_restored_server_rejects_its_own() -> larde
             stage: RetryStage::Recover,
             at: Timestamp(1),
         };
-        let error = Error::invalid("its id was not granted to a device");
-        let rewrite = device.mirror.resolve(&entry, &error, &[], &options)?;
+        let rewrite = device.mirror.resolve(&entry, None, &[], &options)?;
         device
             .mirror
             .rewrite(rewrite.expect("the entry is rewritten"), Vec::new())?;

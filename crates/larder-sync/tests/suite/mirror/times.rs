@@ -383,7 +383,7 @@ fn recover(device: &Device) {
         .expect("push succeeded")
         .rejected
         .expect("the server rejects an entry");
-    let PushRejection::Failed(rejection) = rejection else {
+    let PushRejection::Failed(_, step) = rejection else {
         panic!("this server has every chunk")
     };
     let options = ResolveOptions {
@@ -395,7 +395,7 @@ fn recover(device: &Device) {
     };
     let rewrite = device
         .mirror
-        .resolve(&entries[0], &rejection, &changes, &options)
+        .resolve(&entries[0], step, &changes, &options)
         .expect("the rejection is resolved")
         .expect("the change is recovered");
     device

@@ -164,7 +164,7 @@ impl Link {
             let mut pushed = self.apply_until_missing_chunks(&entries[..locked])?;
             pushed
                 .rejected
-                .get_or_insert_with(|| PushRejection::Failed(Error::unavailable("locked")));
+                .get_or_insert_with(|| PushRejection::Failed(Error::unavailable("locked"), None));
             return Ok(pushed);
         }
         self.apply_until_missing_chunks(entries)
