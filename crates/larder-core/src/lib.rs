@@ -91,7 +91,8 @@ pub use manifest_cursor::ManifestCursor;
 pub use memory_budget::{MemoryBudget, Reservation};
 pub use name::{DrivePath, Name};
 pub use node::{
-    Attrs, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, Node, NodeContent, NodeKind, NodeWithXattrs,
+    Attrs, GENERATION_XATTR, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, Node, NodeContent, NodeKind,
+    NodeWithXattrs, parse_generation,
 };
 pub use page_walk::PageWalk;
 pub use ref_counts::RefCounts;

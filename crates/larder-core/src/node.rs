@@ -42,10 +42,19 @@ pub enum NodeContent {
     Device(u32),
 }
 
-/// Tells purge markers from other changes of the creation time. [`Node::with_purge_marker`]
-/// advances that time by only one nanosecond, so an advance of this much or more is assumed to come
-/// from a client that set the time.
-const MAX_PURGE_OFFSET_NS: i64 = 1_000_000;
+/// The hidden extended attribute with a node's *generation*, as 8 big-endian bytes.
+///
+/// The generation increases when a purge has deleted the node or some of its contents, and the node
+/// exists nevertheless. The feed does not report purges, so everything that a device knows about an
+/// earlier generation and its descendants is stale. Almost no node has the attribute.
+pub const GENERATION_XATTR: &[u8] = b"larder.generation";
+
+/// Parses the value of [`GENERATION_XATTR`]. A missing or invalid value means generation 0.
+pub fn parse_generation(value: Option<&[u8]>) -> u64 {
+    value
+        .and_then(|bytes| bytes.try_into().ok())
+        .map_or(0, u64::from_be_bytes)
+}
 
 /// A file, folder, symlink or special file in its last committed state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,23 +111,6 @@ impl Node {
         self.is_file() && self.mode & 0o222 == 0
     }
 
-    /// Returns the node with its creation time advanced by one nanosecond. This marks a node that
-    /// reappears after a purge has deleted it or some of its contents.
-    #[must_use]
-    pub fn with_purge_marker(self) -> Self {
-        Self {
-            btime: Timestamp(self.btime.0.saturating_add(1)),
-            ..self
-        }
-    }
-
-    /// Returns true if a purge has deleted the node or some of its contents since the state
-    /// `before`. If so, everything known about the node and its descendants is stale.
-    pub fn was_purged_since(&self, before: &Self) -> bool {
-        let btime_advance_ns = self.btime.0.saturating_sub(before.btime.0);
-        (1..MAX_PURGE_OFFSET_NS).contains(&btime_advance_ns)
-    }
-
     /// Returns the file's manifest root, or `None` if this is not a regular file.
     pub fn manifest_root(&self) -> Option<&ManifestRoot> {
         match &self.content {
@@ -158,6 +150,15 @@ impl NodeWithXattrs {
             xattrs,
             damaged: Vec::new(),
         }
+    }
+
+    /// Returns the node's [generation](GENERATION_XATTR).
+    pub fn generation(&self) -> u64 {
+        let found = self
+            .xattrs
+            .iter()
+            .find(|(name, _)| name == GENERATION_XATTR);
+        parse_generation(found.map(|(_, value)| &value[..]))
     }
 }
 

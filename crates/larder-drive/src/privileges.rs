@@ -30,7 +30,7 @@ use crate::conflict::CONFLICT_XATTR;
 use crate::names::trash_layout::ORIGIN_XATTR;
 use crate::reachability::is_in_tree;
 use crate::{Actor, Frontend};
-use larder_core::{Error, Node, NodeContent, NodeId, NodeKind, Result, existing};
+use larder_core::{Error, GENERATION_XATTR, Node, NodeContent, NodeId, NodeKind, Result, existing};
 use larder_store::catalog::record_keys::REVIVED_XATTR;
 use larder_store::catalog::{Attrs, XattrMode};
 use larder_store::{Catalog, Op};
@@ -175,7 +175,13 @@ fn check_name(op: &Op) -> Result<()> {
         .any(|namespace| name.len() > namespace.len() && name.starts_with(namespace))
         && !name.starts_with(VIRTUAL_PREFIX);
     let is_acl = (name == acl::ACCESS || name == acl::DEFAULT) && Acl::decode(value).is_ok();
-    let is_hidden = [CONFLICT_XATTR, REVIVED_XATTR, ORIGIN_XATTR].contains(&name.as_slice());
+    let is_hidden = [
+        CONFLICT_XATTR,
+        GENERATION_XATTR,
+        REVIVED_XATTR,
+        ORIGIN_XATTR,
+    ]
+    .contains(&name.as_slice());
     if is_plain || is_acl || is_hidden || is_dead_property(name, value) {
         return Ok(());
     }

@@ -1,7 +1,8 @@
 //! Looks up nodes and names in the local catalog, and picks names for conflict copies.
 
 use crate::mirror::none_if_gone;
-use larder_core::{Error, Name, Node, NodeId, NodeWithXattrs, Result, existing};
+use larder_core::{Error, GENERATION_XATTR, Name, Node, NodeId, NodeWithXattrs, Result, existing};
+use larder_device_proto::MAX_XATTRS;
 use larder_drive::git;
 use larder_store::catalog::{Catalog, Location, MAX_CREATE_XATTRS_BYTES, entries};
 use std::collections::HashSet;
@@ -102,6 +103,23 @@ pub(super) fn with_xattrs(catalog: &dyn Catalog, node: Node) -> Result<NodeWithX
         xattrs.push((name, value));
     }
     Ok(NodeWithXattrs::new(node, xattrs))
+}
+
+/// Like [`with_xattrs`], for a node that is created again after the server has purged it.
+pub(super) fn next_generation(catalog: &dyn Catalog, node: Node) -> Result<NodeWithXattrs> {
+    let mut created = with_xattrs(catalog, node)?;
+    let generation = created.generation().wrapping_add(1).to_be_bytes();
+    let xattrs = &mut created.xattrs;
+    xattrs.retain(|(name, _)| name != GENERATION_XATTR);
+    xattrs.insert(0, (GENERATION_XATTR.to_vec(), generation.to_vec()));
+
+    // The attributes that no longer fit follow in entries of their own.
+    xattrs.truncate(MAX_XATTRS);
+    let size = |(name, value): &(Vec<u8>, Vec<u8>)| name.len() + value.len();
+    while xattrs.iter().map(size).sum::<usize>() > MAX_CREATE_XATTRS_BYTES {
+        xattrs.pop();
+    }
+    Ok(created)
 }
 
 /// Returns the path components of a folder, as far as its current or former ancestors are known

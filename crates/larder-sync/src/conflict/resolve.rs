@@ -328,8 +328,7 @@ impl Mirror {
                         steps.remove(index);
                     }
                     Some(node) => {
-                        let node =
-                            Box::new(local::with_xattrs(self.local(), node.with_purge_marker())?);
+                        let node = Box::new(local::next_generation(self.local(), node)?);
                         steps[index] = OutboxStep::Create { at: to, node };
                     }
                     None => {

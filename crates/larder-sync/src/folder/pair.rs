@@ -7,7 +7,9 @@ use super::own_files::OwnFiles;
 use super::root::{LocalRoot, MARKER_FILE};
 use crate::local_transfers::LocalTransfers;
 use crate::shared_ids::SharedIds;
-use larder_core::{DrivePath, Error, ErrorCode, ErrorKind, Name, Node, NodeId, Result, Timestamp};
+use larder_core::{
+    DrivePath, Error, ErrorCode, ErrorKind, Name, Node, NodeId, NodeWithXattrs, Result, Timestamp,
+};
 use larder_device_proto::{Origin, SplitProject};
 use larder_drive::Clock;
 use larder_policy::folder_sync::{ItemId, MaxDelete, Options};
@@ -79,16 +81,17 @@ impl FolderDeps {
     pub(super) fn remote_folder(
         &self,
         create_folder: impl Fn(&Node, &Name) -> Result<Option<Node>>,
-    ) -> Result<Option<Node>> {
-        let mut folder = self.origin.project()?.root.node;
+    ) -> Result<Option<NodeWithXattrs>> {
+        let mut folder = self.origin.project()?.root;
         for name in self.remote.names() {
-            let found = match self.origin.lookup(folder.id, name)? {
+            let found = match self.origin.lookup(folder.node.id, name)? {
                 Some(found) if !found.node.is_folder() => {
                     let message = format!("{} is not a folder on the server", self.remote);
                     return Err(Error::new(ErrorKind::NotADirectory, message));
                 }
-                Some(found) => Some(found.node),
-                None => create_folder(&folder, name)?,
+                Some(found) => Some(found),
+                None => create_folder(&folder.node, name)?
+                    .map(|created| NodeWithXattrs::new(created, Vec::new())),
             };
             let Some(found) = found else { return Ok(None) };
             folder = found;
@@ -118,11 +121,20 @@ impl FolderDeps {
 
     /// Builds the pair identity for the given server folder, leaving the marker empty.
     /// `patterns_hash` is the hash of the exclude patterns.
-    pub(super) fn pair(&self, folder: &Node, patterns_hash: u64, with_xattrs: bool) -> Pair {
+    pub(super) fn pair(
+        &self,
+        folder: &NodeWithXattrs,
+        patterns_hash: u64,
+        with_xattrs: bool,
+    ) -> Pair {
         let project = self.project.clone();
         let folder = ItemId {
-            number: folder.id.0,
-            generation: folder.btime.0,
+            number: folder.node.id.0,
+            generation: folder
+                .node
+                .btime
+                .0
+                .wrapping_add_unsigned(folder.generation()),
         };
         Pair {
             marker: String::new(),

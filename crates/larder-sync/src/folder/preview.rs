@@ -72,6 +72,7 @@ impl FolderSync {
             None if is_first_run => self.deps.check_local(&self.journal.lock(), root)?,
             None => return Err(self.deps.remote_missing_error(&self.journal.lock())),
         };
+        let folder = folder.map(|folder| folder.node);
 
         let mut comparison = self.compare(root, &filter, folder.as_ref(), &tracker)?;
         if let Some(folder) = &folder {

@@ -554,11 +554,14 @@ pub(super) fn remote_item(node_with_xattrs: &NodeWithXattrs, with_xattrs: bool) 
 
     // A folder that has come back without its contents counts as a different one, so that a local
     // move of the old folder keeps those contents. After a purge, the server advances the folder's
-    // creation time. After a deletion, it marks the folder as revived.
+    // generation. After a deletion, it marks the folder as revived.
     let generation = if node.is_folder() {
         // The two times come from different clocks, so mix them instead of taking the later one.
         let revived_at = revival_time(node_with_xattrs).unwrap_or_default();
-        node.btime.0 ^ revived_at.0
+        node.btime
+            .0
+            .wrapping_add_unsigned(node_with_xattrs.generation())
+            ^ revived_at.0
     } else {
         0
     };

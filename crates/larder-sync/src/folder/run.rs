@@ -216,6 +216,7 @@ impl FolderSync {
         let pair = self
             .deps
             .pair(&folder, filter.hash, self.settings.with_xattrs);
+        let folder = folder.node;
         let is_new_pair = start_over || self.deps.check_pair(&self.journal.lock(), &root, &pair)?;
         if is_new_pair {
             check_remote_ignore_file(&self.deps, &folder)?;

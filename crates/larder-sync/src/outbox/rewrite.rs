@@ -7,7 +7,7 @@ use super::{
     conflicts, dirty, file_removal, keys, known_entries, queue, server_state, times, versions,
 };
 use larder_core::{
-    Error, Location, ManifestRoot, Node, NodeId, NodeWithXattrs, OutboxStep, QueuedEntry, Result,
+    Error, Location, ManifestRoot, NodeId, NodeWithXattrs, OutboxStep, QueuedEntry, Result,
     Timestamp,
 };
 use larder_device_proto::RemoteChange;
@@ -221,7 +221,7 @@ fn rewrite(txn: &mut Txn<'_>, number: u64, steps: Vec<OutboxStep>) -> Result<()>
             continue;
         };
         let id = node.node.id;
-        if let Some(existing) = txn.find_node(id)? {
+        if txn.find_node(id)?.is_some() {
             let was_created = entry.steps.iter().any(|step| match step {
                 OutboxStep::Create { node, .. } => node.node.id == id,
                 _ => false,
@@ -229,10 +229,9 @@ fn rewrite(txn: &mut Txn<'_>, number: u64, steps: Vec<OutboxStep>) -> Result<()>
             // The rewrite recreates a node that the server lacks, for example after a purge.
             if !was_created {
                 queue_other_xattrs(txn, id, node)?;
-                txn.save(&Node {
-                    btime: node.node.btime,
-                    ..existing
-                });
+                if node.generation() != txn.generation(id)? {
+                    txn.set_generation(id, node.generation());
+                }
             }
         } else if txn.is_alive(at.0)? {
             if node.node.is_folder() {

@@ -69,9 +69,10 @@ fn update_node(txn: &mut Txn<'_>, before: &Node, remote: NodeWithXattrs) -> Resu
     let node = remote.node.clone();
     // Ignore an older version, unless the node is deleted here or has been purged on the server. A
     // node that is recreated after a purge restarts at version 1.
+    let was_purged = remote.generation() > 0 && remote.generation() > txn.generation(node.id)?;
     let is_stale = dirty::take_stale_mark(txn, node.id)?;
     let is_older = !is_stale && before.version > node.version;
-    if is_older && !node.was_purged_since(before) && txn.is_alive(node.id)? {
+    if is_older && !was_purged && txn.is_alive(node.id)? {
         return Ok(());
     }
 
@@ -100,13 +101,14 @@ fn update_node(txn: &mut Txn<'_>, before: &Node, remote: NodeWithXattrs) -> Resu
         txn.report(CatalogChange::Attrs(node.id));
     }
 
-    let is_restored = node.is_folder() && was_deleted(txn, before, &node)?;
+    // A purge implies that the folder was deleted, even if this device missed the deletion.
+    let is_restored = node.is_folder() && (was_purged || was_deleted(txn, before, &node)?);
     if *before != node {
         txn.save(&node);
     }
     if is_restored {
         mark_tree_stale(txn, node.id)?;
-        if node.was_purged_since(before) {
+        if was_purged {
             // Lookups would find purged names until the folder is listed again.
             dirty::request_refresh(txn, &Item::Tree(node.id))?;
         }
@@ -117,10 +119,6 @@ fn update_node(txn: &mut Txn<'_>, before: &Node, remote: NodeWithXattrs) -> Resu
 /// Returns true if a folder had been deleted, directly or through an ancestor, rather than just
 /// moved.
 fn was_deleted(txn: &Txn<'_>, before: &Node, updated: &Node) -> Result<bool> {
-    // A purge implies that the folder was deleted, even if this device missed the deletion.
-    if updated.was_purged_since(before) {
-        return Ok(true);
-    }
     let is_same_location =
         |node: &Node| (node.parent, &node.name) == (updated.parent, &updated.name);
     if before.nlink > 0 && is_same_location(before) {

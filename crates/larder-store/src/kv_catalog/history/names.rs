@@ -7,7 +7,9 @@
 use crate::catalog::{Arrival, Deleted, FormerName};
 use crate::kv_catalog::keys;
 use crate::kv_catalog::txn::Txn;
-use larder_core::{Name, Node, NodeId, Result, SECOND_NS, Timestamp};
+use larder_core::{
+    ErrorKind, GENERATION_XATTR, Name, Node, NodeId, Result, SECOND_NS, Timestamp, parse_generation,
+};
 use std::collections::BTreeSet;
 
 /// A new file that is published within this many nanoseconds counts as visible since its creation.
@@ -106,7 +108,24 @@ impl Txn<'_> {
         Ok(self.read(&keys::mirror_cursor())?.is_some())
     }
 
-    /// Marks folders that a purge has only partly deleted. The marker is needed because a device
+    /// Returns the [generation](GENERATION_XATTR) of a node. A damaged value counts as 0.
+    pub fn generation(&self, id: NodeId) -> Result<u64> {
+        match self.xattr(id, GENERATION_XATTR) {
+            Err(error) if error.kind() == ErrorKind::Corrupt => Ok(0),
+            value => Ok(parse_generation(value?.as_deref())),
+        }
+    }
+
+    /// Sets the generation of a node, without changing its version or ctime.
+    pub fn set_generation(&mut self, id: NodeId, generation: u64) {
+        self.put_xattr(
+            id,
+            GENERATION_XATTR,
+            Some(generation.to_be_bytes().to_vec()),
+        );
+    }
+
+    /// Advances the generation of folders that a purge has only partly deleted, because a device
     /// may still restore such a folder, and no change feed entry says which names are gone. Does
     /// nothing on a device that is purging its own history.
     ///
@@ -130,8 +149,8 @@ impl Txn<'_> {
             folders.insert(last.id);
         }
         for id in folders {
-            if let Some(folder) = self.find_node(id)?.filter(Node::is_folder) {
-                self.save(&folder.with_purge_marker());
+            if self.find_node(id)?.is_some_and(|node| node.is_folder()) {
+                self.set_generation(id, self.generation(id)?.wrapping_add(1));
             }
         }
         Ok(())

@@ -3,9 +3,11 @@
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, commit, follow, name, tree};
-use larder_core::{Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, Timestamp};
+use larder_core::{
+    GENERATION_XATTR, Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, Timestamp,
+};
 use larder_drive::conflict::ConflictKind;
-use larder_store::catalog::{Attrs, NewNode, Replace, Unlink};
+use larder_store::catalog::{Attrs, NewNode, Replace, Unlink, XattrMode};
 use larder_store::{Catalog, Op};
 use larder_sync::{ResolveOptions, RetryStage};
 use larder_testkit::Server;
@@ -568,6 +570,14 @@ fn recreate(server: &Server, at: (NodeId, &str), id: NodeId, content: Option<u8>
             node,
         })
         .expect("node was created");
+    server
+        .run(Op::SetXattr {
+            node: id,
+            name: GENERATION_XATTR.to_vec(),
+            value: Some(1_u64.to_be_bytes().to_vec()),
+            mode: XattrMode::Any,
+        })
+        .expect("the generation is set");
 }
 
 #[test]
