@@ -8,7 +8,7 @@ use super::sent_times::SentTimes;
 use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::outdated::Item;
 use crate::outbox::{self, QueueState, Rewrite, keys};
-use larder_core::{ChunkId, Error, ErrorKind, NodeId, QueuedEntry, Result};
+use larder_core::{ChunkId, Error, ErrorKind, NodeId, QueuedEntry, Result, existing};
 use larder_device_proto::{
     FeedPage, LaterConflict, PushOutcome, PushRejection, QuotaSpace, RemoteChange,
 };
@@ -518,14 +518,34 @@ impl Mirror {
     pub fn rewrite(&self, rewrite: Rewrite, remote_changes: Vec<RemoteChange>) -> Result<()> {
         let _guard = self.server_request_lock.lock();
         let _store_guard = self.store_lock.lock();
-        self.store_server_state(
-            ServerUpdate {
-                changes: remote_changes,
-                records: Vec::new(),
-            },
-            |txn| rewrite.apply(txn),
-        )
-        .map(drop)
+
+        // The feed may have moved a node since the rejection. The older state then takes the node's
+        // new name away, which the entry does not touch.
+        let mut current_names = Vec::new();
+        for change in &remote_changes {
+            if let RemoteChange::Name {
+                node: Some(remote), ..
+            }
+            | RemoteChange::Node(remote) = change
+                && let Some(stored) = existing(self.local().node(remote.node.id))?
+                && (stored.parent, &stored.name) != (remote.node.parent, &remote.node.name)
+                && let Some(name) = stored.name
+            {
+                current_names.push(Item::Name((stored.parent, name)));
+            }
+        }
+
+        let update = ServerUpdate {
+            changes: remote_changes,
+            records: Vec::new(),
+        };
+        self.store_server_state(update, |txn| {
+            for name in &current_names {
+                outbox::request_refresh(txn, name)?;
+            }
+            rewrite.apply(txn)
+        })?;
+        Ok(())
     }
 }
 

@@ -229,6 +229,9 @@ fn rewrite(txn: &mut Txn<'_>, number: u64, steps: Vec<OutboxStep>) -> Result<()>
             // The rewrite recreates a node that the server lacks, for example after a purge.
             if !was_created {
                 queue_other_xattrs(txn, id, node)?;
+                if node.node.is_folder() {
+                    dirty::request_refresh(txn, &Item::Tree(id))?;
+                }
                 if node.generation() != txn.generation(id)? {
                     txn.set_generation(id, node.generation());
                 }

@@ -3,9 +3,10 @@
 
 use super::device::Device;
 use super::{ROOT, name, tree};
-use larder_core::{ErrorKind, NodeId, NodeKind, Result};
+use larder_core::{ErrorKind, NodeId, NodeKind, Result, Timestamp};
 use larder_store::Op;
 use larder_store::catalog::RawTable;
+use larder_sync::{ResolveOptions, RetryStage};
 use larder_testkit::Server;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -102,6 +103,65 @@ fn a_name_that_a_canceled_file_has_hidden_appears_after_a_restart() -> Result<()
     assert_eq!(
         device.mirror.local().lookup(ROOT, &name("file"))?.id,
         theirs
+    );
+    Ok(())
+}
+
+#[test]
+fn a_folder_that_moves_between_a_rejection_and_its_merge_stays_visible() -> Result<()> {
+    let server = Server::new();
+    let [one, two] = [Device::new(&server), Device::new(&server)];
+    tree(&two.mirror);
+    one.create_node(ROOT, "old", None)?;
+    one.settle();
+    two.create_node(ROOT, "old", None)?;
+    let entries = two.mirror.claim_from(0, 1)?;
+    let (_, changes) = two
+        .mirror
+        .push(&entries)?
+        .rejected
+        .expect("the name is taken");
+
+    one.rename((ROOT, "old"), (ROOT, "new"))?;
+    one.settle();
+    two.follow();
+    let options = ResolveOptions {
+        label: "conflict",
+        recovery_folder: "Recovered",
+        policy: two.policy,
+        stage: RetryStage::Retry,
+        at: Timestamp(1),
+    };
+    let merge = two.mirror.resolve(&entries[0], None, &changes, &options)?;
+    two.mirror
+        .rewrite(merge.expect("the folders are merged"), changes)?;
+
+    two.settle();
+    assert_eq!(tree(&two.mirror), tree(&server.catalog));
+    Ok(())
+}
+
+#[test]
+fn a_lookup_finds_no_purged_file_in_a_recreated_folder() -> Result<()> {
+    let server = Server::new();
+    let device = Device::new(&server);
+    let folder = device.create_node(ROOT, "folder", None)?;
+    let edited = device.create_node(folder, "edited", Some(0))?;
+    device.create_node(folder, "purged", Some(1))?;
+    device.settle();
+
+    device.write(edited, 2)?;
+    server.remove(ROOT, "folder");
+    server.purge(100);
+    device.follow();
+    device.settle();
+    assert_eq!(device.lookup(folder, "edited"), edited);
+    assert!(
+        device
+            .mirror
+            .local()
+            .lookup(folder, &name("purged"))
+            .is_err()
     );
     Ok(())
 }
