@@ -57,6 +57,8 @@ fn paused_upload_lets_others_pass_and_continues_where_it_stopped() {
     let sync = one.open();
     one.write_film();
     one.write("note", "new");
+    // The note needs no upload, so that only a request for the film can trigger the pause.
+    one.server.chunks.add(bytes::Bytes::from_static(b"new"));
     one.pause_during_upload("film.mp4");
 
     let first = run(&sync);
@@ -71,7 +73,7 @@ fn paused_upload_lets_others_pass_and_continues_where_it_stopped() {
         (film.state, film.total_bytes),
         (TransferActivity::Paused, FILM_BYTES)
     );
-    assert_eq!(film.done_bytes, first.sent_bytes - 3);
+    assert_eq!(film.done_bytes, first.sent_bytes);
     assert!((1..FILM_BYTES / 2).contains(&film.done_bytes));
 
     one.pause([]);
