@@ -103,6 +103,15 @@ pub enum OutboxStep {
         /// The name to restore it under.
         to: Location,
     },
+    /// Changes nothing, but makes its entry depend on another file, as a database depends on its
+    /// journal. A device adds this step when it sends an entry, and never queues it.
+    Expect {
+        /// The name.
+        at: Location,
+        /// The node that the name must refer to, and its expected content. If `None`, the name must
+        /// be unused.
+        file: Option<(NodeId, Option<ManifestRoot>)>,
+    },
 }
 
 /// The nodes that [`OutboxStep::Unlink`] may remove.
@@ -150,6 +159,7 @@ impl OutboxStep {
                 a: (at_a, node_a),
                 b: (at_b, node_b),
             } => (vec![at_a, at_b], vec![*node_a, *node_b]),
+            OutboxStep::Expect { at, file } => (vec![at], file.iter().map(|(id, _)| *id).collect()),
         };
 
         nodes.extend(names.iter().map(|(folder, _)| *folder));
@@ -206,6 +216,7 @@ impl OutboxStep {
                 vec![]
             }
             OutboxStep::Create { at, .. }
+            | OutboxStep::Expect { at, .. }
             | OutboxStep::Link { at, .. }
             | OutboxStep::Unlink { at, .. }
             | OutboxStep::Undelete { to: at, .. }

@@ -99,6 +99,11 @@ pub enum WireStep {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         empty: bool,
     },
+    Expect {
+        at: WireLocation,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        was: Option<WireManifestRoot>,
+    },
 }
 
 /// The JSON form of a [`Removal`].
@@ -230,6 +235,16 @@ impl WireStep {
                 a: WireLocation::with_node(at_a, *node_a),
                 b: WireLocation::with_node(at_b, *node_b),
             },
+            OutboxStep::Expect { at, file } => match file {
+                Some((node, was)) => WireStep::Expect {
+                    at: WireLocation::with_node(at, *node),
+                    was: encode_root(was),
+                },
+                None => WireStep::Expect {
+                    at: WireLocation::new(at),
+                    was: None,
+                },
+            },
             OutboxStep::Undelete { node, to } | OutboxStep::UndeleteEmpty { node, to } => {
                 WireStep::Undelete {
                     node: node.to_string(),
@@ -331,6 +346,13 @@ impl WireStep {
             WireStep::Exchange { a, b } => OutboxStep::Exchange {
                 a: (a.decode()?, a.node()?),
                 b: (b.decode()?, b.node()?),
+            },
+            WireStep::Expect { at, was } => OutboxStep::Expect {
+                at: at.decode()?,
+                file: match at.node {
+                    Some(_) => Some((at.node()?, decode_root(was)?)),
+                    None => None,
+                },
             },
             WireStep::Undelete { node, to, empty } => {
                 let node = parse_node_id(node)?;

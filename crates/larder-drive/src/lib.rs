@@ -44,6 +44,7 @@ mod cache;
 pub mod clock;
 mod components;
 pub mod conflict;
+pub mod database;
 pub mod desktop_trash;
 mod device_rules;
 mod drive;

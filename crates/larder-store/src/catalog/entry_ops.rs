@@ -215,6 +215,13 @@ pub fn step_to_ops(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
             let expect = vec![expect_name(&a, Some(first)), expect_name(&b, Some(second))];
             (expect, vec![Op::Exchange { a, b }])
         }
+        OutboxStep::Expect { at, file } => {
+            let mut expect = vec![expect_name(&at, file.as_ref().map(|(id, _)| *id))];
+            if let Some((id, Some(content))) = file {
+                expect.push(Expect::Content(id, content));
+            }
+            (expect, Vec::new())
+        }
         OutboxStep::Undelete { node, to } => (
             vec![expect_parent_alive(&to)],
             vec![Op::Revive { node, to }],

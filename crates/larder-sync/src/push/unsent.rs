@@ -65,7 +65,9 @@ impl Mirror {
                     | OutboxStep::Link { .. }
                     | OutboxStep::Undelete { .. }
                     | OutboxStep::UndeleteEmpty { .. } => held.created += 1,
-                    OutboxStep::Attrs { .. } | OutboxStep::Xattr { .. } => {}
+                    OutboxStep::Attrs { .. }
+                    | OutboxStep::Xattr { .. }
+                    | OutboxStep::Expect { .. } => {}
                 }
             }
 

@@ -1,0 +1,41 @@
+//! The files that make up an SQLite database.
+//!
+//! SQLite finds a database's *journals* by name, and cannot tell whether they belong to this
+//! version of the database. Applying the journal of another version loses rows or corrupts the
+//! database, so mounts and synced folders treat all these files as one unit.
+
+use larder_core::{Location, Name};
+
+/// What each file adds to the name of the database: the database itself, its write-ahead log, its
+/// rollback journal, and the index of the log.
+const SUFFIXES: [&[u8]; FILE_COUNT] = [b"", b"-wal", b"-journal", b"-shm"];
+/// The number of files that a database can have.
+pub const FILE_COUNT: usize = 4;
+/// The number of leading files that hold data. SQLite rebuilds the index from the log.
+pub const DATA_FILE_COUNT: usize = 3;
+/// The first bytes of every unencrypted database. Source: <https://sqlite.org/fileformat.html>.
+pub const HEADER: &[u8; 16] = b"SQLite format 3\0";
+
+/// Given the name or path of a journal, returns the name or path of its database.
+pub fn of_journal(journal: &[u8]) -> Option<&[u8]> {
+    let mut suffixes = SUFFIXES[1..].iter();
+    let database = suffixes.find_map(|suffix| journal.strip_suffix(*suffix))?;
+    let has_name = !database.is_empty() && !database.ends_with(b"/");
+    has_name.then_some(database)
+}
+
+/// Given the name or path of a database, returns those of all its files, starting with its own.
+pub fn files(database: &[u8]) -> [Vec<u8>; FILE_COUNT] {
+    SUFFIXES.map(|suffix| [database, suffix].concat())
+}
+
+/// Like [`files`], but for a location. Returns `None` if the name is too long to have journals.
+pub fn locations((folder, name): &Location) -> Option<[Location; FILE_COUNT]> {
+    let [database, log, journal, index] = files(name.as_bytes()).map(|name| Name::new(name).ok());
+    Some([database?, log?, journal?, index?].map(|name| (*folder, name)))
+}
+
+/// Like [`of_journal`], but for a location.
+pub fn location_of_journal((folder, name): &Location) -> Option<Location> {
+    Some((*folder, Name::new(of_journal(name.as_bytes())?).ok()?))
+}
