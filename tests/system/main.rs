@@ -5,6 +5,7 @@ mod backup;
 mod cli;
 mod cluster;
 mod config;
+mod databases;
 mod desktop;
 #[path = "../support/mod.rs"]
 mod support;

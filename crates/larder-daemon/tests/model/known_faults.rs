@@ -31,11 +31,6 @@ const SIGNATURES: &[Signature] = &[
         kinds: &["Trash", "Delete", "PushOnce", "Sync"],
     },
     Signature {
-        name: "replaced while open",
-        invariants: &[AllSentIsTrue],
-        kinds: &["folder Open", "folder Sync", "folder SaveOpen"],
-    },
-    Signature {
         name: "undo of a restored copy",
         invariants: &[LinksComeBack],
         kinds: &["Move", "RestoreAt", "Delete", "Undo"],
@@ -123,19 +118,6 @@ fn known_fault_a_late_deletion_never_empties_a_moved_folder() {
         delete(Client::Laptop(Ben), "home/a"),
         Operation::Laptop(Ben, LaptopEvent::PushOnce),
         Operation::Server(Command::Purge("home".into())),
-    ]);
-}
-
-#[test]
-#[should_panic(expected = "replaced while open: AllSentIsTrue")]
-fn known_fault_folder_sync_keeps_the_writes_to_an_open_file() {
-    let folder = Client::Folder(Ben);
-    play([
-        Operation::Sync(folder),
-        Operation::Open(folder, "home/x.txt".into()),
-        save(Client::Phone(Anna), "home/x.txt", SaveStyle::InPlace),
-        Operation::Sync(folder),
-        Operation::SaveOpen(folder),
     ]);
 }
 

@@ -379,6 +379,20 @@ fn a_tiny_cache_keeps_pinned_open_and_unsent_files() {
 }
 
 #[test]
+fn folder_sync_keeps_the_writes_to_an_open_file() {
+    let folder = Client::Folder(Ben);
+    let save = Edit::Save("home/x.txt".into(), SaveStyle::InPlace);
+    check([
+        Operation::Sync(folder),
+        Operation::Open(folder, "home/x.txt".into()),
+        Operation::Edit(Client::Phone(Anna), save),
+        Operation::Edit(Client::Phone(Anna), Edit::Delete("home/a/x.txt".into())),
+        Operation::Sync(folder),
+        Operation::SaveOpen(folder),
+    ]);
+}
+
+#[test]
 fn devices_with_unsent_changes_catch_up_after_their_cursors_expire() {
     let folder = Client::Folder(Ben);
     check([

@@ -4,13 +4,14 @@
 //! `larder_policy::folder_sync` decides which version keeps the path. The other version becomes a
 //! conflict copy, a file in the trash, or a version in the server's history.
 
+use super::in_use::{exists, has_writer};
 use super::journal::JournalRecord;
 use super::root::{LocalRoot, MARKER_FILE, TRASH};
 use super::round::Round;
 use larder_core::name::MAX_NAME_BYTES;
 use larder_core::{ChunkId, DAY_NS, Error, ErrorKind, NodeId, Result, Timestamp};
 use larder_device_proto::{SplitProject, escape_bytes, unescape_bytes};
-use larder_drive::git;
+use larder_drive::{database, git};
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{below, is_below, join, name, parent};
 use larder_policy::folder_sync::{
@@ -25,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Maximum number of conflict copies of a folder.
-const MAX_COPIES: u32 = 100;
+pub(super) const MAX_COPIES: u32 = 100;
 
 /// The subdirectory of a synced folder's data directory that holds one file per conflict.
 pub(super) const CONFLICTS_DIR: &str = "conflicts";
@@ -100,13 +101,17 @@ impl FolderConflict {
 
     /// Replaces the file in `folder` with its conflict copy. The previous content moves to the
     /// trash subfolder named `run`. The replacement is atomic if the file system can exchange
-    /// names.
+    /// names. The journals of a database move along with it.
     ///
     /// # Errors
-    /// `NotFound` if either file is missing or was modified concurrently, or any local I/O error.
+    /// `NotFound` if either file is missing or was modified concurrently, `Locked` if it is open
+    /// for writing, or any local I/O error.
     pub fn replace_with_copy(&self, folder: &Path, run: String) -> Result<()> {
         let root = LocalRoot::open(folder, run, Arc::default())?;
         let [path, copy] = self.paths();
+        check_closed(&root, &path)?;
+        check_closed(&root, &copy)?;
+
         let replace = || {
             let target = root.entry(&path)?;
             let copy = root.entry(&copy)?;
@@ -121,7 +126,22 @@ impl FolderConflict {
             }
             outcome
         };
-        replace().map_err(|e| LocalRoot::io_error(&path, e))
+        replace().map_err(|e| LocalRoot::io_error(&path, e))?;
+
+        discard_journals(&root, &path)?;
+        for (from, to) in database::files(&copy)
+            .iter()
+            .zip(&database::files(&path))
+            .skip(1)
+        {
+            if is_file(&root, from) {
+                let moved = root
+                    .entry(from)
+                    .and_then(|journal| journal.rename(&root.entry(to)?));
+                moved.map_err(|e| LocalRoot::io_error(from, e))?;
+            }
+        }
+        Ok(())
     }
 
     /// Moves the conflict copy to the trash subfolder named `run`, unless it is already in the
@@ -132,10 +152,13 @@ impl FolderConflict {
             return Ok(());
         }
         let root = LocalRoot::open(folder, run, Arc::default())?;
+        check_closed(&root, &copy)?;
+
         let discarded = root
             .entry(&copy)
             .and_then(|entry| root.discard(&copy, &entry));
-        discarded.map_err(|e| LocalRoot::io_error(&copy, e))
+        discarded.map_err(|e| LocalRoot::io_error(&copy, e))?;
+        discard_journals(&root, &copy)
     }
 
     /// Durably saves the conflict record in `folder`, which is the [`CONFLICTS_DIR`] in the synced
@@ -175,6 +198,36 @@ impl FolderConflict {
         let name = ChunkId::from_body(format!("{}\0{}", self.path, self.copy).as_bytes()).prefix();
         format!("{name:016x}{SUFFIX}")
     }
+}
+
+/// Fails with `Locked` if the file at `path`, or one of its journals, is open for writing.
+fn check_closed(root: &LocalRoot, path: &[u8]) -> Result<()> {
+    if database::files(path)
+        .iter()
+        .any(|file| has_writer(root, file))
+    {
+        let message = format!("{} is open for writing", String::from_utf8_lossy(path));
+        return Err(Error::new(ErrorKind::Locked, message).with_hint("close it, and try again"));
+    }
+    Ok(())
+}
+
+/// Moves the journals of the database at `path` to the trash.
+fn discard_journals(root: &LocalRoot, path: &[u8]) -> Result<()> {
+    for journal in &database::files(path)[1..] {
+        if is_file(root, journal) {
+            let discarded = root
+                .entry(journal)
+                .and_then(|entry| root.discard(journal, &entry));
+            discarded.map_err(|e| LocalRoot::io_error(journal, e))?;
+        }
+    }
+    Ok(())
+}
+
+fn is_file(root: &LocalRoot, path: &[u8]) -> bool {
+    let found = root.entry(path).and_then(|entry| entry.stat());
+    found.is_ok_and(|found| found.kind.is_file())
 }
 
 /// Returns the conflicts of the local `folder`, sorted by path. `data` is the data directory that
@@ -229,11 +282,10 @@ pub(super) fn read_records(data: &Path) -> Vec<FolderConflict> {
 /// Moves the conflict copies that `plan` would make inside a git directory to the top of that
 /// directory. See [`git`].
 pub(super) fn relocate_git_copies(root: &LocalRoot, rows: &Rows, plan: &mut SyncPlan) {
-    let exists = |path: &[u8]| root.entry(path).is_ok_and(|entry| entry.stat().is_ok());
     let is_git_dir = |folder: &[u8]| {
         git::GIT_DIR_NAMES
             .iter()
-            .all(|name| exists(&join(folder, name.as_bytes())))
+            .all(|name| exists(root, &join(folder, name.as_bytes())))
     };
 
     for action in &mut plan.actions {
@@ -252,7 +304,9 @@ pub(super) fn relocate_git_copies(root: &LocalRoot, rows: &Rows, plan: &mut Sync
         // The plan may have another action for any path in `rows`.
         let numbered = (2..MAX_COPIES).map(|number| numbered_copy_path(&copy, number));
         let mut candidates = std::iter::once(copy.clone()).chain(numbered);
-        if let Some(unused) = candidates.find(|path| !rows.contains_key(path) && !exists(path)) {
+        if let Some(unused) =
+            candidates.find(|path| !rows.contains_key(path) && !exists(root, path))
+        {
             *to = unused;
         }
     }
@@ -260,7 +314,7 @@ pub(super) fn relocate_git_copies(root: &LocalRoot, rows: &Rows, plan: &mut Sync
 
 /// Appends a number to the name of a conflict copy. If the result is too long, the part before the
 /// label is truncated.
-fn numbered_copy_path(path: &[u8], number: u32) -> TreePath {
+pub(super) fn numbered_copy_path(path: &[u8], number: u32) -> TreePath {
     let name = name(path);
     let suffix = format!(" {number}");
     let label_start = name
@@ -326,7 +380,8 @@ impl Round<'_> {
         conflict.save(self.conflicts_dir)
     }
 
-    fn record_conflict(&self, path: &[u8], copy: &[u8]) -> Result<()> {
+    /// Records that `copy` holds the other version of `path`.
+    pub(super) fn record_conflict(&self, path: &[u8], copy: &[u8]) -> Result<()> {
         self.tracker.update(|summary| {
             summary
                 .conflicts
@@ -419,6 +474,7 @@ impl Round<'_> {
                 // The name contains the content hash, so an interrupted run must already have made
                 // an identical copy.
                 Some(ItemContent::File(_) | ItemContent::Symlink(_)) => {
+                    check_closed(self.root, path)?;
                     self.root.discard(path, &source).map_err(io_error)
                 }
                 _ => Err(Error::exists(

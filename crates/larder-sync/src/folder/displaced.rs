@@ -6,6 +6,7 @@
 
 use super::entry::is_known_id;
 use super::filter::Filter;
+use super::in_use::separates_journal;
 use super::root::LocalRoot;
 use larder_core::{Name, NodeId, Result};
 use larder_policy::conflict::Side;
@@ -168,9 +169,11 @@ pub(super) fn plan_renames(
     }
 
     // If another device has parked a folder, the ignored and unsent files here keep their paths.
-    detect_renames(rows, &|from, to| {
+    let mut actions = detect_renames(rows, &|from, to| {
         original_path(rows, synced, to).is_none() && filter.may_move(root, from, to)
-    })
+    });
+    actions.retain(|action| !separates_journal(root, rows, action));
+    actions
 }
 
 /// Returns true if `path` is in a parked folder, and the side opposite `side` has an item at the

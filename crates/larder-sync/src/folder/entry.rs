@@ -26,6 +26,9 @@ const F_SETSIG: libc::c_int = 10;
 const USER_XATTRS: &[u8] = b"user.";
 /// Maximum size of the list of extended attribute names, and of a single value. See xattr(7).
 const MAX_XATTR_BYTES: usize = 64 << 10;
+/// Magic numbers of NFS, CIFS and SMB2, which deny a lease even if the file has no writer. See
+/// statfs(2).
+const NETWORK_FILE_SYSTEMS: [u32; 3] = [0x6969, 0xff53_4d42, 0xfe53_4d42];
 
 /// A name in an open folder.
 pub(super) struct LocalEntry {
@@ -179,7 +182,11 @@ impl LocalEntry {
             libc::fcntl(file.as_raw_fd(), F_SETSIG, libc::SIGURG);
             libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_RDLCK) != 0
         };
-        has_failed && std::io::Error::last_os_error().kind() == ErrorKind::WouldBlock
+        let is_refused =
+            has_failed && std::io::Error::last_os_error().kind() == ErrorKind::WouldBlock;
+        is_refused
+            && !fs::fstatfs(&file)
+                .is_ok_and(|disk| NETWORK_FILE_SYSTEMS.contains(&(disk.f_type as u32)))
     }
 
     /// Opens a file for writing, and creates it if it does not exist.
@@ -309,8 +316,13 @@ impl LocalEntry {
 
     /// Returns true if this entry matches `expected`, which was recorded under another name. Only
     /// size and mtime are compared, because on some file systems a rename changes all other
-    /// attributes.
+    /// attributes. A file that is open for writing never matches, because it is about to change.
     fn matches_after_move(&self, expected: &ChangeToken) -> bool {
+        // Check this first, because a writer may finish between the two checks.
+        if self.has_writer() {
+            return false;
+        }
+
         let expected = (expected.size_bytes, expected.mtime);
         self.stat().is_ok_and(|found| {
             (found.change_token.size_bytes, found.change_token.mtime) == expected

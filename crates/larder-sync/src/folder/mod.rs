@@ -9,6 +9,7 @@
 //! - `round` holds the state of one comparison. `steps`, `send` and `receive` execute the plan, and
 //!   `summary` collects statistics. `background` transfers large files between rounds.
 //!   `transfers` lists the planned copies and applies pauses, and `uplink` sends chunks.
+//! - `in_use` adapts the plan to open files and databases, which `databases` transfers as units.
 //! - `writer` modifies the server's folder, `root` and `entry` modify the local folder, and
 //!   `content` reads files. `times` syncs folder mtimes, and `trash` removes old trashed files.
 //! - `journal` stores the last common state, and `conflicts` records files changed on both sides.
@@ -23,9 +24,11 @@ mod background;
 mod collisions;
 mod conflicts;
 mod content;
+mod databases;
 pub(crate) mod displaced;
 mod entry;
 pub(crate) mod filter;
+mod in_use;
 mod journal;
 mod marker;
 mod names;

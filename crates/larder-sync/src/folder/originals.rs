@@ -17,10 +17,6 @@ use rustix::fs::{self, Access, AtFlags};
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// Magic numbers of NFS, CIFS and SMB2, which deny a lease even if the file has no writer. See
-/// statfs(2).
-const NETWORK_FILE_SYSTEMS: [u32; 3] = [0x6969, 0xff53_4d42, 0xfe53_4d42];
-
 /// A local file or symlink, and its copy on the server.
 pub(super) struct Original<'a> {
     /// The path in the project.
@@ -143,11 +139,7 @@ pub(super) fn check_deletable(entry: &LocalEntry) -> Result<()> {
     if let Err(error) = fs::accessat(&entry.folder, c".", Access::WRITE_OK, AtFlags::empty()) {
         return Err(Error::denied(format!("it cannot be deleted: {error}")));
     }
-    let is_on_network = || {
-        fs::fstatfs(&entry.folder)
-            .is_ok_and(|disk| NETWORK_FILE_SYSTEMS.contains(&(disk.f_type as u32)))
-    };
-    if entry.has_writer() && !is_on_network() {
+    if entry.has_writer() {
         return Err(Error::new(ErrorKind::Locked, "it is open for writing"));
     }
     Ok(())

@@ -4,6 +4,7 @@ use super::collisions::separate_folders;
 use super::conflicts::relocate_git_copies;
 use super::displaced::{Displaced, has_replacement, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
+use super::in_use::{Planner, contested_files};
 use super::published;
 use super::root::LocalRoot;
 use super::run::{FolderSync, MAX_ROUNDS};
@@ -14,7 +15,7 @@ use larder_drive::maintenance::TaskProgress;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, rebase};
 use larder_policy::folder_sync::{
-    ItemContent, Options, Rows, Simulation, SyncAction, SyncPlan, TreePath, plan,
+    ItemContent, Options, Rows, Simulation, SyncAction, SyncPlan, TreePath,
 };
 use std::collections::{HashMap, HashSet};
 
@@ -83,6 +84,7 @@ impl FolderSync {
         }
         let mut rows = comparison.rows;
         self.read_files(root, possibly_synced_files(&rows), &mut rows, &tracker)?;
+        self.read_files(root, contested_files(&rows), &mut rows, &tracker)?;
 
         let mut synced = self.journal.lock().common_states().clone();
         synced.extend(self.copied_folders(root));
@@ -93,7 +95,8 @@ impl FolderSync {
             is_first_sync: is_first_run || is_new_pair,
             ..self.settings.options.clone()
         };
-        let (mut preview, copies) = self.simulate_rounds(simulation, root, &filter, &options)?;
+        let (mut preview, copies) =
+            self.simulate_rounds(simulation, root, &filter, &options, &tracker)?;
         preview.busy_files = tracker.into_summary().waiting.len();
         Ok((preview, copies))
     }
@@ -104,6 +107,7 @@ impl FolderSync {
         root: &LocalRoot,
         filter: &Filter,
         options: &Options,
+        tracker: &RunTracker<'_>,
     ) -> Result<(Preview, FileCopies)> {
         let mut steps = SyncPlan::default();
         let mut copies = FileCopies::new();
@@ -112,7 +116,7 @@ impl FolderSync {
         let mut parked = HashMap::new();
 
         for _ in 0..MAX_ROUNDS {
-            let rows = simulation.rows();
+            let mut rows = simulation.rows();
             let synced = simulation.common_states();
             let parking = Displaced::find(&rows, synced, root).parking_actions(&rows, synced)?;
             for action in &parking {
@@ -131,7 +135,14 @@ impl FolderSync {
                 actions = plan_renames(&rows, synced, filter, root);
             }
             if actions.is_empty() {
-                let mut plan = plan(&rows, options);
+                let planner = Planner {
+                    root,
+                    filter,
+                    synced,
+                    options,
+                    tracker,
+                };
+                let (mut plan, _) = planner.plan(&mut rows)?;
                 relocate_git_copies(root, &rows, &mut plan);
                 warnings = self.settings.max_delete.hold_back(
                     &rows,

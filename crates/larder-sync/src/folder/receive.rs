@@ -2,6 +2,7 @@
 //! and durable.
 
 use super::entry::{self, LocalEntry};
+use super::in_use::Treatment;
 use super::journal::{JournalRecord, PendingStep, StepKind};
 use super::root::{INCOMING_DIR, LocalRoot};
 use super::round::Round;
@@ -120,10 +121,18 @@ impl Round<'_> {
                 .content(Side::Remote)
                 .map_or(0, ItemContent::size_bytes)
         };
-        let groups = group_by_size(to_download, size, MAX_BATCH_FILES);
+        let unit_size = |unit: &Vec<TreePath>| unit.iter().map(size).fold(0, u64::saturating_add);
+        let groups = group_by_size(
+            self.databases.units(to_download),
+            unit_size,
+            MAX_BATCH_FILES,
+        );
         // A single large file may use all connections.
         let connections = (MAX_THREADS / groups.len().max(1)).max(1);
-        parallel_map(groups, |group| self.receive_group(group, connections)).map(drop)
+        parallel_map(groups, |group| {
+            self.receive_group(group.concat(), connections)
+        })
+        .map(drop)
     }
 
     fn receive_group(&self, paths: Vec<TreePath>, connections: usize) -> Result<()> {
@@ -163,9 +172,57 @@ impl Round<'_> {
         self.record_move_intents(&staged_items)?;
 
         let mut placed = Vec::new();
-        for staged in staged_items {
-            records.push(JournalRecord::Ended(staged.path.clone()));
-            match self.move_into_place(&staged) {
+        let database_of = |staged: &ReceivedItem| {
+            self.databases
+                .get(&staged.path)
+                .map(|database| &database.files[0].path)
+        };
+        let is_same_unit = |one: &ReceivedItem, other: &ReceivedItem| {
+            database_of(one).is_some() && database_of(one) == database_of(other)
+        };
+        for unit in staged_items.chunk_by(is_same_unit) {
+            records.extend(
+                unit.iter()
+                    .map(|staged| JournalRecord::Ended(staged.path.clone())),
+            );
+            placed.extend(self.place_unit(unit, &mut records)?);
+        }
+
+        self.root
+            .sync_names(placed.iter())
+            .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
+        self.record(records)
+    }
+
+    /// Moves a single item, or the files of one database, into place. Adds the resulting common
+    /// state to `records`, and returns the paths that it has changed.
+    fn place_unit(
+        &self,
+        unit: &[ReceivedItem],
+        records: &mut Vec<JournalRecord>,
+    ) -> Result<Vec<TreePath>> {
+        let mut placed = Vec::new();
+        if let Some(database) = self.databases.get(&unit[0].path)
+            && let Treatment::Transfer { copies, removals } = &database.treatment
+        {
+            let is_staged = |path: &TreePath| unit.iter().any(|staged| staged.path == *path);
+            if !copies
+                .iter()
+                .all(|path| is_staged(path) || self.has_content(path))
+            {
+                return Ok(placed);
+            }
+            if let Err(error) = self.prepare_replacement(database, removals) {
+                self.tracker
+                    .record_failure(&database.files[0].path, error)?;
+                return Ok(placed);
+            }
+            records.extend(removals.iter().cloned().map(JournalRecord::Forgotten));
+            placed.extend_from_slice(removals);
+        }
+
+        for staged in unit {
+            match self.move_into_place(staged) {
                 Ok(local) => {
                     self.tracker.record_copy(Side::Local);
                     self.transfers.finish(&staged.path);
@@ -173,9 +230,9 @@ impl Round<'_> {
                     let synced = self.rows[&staged.path].synced_after_copy(
                         Side::Local,
                         local,
-                        staged.remote,
+                        staged.remote.clone(),
                     );
-                    records.push(JournalRecord::Synced(staged.path, synced));
+                    records.push(JournalRecord::Synced(staged.path.clone(), synced));
                 }
                 Err(error) => {
                     if staged.remote.has_hard_links {
@@ -183,14 +240,11 @@ impl Round<'_> {
                         self.tracker.request_another_round();
                     }
                     self.tracker.record_failure(&staged.path, error)?;
+                    break;
                 }
             }
         }
-
-        self.root
-            .sync_names(placed.iter())
-            .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
-        self.record(records)
+        Ok(placed)
     }
 
     /// Records the intent to move these items into place, so that after an interruption they are

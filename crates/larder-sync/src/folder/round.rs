@@ -2,6 +2,7 @@
 //! The work is done in `send`, `receive` and `steps`.
 
 use super::background::BackgroundTransfers;
+use super::in_use::Databases;
 use super::journal::{Journal, JournalRecord};
 use super::pair::check_marker;
 use super::root::LocalRoot;
@@ -30,6 +31,8 @@ pub(super) struct Round<'a> {
     pub(super) background: Option<&'a BackgroundTransfers>,
     /// The paths that differ.
     pub(super) rows: &'a Rows,
+    /// The databases among `rows`.
+    pub(super) databases: &'a Databases,
     pub(super) options: &'a Options,
     /// The directory for conflict records.
     pub(super) conflicts_dir: &'a Path,

@@ -7,6 +7,7 @@ use super::conflicts::{CONFLICTS_DIR, relocate_git_copies};
 use super::content::ComparedFile;
 use super::displaced::{Displaced, has_replacement, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
+use super::in_use::{Databases, Planner, contested_files};
 use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
 use super::marker;
 use super::pair::{FolderDeps, FolderSettings, check_marker};
@@ -29,7 +30,7 @@ use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
 use larder_policy::folder_sync::{
     CommonState, ItemContent, ItemId, Options, Row, Rows, SideState, SyncAction, SyncPlan,
-    TreePath, files_to_read, plan,
+    TreePath, files_to_read,
 };
 use parking_lot::Mutex;
 use std::ops::Range;
@@ -247,6 +248,7 @@ impl FolderSync {
                 self.background.get()
             },
             rows: &Rows::new(),
+            databases: &Databases::default(),
             options: &options,
             conflicts_dir: &self.deps.data_dir.join(CONFLICTS_DIR),
             with_xattrs: self.settings.with_xattrs,
@@ -325,7 +327,19 @@ impl FolderSync {
             }
             let commits_before = self.journal.lock().commit_count();
 
-            let mut plan = plan(&comparison.rows, round.options);
+            let rows = &mut comparison.rows;
+            self.read_files(round.root, contested_files(rows), rows, round.tracker)?;
+            let journal = self.journal.lock();
+            let planner = Planner {
+                root: round.root,
+                filter,
+                synced: journal.common_states(),
+                options: round.options,
+                tracker: round.tracker,
+            };
+            let (mut plan, databases) = planner.plan(rows)?;
+            drop(journal);
+
             relocate_git_copies(round.root, &comparison.rows, &mut plan);
             let mut warnings = Vec::new();
             if !comparison.rows.is_empty() {
@@ -355,8 +369,14 @@ impl FolderSync {
                     round.tracker,
                 );
             }
+            databases.drop_partial_transfers(&mut plan);
             let kept = plan.kept_files;
-            round.with_rows(&comparison.rows).execute(plan)?;
+            let planned_round = Round {
+                rows,
+                databases: &databases,
+                ..round
+            };
+            planned_round.execute(plan)?;
 
             let has_changed = self.journal.lock().commit_count() > commits_before;
             if has_changed {

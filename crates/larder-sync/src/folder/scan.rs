@@ -25,7 +25,7 @@ use std::time::Duration;
 const CLOCK_TICK: Duration = Duration::from_millis(10);
 /// A file that is open for writing is considered incomplete for this long after its last change.
 /// The limit is needed because databases and logs are always open.
-const MAX_OPEN_AGE: Duration = Duration::from_secs(600);
+const MAX_OPEN_AGE: Duration = Duration::from_secs(30);
 /// Maximum expected duration of a scan. A file timestamp further in the future must come from a
 /// clock that was ahead.
 const MAX_SCAN_DURATION: Duration = Duration::from_secs(600);

@@ -60,10 +60,13 @@ impl Round<'_> {
         let advance = |bytes| self.tracker.advance(bytes);
         let uplink = Uplink::new();
         for paths in [replaced, others] {
-            parallel_map(group_by_size(paths, size, MAX_PUSH_ENTRIES), |group| {
+            let unit_size =
+                |unit: &Vec<TreePath>| unit.iter().map(size).fold(0, u64::saturating_add);
+            let groups = group_by_size(self.databases.units(paths), unit_size, MAX_PUSH_ENTRIES);
+            parallel_map(groups, |group| {
                 std::thread::scope(|scope| {
                     let chunks = ChunkBatch::new(scope, self.origin, &uplink, &advance);
-                    self.send_group(group, chunks)
+                    self.send_group(group.concat(), chunks)
                 })
             })?;
         }
@@ -101,11 +104,12 @@ impl Round<'_> {
                 Err(error) => self.tracker.record_failure(&change.path, error)?,
             }
         }
+        self.merge_database_changes(&mut changes, &already_synced)?;
 
         match stored.and_then(|()| self.commit(&changes)) {
             Ok(outcomes) => {
                 for (change, outcome) in changes.iter().zip(outcomes) {
-                    self.record_sent(&change.path, outcome)?;
+                    self.record_sent(change, outcome)?;
                 }
             }
             Err(error) if error.is_held() => return Err(error),
@@ -120,16 +124,25 @@ impl Round<'_> {
         self.record(already_synced)
     }
 
-    fn record_sent(&self, path: &TreePath, outcome: Result<()>) -> Result<()> {
-        let row = &self.rows[path];
+    fn record_sent(&self, change: &ServerChange, outcome: Result<()>) -> Result<()> {
         let Err(error) = outcome else {
-            self.transfers.finish(path);
-            self.tracker.record_copy(Side::Remote);
+            // The change of a database also covers its journals.
+            for record in &change.on_success {
+                if let JournalRecord::Synced(path, _) = record {
+                    self.transfers.finish(path);
+                    self.tracker.record_copy(Side::Remote);
+                } else {
+                    self.tracker.update(|summary| summary.deleted += 1);
+                }
+            }
             return Ok(());
         };
 
-        let has_hard_links = matches!(&row.local, SideState::Present(item) if item.has_hard_links);
-        if has_hard_links && row.remote_item().is_none() {
+        let path = &change.path;
+        if let Some(row) = self.rows.get(path)
+            && matches!(&row.local, SideState::Present(item) if item.has_hard_links)
+            && row.remote_item().is_none()
+        {
             // `send` left this file's other hard links for the next round. Make sure that round
             // runs, even if this failure means that the current round changes nothing.
             self.tracker.request_another_round();

@@ -157,6 +157,11 @@ impl<'a> RunTracker<'a> {
         self.state.lock().busy_files = files;
     }
 
+    /// Adds a file that waits for an application, until the next call of [`RunTracker::set_busy`].
+    pub(super) fn add_busy(&self, path: &[u8]) {
+        self.state.lock().busy_files.insert(path.to_vec());
+    }
+
     /// Changes the summary.
     pub(super) fn update(&self, change: impl FnOnce(&mut SyncSummary)) {
         change(&mut self.state.lock().summary);

@@ -7,6 +7,7 @@ mod deletions;
 mod displaced;
 mod faults;
 mod histories;
+mod in_use;
 mod interrupted;
 mod listing;
 mod merges;

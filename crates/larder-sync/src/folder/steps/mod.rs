@@ -10,6 +10,7 @@ pub(super) use intents::ServerChange;
 
 use super::displaced::{is_backup_path, local_arrivals};
 use super::entry::{LocalEntry, is_known_id};
+use super::in_use::Treatment;
 use super::journal::{JournalRecord, PendingStep, StepKind};
 use super::root::LocalRoot;
 use super::round::Round;
@@ -48,8 +49,26 @@ impl Round<'_> {
                         records.push(record);
                     }
                 }
-                SyncAction::Forget(path) => records.push(JournalRecord::Forgotten(path)),
-                SyncAction::SetAside { path, to } => self.set_aside(&path, &to)?,
+                SyncAction::Forget(path) => {
+                    if self
+                        .databases
+                        .with_treatment(&path, Treatment::Revive)
+                        .is_some()
+                    {
+                        self.record_if_deleted(&path)?;
+                    }
+                    records.push(JournalRecord::Forgotten(path));
+                }
+                SyncAction::SetAside { path, to } => {
+                    let Some(database) = self.databases.with_treatment(&path, Treatment::SetAside)
+                    else {
+                        self.set_aside(&path, &to)?;
+                        continue;
+                    };
+                    if let Err(error) = self.set_database_aside(database, &to) {
+                        self.tracker.record_failure(&path, error)?;
+                    }
+                }
                 SyncAction::MakeFolder(..) | SyncAction::Rename { .. } => {
                     creates_and_renames.push(action)
                 }

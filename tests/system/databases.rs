@@ -1,0 +1,288 @@
+//! Runs real SQLite on two devices, in mounts and synced folders and in every journal mode. Each
+//! committed row has to end up in the database, or in a listed conflict copy that SQLite can open.
+
+use crate::support::disk::text;
+use crate::support::process::{self, RunningProcess};
+use crate::support::proxy::Proxy;
+use crate::support::server::{Server, TestEnv};
+use crate::support::world::{World, push};
+use crate::support::{eventually, missing_requirement, skip, within};
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use Step::{Close, Insert, Kill, Open, Read};
+
+const ALL_MODES: &[&str] = &["wal", "delete", "truncate", "persist", "memory", "off"];
+const TIMEOUT_SECS: u64 = 120;
+/// The exit status of a sync that has left files for later.
+const TRY_AGAIN: i32 = 75;
+
+/// What an application does with its database.
+#[derive(Clone, Copy)]
+enum Step {
+    /// Opens the database without querying it, so that there is no journal yet.
+    Open,
+    Read,
+    Insert,
+    Close,
+    Kill,
+}
+
+/// A name, the number of conflicts, and the steps of four phases:
+///
+/// 1. The first device works, and syncs.
+/// 2. The first device works offline.
+/// 3. The second device works, and both devices sync.
+/// 4. The first device works, and both devices sync.
+type Scenario = (&'static str, usize, [&'static [Step]; 4]);
+
+#[rustfmt::skip]
+const SCENARIOS: &[Scenario] = &[
+    ("turns",         0, [&[Insert, Close], &[], &[Insert, Close], &[Insert, Close]]),
+    ("killed-turns",  0, [&[Insert, Kill], &[], &[Insert, Kill], &[Insert, Close]]),
+    ("only-read",     0, [&[Read], &[], &[Insert, Close], &[Close]]),
+    ("idle",          1, [&[Read], &[], &[Insert, Close], &[Insert, Close]]),
+    ("unqueried",     1, [&[Open], &[], &[Insert, Close], &[Insert, Close]]),
+    ("stays-open",    1, [&[Insert], &[], &[Insert, Close], &[Insert, Close]]),
+    ("offline",       1, [&[], &[Insert, Close], &[Insert, Close], &[]]),
+    ("offline-open",  1, [&[], &[Insert], &[Insert, Close], &[Insert, Close]]),
+    ("first-killed",  1, [&[], &[Insert, Kill], &[Insert, Close], &[]]),
+    ("second-killed", 1, [&[], &[Insert, Close], &[Insert, Kill], &[]]),
+    ("both-killed",   1, [&[Read], &[Insert], &[Insert, Kill], &[Insert, Kill]]),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Mount,
+    Folder,
+}
+
+struct Device {
+    mount: Option<Server>,
+    env: TestEnv,
+    proxy: Proxy,
+    root: PathBuf,
+}
+
+impl Device {
+    fn new(kind: Kind, server: SocketAddr) -> Self {
+        let proxy = Proxy::start(server);
+        let mut env = TestEnv::new();
+        let mut mount = None;
+        let mut root = env.path("folder");
+        if kind == Kind::Mount {
+            env = env.with_mount(5 * TIMEOUT_SECS);
+            env.log_in(proxy.address());
+            mount = Some(env.mount_home(proxy.address()).expect("the device mounts"));
+            root = env.project_root();
+        } else {
+            env.log_in(proxy.address());
+            fs::create_dir(&root).expect("the folder is created");
+        }
+        Self {
+            mount,
+            env,
+            proxy,
+            root,
+        }
+    }
+
+    fn send(&self) {
+        if self.mount.is_none() {
+            let output = self
+                .env
+                .run(&["sync", text(&self.root), "home"], TIMEOUT_SECS);
+            assert!([0, TRY_AGAIN].contains(&output.code()), "{output}");
+            return;
+        }
+        // `--wait` would fail because of the databases that are still open.
+        let status = || {
+            self.env
+                .run(&["push", text(&self.root), "--json"], TIMEOUT_SECS)
+        };
+        let is_sent = || {
+            serde_json::from_str::<serde_json::Value>(&status().stdout)
+                .is_ok_and(|status| status["changes"] == 0)
+        };
+        assert!(within(Duration::from_secs(60), is_sent), "{}", status());
+    }
+
+    /// Waits until the device has heard of everything that the server has.
+    fn receive(&self, world: &World, marker: &str) {
+        world
+            .server()
+            .client()
+            .ok("PUT", &format!("/dav/home/{marker}"), &[], b"");
+        if self.mount.is_none() {
+            self.send();
+        }
+        assert!(within(Duration::from_secs(60), || self
+            .root
+            .join(marker)
+            .exists()));
+    }
+}
+
+/// One scenario in one journal mode, with its own database.
+struct Case {
+    name: String,
+    mode: &'static str,
+    scenario: &'static Scenario,
+    applications: [Option<RunningProcess>; 2],
+    row_count: usize,
+}
+
+impl Case {
+    fn play(&mut self, phase: usize, devices: &[Device; 2]) {
+        let side = usize::from(phase == 2);
+        let device = &devices[side];
+        let (_, _, phases) = self.scenario;
+        for step in phases[phase] {
+            let mut sqlite = self.applications[side].take().unwrap_or_else(|| {
+                process::start(
+                    Command::new("sqlite3")
+                        .arg("-bail")
+                        .arg(device.root.join(&self.name)),
+                )
+            });
+            let set_mode = format!("pragma journal_mode={};", self.mode);
+            let sql = match step {
+                Open => String::new(),
+                Read => format!("{set_mode} select * from t;"),
+                Insert => {
+                    self.row_count += 1;
+                    format!("{set_mode} insert into t values({});", self.row_count)
+                }
+                Close => {
+                    sqlite.finish(TIMEOUT_SECS).ok();
+                    continue;
+                }
+                Kill => {
+                    sqlite.kill();
+                    sqlite.finish(TIMEOUT_SECS);
+                    continue;
+                }
+            };
+
+            let done = device.env.path("done");
+            sqlite.write(format!("{sql}\n.output {}\n", done.display()).as_bytes());
+            if !eventually(|| done.exists()) {
+                panic!("{}: {}", self.name, sqlite.finish(TIMEOUT_SECS));
+            }
+            fs::remove_file(done).expect("the file is removed");
+            self.applications[side] = Some(sqlite);
+        }
+    }
+
+    /// Checks the rows in `snapshot`, a copy of a device's files.
+    fn check(&self, snapshot: &Path, conflicts: &str) {
+        let copy_prefix = self.name.replace(".db", " (");
+        let mut databases = vec![self.name.clone()];
+        for entry in fs::read_dir(snapshot).expect("the folder is listed") {
+            let name = entry
+                .expect("the entry is readable")
+                .file_name()
+                .to_string_lossy()
+                .into_owned();
+            if name.starts_with(&copy_prefix) && name.ends_with(".db") {
+                assert!(conflicts.contains(&name), "{name} is not in {conflicts}");
+                databases.push(name);
+            }
+        }
+
+        let mut rows = BTreeSet::new();
+        for name in &databases {
+            let file = snapshot.join(name);
+            assert_eq!(query(&file, "pragma integrity_check"), "ok\n", "{name}");
+            rows.extend(query(&file, "select * from t").lines().map(str::to_owned));
+        }
+        let (_, conflict_count, _) = self.scenario;
+        assert_eq!(
+            (rows.len(), databases.len()),
+            (self.row_count, 1 + conflict_count),
+            "{rows:?} in {databases:?}"
+        );
+    }
+}
+
+fn query(file: &Path, sql: &str) -> String {
+    process::ok("sqlite3", &[text(file), sql], TIMEOUT_SECS).stdout
+}
+
+fn check_table(kinds: [Kind; 2], modes: &[&'static str]) {
+    if let Some(reason) = missing_requirement(true, &["sqlite3"]) {
+        skip(&reason);
+        return;
+    }
+    let Some(world) = World::new() else { return };
+    let devices = kinds.map(|kind| Device::new(kind, world.server().address()));
+    let [first, second] = &devices;
+
+    let mut cases = Vec::new();
+    for mode in modes {
+        for scenario in SCENARIOS {
+            let name = format!("{mode}-{}.db", scenario.0);
+            query(
+                &first.root.join(&name),
+                &format!("pragma journal_mode={mode}; create table t(number);"),
+            );
+            cases.push(Case {
+                name,
+                mode,
+                scenario,
+                applications: [None, None],
+                row_count: 0,
+            });
+        }
+    }
+    first.send();
+
+    let mut play = |phase| cases.iter_mut().for_each(|case| case.play(phase, &devices));
+    play(0);
+    first.send();
+    second.receive(&world, "marker-1");
+    first.proxy.redirect(None);
+    play(1);
+    play(2);
+    second.send();
+    first.proxy.redirect(Some(world.server().address()));
+    first.receive(&world, "marker-2");
+    play(3);
+    if first.mount.is_some() {
+        push(&first.env);
+    }
+    first.send();
+    second.receive(&world, "marker-3");
+
+    for device in &devices {
+        // Reading a database in place would change it.
+        let snapshot = device.env.path("snapshot");
+        process::ok(
+            "cp",
+            &["-r", text(&device.root), text(&snapshot)],
+            TIMEOUT_SECS,
+        );
+        let conflicts = device
+            .env
+            .json(&["conflicts", text(&device.root)], TIMEOUT_SECS);
+        for case in &cases {
+            case.check(&snapshot, &conflicts.to_string());
+        }
+        let expected: usize = cases.iter().map(|case| case.scenario.1).sum();
+        assert_eq!(
+            conflicts.as_array().map(Vec::len),
+            Some(expected),
+            "{conflicts}"
+        );
+        device.env.assert_no_panic();
+    }
+}
+
+#[test]
+fn two_synced_folders_lose_no_row() {
+    check_table([Kind::Folder, Kind::Folder], ALL_MODES);
+}
