@@ -6,7 +6,7 @@ use larder_device_proto::{RulesRecord, WireRulesUpdate};
 use larder_drive::{Actor, Drive, Frontend, Placements};
 use larder_policy::selective_sync::Rules;
 use larder_services::{Caller, Token};
-use larder_store::catalog::{MAX_RECORD_BYTES, RawTable};
+use larder_store::catalog::RawTable;
 use larder_store::{Durability, Expect, Op};
 use std::sync::Arc;
 
@@ -65,7 +65,8 @@ pub fn set(
     let stored = drive
         .catalog()
         .record(RawTable::Rules, device.id.as_bytes())?;
-    let current_version = RulesRecord::decode(stored.as_deref())?.version;
+    let previous = RulesRecord::decode(stored.as_deref())?;
+    let current_version = previous.version;
     if current_version != expected_version {
         return Err(Error::conflict(format!(
             "the rules of {} were changed: expected version {expected_version}, found \
@@ -74,19 +75,16 @@ pub fn set(
         )));
     }
 
-    let record = RulesRecord {
+    let edited = RulesRecord {
         version: expected_version + 1,
         text,
         by: author.user.to_owned(),
         on: author.device.to_owned(),
         changed: drive.now().0.to_string(),
+        ..RulesRecord::default()
     };
-    let value = record.encode();
-    if value.len() > MAX_RECORD_BYTES {
-        return Err(Error::invalid(format!(
-            "rules: more than {MAX_RECORD_BYTES} bytes"
-        )));
-    }
+    let stored_rules = drive.commits().stored_rules();
+    let record = stored_rules.anchor(&previous, edited)?;
 
     let table = RawTable::Rules;
     let key = device.id.clone().into_bytes();
@@ -94,7 +92,7 @@ pub fn set(
     let ops = vec![Op::SetRecord {
         table,
         key,
-        value: Some(value),
+        value: Some(record.encode()),
     }];
     drive.commit(
         &Actor::new(Frontend::Api, 0, 0, author.user),
@@ -103,6 +101,7 @@ pub fn set(
         Durability::Power,
     )?;
 
+    stored_rules.watch(device.id.as_bytes());
     drive.subscribers().notify_records();
     Ok(record)
 }

@@ -86,7 +86,7 @@ pub use peers::{
     MAX_PEER_LIST_BYTES, MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement,
     WirePeers, file_marker, is_local, is_same_network, listener_name,
 };
-pub use rules::RulesRecord;
+pub use rules::{Anchor, RuleMove, RulesRecord};
 pub use slices::{SliceCipher, SliceRequest, SliceResponse, WantedSlices};
 pub use step::{WireLocation, WireRemoval, WireReplacedNode, WireStep};
 pub use text::{

@@ -32,5 +32,5 @@ pub fn state(device: &Device) -> PinState {
 fn has_stored_pins(device: &Device, project: ProjectNumber) -> Result<bool> {
     let jobs = &device.deps.maintenance;
     let catalog = jobs.projects.other_catalog(project, jobs.drive.now())?;
-    Ok(Placements::load(&*catalog)?.current().has_pins())
+    Ok(Placements::load(catalog)?.current().has_pins())
 }

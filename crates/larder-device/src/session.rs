@@ -159,7 +159,7 @@ impl RemoteSession {
         let write_store = CapacityStore::for_local_writes(store.clone(), device.capacity.clone());
         let fetch_store = CapacityStore::for_fetches(store.clone(), device.capacity.clone());
 
-        let placements = Arc::new(Placements::load(&*local_catalog)?);
+        let placements = Arc::new(Placements::load(local_catalog.clone())?);
         let deps = DriveDeps {
             chunks: Arc::new(write_store.reporting_to(received.clone())),
             catalog: Arc::new(FilteredCatalog::new(mirror.clone(), placements.clone())),

@@ -77,7 +77,9 @@ pub use actor::{Actor, Frontend};
 pub use cache::CacheCounts;
 pub use clock::Clock;
 pub use components::{DriveDeps, DriveSettings};
-pub use device_rules::{DeviceRules, FilteredCatalog, NodePath, Placements, Subtree};
+pub use device_rules::{
+    DeviceRules, FilteredCatalog, NodePath, Placements, StoredRules, Subtree, unmoved_rules,
+};
 pub use drive::changes::Destination;
 pub use drive::commits::Commits;
 pub use drive::content::Contents;

@@ -285,7 +285,7 @@ impl Pinner {
 
         let state = self.queue.state.lock();
         let has_work = !state.is_waiting || state.needs_full_scan || !state.nodes.is_empty();
-        !has_work && Arc::ptr_eq(&state.scanned_rules, &rules)
+        !has_work && state.scanned_rules.text == rules.text
     }
 
     /// Returns whether all pinned files that the mirror knows of are on this device.
@@ -398,7 +398,7 @@ impl PinTask {
         let rules = self.placements.current();
         let newer_versions = self.drive.opened_files().newer_versions();
         let mut state = self.queue.state.lock();
-        let has_new_rules = !Arc::ptr_eq(&state.scanned_rules, &rules);
+        let has_new_rules = state.scanned_rules.text != rules.text;
         state.scanned_rules = rules;
         state.nodes.extend(newer_versions);
         drop(state);

@@ -141,6 +141,46 @@ fn a_pinned_folder_follows_changes_and_survives_a_restart() {
 }
 
 #[test]
+fn a_pin_follows_its_folder_online_and_offline() {
+    let Some(world) = RemoteWorld::new() else {
+        return;
+    };
+    let (_, device) = start_with_pinned_folder(&world);
+    run_json(&world, "exclude", "kept/below");
+    let assert_rules_are_at = |folder: &str| {
+        let expected = [format!("pin /{folder}"), format!("exclude /{folder}/below")];
+        assert_eq!(
+            run_json(&world, "rules --in", "")["rules"],
+            serde_json::json!(expected)
+        );
+        assert!(!world.file(&format!("{folder}/below")).exists());
+    };
+
+    let new = world.random_bytes(MIB);
+    world.send("MOVE", "kept", &[("Destination", "/dav/home/theirs")]);
+    world.put("theirs/new", &new);
+    assert!(within(FETCH_TIMEOUT, || world.file("theirs/new").exists()));
+    wait_until_cached(&world, "theirs/new");
+    assert_rules_are_at("theirs");
+
+    world.proxy.redirect(None);
+    fs::rename(world.file("theirs"), world.file("mine")).expect("the folder is renamed");
+    assert_rules_are_at("mine");
+    device.kill();
+    let device = world.mount();
+    assert_rules_are_at("mine");
+    assert!(world.read("mine/new").expect("the pinned file is cached") == new);
+
+    world.proxy.redirect(Some(world.server().address()));
+    let response = run_json(&world, "unpin", "mine");
+    assert_eq!(
+        response["rules"],
+        serde_json::json!(["exclude /mine/below"])
+    );
+    world.shut_down(device);
+}
+
+#[test]
 fn pinned_files_stay_while_others_are_evicted() {
     let Some(world) = RemoteWorld::with_mount_args(&["--cache-size", "64MiB"]) else {
         return;

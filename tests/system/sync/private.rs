@@ -3,9 +3,10 @@
 use super::{DAV, Device, TIMEOUT_SECS};
 use crate::support::disk::text;
 use crate::support::eventually;
+use crate::support::http::Client;
 use crate::support::server::{Server, TestEnv};
 use crate::support::world::publish;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::fs;
 
 fn exists(server: &Server, path: &str) -> bool {
@@ -13,6 +14,27 @@ fn exists(server: &Server, path: &str) -> bool {
         .client()
         .send("PROPFIND", path, &[("Depth", "0")], b"");
     response.expect("the server responds").status == 207
+}
+
+fn move_on_server(server: &Server, from: &str, to: &str) {
+    server
+        .client()
+        .ok("MOVE", from, &[("Destination", to)], b"");
+}
+
+/// Replaces the rules of `device` from elsewhere.
+fn set_rules(server: &Server, device: &Device, text: &str) {
+    let path = "/api/v1/projects/home/devices/current/rules";
+    let mut client = Client::bearer(server.address(), &device.env.token());
+    let old: Value = serde_json::from_slice(&client.ok("GET", path, &[], b"").body)
+        .expect("the response is JSON");
+    let body = json!({"version": old["version"], "text": text}).to_string();
+    client.ok(
+        "PUT",
+        path,
+        &[("Content-Type", "application/json")],
+        body.as_bytes(),
+    );
 }
 
 #[test]
@@ -162,4 +184,89 @@ fn unsent_file_stays_in_its_folder_when_the_server_swaps_two_folders() {
     device.sync(&[]);
     assert!(exists(&server, &format!("{DAV}/live/page")));
     assert!(!exists(&server, &format!("{DAV}/draft/page")));
+}
+
+#[test]
+fn excluded_items_of_a_synced_folder_survive_renames() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let url = |path: &str| format!("{DAV}/{path}");
+    let top = DAV.strip_prefix("/dav/home").expect("the project is home");
+    set_rules(
+        &server,
+        &device,
+        &format!("exclude {top}/a/secret\nexclude {top}/later"),
+    );
+    fs::create_dir_all(device.path("a/secret")).expect("the folders are created");
+    device.write("a/secret/key", "secret");
+    device.write("a/letter", "public");
+    device.sync(&["--selective"]);
+
+    // The local folder moves as a whole, without a warning.
+    move_on_server(&server, &url("a"), &url("b"));
+    device.sync(&["--selective"]);
+    assert_eq!(device.read("b/secret/key"), "secret");
+    assert!(!exists(&server, &url("b/secret")) && !device.path("a").exists());
+
+    // A member cannot carry an exclusion away before its item exists.
+    server.client().ok("MKCOL", &url("later"), &[], b"");
+    move_on_server(&server, &url("later"), &url("decoy"));
+    device.sync(&["--selective"]);
+    device.write("later", "secret");
+    device.sync(&["--selective"]);
+    assert!(!exists(&server, &url("later")) && !device.path("decoy").exists());
+
+    fs::rename(device.path("b/secret"), device.path("renamed")).expect("the folder is renamed");
+    let output = device.run(&["--selective"]);
+    assert!(output.stdout.contains(".larderignore"), "{output}");
+    device.sync(&["--selective"]);
+    assert!(!exists(&server, &url("renamed")));
+
+    device.write(".larderignore", "");
+    device.sync(&["--selective"]);
+    assert!(exists(&server, &url("renamed/key")));
+}
+
+#[test]
+fn excluded_items_of_a_published_folder_survive_renames() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let has = |path: &str| exists(&server, &format!("/dav/home/shared/{path}"));
+    // The excluded items are folders, because a scan publishes new files after new folders.
+    let make_folder = |path| fs::create_dir_all(device.path(path)).expect("the folder is created");
+    let publish_file = |local: &str, remote: &str| {
+        device.write(local, local);
+        assert!(eventually(|| has(remote)), "{}", device.env.log());
+    };
+    set_rules(
+        &server,
+        &device,
+        "exclude shared/secret\nexclude shared/a/*.key",
+    );
+    make_folder("secret");
+    make_folder("a");
+    let publisher = publish(&device.env, &device.path(""));
+    publish_file("a/1", "a/1");
+
+    move_on_server(&server, "/dav/home/shared/a", "/dav/home/shared/b");
+    publish_file("a/2", "b/2");
+    make_folder("a/new.key");
+    fs::rename(device.path("secret"), device.path("renamed")).expect("the folder is renamed");
+    publish_file("a/3", "b/3");
+    assert!(!has("b/new.key") && !has("renamed"));
+
+    // The folder is published anew, and without any rules.
+    move_on_server(&server, "/dav/home/shared", "/dav/home/taken");
+    device.write("4", "4");
+    assert!(eventually(|| exists(&server, "/dav/home/taken/4")));
+    drop(publisher);
+    make_folder("secret");
+    set_rules(&server, &device, "");
+    let _publisher = publish(&device.env, &device.path(""));
+    publish_file("a/5", "a/5");
+    for path in ["secret", "renamed", "a/new.key"] {
+        assert!(!has(path), "{path}");
+    }
 }

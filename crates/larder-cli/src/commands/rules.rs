@@ -306,6 +306,11 @@ fn format_rules(response: &RulesResponse) -> String {
     if lines.is_empty() {
         lines.push("No rules: all files are shown, and fetched on demand".into());
     }
+    for rule in &response.original_rules {
+        lines.push(format!(
+            "Moved, but synced and published folders still obey the original: {rule}"
+        ));
+    }
 
     if !by.is_empty() {
         let on = if on.is_empty() {

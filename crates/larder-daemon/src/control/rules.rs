@@ -4,10 +4,10 @@
 use super::fetches::not_remote_error;
 use crate::drive::projects::OpenProject;
 use larder_api_common::rules::{self, RuleAuthor};
-use larder_core::{DrivePath, Error, ErrorKind, Result, Timestamp};
+use larder_core::{DrivePath, Error, ErrorKind, NodeKind, Result, Timestamp};
 use larder_device::session::RemoteSession;
 use larder_device_proto::{RulesRecord, WireRulesUpdate};
-use larder_drive::Drive;
+use larder_drive::{Drive, Placements, unmoved_rules};
 use larder_policy::selective_sync::{Placement, Rule, Rules, RulesChange};
 use larder_services::Caller;
 use larder_services::{Services, Token};
@@ -40,6 +40,10 @@ pub struct RulesResponse {
     /// The rules whose path does not exist. Patterns with wildcards are not checked.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unmatched: Vec<String>,
+    /// The rules that have moved, as they were written, if that still restricts synced and
+    /// published folders.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub original_rules: Vec<String>,
 }
 
 /// Reads and updates one device's rules, wherever they are stored.
@@ -128,20 +132,24 @@ impl<'a> RulesEditor<'a> {
         }
     }
 
+    /// Returns the rules in effect here, if the rules being edited are this device's own.
+    fn own_placements(&self) -> Option<&Placements> {
+        match self.location {
+            RulesLocation::Remote {
+                other_device: None, ..
+            } => self.drive.placements().map(|placements| &**placements),
+            _ => None,
+        }
+    }
+
     /// Returns the rules. This device's own rules are also available offline.
     pub fn current(&self) -> Result<RulesResponse> {
-        let is_this_device = matches!(
-            self.location,
-            RulesLocation::Remote {
-                other_device: None,
-                ..
-            }
-        );
-        let record = match self.drive.placements() {
-            Some(placements) if is_this_device => placements.current().record.clone(),
-            _ => self.read()?,
-        };
-        Ok(to_response(&record))
+        if let Some(placements) = self.own_placements() {
+            let rules = placements.current();
+            return Ok(to_response(&rules.record, &rules.text));
+        }
+        let record = self.read()?;
+        Ok(to_response(&record, &record.text))
     }
 
     /// Updates the rules on the server.
@@ -170,11 +178,18 @@ impl<'a> RulesEditor<'a> {
 
     fn try_change(&self, change: &RulesChange) -> Result<RulesResponse> {
         let record = self.read()?;
-        let text = change.apply(&record.text)?;
+        let text = match self.own_placements() {
+            Some(placements) => placements.edit(&record, change)?,
+            None => change.apply(&record.text)?,
+        };
         if text == record.text {
-            Ok(to_response(&record))
-        } else {
-            Ok(to_response(&self.write(record.version, text)?))
+            return Ok(to_response(&record, &text));
+        }
+
+        let record = self.write(record.version, text)?;
+        match self.own_placements() {
+            Some(_) => self.current(),
+            None => Ok(to_response(&record, &record.text)),
         }
     }
 }
@@ -272,18 +287,37 @@ fn find_device(services: &Services, device: &str) -> Result<Token> {
     }
 }
 
-fn to_response(record: &RulesRecord) -> RulesResponse {
+/// Returns the value of [`RulesResponse::original_rules`].
+fn original_rules(record: &RulesRecord) -> Vec<String> {
+    let unmoved = Rules::parse_stored(&unmoved_rules(record)).unwrap_or_default();
+    let mut originals = Vec::new();
+    for (index, line) in record.text.lines().enumerate() {
+        if let Some(anchor) = record.anchors.get(&index)
+            && (anchor.original.is_some() || anchor.has_passed_exclusion)
+            && let Ok(rule) = line.trim().parse::<Rule>()
+            && let Some(path) = rule.path()
+        {
+            let was_hidden = !unmoved.placement(&path, NodeKind::Folder).is_shown();
+            if was_hidden || rule.placement == Placement::Excluded {
+                originals.push(anchor.original.clone().unwrap_or_else(|| rule.to_string()));
+            }
+        }
+    }
+    originals
+}
+
+/// Describes `record`, whose rules have the paths in `text` on this machine.
+fn to_response(record: &RulesRecord, text: &str) -> RulesResponse {
     let is_rule = |line: &&str| !line.is_empty() && !line.starts_with('#');
     RulesResponse {
         version: record.version,
-        rules: record
-            .text
+        rules: text
             .lines()
             .map(str::trim)
             .filter(is_rule)
             .map(str::to_owned)
             .collect(),
-        text: record.text.clone(),
+        text: text.to_owned(),
         by: record.by.clone(),
         on: record.on.clone(),
         changed: record
@@ -293,5 +327,6 @@ fn to_response(record: &RulesRecord) -> RulesResponse {
             .map(|ns| larder_system::time::rfc3339(Timestamp(ns))),
         missing_bytes: None,
         unmatched: Vec::new(),
+        original_rules: original_rules(record),
     }
 }

@@ -213,7 +213,7 @@ impl Generator {
             1 => LaptopEvent::FillDisk(Fullness::Completely),
             2 => LaptopEvent::Free(path),
             3 => LaptopEvent::Free(project(&path).to_owned()),
-            4..7 if laptop.rule.is_none() && path.starts_with("home/") => LaptopEvent::Pin(path),
+            4..7 if laptop.rule().is_none() && path.starts_with("home/") => LaptopEvent::Pin(path),
             _ => return None,
         };
         Some(Operation::Laptop(user, event))
@@ -553,13 +553,13 @@ impl Generator {
             Feature::Network if laptop.is_online() => vec![Pull, PushOnce, GoOffline],
             Feature::Network => vec![GoOnline],
             Feature::SmallCache if !laptop.has_small_cache => vec![ShrinkCache],
-            Feature::Pins if laptop.rule.is_none() => {
+            Feature::Pins if laptop.rule().is_none() => {
                 let paths = view.files.keys().chain(view.folders.keys());
                 vec![Pin(
                     self.pick(paths.filter(|path| path.starts_with("home/")))?
                 )]
             }
-            Feature::Rules if laptop.rule.is_some() => vec![ClearRules],
+            Feature::Rules if laptop.rule().is_some() => vec![ClearRules],
             Feature::Rules => vec![Hide(
                 self.pick(view.folders.keys().filter(|path| path.starts_with("home/")))?,
             )],

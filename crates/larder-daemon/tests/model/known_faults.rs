@@ -8,7 +8,6 @@ use crate::operation::User::{Anna, Ben};
 use crate::operation::{Client, Command, Edit, LaptopEvent, Operation, SaveStyle, Step};
 use crate::oracle::Invariant::{self, *};
 use crate::stories::{rename, sync, tell, trash, write};
-use crate::world::World;
 
 /// How to tell a known fault from a new fault in a random history.
 struct Signature {
@@ -240,28 +239,4 @@ fn known_fault_a_concurrent_edit_survives_a_save_that_takes_two_syncs() {
         sync(Anna),
         save(phone, file, SaveStyle::Backup),
     ]);
-}
-
-/// The oracle still lets a pin stay with its path, so this story looks at the cache itself.
-#[test]
-#[should_panic(expected = "the pinned file was evicted")]
-fn known_fault_a_pin_follows_its_folder() {
-    let mut world = World::new().expect("the world starts");
-    let operations = [
-        sync(Ben),
-        Operation::Laptop(Ben, LaptopEvent::Pin("home/a".into())),
-        sync(Ben),
-        move_to(Client::Phone(Anna), "home/a", "home/c"),
-        sync(Ben),
-        Operation::Laptop(Ben, LaptopEvent::ShrinkCache),
-    ];
-    for (number, operation) in (FIRST_STEP..).zip(operations) {
-        world
-            .run(&Step { number, operation })
-            .expect("the invariants hold");
-    }
-
-    let laptop = world.laptop(Ben).expect("the laptop exists");
-    let is_cached = laptop.device.is_cached(world.tree.files["home/c/x.txt"]);
-    assert!(is_cached, "the pinned file was evicted");
 }

@@ -6,9 +6,9 @@ use crate::disk::LaptopDisk;
 use crate::operation::{Fullness, User};
 use crate::replica::Replica;
 use crate::server::Server;
-use crate::tree::{Content, Tree, in_project, overlap, project};
+use crate::tree::{Content, FolderId, Tree, in_project, overlap, project};
 use larder_core::{ErrorKind, NodeId, ProjectNumber, Result};
-use larder_drive::Handle;
+use larder_drive::{Handle, Placement};
 use larder_policy::NetworkMode;
 use larder_store::Capacity;
 use larder_sync::StepOutcome;
@@ -48,7 +48,8 @@ pub struct Laptop {
     pub is_stranded: bool,
     pub recording: Option<Recording>,
     pub mode: NetworkMode,
-    pub rule: Option<Rule>,
+    /// The folder that the user has pinned, until it is removed on either side.
+    pub pinned_folder: Option<FolderId>,
     pub has_small_cache: bool,
     /// How far other programs have filled the disk.
     pub fullness: Option<Fullness>,
@@ -67,7 +68,7 @@ impl Laptop {
             is_stranded: false,
             recording: None,
             mode: NetworkMode::default(),
-            rule: None,
+            pinned_folder: None,
             has_small_cache: false,
             fullness: None,
             stall: String::new(),
@@ -108,13 +109,30 @@ impl Laptop {
             Some(Rule::Pin(path)) => format!("pin \"{}\"\n", in_project(path)),
             None => String::new(),
         };
-        self.rule = rule;
+        self.pinned_folder = None;
         self.replicas["home"].set_rules(&text)
+    }
+
+    /// Returns the rule that `larder rules` lists.
+    pub fn rule(&self) -> Option<Rule> {
+        let rules = self
+            .replicas
+            .get("home")?
+            .deps
+            .drive
+            .placements()?
+            .current();
+        let rule = rules.rules.rules().first()?;
+        let path = format!("home{}", rule.path()?);
+        Some(match rule.placement {
+            Placement::Pinned => Rule::Pin(path),
+            _ => Rule::Hide(path),
+        })
     }
 
     /// Returns true if a rule hides `path`, or something in it.
     pub fn hides_part_of(&self, path: &str) -> bool {
-        matches!(&self.rule, Some(Rule::Hide(hidden)) if overlap(hidden, path))
+        matches!(&self.rule(), Some(Rule::Hide(hidden)) if overlap(hidden, path))
     }
 
     pub fn evict(&self) -> Result<()> {
@@ -137,7 +155,7 @@ impl Laptop {
     }
 
     pub fn has_pin(&self) -> bool {
-        matches!(self.rule, Some(Rule::Pin(_)))
+        matches!(self.rule(), Some(Rule::Pin(_)))
     }
 
     /// Runs the pinner, if the laptop has had a pin since it started.

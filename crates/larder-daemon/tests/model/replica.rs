@@ -86,7 +86,7 @@ impl Replica {
 
         mirror.set_device(&server.device_id(token)?.expect("the device is logged in"))?;
 
-        let placements = Arc::new(Placements::load(&*local)?);
+        let placements = Arc::new(Placements::load(local.clone())?);
         let deps = DriveDeps {
             chunks: device.cache.store.clone(),
             catalog: Arc::new(FilteredCatalog::new(mirror.clone(), placements.clone())),
@@ -148,7 +148,12 @@ impl Replica {
 
     pub fn pull(&self) -> Result<()> {
         clock::tick();
-        catch_up(&self.deps)
+        catch_up(&self.deps)?;
+        if self.deps.drive.has_rules() {
+            let update = self.deps.drive.begin_rules_update();
+            update.apply(&self.origin.rules(None)?, self.deps.mirror.local())?;
+        }
+        Ok(())
     }
 
     /// Sends one request, without waiting for a quiet folder or the end of a backoff.

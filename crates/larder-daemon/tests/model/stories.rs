@@ -486,3 +486,22 @@ fn emptying_the_trash_after_a_compaction_brings_nothing_back() {
         Operation::Desktop(Ben, DesktopAction::EmptyTrash),
     ]);
 }
+
+#[test]
+fn a_pin_follows_its_folder() {
+    let moved = Edit::Move("home/a".into(), "home/c".into());
+    play([
+        Operation::Laptop(Ben, LaptopEvent::Pin("home/a".into())),
+        sync(Ben),
+        Operation::Edit(Client::Phone(Anna), moved),
+        sync(Ben),
+        Operation::Laptop(Ben, LaptopEvent::ShrinkCache),
+        Operation::Laptop(Ben, LaptopEvent::GoOffline),
+        rename(Ben, "home/c", "home/d"),
+        Operation::Laptop(Ben, LaptopEvent::Crash),
+        rename(Anna, "home/a", "home/e"),
+        sync(Anna),
+        Operation::Laptop(Ben, LaptopEvent::GoOnline),
+        sync(Ben),
+    ]);
+}

@@ -7,11 +7,13 @@
 //! - `filtered_catalog` filters a catalog, and `match_cache` caches rule matches along a path.
 //! - `path` computes the path of a node, and `rule_changes` finds the names affected by a rule
 //!   change.
+//! - `anchors` lets rules follow moved items, and `stored_rules` stores the result on a server.
 //! - `removed_folders` and `folder_move` let a device remove, trash or replace a folder whose
 //!   excluded files have to stay on the server.
 //!
 //! See `docs/design/devices.md`.
 
+mod anchors;
 mod filtered_catalog;
 mod folder_move;
 mod match_cache;
@@ -19,14 +21,18 @@ mod name_check;
 mod path;
 mod removed_folders;
 mod rule_changes;
+mod stored_rules;
 
+pub use anchors::unmoved_rules;
 pub use filtered_catalog::FilteredCatalog;
 pub use path::NodePath;
 pub(crate) use removed_folders::RemovedFolders;
+pub use stored_rules::StoredRules;
 
+use anchors::{Dependencies, follow};
 use larder_core::{DrivePath, Node, NodeId, NodeKind, Result};
 use larder_device_proto::RulesRecord;
-use larder_policy::selective_sync::{Decision, Placement, Rules};
+use larder_policy::selective_sync::{Decision, Placement, Rules, RulesChange};
 use larder_store::catalog::record_keys::rules;
 use larder_store::catalog::{RawTable, entries};
 use larder_store::{Catalog, CatalogChange, DirEntry, Op};
@@ -37,11 +43,18 @@ use std::sync::Arc;
 
 /// Maximum number of names in one notification.
 const MAX_NAMES_PER_NOTIFICATION: usize = 1000;
+/// Maximum number of searches for the pinned files while their folders keep moving.
+const MAX_PIN_SEARCHES: usize = 4;
 
 /// Holds the current rules of one device, which may change at any time. The rules give each path a
 /// placement: pinned, on-demand or excluded.
 pub struct Placements {
     current: RwLock<Arc<DeviceRules>>,
+    /// The device's unfiltered local catalog. `None` for rules that keep their paths.
+    local_catalog: Option<Arc<dyn Catalog>>,
+    /// What the paths in `current` depend on, or `None` if finding them has failed. The lock is
+    /// held while `current` is replaced, and never during a request.
+    dependencies: Mutex<Option<Dependencies>>,
     /// Rule sets that were replaced since the last [`PlacementsUpdate`] that finished reporting its
     /// changes. The lock is held for the duration of an update.
     unreported: Mutex<Vec<Rules>>,
@@ -50,18 +63,20 @@ pub struct Placements {
 /// One version of the rules.
 #[derive(Debug, Default)]
 pub struct DeviceRules {
-    /// The text, as the user wrote it.
+    /// The rules as the server has sent them.
     pub record: RulesRecord,
-    /// The parsed rules.
+    /// The text of `record`, with the paths that the items have on this device.
+    pub text: String,
+    /// The parsed `text`.
     pub rules: Rules,
 }
 
 impl DeviceRules {
     /// Parses rules. An invalid pattern disables only its own rule. If this release cannot parse
     /// the text at all, `previous` stays in effect.
-    fn parse(record: RulesRecord, previous: &Rules) -> Self {
-        let parsed = record.text.parse::<Rules>().or_else(|error| {
-            let rules = Rules::parse_stored(&record.text);
+    fn parse(record: RulesRecord, text: String, previous: &Rules) -> Self {
+        let parsed = text.parse::<Rules>().or_else(|error| {
+            let rules = Rules::parse_stored(&text);
             if rules.is_ok() {
                 tracing::warn!(%error, "a rule has an invalid pattern and matches nothing");
             }
@@ -71,7 +86,11 @@ impl DeviceRules {
             tracing::warn!(%error, "parsing the new rules failed; keeping the previous ones");
             previous.clone()
         });
-        Self { record, rules }
+        Self {
+            record,
+            text,
+            rules,
+        }
     }
 
     /// Returns true if the rules may pin anything.
@@ -128,21 +147,103 @@ impl Subtree<'_> {
 impl Placements {
     /// Creates a rule set that stays in effect until it is updated.
     pub fn fixed(record: RulesRecord) -> Self {
-        let current = RwLock::new(Arc::new(DeviceRules::parse(record, &Rules::default())));
+        let text = record.text.clone();
+        let rules = DeviceRules::parse(record, text, &Rules::default());
         Self {
-            current,
+            current: RwLock::new(Arc::new(rules)),
+            local_catalog: None,
+            dependencies: Mutex::new(Some(Dependencies::default())),
             unreported: Mutex::default(),
         }
     }
 
-    /// Loads the rules that the device stored.
+    /// Loads the rules that the device stored. They follow their items in `local_catalog`.
     ///
     /// # Errors
     /// Errors from the index; `Corrupt` if the record cannot be read.
-    pub fn load(catalog: &dyn Catalog) -> Result<Self> {
-        Ok(Self::fixed(RulesRecord::decode(
-            catalog.record(RawTable::Rules, rules::LOCAL)?.as_deref(),
-        )?))
+    pub fn load(local_catalog: Arc<dyn Catalog>) -> Result<Self> {
+        let stored = local_catalog.record(RawTable::Rules, rules::LOCAL)?;
+        let placements = Self {
+            local_catalog: Some(local_catalog),
+            ..Self::fixed(RulesRecord::default())
+        };
+        let record = RulesRecord::decode(stored.as_deref())?;
+        placements.replace(&mut placements.dependencies.lock(), &record);
+        Ok(placements)
+    }
+
+    /// Makes `record` the current rules, with the paths that their items have now. Returns the
+    /// previous rules if they were different.
+    fn replace(
+        &self,
+        dependencies: &mut Option<Dependencies>,
+        record: &RulesRecord,
+    ) -> Option<Rules> {
+        let mut text = record.text.clone();
+        if let Some(catalog) = &self.local_catalog {
+            match follow(&**catalog, record, None) {
+                Ok(followed) => {
+                    text = followed.record.text;
+                    *dependencies = Some(followed.dependencies);
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot update the paths in the rules");
+                    *dependencies = None;
+                }
+            }
+        }
+
+        let previous = self.current();
+        let has_changed = text != previous.text;
+        if has_changed || *record != previous.record {
+            let rules = DeviceRules::parse(record.clone(), text, &previous.rules);
+            *self.current.write() = Arc::new(rules);
+        }
+        has_changed.then(|| previous.rules.clone())
+    }
+
+    /// Lets the rules follow the items that `changes` have moved. If any rule has moved, returns
+    /// the names that may have become visible or hidden.
+    pub(crate) fn follow(&self, changes: &[CatalogChange]) -> Option<Vec<CatalogChange>> {
+        let catalog = self.local_catalog.as_deref()?;
+        let mut dependencies = self.dependencies.lock();
+        let known = dependencies.as_ref();
+        if known.is_some_and(|known| !known.are_affected_by(changes)) {
+            return None;
+        }
+        let previous = self.replace(&mut dependencies, &self.current().record)?;
+        let current = self.current();
+        drop(dependencies);
+
+        let mut names = Vec::new();
+        let reported = report_changes(catalog, &previous, &current.rules, |name| names.push(name));
+        if let Err(error) = reported {
+            tracing::warn!(%error, "mounts may show outdated names after a rule has moved");
+        }
+        Some(names)
+    }
+
+    /// Applies `change`, which uses this device's paths, to the server's `record`, and returns the
+    /// new text. The paths differ while a rename has not been sent or received.
+    ///
+    /// # Errors
+    /// Same as [`RulesChange::apply`]; errors from the index.
+    pub fn edit(&self, record: &RulesRecord, change: &RulesChange) -> Result<String> {
+        let Some(catalog) = &self.local_catalog else {
+            return change.apply(&record.text);
+        };
+        let followed = follow(&**catalog, record, None)?;
+        let edited = change.apply(&followed.record.text)?;
+        if followed.previous_lines.is_empty() {
+            return Ok(edited);
+        }
+
+        let mut text = String::new();
+        for line in edited.lines() {
+            let on_server = followed.previous_lines.get(line);
+            text.extend([on_server.map_or(line, String::as_str), "\n"]);
+        }
+        Ok(text)
     }
 
     /// Returns the current rules.
@@ -170,22 +271,34 @@ impl Placements {
     /// Returns the files in the catalog `local_catalog` that are pinned under at least one of their
     /// names.
     pub fn pinned(&self, local_catalog: &dyn Catalog) -> Result<HashSet<NodeId>> {
-        let device_rules = self.current();
         let mut pinned = HashSet::new();
-        let whole_tree = Subtree {
-            catalog: local_catalog,
-            root: local_catalog.node(NodeId::ROOT)?,
-            path: DrivePath::default(),
-        };
-        whole_tree.for_each_file(
-            |path| device_rules.rules.may_pin_below(path),
-            |at, node| {
-                if device_rules.decide(at, node.kind).placement == Placement::Pinned {
-                    pinned.insert(node.id);
-                }
-                Ok(())
-            },
-        )?;
+        let mut searched = None;
+        for _ in 0..MAX_PIN_SEARCHES {
+            // A move is visible a moment before the rules follow, and can happen during a search.
+            // Either would let an eviction take the files of a pinned folder.
+            let current = self.current();
+            let text = follow(local_catalog, &current.record, None)?.record.text;
+            let rules = Rules::parse_stored(&text).unwrap_or_else(|_| current.rules.clone());
+            if searched.as_ref() == Some(&rules) {
+                break;
+            }
+
+            let whole_tree = Subtree {
+                catalog: local_catalog,
+                root: local_catalog.node(NodeId::ROOT)?,
+                path: DrivePath::default(),
+            };
+            whole_tree.for_each_file(
+                |path| rules.may_pin_below(path),
+                |at, node| {
+                    if rules.placement(at, node.kind).placement == Placement::Pinned {
+                        pinned.insert(node.id);
+                    }
+                    Ok(())
+                },
+            )?;
+            searched = Some(rules);
+        }
         Ok(pinned)
     }
 
@@ -217,10 +330,9 @@ impl PlacementsUpdate<'_> {
 
     /// Makes `record` the current rules.
     pub(crate) fn apply(&mut self, record: &RulesRecord) {
-        let previous = self.placements.current();
-        *self.placements.current.write() =
-            Arc::new(DeviceRules::parse(record.clone(), &previous.rules));
-        self.unreported.push(previous.rules.clone());
+        let mut dependencies = self.placements.dependencies.lock();
+        let previous = self.placements.replace(&mut dependencies, record);
+        self.unreported.extend(previous);
     }
 
     /// Calls `report` with the names that became visible or hidden. Only `local_catalog`, the

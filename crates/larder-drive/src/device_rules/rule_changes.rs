@@ -16,7 +16,8 @@ pub(super) fn report_changes(
 ) -> Result<()> {
     let mut folders = vec![(NodeId::ROOT, DrivePath::default())];
     while let Some((parent, path)) = folders.pop() {
-        if !new.may_differ_below(old, &path) {
+        let may_hide = |rules: &Rules| rules.for_folder(&path).may_hide();
+        if !new.may_differ_below(old, &path) || !(may_hide(old) || may_hide(new)) {
             continue;
         }
 

@@ -5,7 +5,7 @@ use super::attribute_limit;
 use super::losses::{LossObserver, Losses};
 use super::shared_time::SharedTime;
 use crate::actor::Authors;
-use crate::device_rules::{Placements, RemovedFolders};
+use crate::device_rules::{Placements, RemovedFolders, StoredRules};
 use crate::horizon::Horizon;
 use crate::privileges::{Privileges, RestoredPrivileges};
 use crate::{
@@ -35,6 +35,7 @@ pub struct Commits {
     subscribers: Subscribers,
     /// The rules of a device. `None` on a server.
     placements: Option<Arc<Placements>>,
+    stored_rules: Arc<StoredRules>,
     loss_observer: Arc<OnceLock<LossObserver>>,
     horizon: Horizon,
     /// Hidden folders left behind by failed copies and restores whose rollback also failed.
@@ -61,6 +62,10 @@ impl Commits {
             chunks: deps.chunks.clone(),
             clock: deps.clock.clone(),
             subscribers: commit_deps.locks.subscribers.clone(),
+            stored_rules: Arc::new(StoredRules::new(
+                deps,
+                commit_deps.locks.subscribers.clone(),
+            )),
             locks: commit_deps.locks,
             quota: commit_deps.quota,
             hosted: commit_deps.hosted,
@@ -118,6 +123,11 @@ impl Commits {
 
     pub(super) fn subscribers(&self) -> &Subscribers {
         &self.subscribers
+    }
+
+    /// Returns the rules that a server stores for its devices.
+    pub fn stored_rules(&self) -> &StoredRules {
+        &self.stored_rules
     }
 
     /// Returns the folders that were removed only on this device.
@@ -294,8 +304,11 @@ impl Commits {
         let pending = self.horizon.begin(|| self.clock.now());
         self.known_time.record_commit(pending.at());
         let changes = commit(pending.at())?;
-        self.subscribers.notify(&changes);
-        self.review_removed_folders(&changes);
+        self.announce(CommitEvent {
+            frontend: Frontend::Api,
+            mount: 0,
+            changes: &changes,
+        });
         Ok(changes)
     }
 
@@ -370,18 +383,37 @@ impl Commits {
     }
 
     fn notify_commit(&self, actor: &Actor, changes: &[CatalogChange]) {
-        self.subscribers.notify_commit(CommitEvent {
+        self.announce(CommitEvent {
             frontend: actor.frontend,
             mount: actor.mount,
             changes,
         });
-        self.review_removed_folders(changes);
     }
 
-    fn review_removed_folders(&self, changes: &[CatalogChange]) {
-        let placements = self.placements.as_ref();
-        let has_rules = placements.is_some_and(|placements| !placements.current().rules.is_empty());
-        if has_rules && let Err(error) = self.removed_folders().review_changes(changes) {
+    /// Lets selective sync rules follow the changes, and then notifies the subscribers.
+    fn announce(&self, event: CommitEvent<'_>) {
+        let changes = event.changes;
+        if changes.is_empty() {
+            return;
+        }
+        let Some(placements) = &self.placements else {
+            self.stored_rules.follow(changes);
+            self.subscribers.notify_commit(event);
+            return;
+        };
+
+        let affected_names = placements.follow(changes);
+        self.subscribers.notify_commit(event);
+        let reviewed = match affected_names {
+            Some(names) => {
+                self.subscribers.notify(&names);
+                self.subscribers.notify_records();
+                self.removed_folders().review_all()
+            }
+            None if placements.current().rules.is_empty() => Ok(()),
+            None => self.removed_folders().review_changes(changes),
+        };
+        if let Err(error) = reviewed {
             tracing::warn!(%error, "a removed folder may stay hidden until the next start");
         }
     }

@@ -32,8 +32,8 @@ impl RulesUpdate<'_> {
         if let Some(op) = update.store_op(record) {
             self.catalog
                 .commit(Commit::new(self.clock.now(), vec![op], Durability::Power))?;
-            update.apply(record);
         }
+        update.apply(record);
         let reported = update.report(local_catalog, |changes| subscribers.notify(changes));
         let outcome = match reported {
             Ok(false) => return Ok(()),

@@ -287,6 +287,9 @@ impl Drive {
         if !is_server && let Err(error) = commits.removed_folders().review_all() {
             tracing::warn!(%error, "a removed folder may stay hidden until the next start");
         }
+        if is_server && let Err(error) = commits.stored_rules().load() {
+            tracing::warn!(%error, "rules may not follow their folders until the next start");
+        }
 
         let media = Arc::new(Media {
             catalog: catalog.clone(),

@@ -7,6 +7,7 @@ mod hashes;
 mod history;
 mod locks;
 mod mount;
+mod moved_rules;
 mod privileges;
 mod projects;
 mod search;

@@ -51,6 +51,10 @@ impl RulesChange {
                     return Err(Error::not_found(format!("there is no rule {selector}")));
                 };
                 lines.remove(index);
+                // A rule has a duplicate if it has followed its folder to the path of an old rule.
+                if let Ok(rule) = selector.parse::<Rule>() {
+                    lines.retain(|line| !parses_to(line, &rule));
+                }
                 lines.iter().flat_map(|line| [*line, "\n"]).collect()
             }
         };

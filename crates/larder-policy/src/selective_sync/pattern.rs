@@ -93,6 +93,19 @@ impl Pattern {
         matches!(self.kind, Kind::Path(_))
     }
 
+    /// Returns the path of a plain pattern as it was spelled. Unlike the normalized path, it can be
+    /// looked up in a catalog.
+    pub fn literal_path(&self) -> Option<DrivePath> {
+        if !self.is_path() {
+            return None;
+        }
+        let mut names = Vec::new();
+        for name in self.source.split('/').filter(|name| !name.is_empty()) {
+            names.push(Name::new(scan_name(0, name).ok()?.bytes).ok()?);
+        }
+        Some(names.into())
+    }
+
     pub(super) fn parse_raw(text: &str) -> Result<Self, SyntaxError> {
         if text.is_empty() {
             return Err((0, 0, "is empty; write / for the whole project".into()));

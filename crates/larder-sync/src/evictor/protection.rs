@@ -79,7 +79,7 @@ impl ProtectedSet {
             activity: Activity::read(project),
             pinned: match project.drive.as_deref().and_then(Drive::placements) {
                 Some(placements) => placements.pinned(catalog)?,
-                None => Placements::load(catalog)?.pinned(catalog)?,
+                None => Placements::load(project.catalog.clone())?.pinned(catalog)?,
             },
         })
     }

@@ -15,17 +15,20 @@ use super::journal::{Journal, JournalRecord};
 use super::own_files::OwnFiles;
 use super::pair::{FolderDeps, FolderSettings};
 use super::root::LocalRoot;
+use super::selection::Selection;
 use super::summary::display_path;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
-use larder_core::{ChunkId, DrivePath, Error, ErrorKind, Name, Node, NodeKind, Result};
-use larder_drive::is_trash_name;
+use larder_core::{ChunkId, Error, ErrorKind, Name, Node, Result};
+use larder_device_proto::RulesRecord;
+use larder_drive::{is_trash_name, unmoved_rules};
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, is_below, join, name, rebase};
-use larder_policy::folder_sync::{Rows, SyncAction, SyncPlan, TreePath};
-use larder_policy::selective_sync::Rules;
+use larder_policy::folder_sync::{ItemId, Rows, SyncAction, SyncPlan, TreePath};
 use larder_store::log::Disk;
 use rustix::fs::{self, FileType, Mode, OFlags};
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Read;
@@ -36,7 +39,7 @@ use std::path::Path;
 pub(super) const IGNORE_FILE: &str = ".larderignore";
 /// Maximum size of the ignore file, which is read in every round.
 const MAX_IGNORE_FILE_BYTES: u64 = 1 << 20;
-/// The file in the pair's data directory with the rules that the last selective run applied.
+/// The file in the pair's data directory with the [`AppliedRules`] of the last selective run.
 const RULES_FILE: &str = "rules";
 /// The comment above the patterns that Larder adds to the ignore file.
 const KEPT_COMMENT: &str =
@@ -49,7 +52,9 @@ pub(crate) struct Filter {
     /// The patterns of the user's exclude list.
     exclude_list: Gitignore,
     /// The device's rules, if they apply.
-    selection: Option<Selection>,
+    selection: Selection,
+    /// The local items that the rules name, which stay excluded if they are renamed during a round.
+    named_items: BTreeSet<ItemId>,
     pub(super) own_files: OwnFiles,
     /// The paths of Larder's own files, which the server must not create either.
     own_paths: Vec<TreePath>,
@@ -58,45 +63,34 @@ pub(crate) struct Filter {
     pub(crate) hash: u64,
 }
 
-/// A device's rules, and the path of the synced folder in its project.
-struct Selection {
-    rules: Rules,
-    folder: DrivePath,
+/// A device's rules, and the local items that their exclusions name.
+#[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
+struct AppliedRules {
+    record: RulesRecord,
+    named_items: BTreeSet<ItemId>,
 }
 
-/// Rules that differ from those of the last run.
+/// Rules or named items that differ from those of the last run.
 struct RulesChange {
-    text: String,
-    /// The local items that only the old rules exclude.
+    applied: AppliedRules,
+    /// The local items that were excluded then, and that no rule excludes now.
     exposed: Vec<TreePath>,
 }
 
-impl Selection {
-    fn parse(text: &str, folder: &DrivePath) -> Result<Option<Self>> {
-        if text.is_empty() {
-            return Ok(None);
-        }
-        Ok(Some(Self {
-            rules: Rules::parse_stored(text)?,
-            folder: folder.clone(),
-        }))
-    }
-
-    fn hides(&self, path: &[u8], is_folder: bool) -> bool {
-        let Self { rules, folder } = self;
-        let mut in_project = folder.clone();
-        for component in path.split(|byte| *byte == b'/') {
-            let Ok(component) = Name::new(component) else {
-                return false;
-            };
-            in_project = in_project.join(component);
-        }
-        let kind = if is_folder {
-            NodeKind::Folder
-        } else {
-            NodeKind::File
+impl AppliedRules {
+    fn read(data_dir: &Path) -> Result<Self> {
+        let text = match std::fs::read_to_string(data_dir.join(RULES_FILE)) {
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
+            read => read.map_err(|e| Error::io("the rules of the last sync", e))?,
         };
-        !rules.placement(&in_project, kind).is_shown()
+        // The file may also hold only the text. Damaged JSON is rejected when that is parsed.
+        Ok(serde_json::from_str(&text).unwrap_or_else(|_| Self {
+            record: RulesRecord {
+                text,
+                ..RulesRecord::default()
+            },
+            named_items: BTreeSet::new(),
+        }))
     }
 }
 
@@ -116,33 +110,44 @@ impl Filter {
             return Ok(filter);
         }
 
-        let text = deps.origin.rules(None)?.text;
-        filter.selection = Selection::parse(&text, &deps.remote)?;
-        if let Some(Selection { rules, folder }) = &filter.selection {
-            if !rules.placement(folder, NodeKind::Folder).is_shown() {
-                let message = format!("this device's selective sync rules exclude {folder}");
-                return Err(Error::invalid(message).with_hint("see `larder rules`"));
-            }
-            filter.hash ^= ChunkId::from_body(text.as_bytes()).prefix();
+        let record = deps.origin.rules(None)?;
+        let folder = &deps.remote;
+        filter.selection = Selection::new(&record, folder)?;
+        if filter.selection.hides(b"", true) {
+            let message = format!("this device's selective sync rules exclude {folder}");
+            return Err(Error::invalid(message).with_hint("see `larder rules`"));
         }
+        if !filter.selection.is_empty() {
+            let texts = unmoved_rules(&record) + &record.text;
+            filter.hash ^= ChunkId::from_body(texts.as_bytes()).prefix();
+        }
+        let named_items = filter.selection.named_items(root).into_iter();
+        filter.named_items = named_items.map(|(_, id)| id).collect();
 
-        let old_text = match std::fs::read_to_string(deps.data_dir.join(RULES_FILE)) {
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => String::new(),
-            read => read.map_err(|e| Error::io("the rules of the last sync", e))?,
+        let last = AppliedRules::read(&deps.data_dir)?;
+        let applied = AppliedRules {
+            record,
+            named_items: filter.named_items.clone(),
         };
-        if old_text == text {
+        if last == applied {
             return Ok(filter);
         }
 
+        let old = Selection::new(&last.record, folder)?;
+        let has_new_rules = !old.is_empty() && old != filter.selection;
         let mut exposed = Vec::new();
-        if let Some(old) = Selection::parse(&old_text, &deps.remote)? {
-            exposed = filter.find(root, b"", |path, is_folder| {
-                old.hides(path, is_folder) && !filter.excludes(path, is_folder)
+        if has_new_rules || !last.named_items.is_subset(&applied.named_items) {
+            exposed = filter.find(root, b"", |path, is_folder, id| {
+                let was_excluded = old.hides(path, is_folder) || last.named_items.contains(&id);
+                was_excluded && !filter.excludes(path, is_folder)
             });
-            filter.ignore_file =
-                compile(IGNORE_FILE, &extended_ignore_file(&deps.local, &exposed)?)?;
         }
-        filter.rules_change = Some(RulesChange { text, exposed });
+        if !exposed.is_empty() {
+            let patterns = extended_ignore_file(&deps.local, &exposed)?;
+            filter.ignore_file = compile(IGNORE_FILE, &patterns)?;
+            filter.hash ^= ChunkId::from_body(patterns.as_bytes()).prefix();
+        }
+        filter.rules_change = Some(RulesChange { applied, exposed });
         Ok(filter)
     }
 
@@ -158,7 +163,8 @@ impl Filter {
         Ok(Self {
             ignore_file: compile(IGNORE_FILE, &ignored)?,
             exclude_list: compile("--exclude-from", excluded)?,
-            selection: None,
+            selection: Selection::default(),
+            named_items: BTreeSet::new(),
             own_files: own_files.clone(),
             own_paths,
             rules_change: None,
@@ -168,14 +174,15 @@ impl Filter {
 
     /// Records new rules, after adding the items that they would expose to the ignore file.
     pub(super) fn save_rules(&self, deps: &FolderDeps) -> Result<()> {
-        let Some(RulesChange { text, exposed }) = &self.rules_change else {
+        let Some(RulesChange { applied, exposed }) = &self.rules_change else {
             return Ok(());
         };
         if !exposed.is_empty() {
             let patterns = extended_ignore_file(&deps.local, exposed)?;
             Disk::new(deps.local.clone(), None).replace(IGNORE_FILE, patterns.as_bytes())?;
         }
-        Disk::new(deps.data_dir.clone(), None).replace(RULES_FILE, text.as_bytes())
+        let json = serde_json::to_vec(applied).expect("plain values always serialize");
+        Disk::new(deps.data_dir.clone(), None).replace(RULES_FILE, &json)
     }
 
     /// Tells the user about the items that [`Filter::save_rules`] adds to the ignore file.
@@ -195,15 +202,15 @@ impl Filter {
             || self.own_paths.iter().any(|own| own == path)
             || self.ignore_file.matched(file, is_folder).is_ignore()
             || self.exclude_list.matched(file, is_folder).is_ignore()
-            || self
-                .selection
-                .as_ref()
-                .is_some_and(|rules| rules.hides(path, is_folder))
+            || self.selection.hides(path, is_folder)
     }
 
-    /// Like [`Filter::excludes`], but also recognizes Larder's own files under other names.
+    /// Like [`Filter::excludes`], but also recognizes Larder's own files and the items that rules
+    /// name under other names.
     pub(super) fn excludes_local(&self, path: &[u8], stat: &EntryStat) -> bool {
-        self.excludes(path, stat.kind == FileType::Directory) || self.own_files.contains_inode(stat)
+        self.excludes(path, stat.kind == FileType::Directory)
+            || self.own_files.contains_inode(stat)
+            || self.named_items.contains(&stat.change_token.id)
     }
 
     /// Returns true if moving a local folder neither changes which of its items are excluded, nor
@@ -216,11 +223,12 @@ impl Filter {
         {
             return false;
         }
-        if self.ignore_file.is_empty() && self.exclude_list.is_empty() && self.selection.is_none() {
+        if self.ignore_file.is_empty() && self.exclude_list.is_empty() && self.selection.is_empty()
+        {
             return true;
         }
 
-        let affected = self.find(root, from, |path, is_folder| {
+        let affected = self.find(root, from, |path, is_folder, _| {
             self.excludes(path, is_folder) != self.excludes(&rebase(path, from, to), is_folder)
         });
         affected.is_empty()
@@ -260,19 +268,19 @@ impl Filter {
     /// Returns true if `folder` is a local folder that contains an excluded item.
     pub(super) fn excludes_any_in(&self, root: &LocalRoot, folder: &[u8]) -> bool {
         !self
-            .find(root, folder, |path, is_folder| {
+            .find(root, folder, |path, is_folder, _| {
                 self.excludes(path, is_folder)
             })
             .is_empty()
     }
 
-    /// Returns the topmost local items below `top` that match, given their path and whether they
-    /// are folders. Does not enter excluded folders. An unreadable folder counts as a match.
+    /// Returns the topmost local items below `top` that match, given their path, whether they are
+    /// folders, and their id. Skips excluded folders. An unreadable folder counts as a match.
     fn find(
         &self,
         root: &LocalRoot,
         top: &[u8],
-        matches: impl Fn(&[u8], bool) -> bool,
+        matches: impl Fn(&[u8], bool, ItemId) -> bool,
     ) -> Vec<TreePath> {
         use std::io::ErrorKind::{NotADirectory, NotFound};
 
@@ -294,7 +302,7 @@ impl Filter {
                 };
                 let path = join(&folder, &name);
                 let is_folder = stat.kind == FileType::Directory;
-                if matches(&path, is_folder) {
+                if matches(&path, is_folder, stat.change_token.id) {
                     found.push(path);
                 } else if is_folder
                     && root.is_same_file_system(&stat)

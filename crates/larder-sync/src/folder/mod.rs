@@ -5,7 +5,8 @@
 //!   that the two folders are the same ones as last time, using the local folder's `marker`.
 //! - `scan` finds local changes, `remote` finds server changes, and `filter` applies exclude
 //!   patterns. `own_files` lists what never leaves the machine, and `displaced` finds reused paths.
-//!   `collisions` keeps different folders with the same path apart.
+//!   `collisions` keeps different folders with the same path apart. `selection` applies the
+//!   device's rules.
 //! - `round` holds the state of one comparison. `steps`, `send` and `receive` execute the plan, and
 //!   `summary` collects statistics. `background` transfers large files between rounds.
 //!   `transfers` lists the planned copies and applies pauses, and `uplink` sends chunks.
@@ -43,6 +44,7 @@ mod root;
 mod round;
 mod run;
 mod scan;
+pub(crate) mod selection;
 mod send;
 mod shared_conflicts;
 mod steps;

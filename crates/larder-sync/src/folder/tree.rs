@@ -4,10 +4,11 @@
 use super::entry::{self, EntryStat, is_known_id};
 use super::filter::{Filter, IGNORE_FILE};
 use super::root::LocalRoot;
+use super::selection::Selection;
 use crate::parallel_chunker::KnownChunks;
 use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, Name, Result};
 use larder_policy::folder_sync::path::join;
-use larder_policy::folder_sync::{ChangeToken, ItemContent, ItemId};
+use larder_policy::folder_sync::{ChangeToken, ItemContent, ItemId, TreePath};
 use rustix::fs::{Access, AtFlags};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -267,6 +268,11 @@ impl LocalTree {
     /// spellings also match.
     pub(crate) fn exists(&self, path: &[u8]) -> bool {
         self.root.entry(path).and_then(|entry| entry.stat()).is_ok()
+    }
+
+    /// Returns the paths and ids of the items that the exclusions of `selection` name.
+    pub(crate) fn named_items(&self, selection: &Selection) -> Vec<(TreePath, ItemId)> {
+        selection.named_items(&self.root)
     }
 
     /// Returns the change token of the ignore file, if there is such a file.

@@ -4,6 +4,7 @@
 //! - `scan` compares the folder with the published items and commits the differences to the
 //!   device's drive, whose outbox sends them. `wanted_item` builds the operations. Publishing is
 //!   one-way: changes that others make in the project are never applied locally.
+//! - `exclusions` applies the device's rules to local paths.
 //! - `in_place` runs the publisher inside a server, for a folder on the server's own disk.
 //! - `known_folder` detects when the local folder has been replaced by a different one.
 //! - `content` reads the chunks that others request, and `records` stores the published items.
@@ -11,6 +12,7 @@
 //! See `docs/design/published-folders.md`.
 
 mod content;
+mod exclusions;
 mod in_place;
 mod known_folder;
 mod records;

@@ -9,15 +9,19 @@
 //! |---|---|
 //! | `i`, folder id (8 bytes), name hash (16 bytes) | [`PublishedItem`] |
 //! | `h`, folder id (8 bytes), name hash (16 bytes) | a local name that the device's rules have hidden |
+//! | `p`, path hash (16 bytes) | marks the local path of such a name |
 //! | `n`, node id (8 bytes) | the folder id and the name hash |
 //! | `r`, node id (8 bytes) | marks a file that still has to be reported |
 //! | `l` | [`PublishSettings::login_hash`](super::PublishSettings::login_hash) when all files were last reported |
 //! | `f` | the [`FolderId`] of the local folder |
 //! | `e` | marks a local folder that has had an ignore file |
+//! | `s` | the rules that the last scan applied |
+//! | `x` | the [`NamedItem`]s of the last scan |
 
 use crate::folder::tree::FolderId;
 use larder_core::{ChunkId, Error, ManifestRoot, Name, Node, NodeId, Result};
-use larder_policy::folder_sync::ChangeToken;
+use larder_device_proto::RulesRecord;
+use larder_policy::folder_sync::{ChangeToken, ItemId};
 use larder_store::catalog::{PAGE_SIZE, RawRecord, RawTable, paginate, records};
 use larder_store::{Catalog, Op};
 use serde::de::DeserializeOwned;
@@ -34,6 +38,18 @@ const FOLDER_KEY: &[u8] = b"f";
 const IGNORE_FILE_KEY: &[u8] = b"e";
 /// The key prefix for files that have to be reported.
 const UNREPORTED: &[u8] = b"r";
+/// The key for the rules that the last scan applied.
+const RULES_KEY: &[u8] = b"s";
+/// The key for the local items that those rules named.
+const NAMED_ITEMS_KEY: &[u8] = b"x";
+
+/// A local item that an exclusion names.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct NamedItem {
+    /// A hash of the local path, so that the items of all rules fit into one record.
+    pub(super) path_hash: u64,
+    pub(super) id: ItemId,
+}
 
 /// An item of a local folder as it was published.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,6 +132,41 @@ pub(super) fn hidden_names(catalog: &dyn Catalog, folder: NodeId) -> Result<Hash
 pub(super) fn set_hidden(folder: NodeId, name: &Name, is_hidden: bool) -> Op {
     let key = [b"h", &item_key(folder, name)[1..]].concat();
     set(key, is_hidden.then(|| encode(name)))
+}
+
+/// Returns true if a hidden name has been seen at the local `path`. Unlike [`hidden_names`], this
+/// still holds if the folder is published anew because someone has renamed or deleted it.
+pub(super) fn is_hidden_path(catalog: &dyn Catalog, path: &[u8]) -> Result<bool> {
+    let record = catalog.record(RawTable::Published, &hidden_path_key(path))?;
+    Ok(record.is_some())
+}
+
+/// Returns the operation that sets the result of [`is_hidden_path`].
+pub(super) fn set_hidden_path(path: &[u8], is_hidden: bool) -> Op {
+    set(hidden_path_key(path), is_hidden.then(|| vec![1]))
+}
+
+/// Returns the rules last stored by [`set_last_rules`].
+pub(super) fn last_rules(catalog: &dyn Catalog) -> Result<RulesRecord> {
+    RulesRecord::decode(catalog.record(RawTable::Published, RULES_KEY)?.as_deref())
+}
+
+/// Returns the operation that records the rules that a scan has applied.
+pub(super) fn set_last_rules(rules: &RulesRecord) -> Op {
+    set(RULES_KEY.to_vec(), Some(rules.encode()))
+}
+
+/// Returns the items last stored by [`set_named_items`].
+pub(super) fn named_items(catalog: &dyn Catalog) -> Result<Vec<NamedItem>> {
+    match catalog.record(RawTable::Published, NAMED_ITEMS_KEY)? {
+        Some(record) => decode(&record),
+        None => Ok(Vec::new()),
+    }
+}
+
+/// Returns the operation that records the local items that exclusions name.
+pub(super) fn set_named_items(items: &[NamedItem]) -> Op {
+    set(NAMED_ITEMS_KEY.to_vec(), Some(encode(&items)))
 }
 
 fn folder_records<T: DeserializeOwned>(
@@ -261,6 +312,10 @@ fn item_key(folder: NodeId, name: &Name) -> Vec<u8> {
         &ChunkId::from_body(name.as_bytes()).0[..HASH_BYTES],
     ]
     .concat()
+}
+
+fn hidden_path_key(path: &[u8]) -> Vec<u8> {
+    [b"p", &ChunkId::from_body(path).0[..HASH_BYTES]].concat()
 }
 
 fn unreported_key(node: NodeId) -> Vec<u8> {

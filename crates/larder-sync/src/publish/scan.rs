@@ -8,8 +8,10 @@
 //! leaves a missing item and a new item.
 
 use super::PublishState;
+use super::exclusions::Exclusions;
 use super::records::{
-    PublishedItem, hidden_names, item_by_node, items, mark_unreported, set_hidden,
+    PublishedItem, hidden_names, is_hidden_path, item_by_node, items, mark_unreported, set_hidden,
+    set_hidden_path,
 };
 use super::wanted_item::WantedItem;
 use crate::Mirror;
@@ -50,6 +52,7 @@ pub(super) struct PublishScan<'a> {
     watcher: &'a FolderWatcher,
     tree: LocalTree,
     filter: Filter,
+    exclusions: Exclusions,
     /// The change token of the ignore file from which `filter` was read.
     ignore_file_token: Option<ChangeToken>,
     /// The folders to compare, each with its local path, its node, and how far to descend.
@@ -102,8 +105,10 @@ impl<'a> PublishScan<'a> {
         shared.check_ignore_file(ignore_file_token.is_some())?;
 
         let last_hash = shared.patterns_hash.lock().replace(filter.hash);
+        let exclusions = Exclusions::load(shared, &tree)?;
+        let has_same_exclusions = last_hash == Some(filter.hash) && !exclusions.needs_full_scan;
         let folders = match changed {
-            ChangedFolders::Some(changed) if is_same_folder && last_hash == Some(filter.hash) => {
+            ChangedFolders::Some(changed) if is_same_folder && has_same_exclusions => {
                 let resolve = |path: &PathBuf| {
                     let path = path.strip_prefix(dir).ok()?.as_os_str().as_bytes().to_vec();
                     let folder = shared.node_at(&path)?;
@@ -125,6 +130,7 @@ impl<'a> PublishScan<'a> {
             new_files: Vec::new(),
             replaced_files: Vec::new(),
             filter,
+            exclusions,
             ignore_file_token,
             missing: HashMap::new(),
         })
@@ -162,6 +168,10 @@ impl<'a> PublishScan<'a> {
         }
         for item in new_items {
             self.publish_new_item(item)?;
+        }
+
+        if !self.exclusions.final_ops.is_empty() {
+            self.shared.commit(self.exclusions.final_ops)?;
         }
         Ok(())
     }
@@ -314,14 +324,23 @@ impl<'a> PublishScan<'a> {
                 entry,
             };
             if hidden.remove(&item.entry.name) {
+                // The item's folder may have been renamed here.
+                if !is_hidden_path(self.shared.deps.drive.catalog(), &item.path)? {
+                    self.shared
+                        .commit(vec![set_hidden_path(&item.path, true)])?;
+                }
                 self.skip(folder, &item.path, HIDDEN);
             } else {
                 self.publish_or_hold_back(item, previous, descend)?;
             }
         }
         for name in hidden {
-            if !self.tree.exists(&join(path, name.as_bytes())) {
-                self.shared.commit(vec![set_hidden(folder, &name, false)])?;
+            let path = join(path, name.as_bytes());
+            if !self.tree.exists(&path) {
+                self.shared.commit(vec![
+                    set_hidden(folder, &name, false),
+                    set_hidden_path(&path, false),
+                ])?;
             }
         }
 
@@ -425,8 +444,10 @@ impl<'a> PublishScan<'a> {
             Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Denied) => {
                 if error.kind() == ErrorKind::Denied && !self.shared.is_in_place() {
                     // Rules can be changed on the server, which must not publish the item.
-                    self.shared
-                        .commit(vec![set_hidden(folder, &entry.name, true)])?;
+                    self.shared.commit(vec![
+                        set_hidden(folder, &entry.name, true),
+                        set_hidden_path(&path, true),
+                    ])?;
                 }
                 self.skip(folder, &path, error.message());
                 return Ok(());
@@ -531,6 +552,12 @@ impl<'a> PublishScan<'a> {
                     return Ok(None);
                 }
             }
+        }
+
+        let was_hidden =
+            previous.is_none() && is_hidden_path(self.shared.deps.drive.catalog(), path)?;
+        if was_hidden || self.exclusions.covers(path, entry) {
+            return Err(Error::denied(HIDDEN));
         }
 
         // Do not read a file whose name is known to be taken by a different file in the project.

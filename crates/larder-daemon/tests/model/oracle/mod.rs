@@ -59,6 +59,8 @@ invariants! {
     RevokedChangesAreHeld,
     /// A laptop that is in sync has its pinned files if they fit, and never evicts them.
     PinnedFilesAreLocal,
+    /// A pin names its folder wherever the laptop shows it, as long as nobody removes the folder.
+    PinsFollowFolders,
     /// Whenever a laptop calls its pins complete, it has every pinned file that it knows of.
     CompletePinsWorkOffline,
     /// With a network and room on its disk, a laptop reaches ✓ or lists a problem by itself.

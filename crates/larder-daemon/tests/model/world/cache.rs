@@ -15,7 +15,7 @@ const MAX_RECOVERY_SYNCS: usize = 4;
 impl World {
     fn pinned_contents(&self, user: User) -> Vec<Content> {
         let laptop = &self.laptops[&user];
-        let Some(Rule::Pin(path)) = &laptop.rule else {
+        let Some(Rule::Pin(path)) = &laptop.rule() else {
             return Vec::new();
         };
 
@@ -60,7 +60,33 @@ impl World {
         }
 
         self.laptop_mut(user).fetch_pinned()?;
+        self.check_pinned_folder(user)?;
         self.check_complete_pins(user)
+    }
+
+    /// Checks that a laptop's pin has the path of the folder that the user chose.
+    fn check_pinned_folder(&mut self, user: User) -> Checked {
+        let laptop = &self.laptops[&user];
+        let Some(folder) = &laptop.pinned_folder else {
+            return Ok(());
+        };
+        let client = Client::Laptop(user);
+        let [local, remote] = [&self.views[&client], &self.tree].map(|tree| {
+            let mut folders = tree.folders.iter();
+            folders.find(|(_, id)| id.as_ref() == Some(folder))
+        });
+
+        // A restored server has older rules, and a new login has none.
+        if let (Some((path, _)), Some(_)) = (local, remote)
+            && let Some(Rule::Pin(pinned)) = laptop.rule()
+            && !self.restored.contains(&client)
+        {
+            return Invariant::PinsFollowFolders.check(pinned == *path, || {
+                format!("{client} pins {pinned}, but that folder is now {path}")
+            });
+        }
+        self.laptop_mut(user).pinned_folder = None;
+        Ok(())
     }
 
     /// Checks the part of ✓ that concerns pins, even while there are unsent changes.
@@ -130,7 +156,7 @@ impl World {
         if let Err(error) = laptop.free(path) {
             let is_expected = match error.kind() {
                 ErrorKind::Denied => {
-                    matches!(&laptop.rule, Some(Rule::Pin(top)) if is_within(path, top))
+                    matches!(&laptop.rule(), Some(Rule::Pin(top)) if is_within(path, top))
                 }
                 ErrorKind::Conflict => {
                     self.restored.contains(&client)

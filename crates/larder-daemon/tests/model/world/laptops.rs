@@ -64,15 +64,20 @@ impl World {
             LaptopEvent::Pin(path) if is_online => {
                 laptop.resume()?;
                 laptop.set_rule(Some(Rule::Pin(path.clone())))?;
+                // The server resolves the path, so both sides have to mean the same folder.
+                let folder = before.folders.get(path);
+                if folder == self.tree.folders.get(path) {
+                    self.laptop_mut(user).pinned_folder = folder.cloned().flatten();
+                }
                 self.check_exchange(client)?;
             }
-            LaptopEvent::ClearRules if is_online && laptop.rule.is_some() => {
+            LaptopEvent::ClearRules if is_online && laptop.rule().is_some() => {
                 laptop.set_rule(None)?;
                 self.check_exchange(client)?;
             }
             // The oracle expects pinned files to arrive with each sync.
             LaptopEvent::Pause(path)
-                if before.has_path(path) && !matches!(laptop.rule, Some(Rule::Pin(_))) =>
+                if before.has_path(path) && !matches!(laptop.rule(), Some(Rule::Pin(_))) =>
             {
                 let replica = laptop.replica(path);
                 let node = if path.contains('/') {

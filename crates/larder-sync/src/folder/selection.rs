@@ -1,0 +1,92 @@
+//! Applies a device's selective sync rules to the paths of a synced or published folder.
+
+use super::entry::is_known_id;
+use super::root::LocalRoot;
+use larder_core::{DrivePath, Name, NodeKind, Result};
+use larder_device_proto::RulesRecord;
+use larder_drive::unmoved_rules;
+use larder_policy::folder_sync::{ItemId, TreePath};
+use larder_policy::selective_sync::{Placement, Rules};
+use rustix::fs::FileType;
+use std::collections::BTreeSet;
+
+/// A device's rules, and the path of a local folder in its project. The default hides nothing.
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct Selection {
+    /// The current rules, and the rules before any of them moved. Either can hide an item.
+    rule_sets: Vec<Rules>,
+    folder: DrivePath,
+}
+
+impl Selection {
+    pub(crate) fn new(record: &RulesRecord, folder: &DrivePath) -> Result<Self> {
+        let mut rule_sets = vec![
+            Rules::parse_stored(&record.text)?,
+            Rules::parse_stored(&unmoved_rules(record))?,
+        ];
+        rule_sets.dedup();
+        rule_sets.retain(|rules| rules.for_folder(folder).may_hide());
+        Ok(Self {
+            rule_sets,
+            folder: folder.clone(),
+        })
+    }
+
+    /// Returns true if the rules cannot hide anything in the folder.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rule_sets.is_empty()
+    }
+
+    /// Returns true if the rules hide `path`, which is relative to the folder.
+    pub(crate) fn hides(&self, path: &[u8], is_folder: bool) -> bool {
+        if self.is_empty() {
+            return false;
+        }
+        let Ok(relative) = DrivePath::parse(path) else {
+            return false;
+        };
+
+        let in_project = DrivePath::from([self.folder.names(), relative.names()].concat());
+        let kind = if is_folder {
+            NodeKind::Folder
+        } else {
+            NodeKind::File
+        };
+        let mut rule_sets = self.rule_sets.iter();
+        rule_sets.any(|rules| !rules.placement(&in_project, kind).is_shown())
+    }
+
+    /// Returns the paths in the folder that an exclusion without wildcards names.
+    pub(crate) fn named_paths(&self) -> BTreeSet<TreePath> {
+        let mut paths = BTreeSet::new();
+        for rule in self.rule_sets.iter().flat_map(Rules::rules) {
+            if rule.placement == Placement::Excluded
+                && let Some(path) = rule.pattern.literal_path()
+                && let Some(names) = path.names().strip_prefix(self.folder.names())
+                && !names.is_empty()
+            {
+                let names: Vec<&[u8]> = names.iter().map(Name::as_bytes).collect();
+                paths.insert(names.join(&b'/'));
+            }
+        }
+        paths
+    }
+
+    /// Returns the hidden local items at [`Selection::named_paths`]. The server does not see these
+    /// items, so only their ids show that they have been renamed.
+    pub(super) fn named_items(&self, root: &LocalRoot) -> Vec<(TreePath, ItemId)> {
+        let mut items = Vec::new();
+        for path in self.named_paths() {
+            let Ok(stat) = root.entry(&path).and_then(|entry| entry.stat()) else {
+                continue;
+            };
+            let is_folder = stat.kind == FileType::Directory;
+            let id = stat.change_token.id;
+            let is_unique = is_known_id(id) && (is_folder || !stat.is_linked);
+            if is_unique && self.hides(&path, is_folder) {
+                items.push((path, id));
+            }
+        }
+        items
+    }
+}
