@@ -286,3 +286,14 @@ fn check_table(kinds: [Kind; 2], modes: &[&'static str]) {
 fn two_synced_folders_lose_no_row() {
     check_table([Kind::Folder, Kind::Folder], ALL_MODES);
 }
+
+#[test]
+fn two_mounts_lose_no_row() {
+    check_table([Kind::Mount, Kind::Mount], ALL_MODES);
+}
+
+#[test]
+fn a_mount_and_a_synced_folder_lose_no_row() {
+    check_table([Kind::Mount, Kind::Folder], &["wal"]);
+    check_table([Kind::Folder, Kind::Mount], &["wal"]);
+}

@@ -4,7 +4,8 @@
 //! version of the database. Applying the journal of another version loses rows or corrupts the
 //! database, so mounts and synced folders treat all these files as one unit.
 
-use larder_core::{Location, Name};
+use bytes::Bytes;
+use larder_core::{ChunkId, LazyManifest, Location, Name, Node};
 
 /// What each file adds to the name of the database: the database itself, its write-ahead log, its
 /// rollback journal, and the index of the log.
@@ -38,4 +39,19 @@ pub fn locations((folder, name): &Location) -> Option<[Location; FILE_COUNT]> {
 /// Like [`of_journal`], but for a location.
 pub fn location_of_journal((folder, name): &Location) -> Option<Location> {
     Some((*folder, Name::new(of_journal(name.as_bytes())?).ok()?))
+}
+
+/// Returns true if `file` starts with [`HEADER`]. Returns false if `read` lacks a necessary chunk.
+pub fn has_header(file: &Node, read: impl Fn(&ChunkId) -> Option<Bytes>) -> bool {
+    first_chunk(file, read).is_some_and(|chunk| chunk.starts_with(HEADER))
+}
+
+fn first_chunk(file: &Node, read: impl Fn(&ChunkId) -> Option<Bytes>) -> Option<Bytes> {
+    let root = file.manifest_root().filter(|root| root.size_bytes > 0)?;
+    let mut manifest = LazyManifest::new(root).ok()?;
+    for _ in 0..root.depth {
+        manifest.expand_pages(&(0..1), |page| Ok(read(page))).ok()?;
+    }
+    let id = manifest.locate(0).next()?.chunk()?;
+    read(&id)
 }

@@ -35,6 +35,7 @@ pub struct WriteGuard {
 struct Marks {
     files: Mutex<RefCounts<NodeId>>,
     removed: Condvar,
+    on_removed: RwLock<Option<Box<dyn Fn() + Send + Sync>>>,
 }
 
 impl Marks {
@@ -69,6 +70,12 @@ impl FilesInUse {
         self.lock_probes.write().push(Box::new(probe));
     }
 
+    /// Sets the callback that runs when a file stops being open for writing. It must not call into
+    /// the drive.
+    pub fn set_close_listener(&self, listener: impl Fn() + Send + Sync + 'static) {
+        *self.writers.on_removed.write() = Some(Box::new(listener));
+    }
+
     /// Registers the mount with this number. `has_writer` returns `None` once the mount is gone.
     pub(crate) fn add_mount(
         &self,
@@ -93,7 +100,7 @@ impl FilesInUse {
         if !self.is_written_elsewhere(node, mount) {
             return;
         }
-        let Marks { files, removed } = &*self.writers;
+        let Marks { files, removed, .. } = &*self.writers;
         removed.wait_while_for(
             &mut files.lock(),
             |files| files.contains(&node),
@@ -121,7 +128,14 @@ impl FilesInUse {
 
 impl Drop for WriteGuard {
     fn drop(&mut self) {
-        self.marks.files.lock().remove(&self.node);
+        let mut files = self.marks.files.lock();
+        files.remove(&self.node);
+        let was_last = !files.contains(&self.node);
+        drop(files);
+
         self.marks.removed.notify_all();
+        if was_last && let Some(notify) = &*self.marks.on_removed.read() {
+            notify();
+        }
     }
 }

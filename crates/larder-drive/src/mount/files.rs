@@ -78,7 +78,17 @@ impl Mount {
             // away.
             file.live.lock().mark_created();
         }
-        Ok((node, self.table.add(file, flags)))
+        let handle = self.table.add(file, flags);
+
+        // Check only now, because the database can be replaced until its journal exists.
+        if let Err(error) = self.check_journal(&node) {
+            if let Some(name) = &node.name {
+                let _ = self.unlink(actor, parent, name);
+            }
+            let _ = self.release(handle);
+            return Err(error);
+        }
+        Ok((node, handle))
     }
 
     /// Opens a file without fetching any content.
@@ -135,6 +145,11 @@ impl Mount {
             self.drive.locks().check_after_commits(actor, file.id)?;
             if !is_last_attempt && file.is_replaced() {
                 return Ok(false);
+            }
+            if self.shared.is_mirror
+                && let Ok(node) = self.drive.catalog().node(file.id)
+            {
+                self.check_journal(&node)?;
             }
 
             // Such a commit may also have removed the file or an ancestor, in which case later

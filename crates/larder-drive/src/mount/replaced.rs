@@ -6,8 +6,8 @@
 use super::data::OpenFileData;
 use super::working_file::{OpenFileState, WorkingFile};
 use super::{Handle, Inode, InodeTarget, Inodes, Mount, OpenFlags};
-use crate::{Actor, is_in_tree};
-use larder_core::{Error, Node, NodeContent, NodeId, Result};
+use crate::{Actor, database, is_in_tree};
+use larder_core::{Error, ErrorKind, Node, NodeContent, NodeId, Result};
 use larder_store::catalog::versions;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -122,6 +122,23 @@ impl Mount {
     /// and assigns the node a new number.
     pub fn refresh(&self, id: NodeId) {
         self.table.refresh(id);
+    }
+
+    /// Checks that `file` is not the journal of a database that was replaced while it was open.
+    ///
+    /// A device withholds updates to an open database, but cannot recognize an encrypted one before
+    /// it has a journal. A journal written for the old content would damage the new content.
+    pub(super) fn check_journal(&self, file: &Node) -> Result<()> {
+        if let Some(name) = &file.name
+            && let Some((folder, name)) =
+                database::location_of_journal(&(file.parent, name.clone()))
+            && let Ok(database) = self.drive.catalog().lookup_local(folder, &name)
+            && self.table.has_replaced_writer(database.id)
+        {
+            let message = format!("{name} was replaced while it was open: open it again");
+            return Err(Error::new(ErrorKind::Locked, message));
+        }
+        Ok(())
     }
 
     /// Returns an inode's attributes for stat(2). For current content, this matches

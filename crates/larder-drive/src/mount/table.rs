@@ -177,6 +177,16 @@ impl OpenFileTable {
         slot.is_some_and(|slot| slot.write_guard.is_some())
     }
 
+    /// Returns true if a handle can still write to content of the node that has been replaced.
+    pub fn has_replaced_writer(&self, id: NodeId) -> bool {
+        let mut files = self.shard(id).lock();
+        self.detach_replaced(&mut files, id);
+        files
+            .detached
+            .iter()
+            .any(|slot| slot.file.id == id && slot.writers > 0)
+    }
+
     fn shard(&self, id: NodeId) -> &Mutex<Shard> {
         &self.files[id.0 as usize % SHARDS]
     }

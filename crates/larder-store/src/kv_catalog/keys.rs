@@ -2,7 +2,7 @@
 //! layout.
 //!
 //! Numbers are big endian, so that byte order matches numeric order. The kinds `p`, `e`, `k`, `l`,
-//! `u`, `s`, `U`, `R` and `W` are reserved for a device's mirror: see
+//! `u`, `s`, `B`, `U`, `R` and `W` are reserved for a device's mirror: see
 //! `larder-sync/src/outbox/keys.rs`.
 
 use crate::catalog::record_keys::mirror;

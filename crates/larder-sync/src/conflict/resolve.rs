@@ -281,6 +281,11 @@ impl Mirror {
             return Ok(None);
         }
 
+        // The files of a database are resolved together, after a rejection of their own.
+        if self.database_of(sent)?.is_some() {
+            return Ok(None);
+        }
+
         // An earlier entry may bring back a deleted node, by restoring a folder above it.
         let remote = ServerState::from_changes(&conflict.changes);
         for step in &sent.steps {

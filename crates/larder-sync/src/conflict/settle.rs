@@ -2,9 +2,12 @@
 //! ordinary local change, which the outbox sends to the server.
 
 use super::records::recorded_conflicts;
-use larder_core::{DrivePath, Error, ErrorKind, Node, NodeContent, NodeId, Result, existing};
+use crate::outbox::copy_of;
+use larder_core::{
+    DrivePath, Error, ErrorKind, Location, Node, NodeContent, NodeId, Result, existing,
+};
 use larder_drive::conflict::{Conflict, ConflictKind};
-use larder_drive::{Actor, Drive};
+use larder_drive::{Actor, Drive, database};
 use larder_store::catalog::{Expect, Unlink};
 use larder_store::{Durability, Op};
 use serde::{Deserialize, Serialize};
@@ -154,6 +157,15 @@ fn resolution_commit(
     ];
 
     let mut ops = vec![delete_record];
+    let original = match &theirs.name {
+        Some(name) if keep == Keep::Copy => Some((theirs.parent, name.clone())),
+        _ => None,
+    };
+    ops.extend(journal_ops(
+        drive,
+        &(parent, name.clone()),
+        original.as_ref(),
+    )?);
     if keep == Keep::Copy {
         ops.push(Op::SetContent {
             node: theirs.id,
@@ -169,4 +181,42 @@ fn resolution_commit(
         mode: Unlink::File,
     });
     Ok((expect, ops))
+}
+
+/// Returns the operations that remove the journals of the conflict copy of a database. If the copy
+/// replaces the database at `original`, its journals replace those of that database too.
+fn journal_ops(drive: &Drive, copy: &Location, original: Option<&Location>) -> Result<Vec<Op>> {
+    let catalog = drive.catalog();
+    let find = |at: &Location| {
+        existing(catalog.lookup(at.0, &at.1)).map(|node| node.filter(Node::is_file))
+    };
+    let unlink = |(parent, name): Location| Op::Unlink {
+        parent,
+        name,
+        mode: Unlink::File,
+    };
+
+    let mut ops = Vec::new();
+    let targets = original.and_then(database::locations);
+    for target in targets.iter().flatten().skip(1) {
+        if find(target)?.is_some() {
+            ops.push(unlink(target.clone()));
+        }
+    }
+
+    for (index, at) in database::locations(copy)
+        .into_iter()
+        .flatten()
+        .enumerate()
+        .skip(1)
+    {
+        let Some(journal) = find(&at)? else { continue };
+        if let Some(targets) = &targets {
+            let (parent, name) = targets[index].clone();
+            let node = Box::new(copy_of(&journal, catalog.new_id()?));
+            ops.push(Op::Create { parent, name, node });
+        }
+        ops.push(unlink(at));
+    }
+    Ok(ops)
 }

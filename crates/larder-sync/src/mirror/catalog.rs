@@ -7,7 +7,7 @@ use super::ids::IdAllocator;
 use super::reconcile_progress::PendingFolders;
 use super::single_flight::{FlightGuard, SingleFlight};
 use super::update::{ServerUpdate, cursor_record};
-use crate::outbox::{self, KnownEntries, MirrorStore};
+use crate::outbox::{self, KnownEntries, MirrorStore, databases};
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, existing};
 use larder_device_proto::{FolderPage, Origin, RemoteChange, RemoteLock};
 use larder_drive::Drive;
@@ -240,9 +240,26 @@ impl Mirror {
             Some(flight) => self.store.known_entries(flight.folder)? != KnownEntries::Outdated,
             None => false,
         };
+        // A first listing replaces nothing, and an application needs to find the existing journals.
+        let may_replace_files = !is_first_listing && !remote_changes.is_empty();
+        let open_databases = if may_replace_files {
+            self.open_databases(&remote_changes)?
+        } else {
+            Vec::new()
+        };
+
         let commit = |at| {
             let Committed { changes, .. } = self.store.edit(at, Durability::Process, |txn| {
                 prepare(txn)?;
+
+                if may_replace_files {
+                    for at in &open_databases {
+                        databases::track(txn, at)?;
+                    }
+                    databases::track_changed_journals(txn, &remote_changes, &self.writers())?;
+                }
+                databases::withhold(txn, &mut remote_changes)?;
+
                 for change in remote_changes {
                     outbox::apply_remote(txn, change)?;
                 }

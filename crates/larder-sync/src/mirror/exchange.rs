@@ -7,7 +7,7 @@ use super::ids::{IdAllocator, UsedBlocks, ids_exhausted_error, no_ids_yet_error}
 use super::sent_times::SentTimes;
 use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::outdated::Item;
-use crate::outbox::{self, QueueState, Rewrite, keys};
+use crate::outbox::{self, QueueState, Rewrite, databases, keys};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, QueuedEntry, Result, existing};
 use larder_device_proto::{
     FeedPage, LaterConflict, PushOutcome, PushRejection, QuotaSpace, RemoteChange,
@@ -452,10 +452,14 @@ impl Mirror {
         }
 
         let mut times = SentTimes::default();
-        let sent = entries
+        let mut sent = entries
             .iter()
             .map(|queued| times.entry(queued, &self.store))
             .collect::<Result<Vec<_>>>()?;
+        for database in self.store.tracked_databases()? {
+            database.add_expectations(&mut sent);
+        }
+
         let pushed = match sources {
             Some(sources) => self.origin.push_hosted(&sent, sources),
             None => self.origin.push(&sent),
@@ -499,6 +503,7 @@ impl Mirror {
             for entry in entries.iter().take(applied) {
                 outbox::acknowledge(txn, entry.number)?;
             }
+            databases::acknowledge(txn, &sent[..applied])?;
             times.record_accepted(txn, &remote_changes)?;
             follow_up.apply(txn)
         })?;

@@ -10,6 +10,7 @@
 //! - `refresh` fetches what a conflict has touched, or what local changes have hidden.
 //! - `reconcile` compares the entire mirror with the server, and `reconcile_progress` tracks its
 //!   progress. `acknowledged` detects when a restored server makes that necessary.
+//! - `databases` updates a database and its journals together, once they are no longer in use.
 //!
 //! [`crate::outbox`] implements what happens inside a commit. [`crate::Pusher`] decides when
 //! changes are sent, and [`crate::conflict`] handles rejections.
@@ -19,6 +20,7 @@
 mod acknowledged;
 mod catalog;
 mod claim;
+mod databases;
 mod exchange;
 mod hold;
 pub(crate) mod ids;

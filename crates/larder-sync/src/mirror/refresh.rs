@@ -18,6 +18,7 @@ impl Mirror {
     /// # Errors
     /// Any error from the server or the index. The items then stay outdated, also across a restart.
     pub fn refresh_some(&self) -> Result<bool> {
+        self.release_databases()?;
         if !self.store.needs_refresh()? {
             return Ok(true);
         }

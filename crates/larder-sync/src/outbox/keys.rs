@@ -14,11 +14,12 @@
 //! | `U`, node id (8 bytes) | empty; the node's version cannot be compared with the server's |
 //! | `R`, `Item` | the progress of fetching an outdated item |
 //! | `W`, node id (8 bytes), `Item` | empty; the outdated item waits for the node's changes |
+//! | `B`, parent id (8 bytes), name | `TrackedDatabase` |
 //!
 //! Everything else is stored in raw records, keyed by node id in `Mirror` and `Removals`, and by
 //! name in `PushState`.
 
-use larder_core::{Error, Name, NodeId, Result};
+use larder_core::{Error, Location, Name, NodeId, Result};
 use larder_store::kv_catalog::{OUTBOX_PREFIX, decode};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -29,6 +30,7 @@ const SERVER_CTIMES: &[u8] = b"u";
 const EXCESS_NAMES: &[u8] = b"s";
 const UNORDERED_VERSIONS: &[u8] = b"U";
 pub(super) const DUE_ITEMS: &[u8] = b"R";
+pub(super) const DATABASES: &[u8] = b"B";
 const WAITING_ITEMS: &[u8] = b"W";
 
 /// Record key for the id range of new nodes.
@@ -81,6 +83,10 @@ pub(super) fn dirty_name(parent: NodeId, name: &Name) -> Vec<u8> {
 
 pub(super) fn dirty_names_in(parent: NodeId) -> Vec<u8> {
     [DIRTY_NAMES, &parent.0.to_be_bytes()].concat()
+}
+
+pub(super) fn database((parent, name): &Location) -> Vec<u8> {
+    [DATABASES, &parent.0.to_be_bytes(), name.as_bytes()].concat()
 }
 
 pub(super) fn server_ctime(id: NodeId) -> Vec<u8> {

@@ -12,11 +12,14 @@
 //!   `times` track where nodes differ from the server's, and `known_entries` tracks how much of
 //!   each folder is known. `outdated` lists the updates that could not be applied.
 //! - `rewrite` replaces an entry after a rejection, and `conflicts` shares conflict records.
+//! - `databases` keeps a database and its journals together, and `database_conflict` copies them.
 //! - `hooks` reacts to the catalog's internal changes, and `keys` defines the storage layout.
 //!
 //! See `docs/design/sync.md`.
 
 mod conflicts;
+mod database_conflict;
+pub(crate) mod databases;
 mod dirty;
 mod file_removal;
 mod hooks;
@@ -33,6 +36,7 @@ mod times;
 mod versions;
 
 pub(crate) use conflicts::{mark_revived_step, redacted};
+pub(crate) use database_conflict::{LocalVersion, copy_of};
 pub(crate) use dirty::{mark_stale, request_refresh};
 pub(crate) use known_entries::KnownEntries;
 pub(crate) use local::{apply as apply_local, start_session};
@@ -44,12 +48,13 @@ pub use server_state::apply_remote;
 pub(crate) use server_state::is_backup_of;
 pub(crate) use times::record_server_ctime;
 
+use databases::TrackedDatabase;
 use dirty::DirtyFlag;
 use hooks::DeviceHooks;
 use larder_core::{Name, NodeId, QueuedEntry, Result, Timestamp, existing};
 use larder_store::catalog::{PAGE_SIZE, RawTable, paginate};
 use larder_store::kv::KeyValue;
-use larder_store::kv_catalog::{OUTBOX_PREFIX, Transactional, Txn};
+use larder_store::kv_catalog::{OUTBOX_PREFIX, Transactional, Txn, decode};
 use larder_store::{Catalog, Commit, Committed, Durability};
 use outdated::DueItem;
 use std::sync::Arc;
@@ -86,6 +91,7 @@ impl MirrorStore {
             .transact(commit, &DeviceHooks, &mut |txn, ops| {
                 for op in ops {
                     pauses::before_change(txn, &op, self.is_uploading.load(Ordering::Relaxed))?;
+                    databases::before_change(txn, &op)?;
                     local::apply(txn, op)?;
                 }
                 Ok(())
@@ -236,6 +242,16 @@ impl MirrorStore {
     /// Returns true if [`Mirror::refresh_some`](crate::Mirror::refresh_some) has work to do.
     pub fn needs_refresh(&self) -> Result<bool> {
         Ok(!self.due_items(1)?.is_empty())
+    }
+
+    /// Returns the databases that this device is using.
+    pub(crate) fn tracked_databases(&self) -> Result<Vec<TrackedDatabase>> {
+        paginate(|last: Option<&KeyValue>| {
+            self.catalog
+                .pairs(keys::DATABASES, last.map(|(key, _)| &key[..]), PAGE_SIZE)
+        })
+        .map(|pair| decode(&pair?.1))
+        .collect()
     }
 
     /// Returns how much of a folder's contents is known.

@@ -4,7 +4,8 @@
 use super::outdated::Item;
 use super::queue::QueueState;
 use super::{
-    conflicts, dirty, file_removal, keys, known_entries, queue, server_state, times, versions,
+    conflicts, databases, dirty, file_removal, keys, known_entries, queue, server_state, times,
+    versions,
 };
 use larder_core::{
     Error, Location, ManifestRoot, NodeId, NodeWithXattrs, OutboxStep, QueuedEntry, Result,
@@ -514,6 +515,7 @@ fn merge_queued(txn: &mut Txn<'_>, number: u64, from: NodeId, to: NodeWithXattrs
     let id = to.node.id;
     server_state::apply_node(txn, to)?;
     known_entries::mark_merged(txn, id)?;
+    databases::merge_folder(txn, from, id)?;
     dirty::request_refresh(txn, &Item::Folder(id))?;
 
     let mut later = LaterEntries::touching(from, number, txn)?;

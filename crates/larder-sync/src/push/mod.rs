@@ -164,7 +164,7 @@ impl Pusher {
         });
 
         let weak = Arc::downgrade(&shared);
-        shared.mirror.set_queue_listener(Box::new(move || {
+        let wake = move || {
             if let Some(shared) = weak.upgrade() {
                 // Wake the task only for the first entry since it last read the outbox, rather
                 // than for each of thousands of new files.
@@ -174,7 +174,10 @@ impl Pusher {
                     shared.task.wake();
                 }
             }
-        }));
+        };
+        shared.mirror.set_queue_listener(Box::new(wake.clone()));
+        // Closing a database may queue nothing, but releases the updates that have waited for it.
+        uploader.drive().files_in_use().set_close_listener(wake);
 
         uploader.drive().unsaved().set_retry_task(shared.task);
 

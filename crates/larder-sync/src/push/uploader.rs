@@ -10,6 +10,7 @@ use super::entry_facts::{changed_folders, contents};
 use super::paused::PausedEntries;
 use super::uploads::Uploads;
 use crate::outbox::Rewrite;
+use crate::outbox::databases::TrackedDatabase;
 use crate::{ConflictPolicy, LabelFn, Mirror, MirrorPush, ResolveOptions, RetryStage, SyncDeps};
 use larder_core::{ChunkId, Error, ErrorKind, FailedStep, QueuedEntry, Result};
 use larder_device_proto::{LaterConflict, MAX_PUSH_ENTRIES, PushRejection, RemoteChange};
@@ -457,8 +458,40 @@ impl Uploader {
             }
             kind if affects_all(kind) => Err(error),
             kind if is_temporary(kind) => Ok(self.defer(entry, &error)),
-            _ => self.resolve(entry, &error, step, changes),
+            _ => match self.mirror.database_of(entry)? {
+                Some(database) if !database.withheld.is_empty() => {
+                    self.resolve_database(entry, &database)
+                }
+                // Only an added expectation has failed, and the response shows no reason. For
+                // example, a mount on the server has created a journal, but not published it yet.
+                Some(_) if step.is_some_and(|step| step.index >= entry.steps.len()) => {
+                    Ok(self.defer(entry, &error))
+                }
+                _ => self.resolve(entry, &error, step, changes),
+            },
         }
+    }
+
+    /// Resolves the conflict of a whole database, or defers `entry` while the database is open.
+    fn resolve_database(
+        &mut self,
+        entry: &QueuedEntry,
+        database: &TrackedDatabase,
+    ) -> Result<StepOutcome> {
+        let resolved = self.with_options(RetryStage::Retry, |options| {
+            self.mirror
+                .resolve_database(database, entry, options.label, options.policy)
+        });
+        let is_recorded = match resolved {
+            Ok(is_recorded) => is_recorded,
+            Err(error) if affects_all(error.kind()) => return Err(error),
+            Err(error) => return Ok(self.defer(entry, &error)),
+        };
+
+        let mut resolutions = self.resolutions.lock();
+        resolutions.resolved += 1;
+        resolutions.conflicts += u64::from(is_recorded);
+        Ok(StepOutcome::Sent)
     }
 
     /// Rewrites or defers a rejected entry. Every rejection is counted to guarantee termination:

@@ -2,7 +2,7 @@
 
 use super::name;
 use super::world::{RDWR, ROOT, noise};
-use larder_core::{Error, ErrorKind, NodeId, Result, Timestamp};
+use larder_core::{DrivePath, Error, ErrorKind, NodeId, Result, Timestamp};
 use larder_device_proto::{Origin, RulesRecord};
 use larder_drive::{
     Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, Handle, Mount, Placements, RenameFlags,
@@ -10,6 +10,7 @@ use larder_drive::{
 use larder_policy::push::PushEvent;
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, ChunkStore, KvCatalog, Lease, PutOutcome};
+use larder_sync::conflict::{Keep, resolve_conflict};
 use larder_sync::{
     ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncDeps, Uploader, catch_up,
 };
@@ -177,6 +178,14 @@ impl Device {
         self.push();
         self.pull();
         self.push();
+    }
+
+    /// Resolves the conflict of a file, and syncs.
+    pub fn resolve(&self, text: &str, keep: Keep) {
+        let path = DrivePath::parse(text).expect("the path is valid");
+        resolve_conflict(&self.deps.drive, &self.actor, &path, keep)
+            .expect("the conflict is resolved");
+        self.settle(&[]);
     }
 
     /// Uploads all local changes.

@@ -3,9 +3,12 @@
 use super::device::Device;
 use super::name;
 use super::world::{RDONLY, RDWR, ROOT};
-use larder_core::{ChunkId, Extent, ManifestRoot, NodeId, Timestamp};
+use larder_core::{ChunkId, ErrorKind, Extent, ManifestRoot, NodeId, NodeKind, Timestamp};
+use larder_drive::database::HEADER;
 use larder_drive::{Handle, Inode, InodeTarget, OpenFlags};
 use larder_store::{Catalog, ChunkStore, Op};
+use larder_sync::conflict::Keep;
+use std::time::Duration;
 
 const OLD: &[u8] = b"the old content";
 const NEW: &[u8] = b"the new content, which is longer";
@@ -203,8 +206,7 @@ fn an_idle_writer_of_a_replaced_file_leaves_no_copy() {
 }
 
 #[test]
-#[should_panic(expected = "the log stays with its database")]
-fn known_fault_a_database_never_gets_the_log_of_another_version() {
+fn a_database_never_gets_the_log_of_another_version() {
     let device = Device::new();
     let id = published(&device);
     let database = open(&device, id, RDWR);
@@ -221,6 +223,128 @@ fn known_fault_a_database_never_gets_the_log_of_another_version() {
     let files = uploaded(&device);
     let is_mixed = files.contains(&file("file", NEW)) && files.contains(&file("file-wal", pages));
     assert!(!is_mixed, "the log stays with its database");
+    assert_eq!(
+        files,
+        [
+            file("file", NEW),
+            file("file (conflict)", OLD),
+            file("file (conflict)-wal", pages),
+            // The client that replaced the database has left this log on the server.
+            file("file-wal", b"header")
+        ]
+    );
+    device.names_with_conflicts(1);
+
+    device.resolve("file", Keep::Copy);
+    assert_eq!(
+        uploaded(&device),
+        [file("file", OLD), file("file-wal", pages)]
+    );
+}
+
+#[test]
+fn an_open_database_is_updated_once_it_is_closed() {
+    let device = Device::new();
+    let (id, database) = device.create("file", HEADER);
+    device.settle(&[]);
+    replace(&device, id, NEW);
+    device.settle(&[]);
+
+    let second = open(&device, id, RDWR);
+    assert_eq!(read(&device, second), HEADER);
+    device.settle(&[database, second]);
+    assert_eq!(read(&device, open(&device, id, RDONLY)), NEW);
+    assert_eq!(device.names(), ["file"]);
+}
+
+#[test]
+fn a_rejected_database_waits_for_its_application_and_holds_up_nothing_else() {
+    let device = Device::new();
+    let id = published(&device);
+    device.create("file-wal", b"rows");
+    replace(&device, id, NEW);
+    let (_, letter) = device.create("letter", b"text");
+    device
+        .mount
+        .release(letter)
+        .expect("the handle is released");
+    for _ in 0..10 {
+        device.push_due(Duration::from_secs(60));
+    }
+    assert_eq!(device.uploaded("letter"), b"text");
+    assert!(
+        device
+            .server
+            .catalog
+            .lookup(ROOT, &name("file-wal"))
+            .is_err()
+    );
+    assert_eq!(read(&device, open(&device, id, RDONLY)), OLD);
+
+    let device = device.restart();
+    device.settle(&[]);
+    assert_eq!(device.uploaded("file (conflict)"), OLD);
+    assert_eq!(device.uploaded("file (conflict)-wal"), b"rows");
+    device.resolve("file", Keep::File);
+    assert_eq!(device.names(), ["file", "letter"]);
+}
+
+#[test]
+fn the_log_of_another_device_conflicts_with_a_checkpoint_unless_it_is_empty() {
+    for has_rows in [false, true] {
+        let device = Device::new();
+        let database = open(&device, published(&device), RDWR);
+        let (_, log) = device.create("file-wal", b"rows");
+        device.write(database, NEW);
+        device.mount.fsync(database).expect("the file is synced");
+        device.unlink("file-wal").expect("the name is removed");
+
+        let their_log = device.server.create(ROOT, "file-wal", NodeKind::File);
+        let mut expected = vec![file("file", NEW)];
+        if has_rows {
+            replace(&device, their_log, b"their rows");
+            expected = vec![
+                file("file", OLD),
+                file("file (conflict)", NEW),
+                file("file-wal", b"their rows"),
+            ];
+        }
+        device.settle(&[log, database]);
+        assert_eq!(uploaded(&device), expected);
+        device.names_with_conflicts(usize::from(has_rows));
+    }
+}
+
+#[test]
+fn rows_in_a_log_bring_back_a_deleted_database() {
+    let device = Device::new();
+    published(&device);
+    let (_, log) = device.create("file-wal", b"rows");
+    device.server.remove(ROOT, "file");
+    device.settle(&[log]);
+    assert_eq!(
+        uploaded(&device),
+        [file("file", OLD), file("file-wal", b"rows")]
+    );
+    device.names_with_conflicts(1);
+}
+
+#[test]
+fn a_replaced_database_cannot_start_a_journal() {
+    let device = Device::new();
+    let id = published(&device);
+    let database = open(&device, id, RDWR);
+    replace(&device, id, NEW);
+
+    let create_log = || {
+        device
+            .mount
+            .create(&device.actor, (ROOT, name("file-wal")), 0o644, RDWR)
+    };
+    assert!(create_log().is_err_and(|error| error.kind() == ErrorKind::Locked));
+    device.settle(&[database]);
+    assert_eq!(device.names(), ["file"]);
+    assert!(create_log().is_ok());
 }
 
 #[test]
