@@ -198,9 +198,26 @@ fn journal_ops(drive: &Drive, copy: &Location, original: Option<&Location>) -> R
 
     let mut ops = Vec::new();
     let targets = original.and_then(database::locations);
-    for target in targets.iter().flatten().skip(1) {
-        if find(target)?.is_some() {
-            ops.push(unlink(target.clone()));
+    if let Some([file, log, journal, index]) = &targets {
+        for target in [log, index] {
+            if find(target)?.is_some() {
+                ops.push(unlink(target.clone()));
+            }
+        }
+
+        // A document such as `travel-journal` stays, unless the copy has its own version of it.
+        if find(journal)?.is_some()
+            && let Some(file) = find(file)?
+        {
+            let is_replaced = match database::locations(copy) {
+                Some([_, _, copied_journal, _]) => find(&copied_journal)?.is_some(),
+                None => false,
+            };
+            if is_replaced
+                || database::has_header(&file, |id| drive.contents().chunk(file.id, id).ok())
+            {
+                ops.push(unlink(journal.clone()));
+            }
         }
     }
 

@@ -4,7 +4,7 @@
 //! `larder_policy::folder_sync` decides which version keeps the path. The other version becomes a
 //! conflict copy, a file in the trash, or a version in the server's history.
 
-use super::in_use::{exists, has_writer};
+use super::in_use::{exists, has_writer, read_header};
 use super::journal::JournalRecord;
 use super::root::{LocalRoot, MARKER_FILE, TRASH};
 use super::round::Round;
@@ -112,6 +112,19 @@ impl FolderConflict {
         check_closed(&root, &path)?;
         check_closed(&root, &copy)?;
 
+        // The old journals go first, so that an interruption cannot leave them next to the copy.
+        // A document such as `travel-journal` stays, unless the copy has its own version of it.
+        let [_, log, journal, index] = database::files(&path);
+        let [_, _, copied_journal, _] = database::files(&copy);
+        if is_file(&root, &copy) {
+            discard_files(&root, &[log, index])?;
+            if read_header(&root, &path) == Some(*database::HEADER)
+                || is_file(&root, &copied_journal)
+            {
+                discard_files(&root, &[journal])?;
+            }
+        }
+
         let replace = || {
             let target = root.entry(&path)?;
             let copy = root.entry(&copy)?;
@@ -128,7 +141,6 @@ impl FolderConflict {
         };
         replace().map_err(|e| LocalRoot::io_error(&path, e))?;
 
-        discard_journals(&root, &path)?;
         for (from, to) in database::files(&copy)
             .iter()
             .zip(&database::files(&path))
@@ -158,7 +170,7 @@ impl FolderConflict {
             .entry(&copy)
             .and_then(|entry| root.discard(&copy, &entry));
         discarded.map_err(|e| LocalRoot::io_error(&copy, e))?;
-        discard_journals(&root, &copy)
+        discard_files(&root, &database::files(&copy)[1..])
     }
 
     /// Durably saves the conflict record in `folder`, which is the [`CONFLICTS_DIR`] in the synced
@@ -212,9 +224,9 @@ fn check_closed(root: &LocalRoot, path: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Moves the journals of the database at `path` to the trash.
-fn discard_journals(root: &LocalRoot, path: &[u8]) -> Result<()> {
-    for journal in &database::files(path)[1..] {
+/// Moves those of `journals` that exist to the trash.
+fn discard_files(root: &LocalRoot, journals: &[TreePath]) -> Result<()> {
+    for journal in journals {
         if is_file(root, journal) {
             let discarded = root
                 .entry(journal)

@@ -456,7 +456,8 @@ pub(super) fn has_writer(root: &LocalRoot, path: &[u8]) -> bool {
     root.entry(path).is_ok_and(|entry| entry.has_writer())
 }
 
-fn read_header(root: &LocalRoot, path: &[u8]) -> Option<[u8; HEADER.len()]> {
+/// Returns the first bytes of the local file at `path`, padded with zeros.
+pub(super) fn read_header(root: &LocalRoot, path: &[u8]) -> Option<[u8; HEADER.len()]> {
     let file = root.entry(path).and_then(|entry| entry.open()).ok()?;
     let mut header = [0; HEADER.len()];
     file.read_at(&mut header, 0).ok()?;

@@ -223,3 +223,20 @@ fn an_excluded_log_holds_back_its_database() {
     assert_eq!(waiting(&one), ["db"]);
     assert_eq!(database(&one, "db"), ["SQLite format 3\0", "rows"]);
 }
+
+#[test]
+fn keeping_a_copy_spares_a_document_that_is_named_like_a_journal() {
+    let (_, [one, other]) = devices(["travel"]);
+    for (device, text) in [(&other, "theirs"), (&one, "ours")] {
+        device.write("travel", text);
+        device.sync();
+    }
+    one.write("travel-journal", "diary");
+    only_conflict(&one)
+        .replace_with_copy(one.local.path(), "today".to_owned())
+        .expect("the conflict is resolved");
+    assert_eq!(
+        [one.read("travel"), one.read("travel-journal")],
+        ["ours", "diary"]
+    );
+}
