@@ -295,6 +295,7 @@ mod tests {
                 op_id: OpId(op as u128),
                 steps: steps.clone(),
                 times: Vec::new(),
+                name_changes: Vec::new(),
             })
             .collect()
     }

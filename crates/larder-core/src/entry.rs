@@ -123,6 +123,26 @@ pub struct OutboxEntry {
     /// The device's timestamps for the nodes after this change. If empty, the server assigns them.
     /// Timestamps of nodes that no step touches are ignored.
     pub times: Vec<NodeTimes>,
+    /// How the steps' files lost or got their names, from which the server recognizes saves.
+    pub name_changes: Vec<NameChange>,
+}
+
+/// What a device knows about a file's change of name, beyond the step itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NameChange {
+    /// The file that is renamed, replaced or deleted.
+    pub node: NodeId,
+    /// Whether the change can be a step of a save.
+    pub timing: NameTiming,
+}
+
+/// Tells which other changes can form a save with a [`NameChange`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NameTiming {
+    /// The change was made at this time by the device's clock, possibly days before it is sent.
+    At(Timestamp),
+    /// The change is part of a move, so the next file with the name is unrelated.
+    NotASave,
 }
 
 /// The timestamps of a node on the device or mount that changed it.

@@ -77,7 +77,8 @@ pub use encoding::cipher::DeterministicCipher;
 pub use encoding::part_cipher::PartCipher;
 pub use encoding::{hex, name_text, percent, uuid};
 pub use entry::{
-    FailedStep, MAX_CLOCK_SKEW_NS, MAX_STEPS, NodeTimes, OutboxEntry, QueuedEntry, StepFailure,
+    FailedStep, MAX_CLOCK_SKEW_NS, MAX_STEPS, NameChange, NameTiming, NodeTimes, OutboxEntry,
+    QueuedEntry, StepFailure,
 };
 pub use error::{Error, ErrorKind, Result, existing};
 pub use error_code::{ErrorCode, ErrorParams};

@@ -84,6 +84,7 @@ mod tests {
                 op_id: OpId(1),
                 steps: vec![step],
                 times: Vec::new(),
+                name_changes: Vec::new(),
             }
         };
         let versions = [(1, 1), (2, 1), (1, 1), (2, 1)].map(entry);

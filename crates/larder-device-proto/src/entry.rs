@@ -4,7 +4,9 @@
 use crate::WireStep;
 use crate::step::parse_time;
 use crate::text::{invalid_input, parse_node_id, parse_number};
-use larder_core::{MAX_STEPS, NodeTimes, OpId, OutboxEntry, Result, Timestamp};
+use larder_core::{
+    MAX_STEPS, NameChange, NameTiming, NodeTimes, OpId, OutboxEntry, Result, Timestamp,
+};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of nodes with timestamps in one entry. A step touches at most four nodes: two
@@ -21,6 +23,18 @@ pub struct WireOutboxEntry {
     /// [`OutboxEntry::times`]. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub times: Vec<WireTimes>,
+    /// [`OutboxEntry::name_changes`]. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<WireNameChange>,
+}
+
+/// The JSON form of a [`NameChange`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "the variants mirror NameTiming")]
+pub enum WireNameChange {
+    Changed { node: String, at: String },
+    NotASave { node: String },
 }
 
 /// The JSON form of [`NodeTimes`]. The node id and the times (in nanoseconds) are decimal strings.
@@ -45,6 +59,7 @@ impl WireOutboxEntry {
             op: format!("{:032x}", entry.op_id.0),
             steps,
             times,
+            names: entry.name_changes.iter().map(WireNameChange::new).collect(),
         }
     }
 
@@ -63,7 +78,7 @@ impl WireOutboxEntry {
         if self.steps.is_empty() || self.steps.len() > MAX_STEPS {
             return Err(invalid_input("an entry without steps, or with too many"));
         }
-        if self.times.len() > MAX_NODE_TIMES {
+        if self.times.len().max(self.names.len()) > MAX_NODE_TIMES {
             return Err(invalid_input("timestamps for too many nodes"));
         }
 
@@ -77,11 +92,39 @@ impl WireOutboxEntry {
             .iter()
             .map(WireTimes::decode)
             .collect::<Result<_>>()?;
+        let name_changes = self
+            .names
+            .iter()
+            .map(WireNameChange::decode)
+            .collect::<Result<_>>()?;
         Ok(OutboxEntry {
             op_id,
             steps,
             times,
+            name_changes,
         })
+    }
+}
+
+impl WireNameChange {
+    fn new(change: &NameChange) -> Self {
+        let node = change.node.to_string();
+        match change.timing {
+            NameTiming::At(at) => Self::Changed {
+                node,
+                at: at.0.to_string(),
+            },
+            NameTiming::NotASave => Self::NotASave { node },
+        }
+    }
+
+    fn decode(&self) -> Result<NameChange> {
+        let (node, timing) = match self {
+            Self::Changed { node, at } => (node, NameTiming::At(Timestamp(parse_number(at)?))),
+            Self::NotASave { node } => (node, NameTiming::NotASave),
+        };
+        let node = parse_node_id(node)?;
+        Ok(NameChange { node, timing })
     }
 }
 
@@ -161,6 +204,7 @@ mod tests {
             op_id: OpId(0xab),
             steps,
             times,
+            name_changes: Vec::new(),
         };
         let json = serde_json::to_string(&WireOutboxEntry::new(&entry))
             .expect("plain values serialize to JSON");

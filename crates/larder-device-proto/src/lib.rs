@@ -54,7 +54,7 @@ pub use cancel::Cancel;
 pub use channels::{ChannelEvent, ChannelMessage, MAX_CHANNEL_MESSAGE_BYTES, MAX_CHANNELS};
 pub use chunk_slice::{ChunkSlice, SLICE_BYTES, SliceProver};
 pub use drive::WireDrive;
-pub use entry::{WireOutboxEntry, WireTimes};
+pub use entry::{WireNameChange, WireOutboxEntry, WireTimes};
 pub use file_chunk::FileChunk;
 pub use following::{MAX_CHECKED_PROJECTS, WireCheckRequest, WireDeviceNews, WirePosition};
 pub use frame::FrameHeader;

@@ -372,7 +372,8 @@ mod tests {
     use super::*;
     use crate::WireOutboxEntry;
     use larder_core::{
-        MAX_STEPS, Name, Node, NodeContent, NodeKind, NodeTimes, NodeWithXattrs, OpId, OutboxEntry,
+        MAX_STEPS, Name, NameChange, NameTiming, Node, NodeContent, NodeKind, NodeTimes,
+        NodeWithXattrs, OpId, OutboxEntry,
     };
     use larder_testkit::{fuzz, seeds};
 
@@ -474,6 +475,9 @@ mod tests {
             op_id: OpId(0xab),
             steps,
             times,
+            name_changes: [NameTiming::At(Timestamp(-3)), NameTiming::NotASave]
+                .map(|timing| NameChange { node, timing })
+                .to_vec(),
         }
     }
 

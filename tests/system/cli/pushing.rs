@@ -81,6 +81,7 @@ fn entry(op: u128, steps: Vec<OutboxStep>) -> OutboxEntry {
         op_id: OpId(op),
         steps,
         times: Vec::new(),
+        name_changes: Vec::new(),
     }
 }
 

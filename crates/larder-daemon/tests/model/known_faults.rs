@@ -35,11 +35,6 @@ const SIGNATURES: &[Signature] = &[
         kinds: &["Move", "RestoreAt", "Delete", "Undo"],
     },
     Signature {
-        name: "late move of a new file",
-        invariants: &[LinksServeOnlyWhatWasShared],
-        kinds: &["laptop Save", "laptop Delete", "Wait", "laptop Move"],
-    },
-    Signature {
         name: "move of a revived folder",
         invariants: &[AllSentIsTrue],
         kinds: &["Delete", "PushOnce", "laptop Move", "Purge"],
@@ -179,18 +174,6 @@ fn known_fault_late_work_leaves_the_trash_if_its_folder_is_deleted() {
         write(Anna, file),
         Operation::Laptop(Ben, LaptopEvent::PushOnce),
         sync(Anna),
-    ]);
-}
-
-#[test]
-#[should_panic(expected = "late move of a new file: LinksServeOnlyWhatWasShared")]
-fn known_fault_a_link_does_not_pass_to_a_file_that_takes_the_name_much_later() {
-    play([
-        Operation::Server(Command::Share("home/x.txt".into())),
-        write(Anna, "home/v.mp4"),
-        delete(Client::Laptop(Anna), "home/x.txt"),
-        Operation::Wait,
-        rename(Anna, "home/v.mp4", "home/x.txt"),
     ]);
 }
 

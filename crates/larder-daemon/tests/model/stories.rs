@@ -471,6 +471,17 @@ fn freeing_does_not_make_a_new_file_look_like_a_save() {
 }
 
 #[test]
+fn a_link_does_not_pass_to_a_file_that_takes_the_name_much_later() {
+    play([
+        Operation::Server(Command::Share("home/x.txt".into())),
+        write(Anna, "home/v.mp4"),
+        Operation::Edit(Client::Laptop(Anna), Edit::Delete("home/x.txt".into())),
+        Operation::Wait,
+        rename(Anna, "home/v.mp4", "home/x.txt"),
+    ]);
+}
+
+#[test]
 fn emptying_the_trash_after_a_compaction_brings_nothing_back() {
     check([
         trash(Ben, "home/x.txt"),

@@ -1,16 +1,15 @@
 //! Tells saves from deletions.
 //!
 //! Most editors save by replacing a file with a new node, so the catalog records a deletion. Such a
-//! node is *superseded*: users know it as an earlier version of its *successor*, the file to which
-//! the same author gave the name within a minute. Share links [follow saves](documents) in the same
-//! way. Here, the answer is derived from the history, so that commits need no further records.
+//! node is *superseded*: users know it as an earlier version of its *successor*. The catalog
+//! [records](saves) each save. Only for history from before those records is the answer inferred.
 
 use super::VersionEntry;
 use crate::desktop_trash::INFO_SUFFIX;
 use crate::{History, is_in_tree};
 use larder_core::{Location, Name, Node, NodeId, Result, Timestamp, existing, stop};
-use larder_store::catalog::{Arrival, Deleted, FormerName, paginate};
-use larder_store::kv_catalog::documents;
+use larder_store::catalog::{Arrival, Deleted, FormerName};
+use larder_store::kv_catalog::saves;
 use std::collections::{HashMap, HashSet};
 
 /// Maximum number of consecutive saves that a purge or a restore follows.
@@ -74,13 +73,13 @@ impl<'a> Saves<'a> {
             return Ok(true);
         }
 
-        // Without all renames, a version that was moved aside looks like a deleted file.
+        // Without a record or all renames, a version that was moved aside looks deleted.
         if let Some(node) = self.history.find_node(newest)?
             && node.is_file()
             && let Some(deletion) = self.history.last_deletion(&node)?
-            && !self.load_renames(deletion.parent)?
+            && !saves::were_recorded_at(self.history.catalog(), deletion.at)?
         {
-            return self.history.may_have_been_moved_aside(&deletion);
+            return Ok(!self.load_renames(deletion.parent)?);
         }
         Ok(false)
     }
@@ -138,12 +137,21 @@ impl<'a> Saves<'a> {
         let is_numbered_file = deletion.name.as_bytes() == VIM_PROBE && node.size_bytes() > 0;
         let has_temporary_name = is_temporary_name(&deletion.name) && !is_numbered_file;
 
-        // An editor may move the old file aside, write the new file, and then delete the old file.
-        let previous = self.previous_name(deletion)?;
-        if let Some(previous) = &previous
-            && (has_temporary_name || self.history.was_moved_aside(previous, deletion)?)
-            && let Some(successor) = self.history.successor(previous)?
-            && (has_temporary_name || successor.until.is_none_or(|until| until > deletion.at))
+        let location = (deletion.parent, deletion.name.clone());
+        for save in saves::of(self.history.catalog(), node.id)? {
+            // One swap or lock file that follows another is not a version of anything.
+            if has_temporary_name && is_temporary_name(&save.location.1) {
+                continue;
+            }
+            let is_part_of_save = save.location == location
+                || save.removed_backup.as_ref() == Some(&location)
+                || (has_temporary_name && save.location.0 == deletion.parent);
+            if is_part_of_save && self.history.retained_node(save.successor)?.is_some() {
+                return Ok(Meaning::Superseded(save.successor));
+            }
+        }
+        if !saves::were_recorded_at(self.history.catalog(), deletion.at)?
+            && let Some(successor) = self.unrecorded_successor(deletion, has_temporary_name)?
         {
             return Ok(Meaning::Superseded(successor.node));
         }
@@ -152,16 +160,33 @@ impl<'a> Saves<'a> {
         // `a.trashinfo.X5TQ2B`, under which the temporary file was written, does not count.
         if has_temporary_name {
             let prefix = deletion.name.as_bytes();
-            return Ok(match previous {
+            return Ok(match self.previous_name(deletion)? {
                 Some(previous) if !previous.name.as_bytes().starts_with(prefix) => Meaning::Deleted,
                 _ => Meaning::Temporary,
             });
         }
 
-        Ok(match self.history.successor(&deletion.clone().into())? {
-            Some(successor) => Meaning::Superseded(successor.node),
-            None => Meaning::Deleted,
-        })
+        Ok(Meaning::Deleted)
+    }
+
+    /// Infers the successor of a file that was deleted before the drive recorded saves.
+    fn unrecorded_successor(
+        &mut self,
+        deletion: &Deleted,
+        has_temporary_name: bool,
+    ) -> Result<Option<Successor>> {
+        // An editor may move the old file aside, write the new file, and then delete the old file.
+        if let Some(previous) = self.previous_name(deletion)?
+            && (has_temporary_name || saves::is_near(previous.moved_at, deletion.at))
+            && let Some(successor) = self.history.successor(&previous)?
+            && (has_temporary_name || successor.until.is_none_or(|until| until > deletion.at))
+        {
+            return Ok(Some(successor));
+        }
+        if has_temporary_name {
+            return Ok(None);
+        }
+        self.history.successor(&deletion.clone().into())
     }
 
     /// Returns the name that a deleted node had in the same folder before it got its last name.
@@ -214,45 +239,6 @@ impl History<'_> {
         Ok(!state.node.is_folder() && self.successor(&lost)?.is_some())
     }
 
-    /// Returns true if a file went straight from the name `previous` to its last name, and was then
-    /// deleted at once. A file that got its last name later was restored under that name.
-    fn was_moved_aside(&self, previous: &FormerName, deletion: &Deleted) -> Result<bool> {
-        Ok(documents::is_near(previous.moved_at, deletion.at)
-            && !self.got_last_name_after(deletion, previous.moved_at)?)
-    }
-
-    /// Returns true if a deleted file's previous name, which is unknown, could make it a version.
-    fn may_have_been_moved_aside(&self, deletion: &Deleted) -> Result<bool> {
-        let before_save = Timestamp(deletion.at.0.saturating_sub(documents::SAVE_WINDOW_NS + 1));
-        let removed_links = self.catalog().former_names_in(deletion.node, 1)?;
-        Ok(is_temporary_name(&deletion.name)
-            || !removed_links.is_empty()
-            || self.got_last_name_after(deletion, before_save)?)
-    }
-
-    /// Returns true if a move, a hard link or a restore after `time` gave a deleted node its name.
-    fn got_last_name_after(&self, deletion: &Deleted, time: Timestamp) -> Result<bool> {
-        let location = (deletion.parent, deletion.name.clone());
-        let start = Arrival {
-            node: NodeId(u64::MAX),
-            at: time,
-            version: 0,
-        };
-        let catalog = self.catalog();
-        let arrivals =
-            paginate(|last| catalog.arrivals(&location, last.or(Some(&start)), MAX_ARRIVALS));
-        for arrival in arrivals {
-            let arrival = arrival?;
-            if arrival.at > deletion.at {
-                break;
-            }
-            if arrival.node == deletion.node && arrival.version > 0 {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     /// Returns the next file that had the name `lost`, if that file got the name in a save.
     pub(super) fn successor(&self, lost: &FormerName) -> Result<Option<Successor>> {
         let location = (lost.parent, lost.name.clone());
@@ -263,6 +249,18 @@ impl History<'_> {
             Some(node) if node.is_file() && node.id != lost.node => node,
             _ => return Ok(None),
         };
+
+        let is_save = if saves::were_recorded_at(self.catalog(), lost.moved_at)? {
+            saves::successor(self.catalog(), lost.node, &location)? == Some(file.id)
+        } else {
+            self.was_unrecorded_save(lost, &file)?
+        };
+        Ok(is_save.then_some(next))
+    }
+
+    /// Returns true if the same author gave the name `lost` to `file` within a minute.
+    fn was_unrecorded_save(&self, lost: &FormerName, file: &Node) -> Result<bool> {
+        let location = (lost.parent, lost.name.clone());
 
         // The file was either created with the name, or has a record of its arrival. Start just
         // before the file, because a device's commit can hold any number of earlier saves.
@@ -283,11 +281,11 @@ impl History<'_> {
 
         let author = self.author_at(lost.moved_at)?;
         for at in times {
-            if documents::is_near(lost.moved_at, at) && self.author_at(at)? == author {
-                return Ok(Some(next));
+            if saves::is_near(lost.moved_at, at) && self.author_at(at)? == author {
+                return Ok(true);
             }
         }
-        Ok(None)
+        Ok(false)
     }
 
     /// Returns the node that had the name `location` after `lost`. That is the next node that lost

@@ -563,6 +563,7 @@ fn commit_without_the_hosted_flag_needs_all_chunks() {
         op_id: OpId(1),
         steps,
         times: Vec::new(),
+        name_changes: Vec::new(),
     });
     let applied_count = |hosted: bool| {
         let body = json!({ "held": hosted, "entries": [&entry] }).to_string();

@@ -182,6 +182,7 @@ fn is_accepted(world: &World, device: &str, range: u64) -> bool {
         op_id: OpId(u128::from(range)),
         steps,
         times: Vec::new(),
+        name_changes: Vec::new(),
     };
     let body = json!({ "entries": [WireOutboxEntry::new(&entry)] }).to_string();
     world.post(device, "/commits", JSON, body.as_bytes()).json()["done"] == 1

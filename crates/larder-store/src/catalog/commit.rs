@@ -5,7 +5,9 @@ use super::{
     Unlink, XattrMode,
 };
 use crate::locks::{LockHolder, LockOp};
-use larder_core::{ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, OpId, Timestamp};
+use larder_core::{
+    ManifestRoot, Name, NameChange, Node, NodeContent, NodeId, NodeKind, OpId, Timestamp,
+};
 
 /// The durability of a commit when [`Catalog::commit`](super::Catalog::commit) returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,6 +159,9 @@ pub enum Op {
     /// records the commit time. A ctime more than [`MAX_CLOCK_SKEW_NS`](super::MAX_CLOCK_SKEW_NS)
     /// ahead of the commit is ignored.
     SetTimes(Vec<NodeTimes>),
+    /// Describes the changes of name that the following operations make, for recognizing
+    /// [saves](crate::kv_catalog::saves). It must follow the [`Op::SetTimes`] of those operations.
+    DescribeNames(Vec<NameChange>),
     /// Creates `node` as `name` in `parent`. Errors: `Exists` if the name is taken; `NotFound` if
     /// the parent does not exist; `NotADirectory` if the parent is not a folder; `Invalid` if
     /// another node, including one in the history, has or had this id.

@@ -31,6 +31,9 @@ pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
                 .collect();
             ops.push(Op::SetTimes(times));
         }
+        if !entry.name_changes.is_empty() {
+            ops.push(Op::DescribeNames(entry.name_changes.clone()));
+        }
 
         let mut changes = Vec::new();
         for (preconditions, step_ops) in steps_to_ops(&entry.steps, &mut known_alive) {
@@ -329,6 +332,7 @@ mod tests {
             op_id: OpId(1),
             steps: vec![create_step(number)],
             times: Vec::new(),
+            name_changes: Vec::new(),
         };
         let entries: Vec<OutboxEntry> = (100..164).map(entry).collect();
         let ops = entries_to_ops(&entries);

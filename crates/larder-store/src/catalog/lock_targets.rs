@@ -56,6 +56,7 @@ pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
             vec![shallow(to.0)]
         }
         Op::SetTimes(_)
+        | Op::DescribeNames(_)
         | Op::Expect(_)
         | Op::SetAuthor(_)
         | Op::MarkApplied(_)

@@ -60,6 +60,8 @@ pub enum RawTable {
     Splits = 18,
     /// The files that were recently opened on a device, keyed by folder and name.
     Opened = 19,
+    /// The files that editors have replaced. See [`saves`](crate::kv_catalog::saves).
+    Saves = 20,
 }
 
 /// The records of a [`Catalog`](super::Catalog): raw ones, and versioned ones.

@@ -1,10 +1,9 @@
 //! Gives a file an identity that survives saving, for share links and favorites.
 //!
-//! Most editors save by replacing a file with a new node. A *document* follows its node through
-//! renames. It passes to another file if the same author gives that file the document's name within
-//! a minute, and the old node is deleted or left with a backup name. Only files that were passed to
-//! [`track`] are followed. The old node gets the document back if a restore or an undo returns the
-//! node to its name, and the document would otherwise be deleted or in a desktop's trash.
+//! A *document* follows its node through renames, and passes to the file that replaces the node in
+//! a [save](saves). Only files that were passed to [`track`] are followed. The old node gets the
+//! document back if a restore or an undo returns the node to its name, and the document would
+//! otherwise be deleted or in a desktop's trash.
 //!
 //! | key in [`RawTable::Documents`] | value |
 //! |---|---|
@@ -13,26 +12,20 @@
 //! | `d` document:8 | id:8 of the current node; without this record, both have the same id |
 //! | `f` node:8 | the [`HeldDocument`] that the node has passed on, or has been offered |
 //! | `p` node:8 | id:8 of the file in a deleted folder from which the node took its document |
-//! | `v` parent:8 name | id:8 of the tracked node that last vacated the name |
 //!
 //! See `docs/decisions/0705-links-follow-documents.md`.
 
 use super::keys;
+use super::saves::{self, Save, SavesByChange};
 use super::txn::Txn;
 use crate::catalog::{
     Author, Catalog, CatalogChange, Expect, FormerName, Op, PAGE_SIZE, RawTable, is_backup_name,
-    is_trash_name,
 };
-use larder_core::name::MAX_PATH_DEPTH;
-use larder_core::{ErrorKind, Location, Node, NodeId, Result, SECOND_NS, Timestamp};
+use larder_core::{ErrorKind, Location, Node, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// The longest time between the steps of one save.
-pub const SAVE_WINDOW_NS: i64 = 60 * SECOND_NS;
 /// The maximum number of former names that are remembered per document.
 const MAX_VACATED_NAMES: usize = 4;
-/// The maximum number of changes that a rename or an exchange reports after its first one.
-const MAX_RENAME_CHANGES: usize = 3;
 const TABLE: RawTable = RawTable::Documents;
 const ANY_TRACKED: &[u8] = b"a";
 
@@ -48,13 +41,9 @@ struct Document {
 #[derive(Serialize, Deserialize)]
 struct VacatedName {
     location: Location,
-    author: Option<Author>,
-    /// When the author made the change. On an offline device, this is long before the commit.
-    changed_at: Timestamp,
     /// Unused. Fields are stored by position, so removing this one would shift `successor`.
-    reserved: (Timestamp, bool),
-    /// The file that took the name within the save window, after the node had moved to a name that
-    /// does not look like a backup. That file gets the document if the node is then deleted.
+    reserved: (Option<Author>, Timestamp, Timestamp, bool),
+    /// The file that may inherit the document, once its save is complete.
     successor: Option<NodeId>,
 }
 
@@ -186,29 +175,24 @@ pub fn offer_op(id: NodeId, file: NodeId, state: &Node, at: &Location) -> Op {
 }
 
 /// Updates the documents for the names that a commit has changed.
-pub(super) fn follow_changes(txn: &mut Txn<'_>) -> Result<()> {
+pub(super) fn follow_changes(txn: &mut Txn<'_>, saves: &SavesByChange) -> Result<()> {
     if txn.committed.changes.is_empty() || txn.record(TABLE, ANY_TRACKED)?.is_none() {
         return Ok(());
     }
 
     let changes = std::mem::take(&mut txn.committed.changes);
     for (index, change) in changes.iter().enumerate() {
-        let is_earlier = txn
-            .earlier_deletions
-            .iter()
-            .any(|range| range.contains(&index));
+        let save = saves.get(&index);
         let outcome = match change {
-            CatalogChange::Unlinked { parent, name, node } if is_earlier => {
+            CatalogChange::Unlinked { parent, name, node } if txn.is_earlier_deletion(index) => {
                 deleted_with_folder(txn, *node, (*parent, name.clone()))
             }
             CatalogChange::Unlinked { parent, name, node } => {
-                let at = changed_at(txn, *node, index);
                 let later_changes = &changes[index + 1..];
-                name_lost(txn, *node, (*parent, name.clone()), at, later_changes)
+                name_lost(txn, *node, (*parent, name.clone()), save, later_changes)
             }
             CatalogChange::Linked { parent, name, node } => {
-                let at = changed_at(txn, *node, index);
-                name_taken(txn, *node, (*parent, name.clone()), at)
+                name_taken(txn, *node, (*parent, name.clone()), save)
             }
             _ => Ok(()),
         };
@@ -248,11 +232,8 @@ fn deleted_with_folder(txn: &mut Txn<'_>, node: NodeId, location: Location) -> R
         && document.location.as_ref() == Some(&location)
     {
         document.location = None;
-        for vacated in &document.vacated {
-            release_name(txn, node, &vacated.location)?;
-        }
         // A restore needs the name to tell that the file was shared under it.
-        remember_name(txn, node, &mut document, location, txn.at)?;
+        remember_name(&mut document, location);
         store(txn, node, &document)?;
     }
     Ok(())
@@ -263,7 +244,7 @@ fn name_lost(
     txn: &mut Txn<'_>,
     node: NodeId,
     location: Location,
-    changed_at: Timestamp,
+    save: Option<&(NodeId, Save)>,
     after: &[CatalogChange],
 ) -> Result<()> {
     let Some(mut document) = load(txn, node)? else {
@@ -276,40 +257,21 @@ fn name_lost(
         return Ok(());
     }
 
-    // If this is a rename, one of the next changes has the new name.
-    document.location = after
-        .iter()
-        .take(MAX_RENAME_CHANGES)
-        .find_map(|change| match change {
-            CatalogChange::Linked {
-                parent,
-                name,
-                node: moved,
-            } if *moved == node => Some((*parent, name.clone())),
-            _ => None,
-        });
+    document.location = saves::new_name(node, after);
 
-    // All steps of a save have the same author, so this change ends the saves that others began.
-    for vacated in &document.vacated {
-        if vacated.author != txn.author {
-            release_name(txn, node, &vacated.location)?;
-        }
-    }
-
-    // An editor may move the old file to any name, write the new file, and then delete the old
-    // file. That deletion completes the save.
-    let is_deleted = document.location.is_none();
-    for vacated in &document.vacated {
-        let (parent, name) = &vacated.location;
-        if let Some(successor) = vacated.successor
-            && is_deleted
-            && vacated.author == txn.author
-            && is_near(vacated.changed_at, changed_at)
-            && txn.entry(*parent, name)? == Some(successor)
-            && load(txn, successor)?.is_none()
-        {
-            return hand_over(txn, document.id, node, successor, vacated.location.clone());
-        }
+    if let Some((_, save)) = save
+        && document.vacated.iter().any(|vacated| {
+            vacated.location == save.location && vacated.successor == Some(save.successor)
+        })
+        && !is_tracked(txn, save.successor)?
+    {
+        return hand_over(
+            txn,
+            document.id,
+            node,
+            save.successor,
+            save.location.clone(),
+        );
     }
 
     // Do not remember a backup name, because the next file with that name may be the backup of an
@@ -318,41 +280,24 @@ fn name_lost(
         .vacated
         .iter()
         .any(|vacated| is_backup_name(&location.1, &vacated.location.1));
-    if was_backup {
-        return store(txn, node, &document);
+    if !was_backup {
+        remember_name(&mut document, location);
     }
-
-    txn.write(name_key(&location), Some(node.0.to_be_bytes().to_vec()));
-    remember_name(txn, node, &mut document, location, changed_at)?;
     store(txn, node, &document)
 }
 
-/// Adds `location` to the names that `node` has lost, and forgets the oldest if there are too many.
-fn remember_name(
-    txn: &mut Txn<'_>,
-    node: NodeId,
-    document: &mut Document,
-    location: Location,
-    changed_at: Timestamp,
-) -> Result<()> {
+/// Adds `location` to a document's lost names, and forgets the oldest if there are too many.
+fn remember_name(document: &mut Document, location: Location) {
     document
         .vacated
         .retain(|vacated| vacated.location != location);
-    if document.vacated.len() == MAX_VACATED_NAMES
-        && let Some(oldest) = document.vacated.pop()
-    {
-        release_name(txn, node, &oldest.location)?;
-    }
-
     let vacated = VacatedName {
         location,
-        author: txn.author.clone(),
-        changed_at,
-        reserved: (Timestamp(0), false),
+        reserved: Default::default(),
         successor: None,
     };
     document.vacated.insert(0, vacated);
-    Ok(())
+    document.vacated.truncate(MAX_VACATED_NAMES);
 }
 
 /// Records that node `id` got a name, and gives it the document that had the name if this completes
@@ -361,26 +306,17 @@ fn name_taken(
     txn: &mut Txn<'_>,
     id: NodeId,
     location: Location,
-    changed_at: Timestamp,
+    save: Option<&(NodeId, Save)>,
 ) -> Result<()> {
     if let Some(mut own) = load(txn, id)? {
-        // The node is a document itself, so it is not a new version of another one.
-        txn.write(name_key(&location), None);
+        // The node is a document itself, so it cannot inherit another one.
         own.location.get_or_insert(location);
         return store(txn, id, &own);
     }
 
-    let Some(previous) = txn.read(&name_key(&location))? else {
+    let Some(&(previous, ref save)) = save else {
         return Ok(());
     };
-    let previous = keys::decode_id(&previous)?;
-    // Skip a draft for now, because publishing it reports another `Linked` change.
-    let file = match txn.find_node(id)? {
-        Some(node) if node.is_file() && !node.draft => node,
-        _ => return Ok(()),
-    };
-
-    txn.write(name_key(&location), None);
     let Some(mut document) = load(txn, previous)? else {
         return Ok(());
     };
@@ -406,24 +342,18 @@ fn name_taken(
         return Ok(());
     }
 
-    // A new file took the name when it was created, however long it then took to write and upload.
-    let is_new = before.is_none_or(|before| before.draft);
-    let is_in_time = is_near(vacated.changed_at, changed_at)
-        || (is_new && is_near(vacated.changed_at, file.btime));
-    if !is_in_time || vacated.author != txn.author {
-        return Ok(());
-    }
-
     // A file that an undo moves back to its own earlier name is not a new version either.
-    if !is_new && has_had_name(txn, &file, &location)? {
+    let is_new = before.is_none_or(|before| before.draft);
+    if !is_new && has_had_name(txn, &txn.node(id)?, &location)? {
         return Ok(());
     }
 
-    let completes_save = match &document.location {
+    // The document stays with a file that still has it under an ordinary name, such as a hard link.
+    let is_given_up = match &document.location {
         Some((_, name)) => is_backup_name(name, &location.1),
         None => true,
     };
-    if completes_save {
+    if save.is_complete && is_given_up {
         return hand_over(txn, document.id, previous, id, location);
     }
     vacated.successor = Some(id);
@@ -471,7 +401,9 @@ fn take_back(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
     };
     let current_location = load(txn, current)?.and_then(|document| document.location);
     let is_set_aside = match current_location {
-        Some((folder, name)) => is_backup_name(&name, &location.1) || is_in_trash(txn, folder)?,
+        Some((folder, name)) => {
+            is_backup_name(&name, &location.1) || saves::is_in_trash(txn, folder)?
+        }
         None => false,
     };
     match txn.is_visible(current) {
@@ -481,28 +413,6 @@ fn take_back(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
         Err(error) if error.kind() == ErrorKind::Unavailable => Ok(()),
         Err(error) => Err(error),
     }
-}
-
-/// Returns true if `folder` is at or below a desktop's trash.
-fn is_in_trash(txn: &Txn<'_>, folder: NodeId) -> Result<bool> {
-    let mut id = folder;
-    for _ in 0..MAX_PATH_DEPTH {
-        if id == NodeId::ROOT {
-            break;
-        }
-        let Some(folder) = txn.find_node(id)? else {
-            break;
-        };
-
-        if folder
-            .name
-            .is_some_and(|name| is_trash_name(name.as_bytes()))
-        {
-            return Ok(true);
-        }
-        id = folder.parent;
-    }
-    Ok(false)
 }
 
 /// Lets the file from which node `id` took its document take the document back, if this commit has
@@ -571,37 +481,15 @@ pub(super) fn forget(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
 /// Stops tracking a node. The `d` record that points at the node stays, because a share link would
 /// otherwise fall back to the document's first node, which may still exist as a backup.
 fn untrack(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
-    let Some(document) = load(txn, node)? else {
-        return Ok(());
-    };
-    for vacated in &document.vacated {
-        release_name(txn, node, &vacated.location)?;
-    }
-    txn.set_record(TABLE, &node_key(node), None)
-}
-
-fn release_name(txn: &mut Txn<'_>, node: NodeId, location: &Location) -> Result<()> {
-    if txn
-        .read(&name_key(location))?
-        .is_some_and(|id| id == node.0.to_be_bytes())
-    {
-        txn.write(name_key(location), None);
+    if is_tracked(txn, node)? {
+        txn.set_record(TABLE, &node_key(node), None)?;
     }
     Ok(())
 }
 
-/// Returns when the author made the commit's change number `index`. One commit can hold days of
-/// offline work.
-fn changed_at(txn: &Txn<'_>, node: NodeId, index: usize) -> Timestamp {
-    txn.device_ctimes
-        .range((node, 0)..=(node, index))
-        .next_back()
-        .map_or(txn.at, |(_, time)| *time)
-}
-
-/// Returns true if two changes are close enough in time to be steps of one save.
-pub fn is_near(a: Timestamp, b: Timestamp) -> bool {
-    a.0.abs_diff(b.0) <= SAVE_WINDOW_NS.unsigned_abs()
+/// Returns true if `node` holds a tracked document.
+pub(super) fn is_tracked(txn: &Txn<'_>, node: NodeId) -> Result<bool> {
+    Ok(txn.record(TABLE, &node_key(node))?.is_some())
 }
 
 fn content_hash(node: &Node) -> [u8; 32] {
@@ -632,12 +520,4 @@ fn previous_key(node: NodeId) -> Vec<u8> {
 
 fn document_key(document: NodeId) -> Vec<u8> {
     [&b"d"[..], &document.0.to_be_bytes()].concat()
-}
-
-/// Returns a full index key, because a name can be too long for [`Txn::set_record`].
-fn name_key((parent, name): &Location) -> Vec<u8> {
-    keys::record(
-        TABLE,
-        &[&b"v"[..], &parent.0.to_be_bytes(), name.as_bytes()].concat(),
-    )
 }

@@ -5,6 +5,7 @@
 //! This module also marks permanently deleted nodes for the next purge, and determines whether a
 //! node is in the visible tree.
 
+use super::saves;
 use super::txn::Txn;
 use super::{KvCatalog, PAGE_SIZE, keys};
 use crate::catalog::{
@@ -169,6 +170,7 @@ impl Txn<'_> {
         for key in self.deletion_keys(&node, node.parent, &name)? {
             self.write(key, None);
         }
+        saves::forget(self, &node)?;
         self.mark_for_purge(node, name)
     }
 

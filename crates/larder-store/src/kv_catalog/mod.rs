@@ -24,6 +24,7 @@ mod ops;
 mod pages;
 mod purge_list;
 mod quota;
+pub mod saves;
 mod space;
 mod times;
 mod transact;
@@ -279,7 +280,8 @@ impl KvCatalog {
             return Ok(None);
         };
 
-        documents::follow_changes(&mut txn)?;
+        let saves = saves::recognize(&mut txn)?;
+        documents::follow_changes(&mut txn, &saves)?;
         let mut times = times::apply_accepted(&mut txn)?;
         times.extend((commit.at.0..=ended_at.0).skip(1).map(Timestamp));
         authors::record_author(&mut txn, times)?;

@@ -67,6 +67,10 @@ impl Txn<'_> {
             Op::Revive { node, to } => self.revive(node, to),
             Op::ReviveEmpty { node, to } => self.revive_empty(node, to),
             Op::SetTimes(times) => times::accept(self, times),
+            Op::DescribeNames(changes) => {
+                times::describe_names(self, changes);
+                Ok(())
+            }
             Op::SetAuthor(author) => {
                 self.author = Some(*author);
                 Ok(())

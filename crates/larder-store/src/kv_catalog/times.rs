@@ -5,26 +5,21 @@
 //! server accepts them if the node's ctime on the server is the one the device last saw. The
 //! history is always ordered by commit time, whatever timestamps a device sends.
 
-use super::txn::{AcceptedTimes, Txn};
+use super::txn::{AcceptedTimes, DeviceTime, Txn};
 use crate::catalog::{MAX_CLOCK_SKEW_NS, NodeTimes};
-use larder_core::{Result, Timestamp};
-use std::collections::HashSet;
+use larder_core::{NameChange, Result, Timestamp};
 
 /// Accepts the timestamps of nodes that are still in the state the device last saw.
 pub(super) fn accept(txn: &mut Txn<'_>, device_times: Vec<NodeTimes>) -> Result<()> {
     let next_change = txn.committed.changes.len();
     for times in &device_times {
-        txn.device_ctimes
-            .insert((times.node, next_change), times.ctime);
+        txn.device_times
+            .insert((times.node, next_change), DeviceTime::Ctime(times.ctime));
     }
 
     let max_ctime = txn.at.0.saturating_add(MAX_CLOCK_SKEW_NS);
-    let mut seen = HashSet::new();
     for times in device_times {
-        // If a node is listed twice, only the first element has its current ctime. The second
-        // says when the node lost a name.
-        let is_first = seen.insert(times.node);
-        if !is_first || times.ctime.0 > max_ctime {
+        if times.ctime.0 > max_ctime {
             continue;
         }
 
@@ -40,6 +35,15 @@ pub(super) fn accept(txn: &mut Txn<'_>, device_times: Vec<NodeTimes>) -> Result<
         }
     }
     Ok(())
+}
+
+/// Implements [`Op::DescribeNames`](crate::Op::DescribeNames).
+pub(super) fn describe_names(txn: &mut Txn<'_>, changes: Vec<NameChange>) {
+    let next_change = txn.committed.changes.len();
+    for NameChange { node, timing } in changes {
+        txn.device_times
+            .insert((node, next_change), DeviceTime::Stated(timing));
+    }
 }
 
 /// Applies the accepted timestamps to the nodes that the commit changed, and returns their ctimes.

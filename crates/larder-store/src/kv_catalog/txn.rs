@@ -8,7 +8,8 @@ use crate::catalog::{Author, CatalogChange, Committed, NodeTimes, RawTable, pagi
 use crate::kv::{KeyValue, Kv, WriteBatch};
 use crate::locks::LockOp;
 use larder_core::{
-    Error, ErrorKind, Location, Name, Node, NodeId, OpId, ProjectNumber, Result, Timestamp,
+    Error, ErrorKind, Location, Name, NameTiming, Node, NodeId, OpId, ProjectNumber, Result,
+    Timestamp,
 };
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::{Bound, Range};
@@ -43,6 +44,15 @@ pub(super) struct AcceptedTimes {
     pub(super) version_before: Option<u64>,
 }
 
+/// What a device has reported about the time of a change.
+#[derive(Clone, Copy)]
+pub(super) enum DeviceTime {
+    /// The time of the node's latest change of any kind.
+    Ctime(Timestamp),
+    /// The timing of this very change of name.
+    Stated(NameTiming),
+}
+
 /// A commit in progress. Its reads see its own writes. [`Transactional`](super::Transactional)
 /// lists what a mirror can do with it.
 pub struct Txn<'a> {
@@ -63,7 +73,7 @@ pub struct Txn<'a> {
     pub(super) times: Vec<AcceptedTimes>,
     /// When a device changed each node, by its own clock, whether or not the time was accepted.
     /// The key includes the index of the first change to which the time applies.
-    pub(super) device_ctimes: BTreeMap<(NodeId, usize), Timestamp>,
+    pub(super) device_times: BTreeMap<(NodeId, usize), DeviceTime>,
     /// The indexes of the changes that only record an earlier deletion of a whole folder.
     pub(super) earlier_deletions: Vec<std::ops::Range<usize>>,
     /// The author of the commit.
@@ -80,7 +90,7 @@ pub struct Txn<'a> {
     /// A range of entry keys, all in one folder, known to be absent from the index.
     free_names: Range<Vec<u8>>,
     /// Folders created by this commit, which have no entries in the index.
-    new_folders: HashSet<NodeId>,
+    pub(super) new_folders: HashSet<NodeId>,
 }
 
 impl<'a> Txn<'a> {
@@ -103,7 +113,7 @@ impl<'a> Txn<'a> {
             purged_links: false,
             is_local: false,
             times: Vec::new(),
-            device_ctimes: BTreeMap::new(),
+            device_times: BTreeMap::new(),
             earlier_deletions: Vec::new(),
             author: None,
             feed_project: None,
@@ -126,6 +136,13 @@ impl<'a> Txn<'a> {
     /// See [`Kv::disk_room_bytes`].
     pub fn disk_room_bytes(&self) -> Result<Option<u64>> {
         self.kv.disk_room_bytes()
+    }
+
+    /// Returns true if change number `index` only records an earlier deletion of a whole folder.
+    pub(super) fn is_earlier_deletion(&self, index: usize) -> bool {
+        self.earlier_deletions
+            .iter()
+            .any(|range| range.contains(&index))
     }
 
     /// Records an idempotency key.

@@ -5,8 +5,9 @@ use super::displaced::is_parked_name;
 use super::journal::{FolderTimeRecord, Journal};
 use crate::shared_ids::SharedIds;
 use larder_core::{
-    Attrs, Cursor, Error, ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind,
-    NodeTimes, NodeWithXattrs, OpId, OutboxEntry, OutboxStep, Removal, Result, Timestamp,
+    Attrs, Cursor, Error, ErrorKind, Location, Name, NameChange, NameTiming, Node, NodeContent,
+    NodeId, NodeKind, NodeTimes, NodeWithXattrs, OpId, OutboxEntry, OutboxStep, Removal, Result,
+    Timestamp,
 };
 use larder_device_proto::{MAX_PUSH_ENTRIES, Origin, PushOutcome, PushRejection, RemoteChange};
 use larder_policy::folder_sync::{Attributes, Item, ItemContent, ItemId};
@@ -137,13 +138,18 @@ impl<'a> ServerWriter<'a> {
                 ctime: self.now,
             })
         };
-        let mut times: Vec<NodeTimes> = nodes.into_iter().filter_map(times).collect();
+        let times = nodes.into_iter().filter_map(times).collect();
 
-        times.extend(steps.iter().filter_map(parked_node).map(backdated));
+        let name_changes = steps
+            .iter()
+            .filter_map(parked_node)
+            .map(not_a_save)
+            .collect();
         OutboxEntry {
             op_id,
             steps,
             times,
+            name_changes,
         }
     }
 
@@ -387,14 +393,11 @@ pub(super) fn unlink_file_step(at: Location, remote: &Item) -> OutboxStep {
     }
 }
 
-/// Returns times that report that `node` lost its name long ago. The server then does not take the
-/// next file with that name for an editor's save, which would inherit the node's links.
-pub(super) fn backdated(node: NodeId) -> NodeTimes {
-    NodeTimes {
+/// Tells the server that the next file with the name of `node` must not inherit the node's links.
+pub(super) fn not_a_save(node: NodeId) -> NameChange {
+    NameChange {
         node,
-        base_ctime: None,
-        mtime: None,
-        ctime: Timestamp::default(),
+        timing: NameTiming::NotASave,
     }
 }
 

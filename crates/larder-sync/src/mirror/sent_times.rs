@@ -1,19 +1,20 @@
 //! The node timestamps that a device sends along with its changes.
 //!
 //! Every entry in a push carries a node's current timestamps, which come from its latest local
-//! change. If the entry takes a name away from a file, it also carries the time at which that
-//! happened, as an extra ctime that is not applied to the node. The server needs that time to tell
-//! whether the next file with this name is a newly saved version or an unrelated file.
+//! change. If the entry renames or removes a file, it also says when that happened. The server
+//! needs that time to tell whether the next file with the name is a saved version or unrelated.
 
 use crate::outbox::{MirrorStore, record_server_ctime};
 use larder_core::{
-    Location, MINUTE_NS, Node, NodeId, OutboxStep, QueuedEntry, Result, Timestamp, existing,
+    Location, NameChange, NameTiming, Node, NodeId, OutboxStep, QueuedEntry, Result, Timestamp,
+    existing,
 };
 use larder_device_proto::RemoteChange;
 use larder_store::catalog::{
-    Deleted, FormerName, MAX_CLOCK_SKEW_NS, NodeTimes, OutboxEntry, is_backup_name,
+    Deleted, FormerName, MAX_CLOCK_SKEW_NS, NodeTimes, OutboxEntry, PAGE_SIZE, is_backup_name,
+    paginate,
 };
-use larder_store::kv_catalog::Txn;
+use larder_store::kv_catalog::{Txn, saves};
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
@@ -43,6 +44,7 @@ impl SentTimes {
         nodes.dedup();
 
         let mut times = Vec::with_capacity(nodes.len());
+        let mut name_changes = Vec::new();
         for id in nodes {
             let sent = match self.nodes.entry(id) {
                 Entry::Occupied(sent) => *sent.get(),
@@ -51,14 +53,10 @@ impl SentTimes {
             if let Some(sent) = sent {
                 times.push(sent);
             }
-            if let Some(ctime) = name_loss_time(id, &queued.steps, store)?
-                && sent.is_none_or(|sent| sent.ctime != ctime)
-            {
-                times.push(NodeTimes {
+            if let Some(at) = name_change_time(id, &queued.steps, store)? {
+                name_changes.push(NameChange {
                     node: id,
-                    base_ctime: None,
-                    mtime: None,
-                    ctime,
+                    timing: NameTiming::At(at),
                 });
             }
         }
@@ -67,6 +65,7 @@ impl SentTimes {
             op_id: queued.op_id,
             steps: queued.steps.clone(),
             times,
+            name_changes,
         })
     }
 
@@ -114,54 +113,62 @@ fn local_times(id: NodeId, store: &MirrorStore) -> Result<Option<NodeTimes>> {
     }))
 }
 
-/// Returns when a file gave up the name that `steps` take from it, if any.
-fn name_loss_time(
+/// Returns when a file was renamed or removed, if `steps` do that.
+fn name_change_time(
     id: NodeId,
     steps: &[OutboxStep],
     store: &MirrorStore,
 ) -> Result<Option<Timestamp>> {
     for step in steps {
-        let (at, follows_saves) = match step {
-            OutboxStep::Unlink { node, at, .. } if *node == id => (at, true),
-            OutboxStep::Rename { node, from, to, .. } if *node == id => {
-                let (_, old_name) = from;
-                let (_, new_name) = to;
-                (from, is_backup_name(new_name, old_name))
+        let at = match step {
+            // A rename of an unsent file is merged into its creation.
+            OutboxStep::Create { at, node } if node.node.id == id && node.node.is_file() => {
+                if (node.node.parent, node.node.name.as_ref()) == (at.0, Some(&at.1)) {
+                    continue;
+                }
+                return arrival_time(id, at, store);
             }
+            OutboxStep::Unlink { node, at, .. } if *node == id => at,
+            OutboxStep::Rename { node, from, .. } if *node == id => from,
             OutboxStep::Rename {
                 over: Some((node, _)),
                 to,
                 ..
-            } if *node == id => (to, true),
+            } if *node == id => to,
             OutboxStep::Exchange { a: (at, node), .. }
             | OutboxStep::Exchange { b: (at, node), .. }
                 if *node == id =>
             {
-                (at, false)
+                at
             }
             _ => continue,
         };
 
         return match existing(store.catalog().node(id))? {
-            Some(file) if file.is_file() => {
-                departure_time(&file, at, follows_saves, store).map(Some)
-            }
+            Some(file) if file.is_file() => departure_time(&file, at, store).map(Some),
             _ => Ok(None),
         };
     }
     Ok(None)
 }
 
+/// Returns when `file` was last moved to the name `at`.
+fn arrival_time(file: NodeId, at: &Location, store: &MirrorStore) -> Result<Option<Timestamp>> {
+    let mut time = None;
+    for arrival in paginate(|last| store.catalog().arrivals(at, last, PAGE_SIZE)) {
+        let arrival = arrival?;
+        if arrival.node == file {
+            time = Some(arrival.at);
+        }
+    }
+    Ok(time)
+}
+
 /// Returns when `file` lost the name `at`.
 ///
 /// An editor may save by replacing the file: A with B, and then B with C. If B is never sent, the
-/// server sees C follow A. With `follows_saves`, this therefore returns when B lost the name.
-fn departure_time(
-    file: &Node,
-    at: &Location,
-    follows_saves: bool,
-    store: &MirrorStore,
-) -> Result<Timestamp> {
+/// server sees C follow A. This therefore returns when B lost the name.
+fn departure_time(file: &Node, at: &Location, store: &MirrorStore) -> Result<Timestamp> {
     let catalog = store.catalog();
     // The file may have been created on a machine whose clock is ahead.
     let earliest = file.btime.min(file.ctime);
@@ -196,17 +203,22 @@ fn departure_time(
         return Ok(file.ctime);
     };
     let (mut time, _) = departures[own];
-    if !follows_saves {
-        return Ok(time);
-    }
 
+    let mut successor = saves::successor(catalog, file.id, at)?;
     for &(left_at, id) in &departures[own + 1..] {
-        let Some(next) = existing(catalog.node(id))? else {
+        if successor != Some(id) || store.pending_step_count(id)? > 0 {
+            break;
+        }
+        let Some(version) = existing(catalog.node(id))? else {
             break;
         };
-        // An editor creates the next version at about the time that it removes the previous one.
-        let is_next_version = next.btime.0.abs_diff(time.0) <= MINUTE_NS.unsigned_abs();
-        if !is_next_version || store.pending_step_count(id)? > 0 {
+
+        // The last save may be unfinished, but a version that was just renamed ends the series.
+        successor = saves::successor(catalog, id, at)?;
+        let may_be_in_save = version.name.is_some_and(|name| {
+            (version.parent, &name) == (at.0, &at.1) || is_backup_name(&name, &at.1)
+        });
+        if successor.is_none() && !may_be_in_save {
             break;
         }
         time = left_at;

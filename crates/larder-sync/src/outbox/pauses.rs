@@ -4,14 +4,17 @@
 //! See `docs/decisions/0840-paused-and-deleted-uploads.md`.
 
 use super::{dirty, file_removal};
-use larder_core::{Location, Node, NodeId, Result, name};
+use larder_core::{Location, Node, NodeId, NodeKind, Result, name};
 use larder_drive::fetch::{Pause, PausedPaths};
 use larder_drive::is_trash_name;
 use larder_store::catalog::{Op, RawTable, is_backup_name};
-use larder_store::kv_catalog::Txn;
+use larder_store::kv_catalog::{Txn, encode, saves};
 
 /// A deleted file of up to this size is still sent if it would otherwise not be restorable.
 pub(crate) const SHORT_UPLOAD_BYTES: u64 = 1 << 20;
+
+/// The key in [`RawTable::PushState`] of the id of the paused file that was deleted last.
+const LAST_DELETED: &[u8] = b"last-deleted-pause";
 
 /// Changes the stored pauses.
 pub(crate) fn edit(
@@ -33,7 +36,11 @@ pub(crate) fn edit(
 pub(super) fn before_change(txn: &mut Txn<'_>, op: &Op, is_uploading: bool) -> Result<()> {
     match op {
         Op::Create { parent, name, node } => edit(txn, |txn, paused| {
-            take_vacated_name(txn, paused, node.id, &(*parent, name.clone()))
+            let at = (*parent, name.clone());
+            if node.kind == NodeKind::File {
+                take_deleted_name(txn, paused, node.id, &at)?;
+            }
+            take_vacated_name(txn, paused, node.id, &at)
         }),
         Op::Rename { from, to, .. } => {
             edit(txn, |txn, paused| before_rename(txn, paused, [from, to]))
@@ -52,6 +59,10 @@ fn before_rename(
     [from, to]: [&Location; 2],
 ) -> Result<()> {
     let node = txn.lookup(from.0, &from.1)?;
+    if node.is_file() {
+        take_deleted_name(txn, paused, node.id, to)?;
+    }
+
     let may_have_long_upload =
         node.is_folder() || (is_long_upload(&node) && dirty::node_flag(txn, node.id)?.is_some());
     if paused.0.is_empty() && !may_have_long_upload {
@@ -103,7 +114,26 @@ fn before_unlink(
     if node.is_file() && ends_upload {
         file_removal::end_upload(txn, node.id)?;
     }
+    if node.is_file() && paused.0.get(&node.id) == Some(&Pause::Requested) {
+        txn.set_record(RawTable::PushState, LAST_DELETED, Some(encode(&node.id)))?;
+    }
     paused.remove(node.id);
+    Ok(())
+}
+
+/// Pauses the file `new` if it completes a save that deleted a paused file, as in `rm a; mv b a`.
+fn take_deleted_name(
+    txn: &Txn<'_>,
+    paused: &mut PausedPaths,
+    new: NodeId,
+    at: &Location,
+) -> Result<()> {
+    if let Some(old) = saves::deleted_predecessor(txn, at)?
+        && txn.record(RawTable::PushState, LAST_DELETED)? == Some(encode(&old))
+    {
+        paused.0.insert(old, Pause::Requested);
+        hand_over(txn, paused, old, new)?;
+    }
     Ok(())
 }
 

@@ -393,8 +393,7 @@ fn emptying_the_trash_keeps_a_small_edit_beside_a_large_file() {
 }
 
 #[test]
-#[should_panic(expected = "the file stays paused")]
-fn known_fault_a_pause_survives_a_save_that_deletes_the_file_first() {
+fn a_pause_survives_a_save_that_deletes_the_file_first() {
     let mut device = SlowDevice::new(&["text"]);
     device.pause("text").expect("the file is paused");
 

@@ -3,9 +3,9 @@
 
 use super::undo::by_ben;
 use super::{Fixture, path};
-use larder_core::{ErrorKind, NodeId};
+use larder_core::{ErrorKind, NameChange, NameTiming, NodeId, Result, SECOND_NS, Timestamp};
 use larder_drive::{ChangeFilter, Destination, RestorePoint};
-use larder_store::catalog::{Replace, Unlink};
+use larder_store::catalog::{RawTable, Replace, Unlink};
 use larder_store::{Durability, Op};
 
 /// Ways to give the file `/a.txt` the content `TEXT`.
@@ -139,6 +139,63 @@ fn versions_of_a_live_file_are_neither_listed_nor_purged_as_deleted() {
             assert_eq!(f.contents("/a.txt"), ["3"], "{save}");
         }
     }
+}
+
+#[test]
+fn versions_from_before_saves_were_recorded_survive_a_purge() -> Result<()> {
+    for save in SAVES {
+        let (mut f, _) = Fixture::saved_twice(save);
+        f.run_script("put /real x; rm /real");
+        let table = RawTable::Saves;
+        for (key, _) in f.drive.catalog().records_page(table, None, 99)? {
+            let ops = vec![Op::SetRecord {
+                table,
+                key,
+                value: None,
+            }];
+            f.drive
+                .commit(&f.actor, Vec::new(), ops, Durability::Process)?;
+        }
+        assert_eq!(f.listed_as_deleted(), "real", "{save}");
+
+        f.run_script(&save.replace("TEXT", "4"));
+        f.empty_trash("/");
+        assert_eq!(f.contents("/a.txt"), ["1", "2", "3", "4"], "{save}");
+        assert!(f.contents("/real").is_empty());
+    }
+    Ok(())
+}
+
+#[test]
+fn a_deletion_that_ends_a_document_is_listed_however_late_it_arrives() -> Result<()> {
+    for is_timed in [true, false] {
+        let mut f = Fixture::new();
+        f.run_script("put /a 1; star /a; wait");
+        let timing = if is_timed {
+            NameTiming::At(Timestamp(f.drive.now().0 - 66 * SECOND_NS))
+        } else {
+            NameTiming::NotASave
+        };
+        let (parent, name) = f.location("/a");
+        let ops = vec![
+            Op::DescribeNames(vec![NameChange {
+                node: f.id("/a"),
+                timing,
+            }]),
+            Op::Unlink {
+                parent,
+                name,
+                mode: Unlink::File,
+            },
+        ];
+        f.drive
+            .commit(&f.actor, Vec::new(), ops, Durability::Process)?;
+
+        f.run_script("put /a 2");
+        assert_eq!(f.starred_path(), None);
+        assert_eq!(f.listed_as_deleted(), "a");
+    }
+    Ok(())
 }
 
 #[test]

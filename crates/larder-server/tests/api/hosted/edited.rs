@@ -74,6 +74,7 @@ fn is_accepted(
         op_id: OpId(op),
         steps,
         times: Vec::new(),
+        name_changes: Vec::new(),
     });
     let sources: Vec<String> = sources.iter().map(NodeId::to_string).collect();
     let body = json!({ "held": true, "sources": sources, "entries": [&entry] }).to_string();

@@ -8,7 +8,7 @@ mod revive_empty;
 pub(super) use names::RetireAs;
 
 use super::txn::Txn;
-use super::{documents, keys};
+use super::{documents, keys, saves};
 use crate::catalog::{Deleted, RawTable};
 use larder_core::{Error, Location, Node, NodeId, Result, Timestamp};
 use revive_empty::split_key;
@@ -83,6 +83,7 @@ impl Txn<'_> {
         }
         self.check_move_depth(&node, None, parent, &name)?;
 
+        saves::forget(self, &node)?;
         let was_deleted_here = self.retire_deletions(parent, &name, &node, RetireAs::FormerName)?;
         let was_linked_here = self.retire_removed_links(parent, &name, &node)?;
         if (node.parent, &old_name) != (parent, &name) {
@@ -140,6 +141,7 @@ impl Txn<'_> {
         }
 
         for key in expired.versions.iter().take(limit) {
+            documents::ignore_damage(self.purge_vacancy(key))?;
             self.write(key.clone(), None);
             self.committed.purged += 1;
         }
@@ -187,6 +189,21 @@ impl Txn<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Forgets that a name is vacant, if `key` is the history's record of how a file left it.
+    fn purge_vacancy(&mut self, key: &[u8]) -> Result<()> {
+        if !key.starts_with(keys::FORMER_NAMES) && !key.starts_with(keys::UNLINKED) {
+            return Ok(());
+        }
+        let location = keys::parse_history_key(key)?;
+        let node = keys::decode_id(&key[key.len() - 8..])?;
+
+        // The upload of a shared file's next version may take longer than the history lasts.
+        if documents::is_tracked(self, node)? {
+            return Ok(());
+        }
+        saves::forget_vacancy(self, node, &location)
     }
 
     /// Purges `top`, its contents and the nodes previously deleted from it, deepest first. Returns
@@ -280,6 +297,7 @@ impl Txn<'_> {
         }
 
         documents::ignore_damage(documents::forget(self, node.id))?;
+        saves::forget(self, &node)?;
         self.delete_permanently(&node)
     }
 }

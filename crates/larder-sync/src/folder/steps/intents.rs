@@ -6,7 +6,8 @@ use crate::folder::journal::{JournalRecord, PendingStep, StepKind};
 use crate::folder::root::TRASH;
 use crate::folder::round::Round;
 use crate::folder::summary::is_server_failure;
-use larder_core::{OutboxEntry, Result};
+use crate::folder::writer::not_a_save;
+use larder_core::{OutboxEntry, OutboxStep, Result};
 use larder_policy::folder_sync::path::{join, parent};
 use larder_policy::folder_sync::{ItemId, TreePath};
 
@@ -69,12 +70,18 @@ impl Round<'_> {
                 // Resend the entry under its old `op_id`. The server applies the entry if it never
                 // arrived, and otherwise only confirms it.
                 StepKind::Commit(op_id, steps) => {
+                    let mut entry = OutboxEntry {
+                        op_id,
+                        ..self.writer.entry(steps)
+                    };
+
+                    // The journal does not say whether a deletion was part of a move.
+                    if let [OutboxStep::Unlink { node, .. }] = entry.steps[..] {
+                        entry.name_changes.push(not_a_save(node));
+                    }
                     changes.push(ServerChange {
                         path,
-                        entry: OutboxEntry {
-                            op_id,
-                            ..self.writer.entry(steps)
-                        },
+                        entry,
                         on_success,
                     });
                 }

@@ -15,7 +15,7 @@ use super::journal::{JournalRecord, PendingStep, StepKind};
 use super::root::LocalRoot;
 use super::round::Round;
 use super::summary::is_server_failure;
-use super::writer::{backdated, node_name, parked_node};
+use super::writer::{node_name, not_a_save, parked_node};
 use crate::outbox::mark_revived_step;
 use larder_core::{Error, ErrorKind, Location, NodeId, OutboxStep, Removal, Result, Timestamp};
 use larder_policy::conflict::Side;
@@ -404,7 +404,7 @@ impl Round<'_> {
                 && let Some(moved_to) = arrivals.get(&base.local.id)
                 && !is_backup_path(moved_to, &path)
             {
-                entry.times.push(backdated(node));
+                entry.name_changes.push(not_a_save(node));
             }
             changes.push(ServerChange {
                 entry,

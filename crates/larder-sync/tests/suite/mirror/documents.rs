@@ -3,7 +3,7 @@
 use super::{Device, ROOT, name};
 use larder_core::{HOUR_NS, ManifestRoot, NodeContent, NodeId, NodeKind, Result, Timestamp};
 use larder_store::catalog::{Author, NewNode, RawTable, Replace, Unlink};
-use larder_store::kv_catalog::{documents, encode};
+use larder_store::kv_catalog::{documents, encode, saves};
 use larder_store::{Catalog, Commit, Durability, Op};
 use larder_testkit::{Random, Server, rounds, sample};
 use std::sync::Arc;
@@ -156,6 +156,10 @@ fn only_a_save_passes_a_document_on() {
         ("mv F F~; new F; wait; rm F; wait; rm F~; new F", None),
         ("mv F b.txt; new F; wait; new tmp; mv tmp F; rm b.txt", None),
         ("rm F; mkdir F", None),
+        ("new b.txt; rm F; wait; mv b.txt F", None),
+        ("new b.txt; rm F; wait; ln b.txt F", None),
+        ("new b.txt; rm F; wait; mv b.txt F; rm F; new F", None),
+        ("rm F; new F; wait; mv F b.txt; new F; wait; rm b.txt", None),
     ];
     for (script, expected) in saves.chain(others) {
         for is_online in [true, false] {
@@ -167,6 +171,35 @@ fn only_a_save_passes_a_document_on() {
                 "{script}, online: {is_online}"
             );
         }
+    }
+}
+
+#[test]
+fn a_save_is_recorded_exactly_if_the_document_passes_on() -> Result<()> {
+    let scripts = SAVES[1..].iter().chain(&TIMED_SAVES);
+    for script in scripts.chain(&["rm F; wait; new F", "mv F b; new F; wait; rm b"]) {
+        let (world, first) = World::new(false);
+        world.run(&script.replace('F', "a.txt"));
+        let heir = world.name_of(first).map(|_| world.node_of(first));
+
+        let successor = saves::successor(&world.server.catalog, first, &(ROOT, name("a.txt")))?;
+        assert_eq!(successor, heir, "{script}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_rename_that_is_merged_into_a_creation_keeps_its_time() {
+    for (script, expected) in [
+        ("new b; mv b a.txt; wait; write a.txt", Some("a.txt")),
+        ("new b; wait; mv b a.txt", None),
+        ("new b; wait; mv b a.txt; write a.txt", None),
+    ] {
+        let (mut world, document) = World::new(true);
+        world.run("rm a.txt");
+        world.is_online = false;
+        world.run(script);
+        assert_eq!(world.name_of(document).as_deref(), expected, "{script}");
     }
 }
 

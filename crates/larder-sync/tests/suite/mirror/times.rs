@@ -470,6 +470,7 @@ fn times_of_unchanged_nodes_are_ignored() {
         op_id,
         steps,
         times: vec![times(other), times(folder)],
+        name_changes: Vec::new(),
     };
     let ops = entries_to_ops(&[entry]);
     let commit = Commit {
