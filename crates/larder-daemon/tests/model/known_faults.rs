@@ -5,9 +5,9 @@
 use crate::History;
 use crate::generator::FIRST_STEP;
 use crate::operation::User::{Anna, Ben};
-use crate::operation::{Client, Command, Edit, LaptopEvent, Operation, SaveStyle, Step};
+use crate::operation::{Client, Command, LaptopEvent, Operation, SaveStyle, Step};
 use crate::oracle::Invariant::{self, *};
-use crate::stories::{rename, sync, tell, trash, write};
+use crate::stories::{delete, move_to, rename, save, sync, tell, trash, write};
 
 /// How to tell a known fault from a new fault in a random history.
 struct Signature {
@@ -19,11 +19,6 @@ struct Signature {
 }
 
 const SIGNATURES: &[Signature] = &[
-    Signature {
-        name: "late deletion",
-        invariants: &[NothingVanishes, AllSentIsTrue, LinksServeOnlyWhatWasShared],
-        kinds: &["Move", "laptop Delete", "PushOnce"],
-    },
     Signature {
         name: "revived while being trashed",
         invariants: &[AllSentIsTrue],
@@ -38,11 +33,6 @@ const SIGNATURES: &[Signature] = &[
         name: "move of a revived folder",
         invariants: &[AllSentIsTrue],
         kinds: &["Delete", "PushOnce", "laptop Move", "Purge"],
-    },
-    Signature {
-        name: "revived version",
-        invariants: &[LinksServeOnlyWhatWasShared],
-        kinds: &["laptop Delete", "Move", "Save", "Move", "Share"],
     },
     Signature {
         name: "move sent as an edit",
@@ -90,29 +80,6 @@ fn play(operations: impl IntoIterator<Item = Operation>) {
             recognize(&story).unwrap_or("no signature")
         );
     }
-}
-
-fn save(client: Client, path: &str, style: SaveStyle) -> Operation {
-    Operation::Edit(client, Edit::Save(path.into(), style))
-}
-
-fn move_to(client: Client, from: &str, to: &str) -> Operation {
-    Operation::Edit(client, Edit::Move(from.into(), to.into()))
-}
-
-fn delete(client: Client, path: &str) -> Operation {
-    Operation::Edit(client, Edit::Delete(path.into()))
-}
-
-#[test]
-#[should_panic(expected = "late deletion: NothingVanishes")]
-fn known_fault_a_late_deletion_never_empties_a_moved_folder() {
-    play([
-        move_to(Client::Phone(Anna), "home/a/b", "home/c"),
-        delete(Client::Laptop(Ben), "home/a"),
-        Operation::Laptop(Ben, LaptopEvent::PushOnce),
-        Operation::Server(Command::Purge("home".into())),
-    ]);
 }
 
 #[test]
@@ -189,22 +156,6 @@ fn known_fault_a_moved_folder_gets_its_purged_files_from_the_cache() {
         push_once,
         rename(Anna, "home/a/b", "home/b"),
         Operation::Server(Command::Purge("home".into())),
-    ]);
-}
-
-#[test]
-#[should_panic(expected = "revived version: LinksServeOnlyWhatWasShared")]
-fn known_fault_a_late_deletion_does_not_revive_what_others_have_deleted() {
-    let phone = Client::Phone(Anna);
-    play([
-        delete(Client::Laptop(Ben), "home/a"),
-        move_to(phone, "home/a/b", "home/b"),
-        delete(phone, "home/a"),
-        save(phone, "home/b/z.txt", SaveStyle::Backup),
-        move_to(phone, "home/b", "home/a"),
-        move_to(phone, "home/a/z.txt", "home/x.txt"),
-        sync(Anna),
-        Operation::Server(Command::Share("home/a".into())),
     ]);
 }
 

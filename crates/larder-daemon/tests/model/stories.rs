@@ -51,6 +51,18 @@ pub fn write(user: User, path: &str) -> Operation {
     )
 }
 
+pub fn save(client: Client, path: &str, style: SaveStyle) -> Operation {
+    Operation::Edit(client, Edit::Save(path.into(), style))
+}
+
+pub fn move_to(client: Client, from: &str, to: &str) -> Operation {
+    Operation::Edit(client, Edit::Move(from.into(), to.into()))
+}
+
+pub fn delete(client: Client, path: &str) -> Operation {
+    Operation::Edit(client, Edit::Delete(path.into()))
+}
+
 pub fn rename(user: User, from: &str, to: &str) -> Operation {
     Operation::Edit(Client::Laptop(user), Edit::Move(from.into(), to.into()))
 }
@@ -514,5 +526,38 @@ fn a_pin_follows_its_folder() {
         sync(Anna),
         Operation::Laptop(Ben, LaptopEvent::GoOnline),
         sync(Ben),
+    ]);
+}
+
+#[test]
+fn a_late_deletion_never_empties_a_moved_folder() {
+    for has_heard_of_move in [false, true] {
+        let mut operations = vec![
+            move_to(Client::Phone(Anna), "home/a/b", "home/c"),
+            delete(Client::Laptop(Ben), "home/a"),
+        ];
+        if has_heard_of_move {
+            operations.push(pull(Ben));
+        }
+        for _ in 0..3 {
+            operations.push(Operation::Laptop(Ben, LaptopEvent::PushOnce));
+            operations.push(Operation::Server(Command::Purge("home".into())));
+        }
+        play(operations);
+    }
+}
+
+#[test]
+fn a_late_deletion_does_not_revive_what_others_have_deleted() {
+    let phone = Client::Phone(Anna);
+    check([
+        delete(Client::Laptop(Ben), "home/a"),
+        move_to(phone, "home/a/b", "home/b"),
+        delete(phone, "home/a"),
+        save(phone, "home/b/z.txt", SaveStyle::Backup),
+        move_to(phone, "home/b", "home/a"),
+        move_to(phone, "home/a/z.txt", "home/x.txt"),
+        sync(Anna),
+        Operation::Server(Command::Share("home/a".into())),
     ]);
 }

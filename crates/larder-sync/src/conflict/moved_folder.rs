@@ -1,16 +1,20 @@
 //! Keeps the contents of a folder that one client moved while another client deleted it.
 //!
-//! `rm -r` deletes a folder's contents one by one. Those steps identify folders by id, so they
-//! succeed wherever the folder is, and only the step for the folder itself conflicts with the move.
-//! The device whose step is rejected therefore restores the contents.
+//! `rm -r` deletes a folder's contents one by one. The device that arrives second cancels its
+//! unsent deletions, if any, and restores the contents that are already deleted.
 
 use super::local;
-use crate::outbox::MirrorStore;
-use larder_core::{MINUTE_NS, Node, NodeId, Result, Timestamp};
-use larder_device_proto::Origin;
+use super::server_state::ServerState;
+use crate::mirror::Mirror;
+use crate::outbox::{FollowUp, MirrorStore};
+use larder_core::{
+    FailedStep, MINUTE_NS, Node, NodeId, OutboxEntry, QueuedEntry, Result, Timestamp,
+};
+use larder_device_proto::{Origin, RemoteChange};
+use larder_drive::conflict::{Conflict, ConflictKind};
 use larder_policy::conflict::Side;
 use larder_store::catalog::{Location, OutboxStep, PAGE_SIZE, entries, paginate};
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 /// Maximum number of descendants to restore one by one. Any others stay in the server's history.
 const MAX_DESCENDANTS: usize = 100_000;
@@ -22,6 +26,105 @@ struct Descendant {
     node: NodeId,
     at: Location,
     deleted_at: Option<Timestamp>,
+}
+
+impl Mirror {
+    /// Handles the folders that the `rejected` entry did not find where it expected them. Returns
+    /// true if there were any, in which case the rejection says nothing about the entry itself.
+    /// `applied` holds the earlier entries of the request, which have not left the outbox yet.
+    pub(crate) fn resolve_removals(
+        &self,
+        applied: &[QueuedEntry],
+        rejected: &OutboxEntry,
+        failed: FailedStep,
+        changes: &[RemoteChange],
+        follow_up: &mut FollowUp,
+    ) -> Result<bool> {
+        let remote = ServerState::from_changes(changes);
+        let mut removals = self.queued_removals.lock();
+        let mut is_resolved = false;
+
+        // The outermost folder comes last, and its deletions include all others.
+        for (index, step) in rejected.steps.iter().enumerate().rev() {
+            if let OutboxStep::Expect { at, file } = step
+                && let Some((folder, _)) = *file
+                && let Some(number) = removals.entry_of(folder)
+            {
+                let is_in_place = remote.lookup(at) == Some(folder);
+                if !is_in_place && remote.exists(folder) {
+                    let is_canceled = self.cancel_removal(folder, number, applied, follow_up)?;
+                    if is_canceled {
+                        return Ok(true);
+                    }
+                }
+                if !is_in_place || index == failed.index {
+                    removals.stop_expecting(folder);
+                    is_resolved = true;
+                }
+            }
+        }
+        Ok(is_resolved)
+    }
+
+    /// Cancels the `rm -r` that ends with the entry `number`, and restores whatever it has already
+    /// deleted. Returns false if the folder is only elsewhere because of an unsent move.
+    fn cancel_removal(
+        &self,
+        folder: NodeId,
+        number: u64,
+        applied: &[QueuedEntry],
+        follow_up: &mut FollowUp,
+    ) -> Result<bool> {
+        let applied: HashSet<u64> = applied.iter().map(|entry| entry.number).collect();
+        let mut unsent_deletions = HashMap::new();
+        for entry in self.store.entries_from(0) {
+            let entry = entry?;
+            if entry.number >= number {
+                break;
+            }
+            if applied.contains(&entry.number) {
+                continue;
+            }
+            if entry.steps.iter().any(|step| moves(step, folder)) {
+                return Ok(false);
+            }
+            if let [OutboxStep::Unlink { node, at, .. }] = &entry.steps[..] {
+                unsent_deletions.insert((*node, at.clone()), entry.number);
+            }
+        }
+
+        for step in restore_steps(&self.store, &*self.origin, folder, Side::Local)? {
+            if let OutboxStep::Undelete { node, to } = &step
+                && let Some(deletion) = unsent_deletions.get(&(*node, to.clone()))
+            {
+                follow_up.canceled.push(*deletion);
+            } else {
+                follow_up.steps.push(step);
+            }
+        }
+        follow_up.canceled.push(number);
+
+        let conflict = Conflict {
+            ours: folder,
+            kind: ConflictKind::Deleted { project: None },
+            at: (self.now)(),
+        };
+        follow_up
+            .records
+            .extend(self.record_conflict_ops(&conflict)?);
+        Ok(true)
+    }
+}
+
+/// Returns true if `step` gives `folder` a name.
+fn moves(step: &OutboxStep, folder: NodeId) -> bool {
+    match step {
+        OutboxStep::Rename { node, .. }
+        | OutboxStep::Undelete { node, .. }
+        | OutboxStep::UndeleteEmpty { node, .. } => *node == folder,
+        OutboxStep::Exchange { a, b } => a.1 == folder || b.1 == folder,
+        _ => false,
+    }
 }
 
 /// Returns the steps that restore the descendants that `folder` had when this device moved or

@@ -7,7 +7,7 @@ use super::ids::IdAllocator;
 use super::reconcile_progress::PendingFolders;
 use super::single_flight::{FlightGuard, SingleFlight};
 use super::update::{ServerUpdate, cursor_record};
-use crate::outbox::{self, KnownEntries, MirrorStore, databases};
+use crate::outbox::{self, KnownEntries, MirrorStore, QueuedRemovals, databases};
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, existing};
 use larder_device_proto::{FolderPage, Origin, RemoteChange, RemoteLock};
 use larder_drive::Drive;
@@ -77,6 +77,8 @@ pub struct Mirror {
     pub(super) is_claim_volatile: AtomicBool,
     /// The folders that reconciliation still has to cover.
     pub(super) reconcile_queue: Mutex<PendingFolders>,
+    /// The folders that the outbox removes.
+    pub(crate) queued_removals: Mutex<QueuedRemovals>,
     /// The number of conflict records, once counted, plus the conflicts that were over the limit.
     pub(crate) conflict_count: Mutex<Option<usize>>,
     /// The number of files and folders moved to the recovery folder since the mirror was opened.
@@ -122,6 +124,7 @@ impl Mirror {
             is_scanned: AtomicBool::new(false),
             subtrees_lock: Mutex::new(()),
             is_claim_volatile: AtomicBool::new(false),
+            queued_removals: Mutex::default(),
             reconcile_queue: Mutex::default(),
             conflict_count: Mutex::default(),
             recovered_total: AtomicU64::new(0),

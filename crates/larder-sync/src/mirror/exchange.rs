@@ -31,7 +31,7 @@ pub struct MirrorPush {
     /// The number of entries that the server applied.
     pub applied: usize,
     /// Why the next entry was rejected, along with the server's current state of everything that
-    /// the entry touches.
+    /// the entry touches. If `None`, any entries that remain can simply be sent again.
     pub rejected: Option<(PushRejection, Vec<RemoteChange>)>,
     /// The conflicts that the server has found behind the rejected entry.
     pub later_conflicts: Vec<LaterConflict>,
@@ -459,6 +459,9 @@ impl Mirror {
         for database in self.store.tracked_databases()? {
             database.add_expectations(&mut sent);
         }
+        self.queued_removals
+            .lock()
+            .add_expectations(&self.store, &mut sent)?;
 
         let pushed = match sources {
             Some(sources) => self.origin.push_hosted(&sent, sources),
@@ -466,7 +469,7 @@ impl Mirror {
         };
         let PushOutcome {
             applied,
-            rejected,
+            mut rejected,
             later_conflicts,
             changes: remote_changes,
             cursor,
@@ -492,7 +495,19 @@ impl Mirror {
         let mut records = Vec::from_iter(acknowledged);
         records.extend(self.space_record(space));
 
-        let follow_up = self.follow_up(&entries[..applied], &remote_changes, (self.now)())?;
+        let mut follow_up = self.follow_up(&entries[..applied], &remote_changes, (self.now)())?;
+        if let Some(PushRejection::Failed(_, Some(step))) = rejected {
+            let is_resolved = self.resolve_removals(
+                &entries[..applied],
+                &sent[applied],
+                step,
+                &remote_changes,
+                &mut follow_up,
+            )?;
+            if is_resolved {
+                rejected = None;
+            }
+        }
 
         let _store_guard = self.store_lock.lock();
         let update = ServerUpdate {

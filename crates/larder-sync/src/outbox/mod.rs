@@ -13,6 +13,7 @@
 //!   each folder is known. `outdated` lists the updates that could not be applied.
 //! - `rewrite` replaces an entry after a rejection, and `conflicts` shares conflict records.
 //! - `databases` keeps a database and its journals together, and `database_conflict` copies them.
+//! - `queued_removals` ties the deletions of an `rm -r` to the places of their folders.
 //! - `hooks` reacts to the catalog's internal changes, and `keys` defines the storage layout.
 //!
 //! See `docs/design/sync.md`.
@@ -30,6 +31,7 @@ mod local;
 pub(crate) mod outdated;
 pub(crate) mod pauses;
 mod queue;
+mod queued_removals;
 mod rewrite;
 mod server_state;
 mod times;
@@ -42,6 +44,7 @@ pub(crate) use known_entries::KnownEntries;
 pub(crate) use local::{apply as apply_local, start_session};
 pub use queue::QueueState;
 pub(crate) use queue::acknowledge;
+pub(crate) use queued_removals::QueuedRemovals;
 pub(crate) use rewrite::{FollowUp, give_up_version, hold, record_sent};
 pub use rewrite::{Redirect, Rewrite};
 pub use server_state::apply_remote;
@@ -242,6 +245,13 @@ impl MirrorStore {
     /// Returns true if [`Mirror::refresh_some`](crate::Mirror::refresh_some) has work to do.
     pub fn needs_refresh(&self) -> Result<bool> {
         Ok(!self.due_items(1)?.is_empty())
+    }
+
+    /// Returns the entries from number `first` on.
+    pub(crate) fn entries_from(&self, first: u64) -> impl Iterator<Item = Result<QueuedEntry>> {
+        paginate(move |last: Option<&QueuedEntry>| {
+            self.queued(last.map_or(first, |last| last.number + 1), PAGE_SIZE)
+        })
     }
 
     /// Returns the databases that this device is using.

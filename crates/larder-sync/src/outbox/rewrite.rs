@@ -98,11 +98,13 @@ impl Rewrite {
     }
 }
 
-/// The resolution of conflicts in entries that the server has accepted.
+/// The resolution of conflicts that need no rewrite of a rejected entry.
 #[derive(Debug, Default)]
 pub(crate) struct FollowUp {
     /// The server's state that `steps` start from.
     pub(crate) changes: Vec<RemoteChange>,
+    /// The numbers of the entries to remove from the outbox.
+    pub(crate) canceled: Vec<u64>,
     /// Steps to add to the end of the outbox, each as an entry of its own.
     pub(crate) steps: Vec<OutboxStep>,
     /// The operations that record the conflicts.
@@ -110,12 +112,17 @@ pub(crate) struct FollowUp {
 }
 
 impl FollowUp {
-    /// Queues the steps, and records the conflicts.
+    /// Updates the outbox, and records the conflicts.
     pub(crate) fn apply(self, txn: &mut Txn<'_>) -> Result<()> {
-        if self.steps.is_empty() {
+        if self.steps.is_empty() && self.canceled.is_empty() {
             return Ok(());
         }
 
+        for number in self.canceled {
+            if queue::get_entry(txn, number)?.is_some() {
+                rewrite(txn, number, Vec::new())?;
+            }
+        }
         for change in self.changes {
             server_state::apply_remote(txn, change)?;
         }
