@@ -25,11 +25,6 @@ const SIGNATURES: &[Signature] = &[
         kinds: &["Trash", "Delete", "PushOnce", "Sync"],
     },
     Signature {
-        name: "undo of a restored copy",
-        invariants: &[LinksComeBack],
-        kinds: &["Move", "RestoreAt", "Delete", "Undo"],
-    },
-    Signature {
         name: "move of a revived folder",
         invariants: &[AllSentIsTrue],
         kinds: &["Delete", "PushOnce", "laptop Move", "Purge"],
@@ -80,22 +75,6 @@ fn play(operations: impl IntoIterator<Item = Operation>) {
             recognize(&story).unwrap_or("no signature")
         );
     }
-}
-
-#[test]
-#[should_panic(expected = "undo of a restored copy: LinksComeBack")]
-fn known_fault_an_undo_brings_back_the_link_of_a_restored_file() {
-    // First found with seed 1919353646 of an earlier generator.
-    let (phone, file) = (Client::Phone(Ben), "home/a/x.txt");
-    play([
-        Operation::Server(Command::Share(file.into())),
-        save(Client::Phone(Anna), file, SaveStyle::InPlace),
-        save(phone, file, SaveStyle::Backup),
-        move_to(phone, file, "home/a/y.txt"),
-        Operation::Server(Command::RestoreAt(file.into(), FIRST_STEP)),
-        delete(phone, file),
-        Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP)),
-    ]);
 }
 
 #[test]

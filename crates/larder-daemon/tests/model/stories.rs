@@ -561,3 +561,18 @@ fn a_late_deletion_does_not_revive_what_others_have_deleted() {
         Operation::Server(Command::Share("home/a".into())),
     ]);
 }
+
+#[test]
+fn an_undo_brings_back_the_link_of_a_restored_file() {
+    // First found with seed 1919353646 of an earlier generator.
+    let (phone, file) = (Client::Phone(Ben), "home/a/x.txt");
+    check([
+        Operation::Server(Command::Share(file.into())),
+        save(Client::Phone(Anna), file, SaveStyle::InPlace),
+        save(phone, file, SaveStyle::Backup),
+        move_to(phone, file, "home/a/y.txt"),
+        Operation::Server(Command::RestoreAt(file.into(), FIRST_STEP)),
+        delete(phone, file),
+        Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP)),
+    ]);
+}

@@ -119,22 +119,22 @@ impl<'a> RestoreBatches<'a> {
     }
 
     pub(super) fn push(&mut self, op: Op) -> Result<()> {
-        let Some(folder) = &mut self.folder else {
-            return self.push_together([op]);
-        };
-        stop::step()?;
-        folder.draft.push(op);
-        if folder.draft.is_full() {
-            folder.commit_pending()
-        } else {
-            Ok(())
-        }
+        self.push_together([op])
     }
 
-    /// Adds operations that must be part of the same commit. Not for the contents of a hidden
-    /// folder.
+    /// Adds operations that must be part of the same commit.
     pub(super) fn push_together(&mut self, ops: impl IntoIterator<Item = Op>) -> Result<()> {
         stop::step()?;
+        if let Some(folder) = &mut self.folder {
+            for op in ops {
+                folder.draft.push(op);
+            }
+            if folder.draft.is_full() {
+                folder.commit_pending()?;
+            }
+            return Ok(());
+        }
+
         self.ops.extend(ops);
         if self.ops.len() >= OPS_PER_COMMIT {
             self.flush(Durability::Process)

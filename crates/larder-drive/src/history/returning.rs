@@ -10,7 +10,8 @@ use larder_store::kv_catalog::documents::{self, HeldDocument};
 
 impl History<'_> {
     /// Returns the operation that offers the document of `state` to `file`, which is the node of
-    /// that state or a copy. It must be committed no later than `file` gets the name `at`.
+    /// that state or a copy. It must be committed no later than `file` gets the name `at`, and
+    /// `file` must have the content of `state` before or after that commit.
     pub(super) fn offer_document(
         &self,
         state: &Node,
@@ -25,17 +26,13 @@ impl History<'_> {
             return Ok(None);
         }
 
-        let document = self.document_of(state, at)?;
-        if file == state.id {
-            let node = catalog.node(file)?;
-            return Ok(document.map(|id| documents::offer_op(id, file, &node, at)));
-        }
-        if let Some(id) = document {
+        if let Some(id) = self.document_of(state, at)? {
             return Ok(Some(documents::offer_op(id, file, state, at)));
         }
 
         // A copy that replaces an unrelated document must not count as a save of that document.
-        if let Some(occupant) = existing(catalog.lookup(at.0, &at.1))?
+        if file != state.id
+            && let Some(occupant) = existing(catalog.lookup(at.0, &at.1))?
             && documents::tracked_id(catalog, occupant.id)?.is_some()
         {
             return Ok(Some(documents::offer_op(file, file, state, at)));

@@ -278,11 +278,10 @@ impl<'a> TreeRestore<'a> {
     pub(super) fn undelete(&mut self, state: &Node, to: Location) -> Result<()> {
         let current = self.history.catalog().node(state.id)?;
         self.offer_document(state, state.id, &to)?;
-        self.batches.push(Op::Undelete { node: state.id, to })?;
-        if let Some(op) = set_content_op(&current, state) {
-            self.batches.push(op)?;
-        }
-        Ok(())
+
+        let mut ops = vec![Op::Undelete { node: state.id, to }];
+        ops.extend(set_content_op(&current, state));
+        self.batches.push_together(ops)
     }
 
     /// Creates node `id` as a copy of `state`, without the members of a folder. The copy keeps the

@@ -387,11 +387,13 @@ fn take_back(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
         return Ok(());
     }
 
-    let node = match txn.node_before(id)? {
-        Some(before) => before,
-        None => txn.node(id)?,
-    };
-    if !former.has_content_of(&node) {
+    // A restore or an undo may change the content in the same commit.
+    let states = [txn.node_before(id)?, txn.find_node(id)?];
+    if !states
+        .iter()
+        .flatten()
+        .any(|state| former.has_content_of(state))
+    {
         return Ok(());
     }
 
