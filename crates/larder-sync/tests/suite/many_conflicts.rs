@@ -10,12 +10,8 @@ use larder_testkit::reduced;
 fn resolve_many(is_new: bool, save: fn(&mut SlowDevice, &str)) -> Result<()> {
     let count = reduced(1000) as usize;
     let paths: Vec<String> = (0..count).map(|number| format!("{number}.txt")).collect();
-    let sent: Vec<&str> = paths
-        .iter()
-        .filter(|_| !is_new)
-        .map(String::as_str)
-        .collect();
-    let mut device = SlowDevice::new(&sent);
+    let names: Vec<&str> = paths.iter().map(String::as_str).collect();
+    let mut device = SlowDevice::new(if is_new { &[] } else { &names });
     let server = device.server.clone();
     for path in &paths {
         save(&mut device, path);
