@@ -16,6 +16,16 @@ pub const FILE_COUNT: usize = 4;
 pub const DATA_FILE_COUNT: usize = 3;
 /// The first bytes of every unencrypted database. Source: <https://sqlite.org/fileformat.html>.
 pub const HEADER: &[u8; 16] = b"SQLite format 3\0";
+/// The first bytes of a rollback journal that is in effect, even if its database is encrypted. At
+/// other times, these bytes are zero. Source: section 3 of the same document.
+pub const JOURNAL_MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
+
+/// Returns true if a file that begins with `start` cannot be a rollback journal. For example,
+/// `travel-journal` may be a diary next to the unrelated file `travel`.
+pub fn is_document(start: &[u8]) -> bool {
+    let mut header = start.iter().take(JOURNAL_MAGIC.len());
+    !start.starts_with(&JOURNAL_MAGIC) && header.any(|byte| *byte != 0)
+}
 
 /// Given the name or path of a journal, returns the name or path of its database.
 pub fn of_journal(journal: &[u8]) -> Option<&[u8]> {
@@ -46,7 +56,8 @@ pub fn has_header(file: &Node, read: impl Fn(&ChunkId) -> Option<Bytes>) -> bool
     first_chunk(file, read).is_some_and(|chunk| chunk.starts_with(HEADER))
 }
 
-fn first_chunk(file: &Node, read: impl Fn(&ChunkId) -> Option<Bytes>) -> Option<Bytes> {
+/// Returns the first chunk of `file`, unless the file is empty or `read` lacks a necessary chunk.
+pub fn first_chunk(file: &Node, read: impl Fn(&ChunkId) -> Option<Bytes>) -> Option<Bytes> {
     let root = file.manifest_root().filter(|root| root.size_bytes > 0)?;
     let mut manifest = LazyManifest::new(root).ok()?;
     for _ in 0..root.depth {

@@ -133,7 +133,10 @@ impl Planner<'_> {
                 .iter()
                 .flat_map(|file| Side::BOTH.map(|side| file.row.content(side)))
                 .all(|content| content.is_none_or(is_file));
-            if exists && has_only_files {
+            let [_, _, journal, _] = &files;
+            let has_document = read_header(self.root, &journal.path)
+                .is_some_and(|start| database::is_document(&start));
+            if exists && has_only_files && !has_document {
                 let treatment = Treatment::Separate;
                 databases.push(Database { files, treatment });
             }

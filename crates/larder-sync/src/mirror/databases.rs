@@ -109,6 +109,13 @@ impl Mirror {
         label: &str,
         policy: ConflictPolicy,
     ) -> Result<bool> {
+        if self.has_document(database)? {
+            self.store.edit((self.now)(), Durability::Process, |txn| {
+                databases::dissolve(txn, database.at())
+            })?;
+            return Ok(false);
+        }
+
         let check_closed = |txn: &mut Txn<'_>| {
             if databases::is_open(txn, database.at(), &self.writers())? {
                 let reason =
@@ -136,6 +143,23 @@ impl Mirror {
             Ok(())
         })?;
         Ok(is_recorded)
+    }
+
+    /// Returns true if the file with the name of the rollback journal is something else. If this
+    /// device has removed that file, the file that the server is expected to have decides.
+    fn has_document(&self, database: &TrackedDatabase) -> Result<bool> {
+        let [_, _, journal, _] = &database.expected;
+        let (folder, name) = &journal.at;
+        let file = match (existing(self.local().lookup(*folder, name))?, journal.id()) {
+            (None, Some(id)) => existing(self.local().node(id))?,
+            (file, _) => file,
+        };
+        let (Some(file), Some(drive)) = (file, self.drive.get().and_then(Weak::upgrade)) else {
+            return Ok(false);
+        };
+
+        let start = database::first_chunk(&file, |id| drive.contents().chunk(file.id, id).ok());
+        Ok(start.is_some_and(|start| database::is_document(&start)))
     }
 
     /// Fetches the server's state of a database's files, and passes it to `edit` in a commit.

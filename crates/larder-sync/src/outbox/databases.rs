@@ -34,6 +34,8 @@ pub(crate) struct TrackedDatabase {
     pub(crate) expected: [NameState; FILE_COUNT],
     /// The items whose updates have been withheld.
     pub(crate) withheld: Vec<Item>,
+    /// True if the journal has turned out to be a document, so that each file is synced on its own.
+    is_dissolved: bool,
 }
 
 impl NameState {
@@ -152,9 +154,11 @@ impl TrackedDatabase {
         else {
             return false;
         };
-        self.expected
-            .iter()
-            .any(|name| name.transition(step).is_some())
+        !self.is_dissolved
+            && self
+                .expected
+                .iter()
+                .any(|name| name.transition(step).is_some())
     }
 
     /// Makes the `entries` of a request that write to this database expect all of its files.
@@ -244,8 +248,25 @@ pub(crate) fn track(txn: &mut Txn<'_>, at: &Location) -> Result<()> {
         }
         *name = state_before_outbox(txn, &name.at, node.as_ref())?;
     }
-    let withheld = Vec::new();
-    TrackedDatabase { expected, withheld }.save(txn);
+    let database = TrackedDatabase {
+        expected,
+        withheld: Vec::new(),
+        is_dissolved: false,
+    };
+    database.save(txn);
+    Ok(())
+}
+
+/// Stops treating the files at `at` as one unit. The record stays while they are in use, because
+/// their names would otherwise start the tracking again.
+pub(crate) fn dissolve(txn: &mut Txn<'_>, at: &Location) -> Result<()> {
+    let record = txn.read(&keys::database(at))?;
+    if let Some(mut database) = keys::decode_optional::<TrackedDatabase>(record)? {
+        database.release(txn)?;
+        database.withheld.clear();
+        database.is_dissolved = true;
+        database.save(txn);
+    }
     Ok(())
 }
 
@@ -334,6 +355,10 @@ pub(crate) fn track_changed_journals(
 /// Takes other clients' changes to tracked databases out of `changes`.
 pub(crate) fn withhold(txn: &mut Txn<'_>, changes: &mut Vec<RemoteChange>) -> Result<()> {
     for mut database in tracked(txn)? {
+        if database.is_dissolved {
+            continue;
+        }
+
         let count_before = database.withheld.len();
         let is_foreign = |change: &mut RemoteChange| {
             database

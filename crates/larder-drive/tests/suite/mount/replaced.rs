@@ -330,6 +330,25 @@ fn rows_in_a_log_bring_back_a_deleted_database() {
 }
 
 #[test]
+fn a_document_that_is_named_like_a_journal_is_sent_on_its_own() {
+    for is_neighbor_deleted in [false, true] {
+        let device = Device::new();
+        let id = published(&device);
+        let (_, diary) = device.create("file-journal", b"diary");
+        if is_neighbor_deleted {
+            device.unlink("file").expect("the name is removed");
+        }
+        replace(&device, id, NEW);
+
+        device.settle(&[diary]);
+        assert_eq!(
+            uploaded(&device),
+            [file("file", NEW), file("file-journal", b"diary")]
+        );
+    }
+}
+
+#[test]
 fn a_replaced_database_cannot_start_a_journal() {
     let device = Device::new();
     let id = published(&device);

@@ -103,7 +103,7 @@ fn a_settled_open_database_is_sent_unless_its_journal_is_live() {
     let (_, [mut one, other]) = devices(["db"]);
     let _database = open(&one, "db");
     one.write("db", "changed");
-    one.write("db-journal", "old pages");
+    one.write("db-journal", larder_drive::database::JOURNAL_MAGIC);
     let_files_settle(&mut one);
     assert_eq!(waiting(&one), ["db"]);
     assert_eq!(other.sync().received, 0);
@@ -207,6 +207,20 @@ fn rows_in_a_log_keep_a_deleted_or_renamed_database() {
         assert_eq!(database(&one, "db"), ["db", "rows"]);
         assert_eq!(database(&other, "db"), ["db", "rows"]);
     }
+}
+
+#[test]
+fn a_document_that_is_named_like_a_journal_is_synced_on_its_own() {
+    let (_, [one, other]) = devices(["travel", "travel-journal"]);
+    one.write("travel", "plans");
+    other.write("travel-journal", "diary");
+    for device in [&one, &other, &one] {
+        assert!(device.sync().conflicts.is_empty());
+    }
+    assert_eq!(
+        [other.read("travel"), one.read("travel-journal")],
+        ["plans", "diary"]
+    );
 }
 
 #[test]
