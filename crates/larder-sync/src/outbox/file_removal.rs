@@ -103,6 +103,34 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
     Ok(dropped)
 }
 
+/// Returns true if a new file has taken the place of another file, was renamed, and is now being
+/// saved over in the step `removal`. `creation` holds the file's entries, newest first.
+///
+/// For example, `a` is saved, renamed to `b` and saved again. Without the middle version, the
+/// server would see a deletion and an unrelated file, which ends the links and pins of `a`.
+pub(super) fn connects_two_saves(
+    txn: &Txn<'_>,
+    creation: &[QueuedEntry],
+    removal: &OutboxStep,
+) -> Result<bool> {
+    let mut has_replaced_file = false;
+    let mut was_renamed = false;
+    let mut is_backup = false;
+    for step in creation.iter().rev().flat_map(|entry| &entry.steps) {
+        let OutboxStep::Rename { from, to, over, .. } = step else {
+            continue;
+        };
+        is_backup = is_backup_name(&to.1, &from.1);
+        if over.is_some() {
+            has_replaced_file = true;
+        } else if !is_backup && !is_backup_name(&from.1, &to.1) {
+            // The file's own steps use the old name twice: to take it, and to leave it.
+            was_renamed |= has_replaced_file || shares_a_name(txn, &[from.clone(), from.clone()])?;
+        }
+    }
+    Ok(was_renamed && (is_backup || matches!(removal, OutboxStep::Rename { .. })))
+}
+
 /// Returns true if the server has no content of a file, and the file has not taken the place
 /// of another file, as it would in a save.
 pub(super) fn is_new_file(txn: &Txn<'_>, id: NodeId) -> Result<bool> {

@@ -274,7 +274,9 @@ fn with_xattrs(txn: &Txn<'_>, node: Node) -> Result<(NodeWithXattrs, Xattrs)> {
 fn queue_step(txn: &mut Txn<'_>, mut step: OutboxStep) -> Result<()> {
     if let Some(id) = step.removed_file() {
         let dropped = file_removal::drop_unsent_contents(txn, id)?;
-        if dropped.creation_entries.is_empty() {
+        if dropped.creation_entries.is_empty()
+            || file_removal::connects_two_saves(txn, &dropped.creation_entries, &step)?
+        {
             if let Some(expected_content) = dropped.server_content {
                 step.set_expected_removed_content(expected_content);
             }

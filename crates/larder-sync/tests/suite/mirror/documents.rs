@@ -175,6 +175,23 @@ fn only_a_save_passes_a_document_on() {
 }
 
 #[test]
+fn a_document_survives_a_rename_between_two_offline_saves() {
+    for first in SAVES {
+        for second in SAVES {
+            let (world, document) = World::new(false);
+            world.run(&first.replace('F', "a.txt"));
+            world.run("mv a.txt b.txt");
+            world.run(&second.replace('F', "b.txt"));
+            assert_eq!(
+                world.name_of(document).as_deref(),
+                Some("b.txt"),
+                "{first}, then {second}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_save_is_recorded_exactly_if_the_document_passes_on() -> Result<()> {
     let scripts = SAVES[1..].iter().chain(&TIMED_SAVES);
     for script in scripts.chain(&["rm F; wait; new F", "mv F b; new F; wait; rm b"]) {
