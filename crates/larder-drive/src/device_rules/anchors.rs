@@ -11,6 +11,7 @@ use larder_core::{
 use larder_device_proto::{Anchor, RuleMove, RulesRecord};
 use larder_policy::selective_sync::{Pattern, Placement, Rule};
 use larder_store::catalog::is_backup_name;
+use larder_store::kv_catalog::saves;
 use larder_store::{Catalog, CatalogChange};
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -19,6 +20,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 const MAX_DEPTH: usize = 64;
 /// Once this many nodes have been read for a device, its remaining rules keep their paths.
 const MAX_NODES: usize = 8192;
+/// Maximum number of saves through which a rule follows its file in one update.
+const MAX_SAVES: usize = 1000;
 /// An item that is deleted this soon after a move was only moved aside for its replacement.
 const MAX_ASIDE_S: i64 = 3600;
 
@@ -297,6 +300,11 @@ impl Locator<'_> {
         old_name: &Name,
         is_replaced: bool,
     ) -> Result<Option<Route>> {
+        let id = if is_replaced {
+            id
+        } else {
+            self.newest_version(id)?
+        };
         let Some(node) = self.node(id)?.cloned() else {
             return Ok(None);
         };
@@ -308,11 +316,25 @@ impl Locator<'_> {
             return Ok(None);
         }
 
-        // A file that was renamed and then saved is deleted, and has a successor at its last name.
+        // If the node was deleted after its move, the rule applies to the next item in that place.
         match self.lookup(node.parent, name)? {
             Some(successor) => self.locate(successor),
             None => Ok(None),
         }
+    }
+
+    /// Returns the file that has replaced `id` in a series of saves, or else `id` itself.
+    fn newest_version(&self, mut id: NodeId) -> Result<NodeId> {
+        for _ in 0..MAX_SAVES {
+            let Some(successor) = saves::of(self.catalog, id)?
+                .first()
+                .map(|save| save.successor)
+            else {
+                break;
+            };
+            id = successor;
+        }
+        Ok(id)
     }
 
     /// Returns the route to a node, unless the node is deleted, trashed or nested too deeply.

@@ -147,6 +147,7 @@ fn the_server_and_an_offline_device_move_rules_alike() -> Result<()> {
         (FILE, "mv a/x.txt c/y; mv new a/x.txt; rm c/y", FILE),
         (FILE, "swap new a/x.txt", FILE),
         (FILE, "mv a/x.txt y; mv new y", "pin /y"),
+        (FILE, "mv new a/x.txt; mv a/x.txt y", "pin /y"),
         (FILE, "ln a/x.txt y; mv new a/x.txt", FILE),
     ] {
         let f = fixture("", &TREE);
