@@ -25,11 +25,6 @@ const SIGNATURES: &[Signature] = &[
         kinds: &["Trash", "Delete", "PushOnce", "Sync"],
     },
     Signature {
-        name: "move of a revived folder",
-        invariants: &[AllSentIsTrue],
-        kinds: &["Delete", "PushOnce", "laptop Move", "Purge"],
-    },
-    Signature {
         name: "move sent as an edit",
         invariants: &[UndoKeepsOthersWork],
         kinds: &["folder Move", "folder Sync", "Purge", "Undo"],
@@ -120,21 +115,6 @@ fn known_fault_late_work_leaves_the_trash_if_its_folder_is_deleted() {
         write(Anna, file),
         Operation::Laptop(Ben, LaptopEvent::PushOnce),
         sync(Anna),
-    ]);
-}
-
-#[test]
-#[should_panic(expected = "move of a revived folder: AllSentIsTrue")]
-fn known_fault_a_moved_folder_gets_its_purged_files_from_the_cache() {
-    let push_once = Operation::Laptop(Anna, LaptopEvent::PushOnce);
-    play([
-        delete(Client::Phone(Ben), "home/a"),
-        write(Anna, "home/a/b/u.mp4"),
-        write(Anna, "home/a/c/v.mp4"),
-        push_once.clone(),
-        push_once,
-        rename(Anna, "home/a/b", "home/b"),
-        Operation::Server(Command::Purge("home".into())),
     ]);
 }
 

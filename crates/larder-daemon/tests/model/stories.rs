@@ -576,3 +576,17 @@ fn an_undo_brings_back_the_link_of_a_restored_file() {
         Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP)),
     ]);
 }
+
+#[test]
+fn a_moved_folder_gets_its_purged_files_from_the_cache() {
+    let push_once = Operation::Laptop(Anna, LaptopEvent::PushOnce);
+    check([
+        delete(Client::Phone(Ben), "home/a"),
+        write(Anna, "home/a/b/u.mp4"),
+        write(Anna, "home/a/c/v.mp4"),
+        push_once.clone(),
+        push_once,
+        rename(Anna, "home/a/b", "home/b"),
+        Operation::Server(Command::Purge("home".into())),
+    ]);
+}

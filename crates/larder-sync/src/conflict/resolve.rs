@@ -314,6 +314,7 @@ impl Mirror {
         let Some(step) = steps.get(index).cloned() else {
             return Ok(());
         };
+        let comes_back_empty = matches!(step, OutboxStep::UndeleteEmpty { .. });
         match (reason, step) {
             // The server has never had this folder, and `resolve_undelete` creates it early.
             (StepFailure::Purged, OutboxStep::UndeleteEmpty { node, .. })
@@ -333,6 +334,11 @@ impl Mirror {
                         steps.remove(index);
                     }
                     Some(node) => {
+                        // The server marks only the folders that it undeletes.
+                        if comes_back_empty && steps.len() < larder_core::MAX_STEPS {
+                            let mark = outbox::mark_revived_step(node.id, (self.now)());
+                            steps.insert(index + 1, mark);
+                        }
                         let node = Box::new(local::next_generation(self.local(), node)?);
                         steps[index] = OutboxStep::Create { at: to, node };
                     }
