@@ -29,8 +29,9 @@ pub use path::NodePath;
 pub(crate) use removed_folders::RemovedFolders;
 pub use stored_rules::StoredRules;
 
+use crate::database;
 use anchors::{Dependencies, follow};
-use larder_core::{DrivePath, Node, NodeId, NodeKind, Result};
+use larder_core::{DrivePath, Name, Node, NodeId, NodeKind, Result};
 use larder_device_proto::RulesRecord;
 use larder_policy::selective_sync::{Decision, Placement, Rules, RulesChange};
 use larder_store::catalog::record_keys::rules;
@@ -100,8 +101,26 @@ impl DeviceRules {
 
     /// Returns the placement of a path.
     pub fn decide(&self, path: &DrivePath, kind: NodeKind) -> Decision {
-        self.rules.placement(path, kind)
+        decide(&self.rules, path, kind)
     }
+}
+
+/// Returns the placement of a path. A database cannot be opened without its journals, so its pin
+/// covers them too.
+fn decide(rules: &Rules, path: &DrivePath, kind: NodeKind) -> Decision {
+    let decision = rules.placement(path, kind);
+    if kind == NodeKind::File
+        && decision.is_shown()
+        && let Some(journal) = path.names().last()
+        && let Some(name) = database::of_journal(journal.as_bytes())
+        && let (Ok(name), Some((folder, _))) = (Name::new(name), path.split())
+    {
+        let of_database = rules.placement(&folder.join(name), kind);
+        if of_database.placement == Placement::Pinned {
+            return of_database;
+        }
+    }
+    decision
 }
 
 /// A catalog node and all its descendants.
@@ -291,7 +310,7 @@ impl Placements {
             whole_tree.for_each_file(
                 |path| rules.may_pin_below(path),
                 |at, node| {
-                    if rules.placement(at, node.kind).placement == Placement::Pinned {
+                    if decide(&rules, at, node.kind).placement == Placement::Pinned {
                         pinned.insert(node.id);
                     }
                     Ok(())

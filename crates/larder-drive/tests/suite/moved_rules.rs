@@ -241,3 +241,12 @@ fn anchors_give_way_to_the_text() -> Result<()> {
     assert!(record.anchors.contains_key(&0) && !record.anchors.contains_key(&999));
     Ok(())
 }
+
+#[test]
+fn the_pin_of_a_database_covers_its_journals() -> Result<()> {
+    let f = fixture("", &["a.db", "a.db-wal", "b.db-wal"]);
+    let placements = on_device(&f, &set_rules(&f, "pin /a.db")?)?;
+    let pinned = placements.pinned(f.unfiltered.catalog())?;
+    assert_eq!(pinned, [f.id("a.db"), f.id("a.db-wal")].into());
+    Ok(())
+}
