@@ -27,6 +27,13 @@ pub fn is_document(start: &[u8]) -> bool {
     !start.starts_with(&JOURNAL_MAGIC) && header.any(|byte| *byte != 0)
 }
 
+/// Returns true if `name` has an extension that is common for databases.
+pub fn has_usual_extension(name: &Name) -> bool {
+    [".db", ".db3", ".sqlite", ".sqlite3"]
+        .iter()
+        .any(|extension| name.as_bytes().ends_with(extension.as_bytes()))
+}
+
 /// Given the name or path of a journal, returns the name or path of its database.
 pub fn of_journal(journal: &[u8]) -> Option<&[u8]> {
     let mut suffixes = SUFFIXES[1..].iter();

@@ -8,7 +8,7 @@ use super::catalog::Mirror;
 use super::update::ServerUpdate;
 use crate::outbox::databases::{self, NameState, TrackedDatabase};
 use crate::outbox::{LocalVersion, apply_remote};
-use larder_core::{Error, ErrorKind, Location, NodeId, QueuedEntry, Result, existing};
+use larder_core::{Error, Location, NodeId, QueuedEntry, Result, existing};
 use larder_device_proto::RemoteChange;
 use larder_drive::database;
 use larder_policy::conflict::ConflictPolicy;
@@ -116,14 +116,8 @@ impl Mirror {
             return Ok(false);
         }
 
-        let check_closed = |txn: &mut Txn<'_>| {
-            if databases::is_open(txn, database.at(), &self.writers())? {
-                let reason =
-                    "another device has changed this database: close it here to keep both versions";
-                return Err(Error::new(ErrorKind::Locked, reason));
-            }
-            Ok(())
-        };
+        let check_closed =
+            |txn: &mut Txn<'_>| databases::check_closed(txn, database.at(), &self.writers());
         self.store
             .edit((self.now)(), Durability::Process, check_closed)?;
 
@@ -135,6 +129,14 @@ impl Mirror {
         let mut is_recorded = false;
         self.with_server_version(database, |txn, changes| {
             check_closed(txn)?;
+            if !has_any_journal(txn, database, &changes)? {
+                return databases::dissolve(txn, database.at());
+            }
+
+            is_recorded = LocalVersion::copy_moved(txn, database, &self.writers(), ids, label)?;
+            if is_recorded {
+                return Ok(());
+            }
             let ours = LocalVersion::take(txn, database, entry.number)?;
             adopt(txn, database.at(), changes)?;
             if let Some(ours) = ours {
@@ -204,6 +206,30 @@ impl Mirror {
         self.store_server_state(update, |txn| edit(txn, changes))?;
         Ok(())
     }
+}
+
+/// Returns true if a database has a journal in the server's `changes`, or in the mirror under its
+/// old or new name. Without journals, the rules for ordinary files apply.
+fn has_any_journal(
+    txn: &Txn<'_>,
+    database: &TrackedDatabase,
+    changes: &[RemoteChange],
+) -> Result<bool> {
+    let is_journal = |change: &RemoteChange| match change {
+        RemoteChange::Name { name, node, .. } => node.is_some() && *name != database.at().1,
+        _ => false,
+    };
+    if changes.iter().any(is_journal) || databases::has_journal(txn, database.at())? {
+        return Ok(true);
+    }
+
+    if let Some(id) = database.expected[0].id()
+        && let Some(file) = txn.find_node(id)?
+        && let Some(name) = file.name
+    {
+        return databases::has_journal(txn, &(file.parent, name));
+    }
+    Ok(false)
 }
 
 /// Stops tracking the database at `at`, and applies the server's state of its files.

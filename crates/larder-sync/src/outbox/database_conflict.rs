@@ -7,12 +7,13 @@ use super::databases::{self, NameState, TrackedDatabase, is_used_name, local_nod
 use super::rewrite::Rewrite;
 use super::{keys, local, queue};
 use larder_core::{
-    Error, ErrorKind, Location, ManifestRoot, Name, Node, NodeContent, NodeId, OutboxStep, Result,
+    Error, ErrorKind, Location, ManifestRoot, Name, Node, NodeContent, NodeId, OutboxStep,
+    QueuedEntry, Result,
 };
 use larder_drive::conflict::{Conflict, ConflictKind, ConflictSubject};
 use larder_drive::database::{self, DATA_FILE_COUNT};
 use larder_policy::conflict::{ConflictPolicy, Side};
-use larder_store::catalog::{NewNode, Op, PAGE_SIZE, Unlink, XattrMode};
+use larder_store::catalog::{NewNode, Op, PAGE_SIZE, Unlink, XattrMode, paginate};
 use larder_store::kv_catalog::{OUTBOX_PREFIX, Txn};
 
 /// Maximum number of names to try for a conflict copy.
@@ -43,28 +44,26 @@ impl LocalVersion {
         let mut names = database.expected.clone();
         let mut entries = Vec::new();
         let mut has_written_data = false;
-        let mut after = OUTBOX_PREFIX.to_vec();
-        'outbox: loop {
-            let page = queue::parse_entries(&txn.pairs_after(OUTBOX_PREFIX, &after, PAGE_SIZE)?)?;
-            let Some(last) = page.last() else { break };
-            after = keys::entry(last.number);
-
-            for entry in page {
-                let is_touched =
-                    |name: &NameState| entry.steps.iter().any(|step| name.is_touched_by(step));
-                let Some(index) = names.iter().position(is_touched) else {
-                    continue;
-                };
-                let step = match &entry.steps[..] {
-                    [step @ OutboxStep::Unlink { at, .. }] if *at == names[index].at => step,
-                    [step] if step.subject().is_some() => step,
-                    _ => break 'outbox,
-                };
-                has_written_data |= index < DATA_FILE_COUNT
-                    && step.manifest_root().is_some_and(|root| root.size_bytes > 0);
-                names[index].apply(step);
-                entries.push(entry);
-            }
+        for entry in queued_entries(txn) {
+            let entry = entry?;
+            let is_touched =
+                |name: &NameState| entry.steps.iter().any(|step| name.is_touched_by(step));
+            let Some(index) = names.iter().position(is_touched) else {
+                continue;
+            };
+            let step = match &entry.steps[..] {
+                [step @ OutboxStep::Unlink { at, .. }] if *at == names[index].at => step,
+                [step @ OutboxStep::Rename { to, .. }] if to == database.at() => {
+                    has_written_data = true;
+                    step
+                }
+                [step] if step.subject().is_some() => step,
+                _ => break,
+            };
+            has_written_data |= index < DATA_FILE_COUNT
+                && step.manifest_root().is_some_and(|root| root.size_bytes > 0);
+            names[index].apply(step);
+            entries.push(entry);
         }
         if !entries.iter().any(|entry| entry.number == rejected) {
             return Err(Error::new(
@@ -88,6 +87,82 @@ impl LocalVersion {
         Ok(has_written_data.then_some(Self { at, files, base }))
     }
 
+    /// Turns a database that this device has moved into a conflict copy, with the journals at its
+    /// new place, and cancels the move. The move would otherwise take the server's version away
+    /// from its journals. Returns false if no such move is queued.
+    ///
+    /// # Errors
+    /// `Locked` if one of the moved files is among the `writers`.
+    pub(crate) fn copy_moved(
+        txn: &mut Txn<'_>,
+        database: &TrackedDatabase,
+        writers: &[NodeId],
+        ids: [NodeId; DATA_FILE_COUNT],
+        label: &str,
+    ) -> Result<bool> {
+        let Some(theirs) = database.expected[0].id() else {
+            return Ok(false);
+        };
+        let Some(moved) = txn.find_node(theirs)? else {
+            return Ok(false);
+        };
+        let Some(at) = moved.name.clone().map(|name| (moved.parent, name)) else {
+            return Ok(false);
+        };
+
+        let mut files = if local_node(txn, &at)?.is_some_and(|file| file.id == theirs) {
+            databases::check_closed(txn, &at, writers)?;
+            local_files(txn, &at)?
+        } else {
+            Files::default()
+        };
+        files[0] = Some(moved);
+        if !files.iter().flatten().all(Node::is_file) {
+            return Ok(false);
+        }
+
+        let mut entries = Vec::new();
+        let mut is_move_queued = false;
+        for entry in queued_entries(txn) {
+            let entry = entry?;
+            let subject = match &entry.steps[..] {
+                [OutboxStep::Rename { node, .. }] => {
+                    is_move_queued |= *node == theirs;
+                    Some(*node)
+                }
+                [step] => step.subject(),
+                _ => None,
+            };
+            if files.iter().flatten().any(|file| Some(file.id) == subject) {
+                entries.push(entry);
+            }
+        }
+        if !is_move_queued {
+            return Ok(false);
+        }
+
+        for entry in &entries {
+            Rewrite::new(entry, Vec::new()).apply(txn)?;
+        }
+        let folder = if txn.is_alive(at.0)? {
+            at.0
+        } else {
+            NodeId::ROOT
+        };
+        let copy = copy_location(txn, folder, &at.1, label)?;
+        let base = None;
+        Self { at, files, base }.write(txn, &copy, ids)?;
+
+        let subject = ConflictSubject::Content;
+        let conflict = Conflict {
+            ours: ids[0],
+            kind: ConflictKind::BothKept { theirs, subject },
+            at: txn.at(),
+        };
+        local::apply(txn, conflict.record_op())?;
+        Ok(true)
+    }
+
     /// Writes this version, once the mirror shows the server's. `ids` are for new files, and
     /// `label` is for the name of a conflict copy. Returns true if a conflict was recorded.
     pub(crate) fn keep(
@@ -100,13 +175,7 @@ impl LocalVersion {
         let Some(ours) = &self.files[0] else {
             return Ok(false);
         };
-        let mut theirs = Files::default();
-        for (file, at) in theirs
-            .iter_mut()
-            .zip(database::locations(&self.at).iter().flatten())
-        {
-            *file = local_node(txn, at)?;
-        }
+        let theirs = local_files(txn, &self.at)?;
 
         // If a move is still queued, the mirror does not show the server's version yet.
         let has_folder = txn.is_alive(self.at.0)?;
@@ -231,6 +300,25 @@ pub(crate) fn copy_of(file: &Node, id: NodeId) -> NewNode {
         mtime: Some(file.mtime),
         draft: false,
     }
+}
+
+fn queued_entries(txn: &Txn<'_>) -> impl Iterator<Item = Result<QueuedEntry>> {
+    paginate(move |last: Option<&QueuedEntry>| {
+        let after = last.map_or(OUTBOX_PREFIX.to_vec(), |last| keys::entry(last.number));
+        queue::parse_entries(&txn.pairs_after(OUTBOX_PREFIX, &after, PAGE_SIZE)?)
+    })
+}
+
+/// Returns the files that the database at `at` has in the mirror.
+fn local_files(txn: &Txn<'_>, at: &Location) -> Result<Files> {
+    let mut files = Files::default();
+    for (file, at) in files
+        .iter_mut()
+        .zip(database::locations(at).iter().flatten())
+    {
+        *file = local_node(txn, at)?;
+    }
+    Ok(files)
 }
 
 /// Returns the nodes of `names`, with the contents that they have in that state.

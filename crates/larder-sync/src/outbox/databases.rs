@@ -11,7 +11,9 @@
 
 use super::outdated::Item;
 use super::{dirty, keys, queue};
-use larder_core::{Location, ManifestRoot, Node, NodeId, OutboxEntry, OutboxStep, Result};
+use larder_core::{
+    Error, ErrorKind, Location, ManifestRoot, Node, NodeId, OutboxEntry, OutboxStep, Result,
+};
 use larder_device_proto::RemoteChange;
 use larder_drive::database::{self, FILE_COUNT};
 use larder_store::Op;
@@ -34,7 +36,7 @@ pub(crate) struct TrackedDatabase {
     pub(crate) expected: [NameState; FILE_COUNT],
     /// The items whose updates have been withheld.
     pub(crate) withheld: Vec<Item>,
-    /// True if the journal has turned out to be a document, so that each file is synced on its own.
+    /// True if there has turned out to be no real journal, so that each file is synced on its own.
     is_dissolved: bool,
 }
 
@@ -143,22 +145,21 @@ impl TrackedDatabase {
         &self.expected[0].at
     }
 
-    /// Returns true if an entry with these `steps` creates, writes or removes one of the files.
-    /// Entries with several steps come from conflict resolution, and have their own preconditions.
+    /// Returns true if an entry with these `steps` creates, writes or removes one of the files, or
+    /// moves or replaces the database. Entries with several steps come from conflict resolution,
+    /// and have their own preconditions.
     pub(crate) fn is_written_by(&self, steps: &[OutboxStep]) -> bool {
-        let [
-            step @ (OutboxStep::Create { .. }
-            | OutboxStep::Content { .. }
-            | OutboxStep::Unlink { .. }),
-        ] = steps
-        else {
-            return false;
+        let names = match steps {
+            _ if self.is_dissolved => return false,
+            [
+                OutboxStep::Create { .. } | OutboxStep::Content { .. } | OutboxStep::Unlink { .. },
+            ] => &self.expected[..],
+            [OutboxStep::Rename { .. }] => &self.expected[..1],
+            _ => return false,
         };
-        !self.is_dissolved
-            && self
-                .expected
-                .iter()
-                .any(|name| name.transition(step).is_some())
+        names
+            .iter()
+            .any(|name| name.transition(&steps[0]).is_some())
     }
 
     /// Makes the `entries` of a request that write to this database expect all of its files.
@@ -195,6 +196,10 @@ impl TrackedDatabase {
     }
 }
 
+fn load(txn: &Txn<'_>, at: &Location) -> Result<Option<TrackedDatabase>> {
+    keys::decode_optional(txn.read(&keys::database(at))?)
+}
+
 /// Returns all tracked databases.
 pub(crate) fn tracked(txn: &Txn<'_>) -> Result<Vec<TrackedDatabase>> {
     let mut databases = Vec::new();
@@ -205,8 +210,20 @@ pub(crate) fn tracked(txn: &Txn<'_>) -> Result<Vec<TrackedDatabase>> {
 }
 
 /// Starts to track a database if `op` is a mount's change to a journal, or to a file that has one.
+/// A file that is named like a database may also have a journal that this device has not heard of.
 pub(super) fn before_change(txn: &mut Txn<'_>, op: &Op) -> Result<()> {
     let (at, is_new) = match op {
+        Op::Rename { from, to, .. } => {
+            for at in [from, to] {
+                if database::has_usual_extension(&at.1) {
+                    track(txn, at)?;
+                }
+            }
+            return Ok(());
+        }
+        Op::Unlink { parent, name, .. } if database::has_usual_extension(name) => {
+            return track(txn, &(*parent, name.clone()));
+        }
         Op::Create { parent, name, node } if node.draft => ((*parent, name.clone()), true),
         Op::SetContent {
             node,
@@ -225,8 +242,14 @@ pub(super) fn before_change(txn: &mut Txn<'_>, op: &Op) -> Result<()> {
     };
 
     match database::location_of_journal(&at) {
-        Some(database) => track(txn, &database),
-        None if !is_new && has_journal(txn, &at)? => track(txn, &at),
+        Some(database) => {
+            if load(txn, &database)?.is_some_and(|known| known.is_dissolved) {
+                txn.write(keys::database(&database), None);
+            }
+            track(txn, &database)
+        }
+        None if is_new => Ok(()),
+        None if database::has_usual_extension(&at.1) || has_journal(txn, &at)? => track(txn, &at),
         None => Ok(()),
     }
 }
@@ -257,11 +280,10 @@ pub(crate) fn track(txn: &mut Txn<'_>, at: &Location) -> Result<()> {
     Ok(())
 }
 
-/// Stops treating the files at `at` as one unit. The record stays while they are in use, because
-/// their names would otherwise start the tracking again.
+/// Stops treating the files at `at` as one unit, until this device writes a journal. The record
+/// stays, because the server's next response would otherwise start the tracking again.
 pub(crate) fn dissolve(txn: &mut Txn<'_>, at: &Location) -> Result<()> {
-    let record = txn.read(&keys::database(at))?;
-    if let Some(mut database) = keys::decode_optional::<TrackedDatabase>(record)? {
+    if let Some(mut database) = load(txn, at)? {
         database.release(txn)?;
         database.withheld.clear();
         database.is_dissolved = true;
@@ -407,6 +429,16 @@ pub(crate) fn is_open(txn: &Txn<'_>, at: &Location, writers: &[NodeId]) -> Resul
     Ok(false)
 }
 
+/// Fails with `Locked` if the database at `at` [is open](is_open), so that its conflict must wait.
+pub(crate) fn check_closed(txn: &Txn<'_>, at: &Location, writers: &[NodeId]) -> Result<()> {
+    if is_open(txn, at, writers)? {
+        let reason =
+            "another device has changed this database: close it here to keep both versions";
+        return Err(Error::new(ErrorKind::Locked, reason));
+    }
+    Ok(())
+}
+
 /// Returns true if the outbox has changes to a file of the database at `at`.
 pub(crate) fn has_unsent_changes(txn: &Txn<'_>, at: &Location) -> Result<bool> {
     for at in database::locations(at).iter().flatten() {
@@ -422,7 +454,8 @@ pub(crate) fn has_unsent_changes(txn: &Txn<'_>, at: &Location) -> Result<bool> {
     Ok(false)
 }
 
-fn has_journal(txn: &Txn<'_>, at: &Location) -> Result<bool> {
+/// Returns true if the database at `at` has a journal, or has had one since it was last sent.
+pub(crate) fn has_journal(txn: &Txn<'_>, at: &Location) -> Result<bool> {
     for journal in database::locations(at).iter().flatten().skip(1) {
         if is_used_name(txn, journal)? {
             return Ok(true);

@@ -16,6 +16,7 @@ use larder_core::{
     Error, Location, MAX_CREATE_XATTRS_BYTES, ManifestRoot, Node, NodeId, NodeWithXattrs,
     OutboxStep, Result,
 };
+use larder_drive::database;
 use larder_store::catalog::{Op, RawTable, Unlink, is_backup_name};
 use larder_store::kv_catalog::Txn;
 
@@ -360,6 +361,11 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
     // of the name that it had until now. The name must also stay dirty, or else a file that the
     // server has under that name would appear just in time for the editor to overwrite it.
     if is_backup_name(&to.1, &from.1) || versions::would_keep(txn, &entry)? {
+        return Ok(false);
+    }
+
+    // A journal has to be checked against the database for which it was written.
+    if database::location_of_journal(from).is_some() {
         return Ok(false);
     }
 

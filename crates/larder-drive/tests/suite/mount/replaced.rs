@@ -349,6 +349,56 @@ fn a_document_that_is_named_like_a_journal_is_sent_on_its_own() {
 }
 
 #[test]
+fn a_rename_never_separates_a_database_from_the_log_of_another_device() {
+    for (from, to, copy) in [
+        ("a.db", "b.db", file("b (conflict).db", OLD)),
+        ("new", "a.db", file("a (conflict).db", NEW)),
+    ] {
+        let device = Device::new();
+        device.settle(&[device.create("a.db", OLD).1, device.create("new", NEW).1]);
+        device.rename(from, to);
+        let log = device.server.create(ROOT, "a.db-wal", NodeKind::File);
+        replace(&device, log, b"rows");
+
+        device.settle(&[]);
+        let mut expected = vec![
+            file("a.db", OLD),
+            file("a.db-wal", b"rows"),
+            file("new", NEW),
+            copy,
+        ];
+        expected.sort();
+        assert_eq!(uploaded(&device), expected);
+        assert_eq!(device.names_with_conflicts(1).len(), expected.len());
+    }
+}
+
+#[test]
+fn an_edit_follows_a_renamed_database_unless_it_would_get_the_wrong_log() {
+    for has_log in [false, true] {
+        let device = Device::new();
+        let (id, database) = device.create("a.db", OLD);
+        device.settle(&[database]);
+        let mut expected = vec![file("b.db", NEW)];
+        if has_log {
+            let (_, log) = device.create("a.db-wal", b"rows");
+            device.mount.release(log).expect("the handle is released");
+            device.rename("a.db-wal", "b.db-wal");
+            expected = vec![
+                file("a.db", NEW),
+                file("b (conflict).db", OLD),
+                file("b (conflict).db-wal", b"rows"),
+            ];
+        }
+        device.rename("a.db", "b.db");
+        replace(&device, id, NEW);
+
+        device.settle(&[]);
+        assert_eq!(uploaded(&device), expected);
+    }
+}
+
+#[test]
 fn a_replaced_database_cannot_start_a_journal() {
     let device = Device::new();
     let id = published(&device);
