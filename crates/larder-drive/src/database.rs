@@ -19,6 +19,13 @@ pub const HEADER: &[u8; 16] = b"SQLite format 3\0";
 /// The first bytes of a rollback journal that is in effect, even if its database is encrypted. At
 /// other times, these bytes are zero. Source: section 3 of the same document.
 pub const JOURNAL_MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
+/// The bytes that both magic numbers of a write-ahead log begin with. Source: section 4.1.
+const LOG_MAGIC: [u8; 3] = [0x37, 0x7f, 0x06];
+
+/// Returns true if SQLite may apply a journal that begins with `start` to its database.
+pub fn is_live_journal(start: &[u8]) -> bool {
+    start.starts_with(&JOURNAL_MAGIC) || start.starts_with(&LOG_MAGIC)
+}
 
 /// Returns true if a file that begins with `start` cannot be a rollback journal. For example,
 /// `travel-journal` may be a diary next to the unrelated file `travel`.

@@ -125,6 +125,11 @@ impl Commits {
         &self.subscribers
     }
 
+    /// Returns a chunk, unless this machine cannot read it from its own store.
+    pub(crate) fn stored_chunk(&self, id: &larder_core::ChunkId) -> Option<bytes::Bytes> {
+        self.chunks.get(id).ok()
+    }
+
     /// Returns the rules that a server stores for its devices.
     pub fn stored_rules(&self) -> &StoredRules {
         &self.stored_rules

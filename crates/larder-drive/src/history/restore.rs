@@ -405,6 +405,12 @@ impl History<'_> {
         }
 
         self.check_content_is_available(&state.node)?;
+        if let Some([_, journals @ ..]) = crate::database::locations(&target) {
+            for journal in journals {
+                tree.remove_journal(journal)?;
+            }
+        }
+
         tree.outcome.reverted += 1;
         if let Some(op) = set_content_op(occupant, &state.node)
             && (is_same_node || occupant.nlink == 1)

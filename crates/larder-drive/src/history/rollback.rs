@@ -1,10 +1,11 @@
 //! Returns the contents of a folder to an earlier time, by comparing the past tree with the present
 //! tree path by path. Afterwards, every path of that time has its content or is reported as a
-//! problem. Newer paths stay.
+//! problem. Newer paths stay, except for the journals of databases.
 
 use super::batches::set_content_op;
 use super::problems::purged_version_error;
 use super::tree::TreeRestore;
+use crate::database;
 use larder_core::{
     DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing,
 };
@@ -77,6 +78,27 @@ impl TreeRestore<'_> {
         }
     }
 
+    /// Removes the file `at` if it is a journal, because SQLite would apply that journal to the
+    /// restored version of its database.
+    ///
+    /// # Errors
+    /// `Locked` if the journal is in use.
+    pub(super) fn remove_journal(&mut self, (parent, name): Location) -> Result<()> {
+        let commits = self.history.commits;
+        let Some(file) = existing(self.history.catalog().lookup(parent, &name))? else {
+            return Ok(());
+        };
+        let start = database::first_chunk(&file, |id| commits.stored_chunk(id));
+        if !start.is_some_and(|start| database::is_live_journal(&start)) {
+            return Ok(());
+        }
+
+        let mode = Unlink::File;
+        let unlink = Op::Unlink { parent, name, mode };
+        commits.check_locks(self.batches.actor(), std::slice::from_ref(&unlink))?;
+        self.batches.push(unlink)
+    }
+
     /// Returns true if the name `at` was removed from `file` while the file had other hard links.
     pub(super) fn was_hard_link(&self, at: &Location, file: NodeId) -> Result<bool> {
         for deletion in paginate(|last| self.history.catalog().deletions_at(at, last, PAGE_SIZE)) {
@@ -116,6 +138,10 @@ impl Rollback<'_, '_> {
             }
         }
 
+        if folder.origin == Origin::Existing {
+            self.remove_newer_journals(folder)?;
+        }
+
         for entry in history.entries_with_tombstones_at(folder.past, self.time) {
             let entry = entry?;
             let is_tombstone = entry.node.draft;
@@ -143,6 +169,26 @@ impl Rollback<'_, '_> {
                         self.restore.outcome.problems.add(path, error)?;
                     }
                 },
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the journals that the databases of the past have got since.
+    fn remove_newer_journals(&mut self, folder: &FolderPair) -> Result<()> {
+        let history = self.restore.history;
+        for entry in history.tree.entries(folder.target) {
+            let at = (folder.target, entry?.name);
+            if let Some((_, database)) = database::location_of_journal(&at)
+                && history
+                    .state_at(folder.past, &database, self.time)?
+                    .is_some()
+                && history.state_at(folder.past, &at.1, self.time)?.is_none()
+            {
+                let path = folder.path.join(at.1.clone());
+                if let Err(error) = self.restore.remove_journal(at) {
+                    self.restore.outcome.problems.add(path, error)?;
+                }
             }
         }
         Ok(())

@@ -374,6 +374,21 @@ fn a_rollback_gives_a_document_to_its_own_content() {
 }
 
 #[test]
+fn a_restored_database_does_not_keep_a_newer_log() {
+    for path in ["/d", "/d/a"] {
+        let mut f = Fixture::new();
+        f.run_script("mkdir /d; put /d/a 1");
+        let before = f.drive.now();
+        f.run_script("put /d/a 2; put /d/a-wal \x37\x7f\x06rows; put /d/a-journal diary");
+
+        f.restore(path, RestorePoint::At(before), None)
+            .expect("the database is restored");
+        assert_eq!(f.tree()["/d/a"].as_deref(), Some("1"));
+        assert_eq!(f.deleted("/d"), ["a-wal"]);
+    }
+}
+
+#[test]
 fn a_document_follows_an_undo_and_its_reversal() {
     for (script, undone, redone) in [
         (
