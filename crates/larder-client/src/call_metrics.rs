@@ -9,7 +9,7 @@ use larder_core::{
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome,
     ReadHostedChunk, RemoteProject, RulesRecord, SendingPause, SplitProject, StatePage, TreePage,
-    WaitOutcome, WantedSlices,
+    WantedSlices,
 };
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -235,10 +235,6 @@ impl Origin for CountedOrigin {
 
     fn shut_down(&self) {
         self.origin.shut_down();
-    }
-
-    fn wait(&self, after: &Cursor, rules_version: u64, timeout: Duration) -> Result<WaitOutcome> {
-        self.origin.wait(after, rules_version, timeout)
     }
 
     fn rules(&self, device: Option<&str>) -> Result<RulesRecord> {

@@ -42,10 +42,9 @@ impl DeviceNews {
     }
 
     async fn receive(&mut self, client: &ApiClient) -> Result<WireDeviceNews> {
-        let channels = Some(&*self.channels);
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
-            None => NotificationStream::open(client, channels, "news", 0, self.use_sse).await?,
+            None => NotificationStream::open(client, &self.channels, "news", self.use_sse).await?,
         };
 
         loop {

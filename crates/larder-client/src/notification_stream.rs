@@ -8,7 +8,7 @@ use crate::connection::{ApiClient, ApiRequest, CallOptions, ResponseStream};
 use crate::socket::{Received, Socket, SocketReader};
 use http::StatusCode;
 use larder_core::Result;
-use larder_device_proto::{WaitOutcome, WireNotification};
+use larder_device_proto::WireNotification;
 use std::collections::VecDeque;
 
 /// The media type of server-sent events.
@@ -29,8 +29,6 @@ const NO_WEBSOCKET_STATUSES: [StatusCode; 3] = [
 /// between stay buffered.
 pub(crate) struct NotificationStream {
     transport: Transport,
-    /// The rules version that the stream last reported, or was opened with.
-    rules_version: u64,
     /// True once anything has been received.
     has_received: bool,
 }
@@ -41,13 +39,12 @@ enum Transport {
 }
 
 impl NotificationStream {
-    /// Opens a stream at `path` for a device whose rules have version `rules_version`. If `use_sse`
-    /// is set, uses server-sent events instead of a WebSocket.
+    /// Opens a stream at `path`. If `use_sse` is set, uses server-sent events instead of a
+    /// WebSocket.
     pub(crate) async fn open(
         connection: &ApiClient,
-        channels: Option<&Channels>,
+        channels: &Channels,
         path: &str,
-        rules_version: u64,
         use_sse: bool,
     ) -> Result<NotificationStream> {
         let options = CallOptions {
@@ -57,13 +54,11 @@ impl NotificationStream {
 
         let mut head = None;
         if !use_sse {
-            if let Some(channels) = channels
-                && let Some(channel) = channels.open(connection, path).await?
-            {
-                return Ok(Self::over_socket(channel, rules_version));
+            if let Some(channel) = channels.open(connection, path).await? {
+                return Ok(Self::over_socket(channel));
             }
             match Socket::open(connection, path, &[], MAX_MESSAGE_BYTES).await? {
-                Ok(socket) => return Ok(Self::over_socket(socket, rules_version)),
+                Ok(socket) => return Ok(Self::over_socket(socket)),
                 // A proxy has rejected the upgrade, so request the event stream below.
                 Err(rejection) if NO_WEBSOCKET_STATUSES.contains(&rejection.response.status()) => {}
                 // If a proxy has ignored the upgrade, this response is already the event stream.
@@ -85,50 +80,21 @@ impl NotificationStream {
         let response = Box::new(connection.expect_type(head, EVENT_STREAM, options).await?);
         Ok(NotificationStream {
             transport: Transport::Events(response, EventParser::default()),
-            rules_version,
             has_received: false,
         })
     }
 
-    /// Uses a WebSocket that was opened for a device whose rules have version `rules_version`.
-    fn over_socket(socket: Socket, rules_version: u64) -> Self {
+    fn over_socket(socket: Socket) -> Self {
         Self {
             transport: Transport::Socket(socket.reader),
-            rules_version,
             has_received: false,
         }
-    }
-
-    /// Returns true if the stream can be reused by a device whose rules have version
-    /// `rules_version`.
-    pub(crate) fn is_reusable_for(&self, rules_version: u64) -> bool {
-        self.rules_version == rules_version
     }
 
     /// Returns true if nothing has ever arrived, which suggests that a proxy blocks WebSockets or
     /// buffers events.
     pub(crate) fn is_silent(&self) -> bool {
         !self.has_received
-    }
-
-    /// Waits for the next notification that files or rules have changed.
-    ///
-    /// # Cancel safety
-    /// A notification that is being received may be lost.
-    pub(crate) async fn receive(&mut self, connection: &ApiClient) -> Result<WaitOutcome> {
-        let WireNotification {
-            notifications,
-            rules,
-            ..
-        } = self.next_notification(connection).await?;
-        if let Some(version) = rules {
-            self.rules_version = version;
-        }
-        Ok(WaitOutcome {
-            // A message with no known field also counts as a change.
-            has_changes: notifications.is_some() || rules.is_none(),
-            rules_changed: rules.is_some(),
-        })
     }
 
     /// Waits for the next message other than a heartbeat.
@@ -142,8 +108,7 @@ impl NotificationStream {
                 self.has_received = true;
                 match received {
                     Received::Closed { .. } => break None,
-                    // An unknown message comes from a newer release. Treat it as a change, and let
-                    // the change feed supply the details.
+                    // An unknown message comes from a newer release, and counts as empty.
                     Received::Text(text) => {
                         break Some(serde_json::from_str(&text).unwrap_or_default());
                     }
@@ -207,10 +172,9 @@ impl EventParser {
 
             let mut notification = WireNotification::default();
             match (&name[..], data.parse()) {
-                (b"rules", Ok(version)) => notification.rules = Some(version),
                 (b"report", Ok(number)) => notification.report = Some(number),
                 (b"device", _) => notification.device = serde_json::from_str(&data).ok(),
-                _ => notification.notifications = Some(data),
+                _ => return,
             }
             self.parsed.push_back(notification);
         }

@@ -4,7 +4,6 @@ use crate::channels::Channels;
 use crate::chunk_connection::{BINARY, ChunkConnections, ChunkFetch};
 use crate::connection::{ApiClient, ApiRequest, CallOptions};
 use crate::known_hosts::KnownHosts;
-use crate::notification_stream::NotificationStream;
 use crate::peer_thread::PeerGroup;
 use crate::peers::{FocusedSync, PeerFetch, Peers};
 use crate::server::has_media_type;
@@ -18,21 +17,18 @@ use larder_core::{
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, MAX_QUERY_NODES, Origin,
     PushOutcome, ReadHostedChunk, RemoteChange, RemoteProject, RulesRecord, SendingPause,
-    SplitProject, StatePage, TreePage, WaitOutcome, WantedSlices, WireChange, WireChanges,
-    WireEntry, WireLocation, WireLock, WireLockedFiles, WireNodeIds, WirePage, WireProject,
-    WireResolvedPath, WireRulesUpdate, WireSpace, WireSplits, WireStatePage, WireStateRequest,
-    WireTreePage, WireTreeRequest, encode_cursor, escape_bytes, parse_cursor, parse_name,
-    parse_number,
+    SplitProject, StatePage, TreePage, WantedSlices, WireChange, WireChanges, WireEntry,
+    WireLocation, WireLock, WireLockedFiles, WireNodeIds, WirePage, WireProject, WireResolvedPath,
+    WireRulesUpdate, WireSpace, WireSplits, WireStatePage, WireStateRequest, WireTreePage,
+    WireTreeRequest, encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number,
 };
 use larder_drive::Clock;
 use larder_rest_proto::{TransferChange, TransferEntry};
-use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -77,10 +73,6 @@ pub struct HttpOrigin {
     known_hosts: KnownHosts,
     /// The name of the project, percent-encoded.
     project: String,
-    /// The notification stream of the last wait, if it is still open.
-    notification_stream: Mutex<Option<NotificationStream>>,
-    /// True to use server-sent events for notifications, because nothing arrived over a WebSocket.
-    use_sse: AtomicBool,
     /// See [`HttpOrigin::with_deadline`].
     deadline: Option<Duration>,
 }
@@ -97,8 +89,6 @@ impl HttpOrigin {
             peer_group: Arc::default(),
             known_hosts: KnownHosts::default(),
             project: percent::encoded(project),
-            notification_stream: Mutex::new(None),
-            use_sse: AtomicBool::new(false),
             deadline: None,
         }
     }
@@ -253,32 +243,6 @@ impl HttpOrigin {
 
     pub(crate) fn invalid_response(&self, description: &str) -> Error {
         self.connection.server.invalid_response(description)
-    }
-
-    /// Waits for the next notification on `stream`. If one arrives, keeps the stream for the next
-    /// call.
-    async fn next_outcome(
-        &self,
-        mut stream: NotificationStream,
-        timeout: Duration,
-    ) -> Result<WaitOutcome> {
-        let receive = stream.receive(&self.connection);
-        match tokio::time::timeout(timeout, receive).await {
-            // Timed out without a change. Drop the stream, because `receive` is not cancel safe.
-            Err(_) => Ok(WaitOutcome::default()),
-            Ok(Ok(outcome)) => {
-                *self.notification_stream.lock() = Some(stream);
-                Ok(outcome)
-            }
-            Ok(Err(error)) => {
-                // If nothing ever arrived, a proxy may be blocking this transport, so try the other
-                // one next.
-                if stream.is_silent() {
-                    self.use_sse.fetch_not(Ordering::Relaxed);
-                }
-                Err(error)
-            }
-        }
     }
 
     /// Decodes and validates the page of a listing that follows the name `after`.
@@ -600,38 +564,6 @@ impl Origin for HttpOrigin {
 
     fn shut_down(&self) {
         self.connection.shut_down();
-    }
-
-    fn wait(&self, after: &Cursor, rules_version: u64, timeout: Duration) -> Result<WaitOutcome> {
-        let open_stream = self
-            .notification_stream
-            .lock()
-            .take()
-            .filter(|stream| stream.is_reusable_for(rules_version));
-
-        let listen = async {
-            // If the reused stream fails, ignore the error and open a new stream. The server may
-            // only have closed the old stream because it was idle for a long time.
-            if let Some(stream) = open_stream
-                && let Ok(outcome) = self.next_outcome(stream, timeout).await
-            {
-                return Ok(outcome);
-            }
-
-            let after = encode_cursor(after);
-            let path = self.path(&format!("/news?after={after}&rules={rules_version}"));
-            let use_sse = self.use_sse.load(Ordering::Relaxed);
-            let stream = NotificationStream::open(
-                &self.connection,
-                self.channels(),
-                &path,
-                rules_version,
-                use_sse,
-            )
-            .await?;
-            self.next_outcome(stream, timeout).await
-        };
-        self.connection.block_on(listen)
     }
 
     fn rules(&self, device: Option<&str>) -> Result<RulesRecord> {

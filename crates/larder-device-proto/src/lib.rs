@@ -80,7 +80,6 @@ pub use node::{WireEntry, WireManifestRoot, WireNode};
 pub use origin::{
     ChunkCallback, FeedPage, FolderPage, LaterConflict, Origin, PushOutcome, PushRejection,
     QuotaSpace, ReadHostedChunk, RemoteChange, RemoteProject, SplitProject, StatePage, TreePage,
-    WaitOutcome,
 };
 pub use peers::{
     MAX_PEER_LIST_BYTES, MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement,

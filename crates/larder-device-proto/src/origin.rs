@@ -79,15 +79,6 @@ pub enum RemoteChange {
     Gone(NodeId),
 }
 
-/// The reason that [`Origin::wait`] returned.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WaitOutcome {
-    /// There are new changes.
-    pub has_changes: bool,
-    /// The device's rules have changed.
-    pub rules_changed: bool,
-}
-
 /// The quota usage of a project.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QuotaSpace {
@@ -404,10 +395,6 @@ pub trait Origin: Send + Sync {
 
     /// Aborts all calls in progress and makes all later calls fail.
     fn shut_down(&self);
-
-    /// Waits up to `timeout` for changes after the cursor `after`, or for the version of the
-    /// device's rules to differ from `rules_version`. The result says which of these happened.
-    fn wait(&self, after: &Cursor, rules_version: u64, timeout: Duration) -> Result<WaitOutcome>;
 
     /// Fetches the rules of `device`, or of this device if `device` is `None`.
     ///

@@ -319,6 +319,7 @@ impl Device {
             mirrors: Arc::<Self>::downgrade(self),
             login: deps.login.clone(),
             client: deps.login.guarded_sibling(&deps.client, |_| true),
+            follower: deps.follower.clone(),
             limiter: deps.limiter.clone(),
             transfers: deps.local_transfers.clone(),
             machine,

@@ -3,6 +3,8 @@
 //! One thread receives the server's notifications, and wakes the [`FeedFollower`] of each project
 //! that they name. After a reconnect, a *check* finds the projects that have changed meanwhile, so
 //! that the others need no request. Only this thread retries while the server is unreachable.
+//!
+//! A synced folder has no mirror. It subscribes to its project, and reads the feed in its next run.
 
 use crate::credentials::RegisteredServer;
 use crate::meter::BandwidthMeter;
@@ -21,6 +23,9 @@ use tokio::sync::{Notify, watch};
 
 /// A check runs beside the thread that receives notifications, so that it never delays them.
 static CHECK_POOL: Pool = Pool::new("larder-check", 1, 4);
+
+/// Is called when a project may have changed. It must not block.
+pub(crate) type ProjectListener = dyn Fn() + Send + Sync;
 
 /// Keeps the mirrors of a device up to date until it is stopped.
 pub(crate) struct DeviceFollower {
@@ -45,6 +50,8 @@ struct Shared {
 struct State {
     /// The mirrors by project ID, without the `@TIME` of a view of the past.
     mirrors: BTreeMap<String, Vec<Followed>>,
+    /// The listeners of synced folders, with their project IDs.
+    listeners: Vec<(String, Weak<ProjectListener>)>,
     /// The failure of the notification stream, and its last error.
     failure: Option<(FeedFailure, Arc<Error>)>,
     /// True if a failure of the current attempt should be retried without a delay.
@@ -108,6 +115,20 @@ impl DeviceFollower {
             None => follower.notify_changes(),
         }
         Ok(follower)
+    }
+
+    /// Calls `listener` whenever the project with this ID may have changed, until the result is
+    /// dropped.
+    pub(crate) fn subscribe(
+        &self,
+        id: &str,
+        listener: impl Fn() + Send + Sync + 'static,
+    ) -> Arc<ProjectListener> {
+        let listener: Arc<ProjectListener> = Arc::new(listener);
+        let listeners = &mut self.shared.state.lock().listeners;
+        listeners.retain(|(_, other)| other.strong_count() > 0);
+        listeners.push((id.to_owned(), Arc::downgrade(&listener)));
+        listener
     }
 
     /// Returns why notifications are not arriving, or `None` while connected.
@@ -188,6 +209,7 @@ impl Shared {
                 follower.notify_rules(*version);
             }
         }
+        self.call_listeners(|project| news.check || news.changed.contains(project));
 
         if news.check {
             self.check_task.wake();
@@ -235,6 +257,8 @@ impl Shared {
         for follower in self.mirrors().iter().filter_map(Followed::follower) {
             follower.notify_disconnected(&error);
         }
+        // A run either finds the changes that were not announced, or reports why it cannot.
+        self.call_listeners(|_| true);
         self.on_status_change();
 
         // Warn once per disconnect, and once more if the server then rejects this device.
@@ -291,6 +315,16 @@ impl Shared {
             }
         }
         Ok(())
+    }
+
+    fn call_listeners(&self, may_have_changed: impl Fn(&str) -> bool) {
+        for (project, listener) in &self.state.lock().listeners {
+            if may_have_changed(project)
+                && let Some(listener) = listener.upgrade()
+            {
+                listener();
+            }
+        }
     }
 
     fn mirrors(&self) -> Vec<Followed> {

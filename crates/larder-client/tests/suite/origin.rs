@@ -5,7 +5,7 @@ use larder_client::{
     ApiClient, Credentials, Flow, HttpOrigin, RateLimiter, StreamLimiter, Unlimited,
 };
 use larder_core::{ChunkId, Cursor, ErrorKind, Name, NodeId, Result};
-use larder_device_proto::{Cancel, MAX_QUERY_NODES, Origin, WaitOutcome};
+use larder_device_proto::{Cancel, MAX_QUERY_NODES, Origin};
 use larder_policy::StreamClass;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -203,10 +203,6 @@ fn responses_of_another_media_type_are_rejected() {
             && error.to_string().contains("not from a Larder server"),
         "{error}"
     );
-    let wait = |origin: &HttpOrigin| origin.wait(&Cursor(Vec::new()), 0, Duration::from_secs(60));
-    let error = with_response("200 OK", "text/html", &["data: x"], wait)
-        .expect_err("an HTML page is not a valid response");
-    assert_eq!(error.kind(), ErrorKind::Unavailable);
 }
 
 #[test]
@@ -302,97 +298,6 @@ fn change_pages_without_progress_are_rejected() {
             .kind(),
         ErrorKind::Corrupt
     );
-}
-
-#[test]
-fn reassembles_events_split_across_reads() {
-    let wait = |origin: &HttpOrigin| origin.wait(&Cursor(Vec::new()), 0, Duration::from_secs(60));
-    let changes = WaitOutcome {
-        has_changes: true,
-        rules_changed: false,
-    };
-    let rules = WaitOutcome {
-        has_changes: false,
-        rules_changed: true,
-    };
-    for (fragments, expected) in [
-        (&["data: x\n\n"][..], changes),
-        (&[": beat\n\n", "event: news\nda", "ta: x\n", "\n"], changes),
-        (&["d", "a", "t", "a", ":", "\r", "\n", "\r\n"], changes),
-        (&["event: rules\ndata: 7\n\n"], rules),
-        (&[": beat\n\nevent: rul", "es\nd", "ata: 7\n\n"], rules),
-    ] {
-        let outcome = with_response("200 OK", "text/event-stream", fragments, wait);
-        assert_eq!(outcome.expect("events arrive"), expected, "{fragments:?}");
-    }
-    for fragments in [&[": da", "t", "a"][..], &["data: x\n"]] {
-        let error = with_response("200 OK", "text/event-stream", fragments, wait)
-            .expect_err("the event is incomplete");
-        assert_eq!(error.kind(), ErrorKind::Unavailable);
-    }
-    let endless = "data: x".repeat(2000);
-    let error = with_response("200 OK", "text/event-stream", &[&endless], wait)
-        .expect_err("the event is too long");
-    assert_eq!(error.kind(), ErrorKind::Corrupt);
-}
-
-#[test]
-fn one_stream_delivers_all_events() {
-    let wait = |origin: &HttpOrigin| {
-        let wait = |rules| origin.wait(&Cursor(Vec::new()), rules, Duration::from_secs(60));
-        Ok([wait(3)?, wait(3)?, wait(3)?, wait(7)?])
-    };
-    let events = [
-        "data: a\n\ndata: b\n\nevent: ru",
-        "les\ndata: 7\n\ndata: c\n\n",
-    ];
-    let outcomes = with_response("200 OK", "text/event-stream", &events, wait)
-        .expect("all events arrive over one connection");
-    assert_eq!(
-        outcomes.map(|outcome| outcome.rules_changed),
-        [false, false, true, false]
-    );
-}
-
-#[test]
-fn falls_back_to_an_event_stream_without_websockets() {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let server = format!(
-        "http://{}",
-        listener.local_addr().expect("the address is bound")
-    );
-    let connection =
-        ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
-    let events = "Content-Type: text/event-stream\r\nContent-Length: 9\r\n\r\ndata: x\n\n";
-    std::thread::scope(|scope| {
-        scope.spawn(move || {
-            let accept =
-                "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: x\r\n\r\n";
-            for (wants_upgrade, response) in [
-                (
-                    true,
-                    "400 Bad Request\r\nConnection: close\r\nContent-Length: 0\r\n\r\n".to_owned(),
-                ),
-                (false, format!("200 OK\r\nConnection: close\r\n{events}")),
-                (true, format!("101 Switching Protocols\r\n{accept}")),
-            ] {
-                let (mut peer, _) = listener.accept().expect("client connects");
-                let request_head = request(&mut peer);
-                assert_eq!(
-                    request_head.contains("upgrade: websocket"),
-                    wants_upgrade,
-                    "{request_head}"
-                );
-                peer.write_all(format!("HTTP/1.1 {response}").as_bytes())
-                    .expect("response is sent");
-            }
-        });
-        let origin = HttpOrigin::new(connection, "home");
-        let wait = || origin.wait(&Cursor(Vec::new()), 0, Duration::from_secs(60));
-        assert!(wait().expect("events arrive").has_changes);
-        let error = wait().expect_err("the next response has a wrong key");
-        assert_eq!(error.kind(), ErrorKind::Corrupt);
-    });
 }
 
 #[test]

@@ -6,7 +6,7 @@ use larder_client::HttpOrigin;
 use larder_core::{ChunkId, Cursor, Location, Name, NodeId, NodeWithXattrs, OutboxEntry, Result};
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, RemoteProject, RulesRecord,
-    StatePage, TreePage, WaitOutcome,
+    StatePage, TreePage,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +45,6 @@ impl Origin for SlowLine {
         push(entries: &[OutboxEntry]) -> Result<PushOutcome>;
         reserve_id_range() -> Result<u32>;
         shut_down();
-        wait(after: &Cursor, rules_version: u64, timeout: Duration) -> Result<WaitOutcome>;
         rules(device: Option<&str>) -> Result<RulesRecord>;
         set_rules(device: Option<&str>, version: u64, text: &str) -> Result<RulesRecord>;
     }

@@ -5,6 +5,7 @@
 
 use super::list::{Failure, Folder};
 use crate::credentials::RegisteredServer;
+use crate::follower::DeviceFollower;
 use crate::session::RemoteSession;
 use larder_bandwidth::limiter::Limiter;
 use larder_client::ApiClient;
@@ -52,6 +53,7 @@ pub(crate) trait PublishMirrors: Send + Sync {
 pub(crate) struct FolderEnv {
     pub login: RegisteredServer,
     pub client: ApiClient,
+    pub follower: Arc<DeviceFollower>,
     pub limiter: Arc<Limiter>,
     pub transfers: LocalTransfers,
     /// The device's data directory, and the cache in it.

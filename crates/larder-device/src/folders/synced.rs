@@ -129,7 +129,7 @@ pub(super) fn run(
     pair.save(&login.device_id)?;
 
     if run.kind == RunKind::Watch {
-        return watch::run(env, runner, &sync, &origin, &login.device_id, sink);
+        return watch::run(env, runner, &sync, &login.device_id, sink);
     }
     let is_explicit = runner.trigger == Trigger::Command;
     if let Some(hold) = env.limiter.gate().hold(Direction::Up, is_explicit) {

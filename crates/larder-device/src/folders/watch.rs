@@ -1,24 +1,17 @@
 //! Syncs a pair of folders whenever either side changes.
 //!
-//! `FolderSync` performs each run, and this module decides when to run. A background thread waits
-//! for changes on the server and reports them like local changes.
+//! `FolderSync` performs each run, and this module decides when to run. The device's follower
+//! reports changes on the server like local changes.
 
 use super::runner::{EventSink, FolderEnv, Outcome, RunEvent, Runner, stopped_error};
-use larder_client::HttpOrigin;
-use larder_core::{Cursor, Error, Result};
-use larder_device_proto::{Origin, WaitOutcome};
-use larder_drive::{Stoppable, Worker};
+use larder_core::{Error, Result};
 use larder_policy::Retry;
 use larder_policy::retry::MAX_SYNC_DELAY;
-use larder_store::workers;
+use larder_sync::ChangedFolders;
 use larder_sync::folder::{FolderSync, SyncSummary, TIMES_DELAY};
-use larder_sync::{ChangedFolders, FolderChanges};
 use larder_system::clock::tick;
 use larder_system::random;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 /// A file modified within this period may still be incomplete.
@@ -42,7 +35,6 @@ pub(super) fn run(
     env: &FolderEnv,
     runner: &Runner,
     sync: &FolderSync,
-    origin: &Arc<HttpOrigin>,
     device_id: &str,
     sink: &EventSink,
 ) -> Result<()> {
@@ -50,8 +42,12 @@ pub(super) fn run(
     sync.transfer_in_background()?;
     let watcher = sync.watcher();
     runner.follow(watcher.changes());
-    let (_watch_thread, server) =
-        ServerWatch::start(origin, watcher.changes().clone(), local.clone())?;
+    let subscribe = || {
+        let (changes, local) = (watcher.changes().clone(), local.clone());
+        env.follower
+            .subscribe(&runner.folder.project, move || changes.mark_changed(&local))
+    };
+    let mut subscription = Some(subscribe());
 
     let mut retry = Retry::new(MAX_SYNC_DELAY);
     let mut busy_backoff = Retry::new(MAX_BUSY_DELAY);
@@ -98,6 +94,7 @@ pub(super) fn run(
         };
         // The delay before the next run if no changes arrive.
         let mut pause = period.saturating_sub(tick().since(last_full_scan));
+        let has_failed = outcome.is_err();
         // The minimum delay before the next run, even if changes arrive.
         let min_delay = match outcome {
             Ok(summary) => {
@@ -116,12 +113,6 @@ pub(super) fn run(
 
                 is_first = false;
                 retry.succeeded();
-                // Have the server watch thread wait for changes after this cursor. If the thread
-                // has not consumed the previous cursor yet, this one is dropped, because waiting
-                // from the older cursor detects the same changes.
-                if let Some(cursor) = sync.cursor() {
-                    let _ = server.cursors.try_send(Some(cursor));
-                }
                 delay_after_run(&mut busy_backoff, &summary, has_reported_changes)
             }
             // The runner is woken when the hold ends.
@@ -149,6 +140,15 @@ pub(super) fn run(
                 Duration::ZERO
             }
         };
+
+        // Otherwise, a busy project would repeat a failing run once a second.
+        if has_failed {
+            subscription = None;
+        } else if subscription.is_none() {
+            subscription = Some(subscribe());
+            // The server may have changed since the run read its feed.
+            watcher.changes().mark_changed(local);
+        }
 
         watcher.changes().pause(min_delay);
         reported_changes = watcher.changes().wait(pause.saturating_sub(min_delay));
@@ -220,88 +220,10 @@ fn delay_after_run(
     busy_backoff.next_delay(u32::MAX)
 }
 
-/// Watches the server for changes.
-struct ServerWatch {
-    origin: Arc<HttpOrigin>,
-    /// Sends the thread the cursor to wait from. `None` stops the thread.
-    cursors: SyncSender<Option<Cursor>>,
-}
-
-impl ServerWatch {
-    /// Starts a thread that reports changes on the server as if they had happened in the folder
-    /// `local`.
-    fn start(
-        origin: &Arc<HttpOrigin>,
-        changes: Arc<FolderChanges>,
-        local: PathBuf,
-    ) -> Result<(Worker<Self>, Arc<Self>)> {
-        let (cursors, cursor_receiver) = sync_channel(1);
-        let server = Arc::new(Self {
-            origin: origin.clone(),
-            cursors,
-        });
-
-        let listen = move |Self { origin, .. }: &Self| {
-            let mut rules_version = 0;
-            while let Ok(Some(cursor)) = cursor_receiver.recv() {
-                // The wait also ends if only this device's selective sync rules have changed. That
-                // does not trigger a run, so note their new version and keep waiting.
-                while let Ok(WaitOutcome {
-                    has_changes: false,
-                    rules_changed: true,
-                }) = origin.wait(&cursor, rules_version, FULL_SCAN_INTERVAL)
-                {
-                    let Ok(record) = origin.rules(None) else {
-                        break;
-                    };
-                    rules_version = record.version;
-                }
-                // Trigger a run after a failure too, so that the run discovers the cause.
-                changes.mark_changed(&local);
-            }
-        };
-        let worker = Worker::spawn("larder-watch", &server, move |server| {
-            workers::idle(|| listen(server))
-        })?;
-        Ok((worker, server))
-    }
-}
-
-impl Stoppable for ServerWatch {
-    fn stop(&self) {
-        self.origin.shut_down();
-        // Fails only if the thread has already exited.
-        let _ = self.cursors.send(None);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_client::{ApiClient, Credentials};
     use larder_core::ErrorKind;
-    use std::net::TcpListener;
-
-    #[test]
-    fn server_watch_stops_when_dropped() {
-        let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let url = format!(
-            "http://{}",
-            silent.local_addr().expect("the address is known")
-        );
-        let client =
-            ApiClient::new(&url, &Credentials::Token(""), Vec::new()).expect("a client starts");
-        let origin = Arc::new(HttpOrigin::new(client, "home"));
-        let (listening, server) =
-            ServerWatch::start(&origin, Arc::default(), PathBuf::new()).expect("the thread starts");
-        server
-            .cursors
-            .send(Some(Cursor::default()))
-            .expect("the thread runs");
-        let _request = silent.accept().expect("the thread connects to the server");
-        drop(listening);
-        assert_eq!(Arc::strong_count(&server), 1, "the thread has exited");
-    }
 
     #[test]
     fn changes_respect_retry_after() {

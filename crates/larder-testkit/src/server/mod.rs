@@ -10,7 +10,7 @@ use larder_core::{
 use larder_device_proto::{
     FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, Origin, PushOutcome,
     PushRejection, QuotaSpace, RemoteChange, RemoteProject, RulesRecord, SliceProver, SplitProject,
-    StatePage, TreePage, WaitOutcome,
+    StatePage, TreePage,
 };
 use larder_store::catalog::{
     CatalogFeed, Cursor, NewNode, OutboxEntry, OutboxStep, Unlink, splits,
@@ -561,13 +561,6 @@ impl Origin for Server {
 
     fn shut_down(&self) {
         self.chunks.shut_down();
-    }
-
-    fn wait(&self, after: &Cursor, _: u64, _: Duration) -> Result<WaitOutcome> {
-        Ok(WaitOutcome {
-            has_changes: self.catalog.latest_cursor()? != *after,
-            rules_changed: false,
-        })
     }
 
     fn rules(&self, _: Option<&str>) -> Result<RulesRecord> {

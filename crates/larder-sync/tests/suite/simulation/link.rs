@@ -7,7 +7,7 @@ use larder_core::{
 };
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, PushRejection, RemoteProject,
-    RulesRecord, StatePage, TreePage, WaitOutcome,
+    RulesRecord, StatePage, TreePage,
 };
 use larder_store::Catalog;
 use larder_store::catalog::{Cursor, OutboxEntry, OutboxStep};
@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 /// One in this many requests is lost. Lost responses and duplicated requests occur at the same
 /// rate.
@@ -271,10 +270,6 @@ impl Origin for Link {
     }
 
     fn shut_down(&self) {}
-
-    fn wait(&self, after: &Cursor, rules_version: u64, timeout: Duration) -> Result<WaitOutcome> {
-        self.server.wait(after, rules_version, timeout)
-    }
 
     fn rules(&self, device: Option<&str>) -> Result<RulesRecord> {
         self.server.rules(device)
