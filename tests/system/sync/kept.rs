@@ -74,9 +74,7 @@ fn a_stuck_folder_is_a_problem_until_a_single_run_repairs_it() {
     device.write("a", "a");
     device.push().ok();
 
-    server
-        .client()
-        .ok("MOVE", DAV, &[("Destination", "/dav/home/moved")], b"");
+    server.client().ok("DELETE", DAV, &[], b"");
     device.write("b", "b");
     assert_eq!(device.push().code(), 1);
     assert_eq!(device.problem(), "folder_failed");
@@ -98,6 +96,47 @@ fn a_stuck_folder_is_a_problem_until_a_single_run_repairs_it() {
     device.push().ok();
     assert!(has(&server, "b") && has(&server, "c"));
     assert_eq!(device.problem(), Value::Null);
+}
+
+#[test]
+fn a_folder_follows_a_rename_on_the_server() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut client = server.client();
+    let device = Device::new(server.address());
+    let folder = device.path("");
+    device.write("a", "a");
+    device.schedule("change");
+    device.push().ok();
+
+    client.ok("MOVE", DAV, &[("Destination", "/dav/home/papers")], b"");
+    client.ok("MKCOL", DAV, &[], b"");
+    let listed = || device.env.json(&["folders"], TIMEOUT_SECS);
+    assert!(eventually(|| listed()[0]["remote_path"] == "home/papers"));
+    device.write("b", "b");
+    device.push().ok();
+    client.ok("GET", "/dav/home/papers/b", &[], b"");
+    client.ok("PUT", "/dav/home/papers/c", &[], b"c");
+    assert!(eventually(|| device.path("c").exists()));
+    assert!(!has(&server, "b"));
+
+    // A command can use the current path or a former one, but no other.
+    device.larder(&["folders", "remove", text(&folder)]).ok();
+    client.ok(
+        "MOVE",
+        "/dav/home/papers",
+        &[("Destination", "/dav/home/last")],
+        b"",
+    );
+    let sync = |remote| device.larder(&["sync", text(&folder), remote]);
+    assert_eq!(sync("home/last").ok().stdout, "Nothing to do\n");
+    assert!(sync("home/docs").ok().stderr.contains("moved to home/last"));
+    assert!(sync("home/typo").stderr.contains("already synced"));
+
+    // The new path must not turn a bare mount point into a new pair.
+    fs::rename(&folder, device.env.path("disk")).expect("the folder is renamed");
+    fs::create_dir(&folder).expect("the folder is created");
+    assert!(sync("home/last").stderr.contains("is its disk mounted?"));
 }
 
 #[test]

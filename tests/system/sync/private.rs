@@ -229,6 +229,31 @@ fn excluded_items_of_a_synced_folder_survive_renames() {
 }
 
 #[test]
+fn renaming_the_synced_folder_itself_exposes_nothing() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let rules = "exclude docs/*.key\nexclude docs/secret\nexclude papers/*.pem\nexclude attic";
+    set_rules(&server, &device, rules);
+    device.write("old.key", "secret");
+    device.sync(&["--selective"]);
+    move_on_server(&server, DAV, "/dav/home/papers");
+    device.sync(&["--selective"]);
+
+    server.client().ok("MKCOL", "/dav/home/attic", &[], b"");
+    move_on_server(&server, "/dav/home/papers", "/dav/home/attic/papers");
+    let output = device.run(&["--selective"]);
+    assert!(output.stderr.contains("exclude /attic/papers"), "{output}");
+
+    move_on_server(&server, "/dav/home/attic/papers", "/dav/home/last");
+    for name in ["new.key", "new.pem", "secret", "letter"] {
+        device.write(name, name);
+    }
+    assert_eq!(device.sync(&["--selective"])["sent"], 1);
+    assert!(exists(&server, "/dav/home/last/letter"));
+}
+
+#[test]
 fn excluded_items_of_a_published_folder_survive_renames() {
     let env = TestEnv::new();
     let server = env.start();

@@ -24,7 +24,7 @@ pub struct Folder {
     pub project: String,
     /// The project's name when the folder was added.
     pub project_name: String,
-    /// The folder in the project, starting with a slash.
+    /// The folder in the project, starting with a slash. For a synced folder, it follows moves.
     pub remote: String,
     /// Larder's own files according to the command that added the folder, which may have other
     /// settings than the device's process.

@@ -2,11 +2,11 @@
 //! are called a *pair*. The state is kept apart from the device's cache, and outlives a logout.
 
 use larder_client::save_json;
-use larder_core::{ChunkId, Result, Timestamp};
+use larder_core::{ChunkId, DrivePath, Result, Timestamp};
 use larder_device_proto::{escape_bytes, unescape_bytes};
 use larder_store::log::Disk;
 use larder_sync::SharedIds;
-use larder_sync::folder::is_syncing;
+use larder_sync::folder::{PairLocation, is_syncing};
 use larder_system::time;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
@@ -30,7 +30,7 @@ pub struct SyncPair {
 struct PairRecord {
     /// The local folder, in which bytes that are not UTF-8 are written as `%XX`.
     local: String,
-    /// The ID of the login, followed by the path of the remote folder.
+    /// The ID of the login, followed by the first path of the remote folder.
     remote: String,
     /// The ID of the device that last synced the pair.
     #[serde(default)]
@@ -55,6 +55,36 @@ impl SyncPair {
             local: local.to_owned(),
             remote,
         }
+    }
+
+    /// Like [`SyncPair::new`], but also finds a pair whose remote folder had another path at first.
+    /// With `start_over`, the local folder may leave the pair that its marker file names.
+    pub(super) fn find(
+        state_root: &Path,
+        login: &str,
+        project: &str,
+        remote: &DrivePath,
+        local: &Path,
+        start_over: bool,
+    ) -> Result<Self> {
+        let prefix = format!("{login}/{project}/");
+        let mut found = Self::new(state_root, login, &format!("{project}{remote}"), local);
+        for pair in Self::all(state_root) {
+            if pair.local != local || !pair.remote.starts_with(&prefix) {
+                continue;
+            }
+
+            let location = PairLocation::read(&pair.data)?;
+            let has_had_path = location.has_had(remote);
+            if location.is_marked_in(local) && (has_had_path || !start_over) {
+                return Ok(pair);
+            }
+            // A folder whose disk is not mounted has no marker, and must not become a new pair.
+            if has_had_path {
+                found = pair;
+            }
+        }
+        Ok(found)
     }
 
     /// Returns true if the pair was last synced by another device than `device_id`.

@@ -9,7 +9,7 @@ use crate::follower::DeviceFollower;
 use crate::session::RemoteSession;
 use larder_bandwidth::limiter::Limiter;
 use larder_client::ApiClient;
-use larder_core::{Error, Result};
+use larder_core::{DrivePath, Error, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_rest_proto::RunOutcome;
 use larder_store::ChunkStore;
@@ -206,6 +206,8 @@ pub(super) struct RunnerState {
     pub is_run_requested: bool,
     /// The work that has not been reported to the folder's schedule.
     pub counts: BTreeMap<String, u64>,
+    /// The new value for [`Folder::remote`], if the folder has moved on the server.
+    pub moved_to: Option<String>,
     pub is_finished: bool,
     is_stopped: bool,
     is_woken: bool,
@@ -327,6 +329,31 @@ impl Runner {
             state.waiting_since = None;
             state.outcome = None;
         }
+    }
+
+    /// Records where a run has found the server's folder. Returns true if the folder has moved.
+    pub(super) fn record_remote_path(&self, path: &DrivePath, sink: &EventSink) -> bool {
+        let names: Option<Vec<&str>> = path
+            .names()
+            .iter()
+            .map(|name| str::from_utf8(name.as_bytes()).ok())
+            .collect();
+        // The list cannot store a path that is not UTF-8, and the former path keeps working.
+        let Some(names) = names else { return false };
+        let remote = format!("/{}", names.join("/"));
+
+        let mut state = self.state.lock();
+        if remote == *state.moved_to.as_ref().unwrap_or(&self.folder.remote) {
+            return false;
+        }
+        state.moved_to = Some(remote);
+        drop(state);
+
+        let (old, project) = (self.folder.remote_path(), &self.folder.project_name);
+        sink(RunEvent::Warning(format!(
+            "{old} has moved to {project}{path}, and is synced there"
+        )));
+        true
     }
 
     /// Records the end of a run that has compared both sides.

@@ -342,6 +342,7 @@ impl Folders {
             let mut state = folders.state.lock();
             runner.state.lock().is_finished = true;
             state.runners.retain(|other| !Arc::ptr_eq(other, &runner));
+            folders.record_move(&mut state, &runner);
             if trigger == Trigger::Schedule {
                 folders.poll_within(&mut state, Duration::ZERO);
             }
@@ -353,6 +354,33 @@ impl Folders {
         workers::spawn("larder-folder", work).map_err(|e| Error::io("starting a thread", e))?;
         state.runners.push(handle.clone());
         Ok(handle)
+    }
+
+    /// Gives the stored folders of a finished thread the path that they now have on the server.
+    fn record_move(&self, state: &mut State, runner: &Runner) {
+        let Some(remote) = runner.state.lock().moved_to.take() else {
+            return;
+        };
+        let mut has_changed = false;
+        for entry in &mut state.entries {
+            if entry.folder.is_same_pair(&runner.folder) {
+                entry.folder.remote.clone_from(&remote);
+                has_changed = true;
+            }
+        }
+
+        if has_changed {
+            self.save_results(state);
+        }
+    }
+
+    /// Stores the list after a run has changed it. If that fails, the next run finds the same.
+    fn save_results(&self, state: &State) {
+        if !state.is_stopped
+            && let Err(error) = list::save(&self.data, &state.entries)
+        {
+            tracing::warn!(%error, "cannot store the result of a sync");
+        }
     }
 
     /// Stores what has to be known about a folder's last run after a restart.
@@ -382,11 +410,8 @@ impl Folders {
         }
         drop(run);
 
-        if has_changed
-            && !state.is_stopped
-            && let Err(error) = list::save(&self.data, &state.entries)
-        {
-            tracing::warn!(%error, "cannot store the result of a sync");
+        if has_changed {
+            self.save_results(&state);
         }
         self.changed.notify_all();
         self.activity.send_replace(());

@@ -89,8 +89,14 @@ pub(super) fn run(
     };
 
     let remote = DrivePath::parse(folder.remote.as_str())?;
-    let path = format!("{}{remote}", folder.project);
-    let pair = SyncPair::new(&options.state_root, login.id(), &path, &folder.local);
+    let pair = SyncPair::find(
+        &options.state_root,
+        login.id(),
+        &folder.project,
+        &remote,
+        &folder.local,
+        run.start_over,
+    )?;
     let deps = FolderDeps {
         origin: origin.clone(),
         ids: shared_ids(&options.state_root, login.id(), &folder.project),
@@ -151,6 +157,7 @@ fn run_once(runner: &Runner, sync: &FolderSync, sink: &EventSink) -> Result<()> 
             runner.record_step(progress);
             sink(RunEvent::Progress(progress.clone()));
         });
+        runner.record_remote_path(&sync.remote_path(), sink);
         let was_paused = !total.paused.is_empty();
         match outcome {
             Ok(summary) => {

@@ -3,7 +3,7 @@
 //! `FolderSync` performs each run, and this module decides when to run. The device's follower
 //! reports changes on the server like local changes.
 
-use super::runner::{EventSink, FolderEnv, Outcome, RunEvent, Runner, stopped_error};
+use super::runner::{EventSink, FolderEnv, Outcome, RunEvent, Runner, Trigger, stopped_error};
 use larder_core::{Error, Result};
 use larder_policy::Retry;
 use larder_policy::retry::MAX_SYNC_DELAY;
@@ -78,6 +78,11 @@ pub(super) fn run(
                 sink(RunEvent::Progress(progress.clone()));
             }
         });
+        let has_moved = runner.record_remote_path(&sync.remote_path(), sink);
+        if has_moved && runner.trigger == Trigger::Change {
+            // The folder starts again once the list has its new path.
+            return Ok(());
+        }
         match &outcome {
             _ if runner.is_stopped() => break,
             Ok(summary) => runner.end_sync(summary),

@@ -12,6 +12,7 @@
 
 use super::entry::EntryStat;
 use super::journal::{Journal, JournalRecord};
+use super::location::RemotePaths;
 use super::own_files::OwnFiles;
 use super::pair::{FolderDeps, FolderSettings};
 use super::root::LocalRoot;
@@ -63,10 +64,12 @@ pub(crate) struct Filter {
     pub(crate) hash: u64,
 }
 
-/// A device's rules, and the local items that their exclusions name.
+/// A device's rules, the paths at which they apply, and the local items that their exclusions name.
 #[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
 struct AppliedRules {
     record: RulesRecord,
+    #[serde(default)]
+    paths: RemotePaths,
     named_items: BTreeSet<ItemId>,
 }
 
@@ -89,7 +92,7 @@ impl AppliedRules {
                 text,
                 ..RulesRecord::default()
             },
-            named_items: BTreeSet::new(),
+            ..Self::default()
         }))
     }
 }
@@ -104,6 +107,7 @@ impl Filter {
         deps: &FolderDeps,
         settings: &FolderSettings,
         root: &LocalRoot,
+        paths: &RemotePaths,
     ) -> Result<Self> {
         let mut filter = Self::read(&deps.local, &settings.excluded, &deps.own_files)?;
         if !settings.is_selective {
@@ -111,14 +115,14 @@ impl Filter {
         }
 
         let record = deps.origin.rules(None)?;
-        let folder = &deps.remote;
-        filter.selection = Selection::new(&record, folder)?;
+        let folder = paths.current();
+        filter.selection = Selection::at_paths(&record, paths)?;
         if filter.selection.hides(b"", true) {
             let message = format!("this device's selective sync rules exclude {folder}");
             return Err(Error::invalid(message).with_hint("see `larder rules`"));
         }
         if !filter.selection.is_empty() {
-            let texts = unmoved_rules(&record) + &record.text;
+            let texts = unmoved_rules(&record) + &record.text + &folder.to_text();
             filter.hash ^= ChunkId::from_body(texts.as_bytes()).prefix();
         }
         let named_items = filter.selection.named_items(root).into_iter();
@@ -127,13 +131,19 @@ impl Filter {
         let last = AppliedRules::read(&deps.data_dir)?;
         let applied = AppliedRules {
             record,
+            paths: paths.clone(),
             named_items: filter.named_items.clone(),
         };
         if last == applied {
             return Ok(filter);
         }
 
-        let old = Selection::new(&last.record, folder)?;
+        let last_paths = if last.paths.0.is_empty() {
+            paths
+        } else {
+            &last.paths
+        };
+        let old = Selection::at_paths(&last.record, last_paths)?;
         let has_new_rules = !old.is_empty() && old != filter.selection;
         let mut exposed = Vec::new();
         if has_new_rules || !last.named_items.is_subset(&applied.named_items) {

@@ -3,6 +3,7 @@
 //! - `run` compares both folders with the last common state, lets [`larder_policy::folder_sync`]
 //!   plan the actions, and repeats until none are left. `preview` is a dry run. `pair` verifies
 //!   that the two folders are the same ones as last time, using the local folder's `marker`.
+//!   `location` follows the server's folder when it is moved.
 //! - `scan` finds local changes, `remote` finds server changes, and `filter` applies exclude
 //!   patterns. `own_files` lists what never leaves the machine, and `displaced` finds reused paths.
 //!   `collisions` keeps different folders with the same path apart. `selection` applies the
@@ -31,6 +32,7 @@ mod entry;
 pub(crate) mod filter;
 mod in_use;
 mod journal;
+mod location;
 mod marker;
 mod names;
 mod originals;
@@ -59,6 +61,7 @@ mod writer;
 
 pub use conflicts::{FolderConflict, FolderConflictKind, folder_conflicts};
 pub use journal::is_syncing;
+pub use location::PairLocation;
 pub use own_files::OwnFiles;
 pub use pair::{FolderDeps, FolderSettings};
 pub use preview::Preview;

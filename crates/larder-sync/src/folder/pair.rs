@@ -2,6 +2,7 @@
 //! folder or server that was replaced or restored, must not look like a mass deletion.
 
 use super::journal::{Journal, Pair};
+use super::location::{PairLocation, RemotePaths, path_on_server};
 use super::marker::Marker;
 use super::own_files::OwnFiles;
 use super::root::{LocalRoot, MARKER_FILE};
@@ -25,7 +26,7 @@ pub struct FolderDeps {
     pub origin: Arc<dyn Origin>,
     /// The stable id of the project.
     pub project: String,
-    /// The folder in the project.
+    /// The folder in the project. After the first run, any path that it has had will do.
     pub remote: DrivePath,
     /// The local folder.
     pub local: PathBuf,
@@ -72,7 +73,52 @@ pub(super) const START_OVER_HINT: &str = "to merge the two folders, sync once wi
     deleted on only one side come back";
 
 impl FolderDeps {
-    /// Resolves the server's folder, calling `create_folder` with the parent and name of each
+    /// Returns the paths of the server's folder, and the folder itself unless this is the first run
+    /// or `start_over` is set. [`FolderDeps::check_pair`] still has to accept that folder.
+    ///
+    /// # Errors
+    /// `NotFound` if the folder is gone, `Conflict` if [`FolderDeps::remote`] has never been its
+    /// path, or any error from [`FolderDeps::remote_folder`].
+    pub(super) fn locate(
+        &self,
+        journal: &Journal,
+        start_over: bool,
+    ) -> Result<(RemotePaths, Option<NodeWithXattrs>)> {
+        let location = PairLocation::read(&self.data_dir)?;
+        let is_known_path = location.has_had(&self.remote);
+        let mut paths = location.paths;
+        let has_paths = !paths.0.is_empty();
+        if start_over || journal.pair().marker.is_empty() {
+            return Ok((paths.with_current(self.remote.clone()), None));
+        }
+        if !is_known_path {
+            paths = paths.with_current(self.remote.clone());
+        }
+
+        let id = journal.pair().folder;
+        let find = |path: &DrivePath| self.remote_folder(path, |_, _| Ok(None));
+        let occupant = match find(&paths.current()) {
+            Ok(Some(folder)) if folder_id(&folder) == id => return Ok((paths, Some(folder))),
+            Err(error) if error.kind() != ErrorKind::NotADirectory => return Err(error),
+            occupant => occupant,
+        };
+        if has_paths && !is_known_path {
+            return self.already_synced_error();
+        }
+
+        if let Some(path) = path_on_server(&*self.origin, NodeId(id.number))?
+            && let Some(folder) = find(&path)?
+            && folder_id(&folder) == id
+        {
+            return Ok((paths.with_current(path), Some(folder)));
+        }
+        match occupant? {
+            Some(folder) => Ok((paths, Some(folder))),
+            None => Err(self.remote_missing_error(journal)),
+        }
+    }
+
+    /// Resolves `path` on the server, calling `create_folder` with the parent and name of each
     /// missing component. Returns `None` if `create_folder` returns `None`.
     ///
     /// # Errors
@@ -80,13 +126,14 @@ impl FolderDeps {
     /// server.
     pub(super) fn remote_folder(
         &self,
+        path: &DrivePath,
         create_folder: impl Fn(&Node, &Name) -> Result<Option<Node>>,
     ) -> Result<Option<NodeWithXattrs>> {
         let mut folder = self.origin.project()?.root;
-        for name in self.remote.names() {
+        for name in path.names() {
             let found = match self.origin.lookup(folder.node.id, name)? {
                 Some(found) if !found.node.is_folder() => {
-                    let message = format!("{} is not a folder on the server", self.remote);
+                    let message = format!("{path} is not a folder on the server");
                     return Err(Error::new(ErrorKind::NotADirectory, message));
                 }
                 Some(found) => Some(found),
@@ -114,7 +161,7 @@ impl FolderDeps {
             self.remote
         ))
         .with_hint(
-            "if the folder was moved or deleted by mistake, put it back; to create it again from \
+            "if the folder was deleted by mistake, restore it; to create it again from \
              the local files, sync once with --start-over",
         )
     }
@@ -128,18 +175,10 @@ impl FolderDeps {
         with_xattrs: bool,
     ) -> Pair {
         let project = self.project.clone();
-        let folder = ItemId {
-            number: folder.node.id.0,
-            generation: folder
-                .node
-                .btime
-                .0
-                .wrapping_add_unsigned(folder.generation()),
-        };
         Pair {
             marker: String::new(),
             project,
-            folder,
+            folder: folder_id(folder),
             with_xattrs,
             patterns_hash,
         }
@@ -153,21 +192,25 @@ impl FolderDeps {
     pub(super) fn check_local(&self, journal: &Journal, root: &LocalRoot) -> Result<bool> {
         let marker = Marker::read(root)?;
         let recorded_pair = journal.pair();
-        let local = self.local.display();
         // A missing marker file is harmless as long as nothing has been synced.
         let is_first_run =
             recorded_pair.marker.is_empty() || (marker.is_none() && journal.counts().items == 0);
         if is_first_run {
             return match marker {
                 None => Ok(true),
-                Some(_) => mismatch_error(format!(
-                    "{local} is already synced with another folder, or by another user"
-                )),
+                Some(_) => self.already_synced_error(),
             };
         }
 
         check_marker(journal, root)?;
         Ok(false)
+    }
+
+    fn already_synced_error<T>(&self) -> Result<T> {
+        let local = self.local.display();
+        mismatch_error(format!(
+            "{local} is already synced with another folder, or by another user"
+        ))
     }
 
     /// Checks that both folders are the same as in the last run. `current_pair` is their current
@@ -226,6 +269,15 @@ impl FolderDeps {
             ..current_pair
         })?;
         Marker { id, generation: 0 }.create(root, &self.data_dir)
+    }
+}
+
+/// Returns the value of [`Pair::folder`] for a folder on the server.
+fn folder_id(folder: &NodeWithXattrs) -> ItemId {
+    let Node { id, btime, .. } = folder.node;
+    ItemId {
+        number: id.0,
+        generation: btime.0.wrapping_add_unsigned(folder.generation()),
     }
 }
 

@@ -56,12 +56,18 @@ impl FolderSync {
     }
 
     fn dry_run(&self, root: &LocalRoot) -> Result<(Preview, FileCopies)> {
-        let filter = Filter::load(&self.deps, &self.settings, root)?;
+        let start_over = false;
+        let (paths, mut folder) = self.deps.locate(&self.journal.lock(), start_over)?;
+        let filter = Filter::load(&self.deps, &self.settings, root, &paths)?;
         let silent = |_: &TaskProgress| {};
         let tracker = RunTracker::new(&silent);
 
         // A dry run does not create a missing folder.
-        let folder = self.deps.remote_folder(|_, _| Ok(None))?;
+        if folder.is_none() {
+            folder = self
+                .deps
+                .remote_folder(&self.deps.remote, |_, _| Ok(None))?;
+        }
         let is_first_run = self.cursor().is_none();
         let is_new_pair = match &folder {
             Some(folder) => {
@@ -70,8 +76,7 @@ impl FolderSync {
                     .pair(folder, filter.hash, self.settings.with_xattrs);
                 self.deps.check_pair(&self.journal.lock(), root, &pair)?
             }
-            None if is_first_run => self.deps.check_local(&self.journal.lock(), root)?,
-            None => return Err(self.deps.remote_missing_error(&self.journal.lock())),
+            None => self.deps.check_local(&self.journal.lock(), root)?,
         };
         let folder = folder.map(|folder| folder.node);
 

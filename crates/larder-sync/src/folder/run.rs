@@ -9,6 +9,7 @@ use super::displaced::{Displaced, has_replacement, plan_renames};
 use super::filter::{Filter, check_remote_ignore_file};
 use super::in_use::{Databases, Planner, contested_files};
 use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
+use super::location::{PairLocation, RemotePaths};
 use super::marker;
 use super::pair::{FolderDeps, FolderSettings, check_marker};
 use super::published;
@@ -24,7 +25,7 @@ use super::trash::Trash;
 use super::writer::ServerWriter;
 use crate::parallel::parallel_map;
 use crate::watcher::{ChangedFolders, FolderWatcher};
-use larder_core::{Cursor, Error, Name, Node, Result, Timestamp};
+use larder_core::{Cursor, DrivePath, Error, Node, Result, Timestamp};
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
@@ -47,6 +48,8 @@ pub struct FolderSync {
     pub(super) journal: Mutex<Journal>,
     pub(super) transfers: PlannedTransfers,
     start_over: AtomicBool,
+    /// See [`FolderSync::remote_path`].
+    remote_path: Mutex<DrivePath>,
     /// Unused ids for new nodes on the server.
     ids: Mutex<Range<u64>>,
     /// Set once the local folder is watched.
@@ -99,6 +102,7 @@ impl FolderSync {
         let times_delay = TimesDelay::new(deps.clock.clone());
         Ok(Self {
             transfers: PlannedTransfers::new(deps.transfers.clone()),
+            remote_path: Mutex::new(deps.remote.clone()),
             deps,
             settings,
             journal,
@@ -140,6 +144,11 @@ impl FolderSync {
     /// one yet.
     pub fn cursor(&self) -> Option<Cursor> {
         self.journal.lock().position().cursor.clone()
+    }
+
+    /// Returns the path at which the last run found the server's folder.
+    pub fn remote_path(&self) -> DrivePath {
+        self.remote_path.lock().clone()
     }
 
     /// Takes the summary of the work that the last failed run completed before it failed.
@@ -201,18 +210,14 @@ impl FolderSync {
             self.deps.check_local(&self.journal.lock(), &root)?;
         }
 
-        let filter = Filter::load(&self.deps, &self.settings, &root)?;
-        let create_folder = |parent: &Node, name: &Name| {
-            if is_first {
+        let (paths, mut folder) = self.deps.locate(&self.journal.lock(), start_over)?;
+        let filter = Filter::load(&self.deps, &self.settings, &root, &paths)?;
+        if folder.is_none() {
+            folder = self.deps.remote_folder(&self.deps.remote, |parent, name| {
                 self.writer(parent).make_folder(name).map(Some)
-            } else {
-                Ok(None)
-            }
-        };
-        let folder = self
-            .deps
-            .remote_folder(create_folder)?
-            .ok_or_else(|| self.deps.remote_missing_error(&self.journal.lock()))?;
+            })?;
+        }
+        let folder = folder.ok_or_else(|| self.deps.remote_missing_error(&self.journal.lock()))?;
 
         let pair = self
             .deps
@@ -226,6 +231,11 @@ impl FolderSync {
             self.start_over.store(false, Ordering::Relaxed);
             *self.changed.lock() = ChangedFolders::All;
         }
+
+        let marker = self.journal.lock().pair().marker.clone();
+        let location = PairLocation { marker, paths };
+        location.save(&self.deps.data_dir)?;
+        *self.remote_path.lock() = location.paths.current();
 
         self.adopt_copy(&root)?;
 
@@ -256,7 +266,7 @@ impl FolderSync {
             now: &|| self.now(),
         };
 
-        let outcome = self.run_rounds(round);
+        let outcome = self.run_rounds(round, &location.paths);
         let summary = tracker.into_summary();
         if let Err(error) = outcome {
             *self.interrupted.lock() = summary;
@@ -303,13 +313,13 @@ impl FolderSync {
     }
 
     /// Repeats rounds until one changes nothing.
-    fn run_rounds(&self, round: Round<'_>) -> Result<()> {
+    fn run_rounds(&self, round: Round<'_>, paths: &RemotePaths) -> Result<()> {
         let folder = Some(round.writer.folder);
         for _ in 0..MAX_ROUNDS {
             round.recover_intents()?;
 
             // Reload, because the user may have added patterns during a long round.
-            let filter = &Filter::load(&self.deps, &self.settings, round.root)?;
+            let filter = &Filter::load(&self.deps, &self.settings, round.root, paths)?;
             filter.save_rules(&self.deps)?;
             round
                 .tracker

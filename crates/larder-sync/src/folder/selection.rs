@@ -1,6 +1,7 @@
 //! Applies a device's selective sync rules to the paths of a synced or published folder.
 
 use super::entry::is_known_id;
+use super::location::RemotePaths;
 use super::root::LocalRoot;
 use larder_core::{DrivePath, Name, NodeKind, Result};
 use larder_device_proto::RulesRecord;
@@ -13,9 +14,9 @@ use std::collections::BTreeSet;
 /// A device's rules, and the path of a local folder in its project. The default hides nothing.
 #[derive(Default, PartialEq, Eq)]
 pub(crate) struct Selection {
-    /// The current rules, and the rules before any of them moved. Either can hide an item.
-    rule_sets: Vec<Rules>,
-    folder: DrivePath,
+    /// The current rules, and the rules before any of them moved, each with a path of the folder.
+    /// Any of them can hide an item.
+    rule_sets: Vec<(Rules, DrivePath)>,
 }
 
 impl Selection {
@@ -26,10 +27,23 @@ impl Selection {
         ];
         rule_sets.dedup();
         rule_sets.retain(|rules| rules.for_folder(folder).may_hide());
+        let rule_sets = rule_sets.into_iter().map(|rules| (rules, folder.clone()));
         Ok(Self {
-            rule_sets,
-            folder: folder.clone(),
+            rule_sets: rule_sets.collect(),
         })
+    }
+
+    /// Like [`Selection::new`], but also hides what the rules would hide at a former path. A former
+    /// path that is hidden as a whole does not count, so that a folder can leave an excluded one.
+    pub(super) fn at_paths(record: &RulesRecord, paths: &RemotePaths) -> Result<Self> {
+        let current = paths.current();
+        let mut selection = Self::new(record, &current)?;
+        for path in paths.0.iter().filter(|path| **path != current) {
+            let mut former = Self::new(record, path)?.rule_sets;
+            former.retain(|(rules, _)| rules.placement(path, NodeKind::Folder).is_shown());
+            selection.rule_sets.extend(former);
+        }
+        Ok(selection)
     }
 
     /// Returns true if the rules cannot hide anything in the folder.
@@ -46,27 +60,30 @@ impl Selection {
             return false;
         };
 
-        let in_project = DrivePath::from([self.folder.names(), relative.names()].concat());
         let kind = if is_folder {
             NodeKind::Folder
         } else {
             NodeKind::File
         };
-        let mut rule_sets = self.rule_sets.iter();
-        rule_sets.any(|rules| !rules.placement(&in_project, kind).is_shown())
+        self.rule_sets.iter().any(|(rules, folder)| {
+            let in_project = DrivePath::from([folder.names(), relative.names()].concat());
+            !rules.placement(&in_project, kind).is_shown()
+        })
     }
 
     /// Returns the paths in the folder that an exclusion without wildcards names.
     pub(crate) fn named_paths(&self) -> BTreeSet<TreePath> {
         let mut paths = BTreeSet::new();
-        for rule in self.rule_sets.iter().flat_map(Rules::rules) {
-            if rule.placement == Placement::Excluded
-                && let Some(path) = rule.pattern.literal_path()
-                && let Some(names) = path.names().strip_prefix(self.folder.names())
-                && !names.is_empty()
-            {
-                let names: Vec<&[u8]> = names.iter().map(Name::as_bytes).collect();
-                paths.insert(names.join(&b'/'));
+        for (rules, folder) in &self.rule_sets {
+            for rule in rules.rules() {
+                if rule.placement == Placement::Excluded
+                    && let Some(path) = rule.pattern.literal_path()
+                    && let Some(names) = path.names().strip_prefix(folder.names())
+                    && !names.is_empty()
+                {
+                    let names: Vec<&[u8]> = names.iter().map(Name::as_bytes).collect();
+                    paths.insert(names.join(&b'/'));
+                }
             }
         }
         paths

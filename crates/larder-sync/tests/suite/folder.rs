@@ -11,6 +11,7 @@ mod in_use;
 mod interrupted;
 mod listing;
 mod merges;
+mod moved;
 mod patterns;
 mod pauses;
 mod restores;
