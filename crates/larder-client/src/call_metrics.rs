@@ -221,8 +221,8 @@ impl Origin for CountedOrigin {
         self.count(Call::Push, |origin| origin.push(entries))
     }
 
-    fn push_hosted(&self, entries: &[OutboxEntry], sources: &[NodeId]) -> Result<PushOutcome> {
-        self.count(Call::Push, |origin| origin.push_hosted(entries, sources))
+    fn push_hosted(&self, entries: &[OutboxEntry]) -> Result<PushOutcome> {
+        self.count(Call::Push, |origin| origin.push_hosted(entries))
     }
 
     fn reserve_id_range(&self) -> Result<u32> {

@@ -543,11 +543,11 @@ impl Origin for HttpOrigin {
     }
 
     fn push(&self, entries: &[OutboxEntry]) -> Result<PushOutcome> {
-        self.push_entries(entries, None)
+        self.push_entries(entries, false)
     }
 
-    fn push_hosted(&self, entries: &[OutboxEntry], sources: &[NodeId]) -> Result<PushOutcome> {
-        self.push_entries(entries, Some(sources))
+    fn push_hosted(&self, entries: &[OutboxEntry]) -> Result<PushOutcome> {
+        self.push_entries(entries, true)
     }
 
     fn reserve_id_range(&self) -> Result<u32> {

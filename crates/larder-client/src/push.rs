@@ -6,7 +6,7 @@ use crate::frames::push_frame;
 use crate::origin::{HttpOrigin, decode_change};
 use bytes::Bytes;
 use http::Method;
-use larder_core::{ChunkId, Error, ErrorKind, KeepHosted, NodeId, OutboxEntry, RANGE_BITS, Result};
+use larder_core::{ChunkId, Error, ErrorKind, KeepHosted, OutboxEntry, RANGE_BITS, Result};
 use larder_device_proto::{
     CHUNK_ID_BYTES, Cancel, FrameHeader, HostedFile, LaterConflict, MAX_HOSTED_FILES,
     MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES, MAX_REQUEST_ENTRIES, MAX_UPLOAD_BYTES,
@@ -117,18 +117,18 @@ impl HttpOrigin {
             .post_json_in_background(&self.path("/held"), &body)
     }
 
-    /// Pushes entries. If `sources` is given, the entries may refer to device-hosted content.
+    /// Pushes entries. They may refer to device-hosted content only if `may_be_hosted` is set.
     pub(crate) fn push_entries(
         &self,
         entries: &[OutboxEntry],
-        sources: Option<&[NodeId]>,
+        may_be_hosted: bool,
     ) -> Result<PushOutcome> {
         debug_assert!(
             entries.len() <= MAX_REQUEST_ENTRIES,
             "the request exceeds the protocol limit"
         );
 
-        let (body, included) = encode_push_body(entries, sources);
+        let (body, included) = encode_push_body(entries, may_be_hosted);
         let pushed: WirePushResponse = self
             .connection()
             .post_json_in_background(&self.path("/commits"), &body)?;
@@ -218,15 +218,8 @@ impl HttpOrigin {
 
 /// Encodes as many leading `entries` as the server accepts in one request, and at least one.
 /// Returns the request body and the number of entries included.
-fn encode_push_body(entries: &[OutboxEntry], sources: Option<&[NodeId]>) -> (Vec<u8>, usize) {
-    let held = sources.is_some();
-    let sources: Vec<String> = sources
-        .unwrap_or_default()
-        .iter()
-        .map(NodeId::to_string)
-        .collect();
-    let sources = serde_json::to_string(&sources).expect("plain values always serialize");
-    let mut body = format!(r#"{{"held":{held},"sources":{sources},"entries":["#).into_bytes();
+fn encode_push_body(entries: &[OutboxEntry], may_be_hosted: bool) -> (Vec<u8>, usize) {
+    let mut body = format!(r#"{{"held":{may_be_hosted},"entries":["#).into_bytes();
 
     let mut included = 0;
     for entry in entries {
@@ -275,6 +268,7 @@ fn decode_rejection(wire: WireRejection) -> Result<PushRejection> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use larder_core::NodeId;
     use larder_core::{OpId, OutboxStep};
     use larder_device_proto::MAX_PUSH_ENTRIES;
 
@@ -311,12 +305,12 @@ mod tests {
             let entries = entries(count, steps, bytes);
             let mut remaining = &entries[..];
             while !remaining.is_empty() {
-                let (body, included) = encode_push_body(remaining, None);
+                let (body, included) = encode_push_body(remaining, false);
                 assert!(
                     (1..=remaining.len()).contains(&included)
                         && (included == 1 || body.len() <= MAX_PUSH_BYTES)
                 );
-                let again = || encode_push_body(&remaining[..included], None).0;
+                let again = || encode_push_body(&remaining[..included], false).0;
                 assert!(
                     included == remaining.len() || again() == body,
                     "as many as fit"
@@ -341,7 +335,7 @@ mod tests {
             }
         }
         assert_eq!(
-            encode_push_body(&entries(MAX_PUSH_ENTRIES, 1, 60_000), None).1,
+            encode_push_body(&entries(MAX_PUSH_ENTRIES, 1, 60_000), false).1,
             52
         );
     }

@@ -5,7 +5,6 @@
 //! power failure, so `wait_durable` must be called before responding.
 
 use crate::changes::{Subject, name_state, node_state};
-use crate::chunk_lists::ChunkListCache;
 use crate::content_check::{ContentCheck, HostedChunks};
 use crate::describe::{RESPONSE_BUDGET_BYTES, json_bytes};
 use crate::ranges::GrantedRanges;
@@ -17,14 +16,13 @@ use larder_core::{
     ChunkId, Error, ErrorKind, FailedStep, NodeId, Result, Role, StepFailure, existing, stop,
 };
 use larder_device_proto::{
-    MAX_PUSH_BYTES, MAX_PUSH_ENTRIES, MAX_REQUEST_ENTRIES, MAX_SOURCES, WireChange,
-    WireLaterConflict, WireOutboxEntry, WirePushRequest, WirePushResponse, WireRejection, WireStep,
-    parse_number,
+    MAX_PUSH_BYTES, MAX_PUSH_ENTRIES, MAX_REQUEST_ENTRIES, WireChange, WireLaterConflict,
+    WireOutboxEntry, WirePushRequest, WirePushResponse, WireRejection, WireStep,
 };
 use larder_drive::{Actor, Drive, Frontend, is_in_tree};
 use larder_services::{Caller, ServerRole};
 use larder_store::catalog::{
-    Cursor, HostDevice, HostedContent, Op, OutboxEntry, OutboxStep, backup_preconditions,
+    Cursor, HostedContent, Op, OutboxEntry, OutboxStep, backup_preconditions,
 };
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -50,18 +48,11 @@ pub(crate) async fn push(
         let PushRequest {
             entries,
             may_be_hosted,
-            sources,
         } = parse_request(&body)?;
         let drive = &shared.drive;
-        let sources = if may_be_hosted && drive.hosted().is_enabled() {
-            Some(hosted_sources(drive, sources)?)
-        } else {
-            None
-        };
         let allowed = AllowedReferences {
             ranges: GrantedRanges::load(drive)?,
-            sources,
-            chunk_lists: &shared.chunk_lists,
+            may_be_hosted: may_be_hosted && drive.hosted().is_enabled(),
         };
 
         let outcome = apply_entries(&shared, &actor, &allowed, entries)?;
@@ -75,24 +66,14 @@ struct PushRequest {
     entries: Vec<OutboxEntry>,
     /// True if the entries may refer to device-hosted content.
     may_be_hosted: bool,
-    /// Files that share chunks with the entries' content.
-    sources: Vec<NodeId>,
 }
 
 /// The node IDs and chunks that entries are allowed to refer to.
-struct AllowedReferences<'a> {
+struct AllowedReferences {
     /// The ID ranges that have been granted to devices.
     ranges: GrantedRanges,
-    /// The device-hosted files whose chunks an entry may reuse, even if the server lacks them. The
-    /// file that an entry changes need not be listed. `None` if the server must have every chunk.
-    sources: Option<Vec<HostedSource>>,
-    chunk_lists: &'a ChunkListCache,
-}
-
-/// A file whose current or former content is hosted by devices.
-struct HostedSource {
-    file: NodeId,
-    hosts: Vec<HostDevice>,
+    /// True if the server need not have the chunks of content that is registered as device-hosted.
+    may_be_hosted: bool,
 }
 
 /// Parses all entries up front, before any is applied.
@@ -105,19 +86,6 @@ fn parse_request(body: &[u8]) -> Result<PushRequest, Failure> {
             format_args!("expected at most {MAX_REQUEST_ENTRIES}"),
         ));
     }
-    if wire.sources.len() > MAX_SOURCES {
-        return Err(Failure::invalid(
-            "sources",
-            format_args!("expected at most {MAX_SOURCES}"),
-        ));
-    }
-
-    let sources = wire
-        .sources
-        .iter()
-        .map(|id| parse_number(id).map(NodeId))
-        .collect::<Result<_>>();
-    let sources = sources.map_err(|error| Failure::invalid("sources", error.message()))?;
 
     let mut entries = Vec::with_capacity(wire.entries.len());
     for (index, entry) in wire.entries.iter().enumerate() {
@@ -130,7 +98,6 @@ fn parse_request(body: &[u8]) -> Result<PushRequest, Failure> {
     Ok(PushRequest {
         entries,
         may_be_hosted: wire.held,
-        sources,
     })
 }
 
@@ -171,7 +138,7 @@ pub(crate) fn actor(service: &Service, caller: &Caller) -> Actor {
 fn apply_entries(
     service: &Service,
     actor: &Actor,
-    allowed: &AllowedReferences<'_>,
+    allowed: &AllowedReferences,
     entries: Vec<OutboxEntry>,
 ) -> Result<WirePushResponse> {
     let drive = &service.drive;
@@ -371,7 +338,7 @@ impl Rejection {
 fn commit(
     service: &Service,
     actor: &Actor,
-    allowed: &AllowedReferences<'_>,
+    allowed: &AllowedReferences,
     entries: &[OutboxEntry],
     later: &[OutboxEntry],
 ) -> Result<(), Rejection> {
@@ -443,21 +410,8 @@ fn commit(
     }
 }
 
-/// Returns the nodes in `files` that have, or once had, device-hosted content. This may search each
-/// file's entire history.
-fn hosted_sources(drive: &Drive, files: Vec<NodeId>) -> Result<Vec<HostedSource>> {
-    let mut sources = Vec::new();
-    for file in files {
-        if let Some(HostedContent { hosts, .. }) = drive.hosted().newest_record(file)? {
-            sources.push(HostedSource { file, hosts });
-        }
-    }
-    Ok(sources)
-}
-
-impl AllowedReferences<'_> {
-    /// Validates a step's new content, if it has any. If some of its chunks are hosted by devices
-    /// and missing on the server, those devices are recorded as hosts of the new content.
+impl AllowedReferences {
+    /// Validates a step's new content, if it has any.
     fn check_content(
         &self,
         drive: &Drive,
@@ -467,48 +421,11 @@ impl AllowedReferences<'_> {
         let Some(root) = step.manifest_root() else {
             return Ok(());
         };
-        let Some(sources) = &self.sources else {
-            return contents.check_content(root);
-        };
-        if HostedContent::read(drive.catalog(), root)?.is_some() {
-            // This exact content is already registered as hosted.
-            return contents.check_hosted(root, HostedChunks::Everything);
-        }
-
-        // Searching a file's history is slow, and one entry can change a great many files.
-        stop::check()?;
-        let changed_files = if let OutboxStep::Content { node, .. } = step {
-            vec![*node]
+        if self.may_be_hosted && HostedContent::read(drive.catalog(), root)?.is_some() {
+            contents.check_hosted(root, HostedChunks::Everything)
         } else {
-            Vec::new()
-        };
-        let changed_sources = hosted_sources(drive, changed_files)?;
-        let all_sources = || changed_sources.iter().chain(sources);
-
-        let _pin = drive.commits().pin_snapshot();
-        let find = |ids: &[ChunkId]| -> Result<HashSet<ChunkId>> {
-            let mut found = HashSet::new();
-            for source in all_sources() {
-                match self.chunk_lists.referenced(drive, source.file, ids) {
-                    // The source file was permanently deleted.
-                    Err(error) if error.kind() == ErrorKind::NotFound => {}
-                    referenced => found.extend(referenced?),
-                }
-            }
-            Ok(found)
-        };
-        contents.check_hosted(root, HostedChunks::Lookup(&find))?;
-        if !contents.missing_chunks().is_empty() {
-            // The caller rejects the entry, once it has collected the missing chunks of all steps.
-            return Ok(());
+            contents.check_content(root)
         }
-
-        drive.hosted().register_derived(root, || {
-            Ok(all_sources()
-                .flat_map(|source| &source.hosts)
-                .cloned()
-                .collect())
-        })
     }
 }
 

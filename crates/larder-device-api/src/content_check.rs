@@ -6,7 +6,7 @@ use larder_core::{
     ChunkId, Error, ErrorKind, Extent, MAX_FILE_BYTES, ManifestRoot, Result, manifest, stop,
 };
 use larder_store::{ChunkStore, Lease};
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 
 /// Maximum number of missing chunks listed in one rejection. The rest are listed once these have
 /// arrived.
@@ -28,19 +28,13 @@ const MAX_SHORT_PAGES: usize = 1024;
 /// Minimum average number of extents per page, for content with many pages.
 const MIN_AVG_PAGE_EXTENTS: usize = manifest::PAGE_EXTENTS / 4;
 
-/// Maximum number of chunks, at 32 bytes each, to look up in device-hosted files in one batch. Each
-/// lookup may read all of a file's pages.
-const MAX_UNRESOLVED_CHUNKS: usize = 32_768;
-
 /// Which chunks are allowed to be missing from the store, because devices host them.
 #[derive(Clone, Copy)]
-pub(crate) enum HostedChunks<'a> {
+pub(crate) enum HostedChunks {
     /// No chunks.
     Nothing,
     /// All chunks.
     Everything,
-    /// The chunks that this function selects from a list.
-    Lookup(&'a dyn Fn(&[ChunkId]) -> Result<HashSet<ChunkId>>),
 }
 
 /// Validates file content. While this value is alive, a lease protects the referenced chunks from
@@ -49,8 +43,6 @@ pub(crate) struct ContentCheck<'a> {
     chunks: &'a dyn ChunkStore,
     lease: Lease,
     missing_chunks: BTreeSet<ChunkId>,
-    /// Chunks that are missing from the store but may be hosted by devices.
-    unresolved: Vec<ChunkId>,
     /// Memoized totals of the pages checked so far, by ID and level. Without this, a few pages that
     /// reference each other repeatedly could take practically forever to check.
     page_totals: HashMap<(ChunkId, u8), Totals>,
@@ -93,7 +85,6 @@ impl<'a> ContentCheck<'a> {
             chunks,
             lease,
             missing_chunks: BTreeSet::new(),
-            unresolved: Vec::new(),
             page_totals: HashMap::new(),
             page_count: 0,
             page_extents: 0,
@@ -124,12 +115,8 @@ impl<'a> ContentCheck<'a> {
     /// manifest pages, but may lack the chunks that are `hosted`.
     ///
     /// # Errors
-    /// `Invalid` as for [`ContentCheck::check_content`], and errors from `hosted`.
-    pub(crate) fn check_hosted(
-        &mut self,
-        root: &ManifestRoot,
-        hosted: HostedChunks<'_>,
-    ) -> Result<()> {
+    /// Same as [`ContentCheck::check_content`].
+    pub(crate) fn check_hosted(&mut self, root: &ManifestRoot, hosted: HostedChunks) -> Result<()> {
         if root.size_bytes > MAX_FILE_BYTES {
             return Err(invalid(&format!("more than {MAX_FILE_BYTES} bytes")));
         }
@@ -145,7 +132,6 @@ impl<'a> ContentCheck<'a> {
         }
 
         let totals = stop::finish(|| self.check_level(&root.extents, root.depth, hosted))?;
-        stop::finish(|| self.resolve_pending(hosted))?;
         if !matches!(hosted, HostedChunks::Nothing) {
             // These pages were accepted even if the store lacks their chunks. The next content may
             // not be hosted, so it must not skip them as already checked.
@@ -173,7 +159,7 @@ impl<'a> ContentCheck<'a> {
         &mut self,
         extents: &[Extent],
         depth: u8,
-        hosted: HostedChunks<'_>,
+        hosted: HostedChunks,
     ) -> Result<Totals> {
         let ids: Vec<ChunkId> = extents
             .iter()
@@ -192,14 +178,8 @@ impl<'a> ContentCheck<'a> {
         } else {
             self.find_missing(extents, &ids, hosted)?
         };
-        if depth == 0 && matches!(hosted, HostedChunks::Lookup(_)) {
-            self.unresolved.extend(&missing);
-            if self.unresolved.len() >= MAX_UNRESOLVED_CHUNKS {
-                self.resolve_pending(hosted)?;
-            }
-        } else {
-            self.record_missing(&missing);
-        }
+        let capacity = MAX_MISSING_CHUNKS - self.missing_chunks.len();
+        self.missing_chunks.extend(missing.iter().take(capacity));
 
         let mut total = Totals::default();
         for extent in extents {
@@ -226,24 +206,6 @@ impl<'a> ContentCheck<'a> {
         Ok(total)
     }
 
-    fn record_missing(&mut self, missing: &[ChunkId]) {
-        let capacity = MAX_MISSING_CHUNKS - self.missing_chunks.len();
-        self.missing_chunks.extend(missing.iter().take(capacity));
-    }
-
-    /// Checks whether devices host the unresolved chunks, and records the others as missing.
-    fn resolve_pending(&mut self, hosted: HostedChunks<'_>) -> Result<()> {
-        let mut missing = std::mem::take(&mut self.unresolved);
-        if let HostedChunks::Lookup(find) = hosted
-            && !missing.is_empty()
-        {
-            let found = find(&missing)?;
-            missing.retain(|id| !found.contains(id));
-            self.record_missing(&missing);
-        }
-        Ok(())
-    }
-
     /// Returns the chunks in `ids` that are missing from the store, unless all chunks are allowed
     /// to be elsewhere.
     ///
@@ -254,7 +216,7 @@ impl<'a> ContentCheck<'a> {
         &self,
         extents: &[Extent],
         ids: &[ChunkId],
-        hosted: HostedChunks<'_>,
+        hosted: HostedChunks,
     ) -> Result<Vec<ChunkId>> {
         let lengths = self.chunks.lengths(ids)?;
         let extent_lengths = extents
@@ -269,7 +231,7 @@ impl<'a> ContentCheck<'a> {
                 None if may_be_hosted && extent_len > MAX_BYTES as u64 => {
                     return Err(invalid("a chunk is too long"));
                 }
-                None if matches!(hosted, HostedChunks::Everything) => {}
+                None if may_be_hosted => {}
                 None => missing.push(*id),
                 Some(length) if length != extent_len => {
                     return Err(invalid("a chunk and its extent have different lengths"));
@@ -280,7 +242,7 @@ impl<'a> ContentCheck<'a> {
         Ok(missing)
     }
 
-    fn check_page(&mut self, page: &Extent, depth: u8, hosted: HostedChunks<'_>) -> Result<Totals> {
+    fn check_page(&mut self, page: &Extent, depth: u8, hosted: HostedChunks) -> Result<Totals> {
         let cached = self.page_totals.get(&(page.id, depth)).copied();
         let totals = match cached {
             Some(totals) => totals,
@@ -329,7 +291,6 @@ mod tests {
     use super::*;
     use larder_core::Stop;
     use larder_store::memory::MemoryChunks;
-    use std::cell::Cell;
 
     fn put(chunks: &MemoryChunks, body: &[u8]) -> ChunkId {
         let id = ChunkId::from_body(body);
@@ -438,31 +399,6 @@ mod tests {
         ContentCheck::new(&chunks)
             .check_content(&sparse)
             .expect("holes can have any length");
-    }
-
-    #[test]
-    fn hosted_chunks_are_looked_up_in_one_batch() {
-        let chunks = MemoryChunks::default();
-        let extents = [1, 2, 3].map(|number| Extent {
-            id: ChunkId([number; 32]),
-            len_bytes: 1,
-        });
-        let pages = extents.map(|extent| page(&chunks, extent, 2)).to_vec();
-        let lookups = Cell::new(0);
-        let find = |ids: &[ChunkId]| -> Result<HashSet<ChunkId>> {
-            lookups.set(lookups.get() + 1);
-            Ok(ids
-                .iter()
-                .copied()
-                .filter(|id| *id != extents[1].id)
-                .collect())
-        };
-        let mut contents = ContentCheck::new(&chunks);
-        contents
-            .check_hosted(&root(pages, 1), HostedChunks::Lookup(&find))
-            .expect("the content is valid");
-        assert!(contents.missing_chunks().iter().eq([&extents[1].id]));
-        assert_eq!(lookups.get(), 1);
     }
 
     #[test]

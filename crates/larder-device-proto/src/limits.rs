@@ -34,9 +34,6 @@ pub const MAX_UPLOAD_CHUNKS: usize = 65_536;
 pub const MAX_REQUEST_ENTRIES: usize = 4096;
 /// The number of entries that a device pushes at once, not counting earlier versions of files.
 pub const MAX_PUSH_ENTRIES: usize = 256;
-/// Maximum number of source files in one call to
-/// [`Origin::push_hosted`](crate::Origin::push_hosted).
-pub const MAX_SOURCES: usize = 16;
 /// Maximum size in bytes of the JSON-encoded entries in one push request. A single entry above this
 /// size is rejected.
 pub const MAX_PUSH_BYTES: usize = 4 << 20;

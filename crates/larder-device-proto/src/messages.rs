@@ -182,10 +182,6 @@ pub struct WirePushRequest {
     /// have. If false, the device relies on the server to store everything it pushes.
     #[serde(default)]
     pub held: bool,
-    /// Up to [`MAX_SOURCES`](crate::MAX_SOURCES) file ids, as decimal strings. Chunks that the new
-    /// content shares with these files may be device-hosted.
-    #[serde(default)]
-    pub sources: Vec<String>,
     /// The entries, at most [`MAX_REQUEST_ENTRIES`](crate::MAX_REQUEST_ENTRIES).
     pub entries: Vec<WireOutboxEntry>,
 }

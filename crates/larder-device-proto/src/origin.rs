@@ -365,12 +365,11 @@ pub trait Origin: Send + Sync {
 
     /// Like [`Origin::push`], but the entries may refer to device-hosted content whose chunks the
     /// server does not have. (With a plain push, the device relies on the server to store
-    /// everything.) New content may also share device-hosted chunks with the file that it replaces,
-    /// and with up to [`MAX_SOURCES`](crate::MAX_SOURCES) other files.
+    /// everything.)
     ///
     /// # Errors
     /// Same as [`Origin::push`].
-    fn push_hosted(&self, entries: &[OutboxEntry], _sources: &[NodeId]) -> Result<PushOutcome> {
+    fn push_hosted(&self, entries: &[OutboxEntry]) -> Result<PushOutcome> {
         // An origin that does not implement `register_hosted` requires all chunks.
         self.push(entries)
     }

@@ -246,11 +246,10 @@ impl Commits {
         Ok(())
     }
 
-    /// Commits one batch of a copy or restore, which refers only to content that this server has or
-    /// once had.
+    /// Commits one batch of a copy or restore, without waiting for the disk or for mounts.
     pub(super) fn commit_copies(&self, actor: &Actor, ops: Vec<Op>) -> Result<Committed> {
         self.hosted
-            .with_host_records_for_copies(ops, |expect, ops| {
+            .with_host_records(Vec::new(), ops, |expect, ops| {
                 self.commit_checked(actor, None, expect, ops)
             })
     }

@@ -53,6 +53,34 @@ struct UploadIo {
     read_bytes: u64,
 }
 
+impl UploadIo {
+    /// Stores the first few MiB of `range` of a device-hosted file, and returns where they end.
+    fn fetch_hosted(&self, reader: &FileReader, range: &Range<u64>) -> Result<u64> {
+        let mut ids = Vec::new();
+        let mut end = range.start;
+        while end < range.end
+            && end - range.start < MAX_REUSE_READ_BYTES
+            && ids.len() < MAX_REUSED_EXTENTS
+        {
+            let extent = extent_at(reader, end)?;
+            ids.extend(extent.chunk());
+            end = extent.end().min(range.end);
+        }
+
+        let hosted = self.drive.hosted();
+        hosted.store_chunks(reader.node().id, &ids, &self.lease)?;
+        Ok(end)
+    }
+}
+
+/// Returns the whole chunk or hole that contains `offset`.
+fn extent_at(reader: &FileReader, offset: u64) -> Result<Fragment> {
+    match reader.extent(offset)? {
+        Some(located) => Ok(Fragment::from_extent(located.start, located.extent)),
+        None => Err(Error::invalid("the range extends past the end of the file")),
+    }
+}
+
 impl ChunkIo for UploadIo {
     fn read(&mut self, fragment: Fragment, buffer: &mut Vec<u8>) -> Result<()> {
         let Some(id) = fragment.chunk() else {
@@ -171,23 +199,24 @@ impl FileUpload {
 
     /// Appends `range` from a committed version, doing a bounded amount of work. Returns the offset
     /// reached, from which the caller should continue. Chunks and holes are reused by reference, so
-    /// only chunks near the ends of the range are read.
+    /// only chunks near the ends of the range are read. Device-hosted chunks are fetched and stored.
     ///
     /// # Errors
     /// `Invalid` if the range extends past the end of the file; read and store errors.
-    pub fn append_range(&mut self, reader: &Arc<FileReader>, range: Range<u64>) -> Result<u64> {
+    pub fn append_range(&mut self, reader: &Arc<FileReader>, mut range: Range<u64>) -> Result<u64> {
         let io = self.rechunker.io();
         io.source_reader = Some(reader.clone());
         io.read_bytes = 0;
+        if io.drive.hosted().record(reader.node())?.is_some() {
+            range.end = io.fetch_hosted(reader, &range)?;
+        }
+
         let mut offset = range.start;
         for _ in 0..MAX_REUSED_EXTENTS {
             if offset >= range.end || self.rechunker.io().read_bytes >= MAX_REUSE_READ_BYTES {
                 break;
             }
-            let located = reader.extent(offset)?;
-            let located = located
-                .ok_or_else(|| Error::invalid("the range extends past the end of the file"))?;
-            let extent = Fragment::from_extent(located.start, located.extent);
+            let extent = extent_at(reader, offset)?;
             let fragment = extent.slice(offset, extent.end().min(range.end));
             self.rechunker.add(fragment)?;
             self.written_bytes = self.written_bytes.saturating_add(fragment.len);

@@ -252,37 +252,6 @@ impl Fetcher {
         self.find_incomplete(root).map(|(_, summary)| summary)
     }
 
-    /// Requests files without first determining their missing chunks, which can take seconds for a
-    /// very large file.
-    ///
-    /// # Errors
-    /// Index errors; `Unavailable` above [`MAX_REQUESTED_FILES`] files.
-    pub fn request_without_scan(
-        &self,
-        files: &[NodeId],
-        priority: Priority,
-        ttl: Duration,
-    ) -> Result<()> {
-        let files_to_request = files.iter().map(|file| (*file, None)).collect();
-        self.add_requests(
-            files_to_request,
-            FetchRecord::new(priority.number(), Some(ttl), None),
-        )
-    }
-
-    /// Returns the operation that persists a request for `file`. Include it in the commit that
-    /// makes the request necessary, so that a crash cannot separate the two.
-    pub(crate) fn request_op(&self, file: NodeId, priority: Priority, ttl: Duration) -> Op {
-        let order = self.shared.scheduler.lock().requested.next_order;
-        records::file_op(
-            file,
-            Some(&FetchRecord {
-                order,
-                ..FetchRecord::new(priority.number(), Some(ttl), None)
-            }),
-        )
-    }
-
     /// Returns the files at and below `root` that lack chunks.
     fn find_incomplete(&self, root: NodeId) -> Result<(FileAmounts, FetchSummary)> {
         let catalog = &*self.shared.catalog;
@@ -343,7 +312,7 @@ impl Fetcher {
             };
             scheduler.apply_command(shared.now(), command, id);
             let Some(update) = scheduler.requested.replace_request(id, record, now) else {
-                let amounts = files_to_request.get(&id).copied().flatten();
+                let amounts = files_to_request.get(&id).copied();
                 scheduler.requested.add(id, record, amounts, now);
                 continue;
             };
@@ -361,9 +330,8 @@ impl Fetcher {
     }
 }
 
-/// Files to request, each with its total amount and the amount that is already on this device, if
-/// these are known.
-type FileAmounts = BTreeMap<NodeId, Option<(Amount, Amount)>>;
+/// Files to request, each with its total amount and the amount that is already on this device.
+type FileAmounts = BTreeMap<NodeId, (Amount, Amount)>;
 
 /// The files with missing chunks that a walk has found so far.
 #[derive(Default)]
@@ -388,7 +356,7 @@ impl IncompleteFiles {
         if file_scan.missing.is_empty() {
             self.summary.local_files += 1;
         } else {
-            let amounts = Some((file_scan.total, file_scan.local));
+            let amounts = (file_scan.total, file_scan.local);
             // A file with several hard links counts only once.
             let previous = self.files_to_request.insert(node.id, amounts);
             if previous.is_none() {

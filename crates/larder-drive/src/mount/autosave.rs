@@ -288,8 +288,6 @@ impl WorkingFile {
 
     /// Creates or replaces this file's record.
     fn put_autosave(&self, content: ManifestRoot) -> Result<()> {
-        self.register_derived(&content)?;
-
         let separate_file = *self.separate_file.lock();
         let data = self.data.lock();
         let live = self.live.lock();

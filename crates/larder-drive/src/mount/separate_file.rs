@@ -189,16 +189,6 @@ impl WorkingFile {
             .find(|copy| copy.nlink > 0 && copy.manifest_root() == Some(base)))
     }
 
-    /// Registers `root` as derived from this file's content. On a server, the unchanged chunks may
-    /// exist only on a host device.
-    pub(super) fn register_derived(&self, root: &ManifestRoot) -> Result<()> {
-        let hosted = self.shared.drive.hosted();
-        hosted.register_derived(root, || {
-            let record = hosted.newest_record(self.id)?;
-            Ok(record.map(|record| record.hosts).unwrap_or_default())
-        })
-    }
-
     /// Creates a sibling file with the same owner and permissions, for content that cannot be
     /// published in this file. Its name is `NAME (label N)`.
     ///
@@ -233,8 +223,6 @@ impl WorkingFile {
         let (parent, name) = git::copy_location(catalog, &(parent, name));
         let actor = self.commit_actor();
         let id = catalog.new_id()?;
-
-        self.register_derived(root)?;
 
         for number in 1..=MAX_NUMBERED_NAMES {
             let name = labeled_name(&name, label, number)?;

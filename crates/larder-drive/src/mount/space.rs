@@ -352,7 +352,7 @@ impl WorkingFile {
     /// Makes the range at `offset` reference the content of `fragment`.
     ///
     /// # Errors
-    /// `Unsupported` if the chunk is neither on this device nor in `on_server`; `QuotaExceeded`.
+    /// `Unsupported` if the chunk is neither on this machine nor in `on_server`; `QuotaExceeded`.
     fn insert_reference(
         &self,
         offset: u64,
@@ -370,12 +370,12 @@ impl WorkingFile {
             // Lease before the lookup, so that a chunk found to be present stays present.
             self.lease(&mut data).protect(&id);
             let drive = &self.shared.drive;
-            if drive.is_remote()
+            if drive.contents().fetcher().is_some()
                 && !on_server.contains(&id)
                 && !drive.chunks().missing(&[id])?.is_empty()
             {
                 return Err(Error::unsupported(
-                    "copy: the content is not on this device",
+                    "copy: the content is not on this machine",
                 ));
             }
         }

@@ -18,6 +18,7 @@ use larder_core::{Error, ErrorKind, MemoryBudget, Node, NodeId, Result, existing
 use larder_policy::ReadAhead;
 use larder_policy::slicing::Slicing;
 use larder_store::Lease;
+use larder_store::catalog::HostedContent;
 use larder_store::log::SpaceReservation;
 use larder_store::workers::Task;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
@@ -222,7 +223,30 @@ impl WorkingFile {
             data.stream.is_none() && data.size > 0 && at.is_none_or(|at| at == data.size);
         let staged_bytes = data.staged_since_recount.max(data.obsolete_staged_bytes);
         let consolidates = data.live.len() > MAX_CHANGED_RANGES || staged_bytes > MAX_STAGED_BYTES;
-        lacks_pages || starts_stream || consolidates
+        lacks_pages || starts_stream || consolidates || self.may_be_hosted(&data)
+    }
+
+    /// Returns true if a server may lack some of the content, because a device hosts it.
+    fn may_be_hosted(&self, data: &OpenFileData) -> bool {
+        self.shared.drive.hosted().is_enabled() && data.is_clean() && data.size > 0
+    }
+
+    /// On a server, fetches all of a device-hosted file. Must precede the first change that keeps
+    /// any of the content.
+    fn fetch_hosted(&self, data: &mut OpenFileGuard<'_>) -> Result<()> {
+        let drive = &self.shared.drive;
+        if !self.may_be_hosted(data) || HostedContent::read(drive.catalog(), &data.root)?.is_none()
+        {
+            return Ok(());
+        }
+
+        let root = data.root.clone();
+        let lease = self.lease(data);
+        unlocked(data, || {
+            drive.contents().for_each_chunk(&root, |ids| {
+                drive.hosted().store_chunks(self.id, ids, &lease)
+            })
+        })
     }
 
     /// Records whether saving this file succeeded, so that tools can report it.
@@ -265,6 +289,7 @@ impl WorkingFile {
             self.consolidate()?;
             data = self.lock_all()?;
         }
+        self.fetch_hosted(&mut data)?;
         Ok(data)
     }
 
@@ -527,6 +552,9 @@ impl WorkingFile {
         } else {
             self.lock_all()?
         };
+        if size > 0 {
+            self.fetch_hosted(&mut data)?;
+        }
         if size != data.size {
             // Truncating needs no space, so a block that could not be stored is not retried.
             self.wait_for_chunking(&mut data);

@@ -49,14 +49,15 @@ pub(super) struct Deferrals {
 }
 
 impl Deferrals {
+    /// Defers an entry for at least the retry delay of `error`.
     pub(super) fn defer(&mut self, now: Tick, entry: &QueuedEntry, error: Error) {
         self.insert(
             now,
             entry.number,
             Deferral {
                 op_id: entry.op_id,
+                not_before: now.after(error.retry_after().unwrap_or_default()),
                 error,
-                not_before: now,
                 space_needed: None,
             },
         );

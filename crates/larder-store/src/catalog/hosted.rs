@@ -36,10 +36,8 @@ pub struct HostedContent {
     pub keep: KeepHosted,
     /// The devices that host the content, at most [`MAX_HOSTS`].
     pub hosts: Vec<HostDevice>,
-    /// True if the content was derived from device-hosted content. The host devices do not know
-    /// about the derived content and may drop its chunks, so the server must fetch all the chunks
-    /// once a commit references the content.
-    pub is_derived: bool,
+    /// Unused. Records are encoded by position, so removing the field would change the format.
+    pub reserved: bool,
     /// The BLAKE3 hash of the content, as reported by a host device. `None` if the manifest root
     /// already provides it.
     pub hash: Option<ChunkId>,
@@ -53,7 +51,7 @@ impl HostedContent {
             is_committed: false,
             keep,
             hosts,
-            is_derived: false,
+            reserved: false,
             hash: None,
         }
     }
@@ -140,7 +138,7 @@ mod tests {
     #[test]
     fn encoding_is_stable() {
         let hosted = HostedContent {
-            is_derived: true,
+            reserved: true,
             hash: Some(ChunkId([7; 32])),
             ..HostedContent::new(Timestamp(1), KeepHosted::Cache, Vec::new())
         };

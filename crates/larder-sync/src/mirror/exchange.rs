@@ -411,28 +411,15 @@ impl Mirror {
         {
             is_hosted |= HostedContent::read(self.local(), manifest_root)?.is_some();
         }
-        if is_hosted {
-            self.push_hosted(entries, &[])
-        } else {
-            self.push_entries(entries, None)
-        }
+        self.push_entries(entries, is_hosted)
     }
 
-    /// Like [`Mirror::push`], but allows content with chunks that neither this device nor the
-    /// server has. Another device may host those chunks as part of the files being changed, or of
-    /// `sources`.
-    ///
-    /// # Errors
-    /// Same as [`Mirror::push`].
-    pub fn push_hosted(&self, entries: &[QueuedEntry], sources: &[NodeId]) -> Result<MirrorPush> {
-        self.push_entries(entries, Some(sources))
-    }
-
-    /// Pushes `entries`. They may refer to device-hosted content only if `sources` is given.
-    fn push_entries(
+    /// Like [`Mirror::push`]. With `may_be_hosted`, the server does not require the chunks of
+    /// content that any device hosts.
+    pub(crate) fn push_entries(
         &self,
         entries: &[QueuedEntry],
-        sources: Option<&[NodeId]>,
+        may_be_hosted: bool,
     ) -> Result<MirrorPush> {
         if entries.is_empty() {
             return Ok(MirrorPush {
@@ -463,9 +450,10 @@ impl Mirror {
             .lock()
             .add_expectations(&self.store, &mut sent)?;
 
-        let pushed = match sources {
-            Some(sources) => self.origin.push_hosted(&sent, sources),
-            None => self.origin.push(&sent),
+        let pushed = if may_be_hosted {
+            self.origin.push_hosted(&sent)
+        } else {
+            self.origin.push(&sent)
         };
         let PushOutcome {
             applied,

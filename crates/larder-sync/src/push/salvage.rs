@@ -1,9 +1,6 @@
 //! Handles entries whose content is neither on this device nor on the server.
 //!
-//! Another device may have the content, for example the host of a published file that was modified
-//! or copied here without being read. The server then accepts the entry without those chunks.
-//!
-//! A damaged disk may also lose chunks that exist nowhere else. An entry that needs them can never
+//! A damaged disk may lose chunks that exist nowhere else. An entry that needs them can never
 //! be sent as it is, and every entry that depends on it would wait forever. The surviving content
 //! is therefore uploaded as a separate file in the recovery folder, with zeros in place of the lost
 //! bytes. It never replaces an intact file: the original file reverts to the server's version.
@@ -20,7 +17,7 @@ use larder_core::{
     ManifestRoot, NodeId, QueuedEntry, Result,
 };
 use larder_device_proto::{
-    Cancel, MAX_FETCH_CHUNKS, MAX_MISSING_QUERY_IDS, MAX_PUSH_ENTRIES, MAX_SOURCES, PushRejection,
+    Cancel, MAX_FETCH_CHUNKS, MAX_MISSING_QUERY_IDS, MAX_PUSH_ENTRIES, PushRejection,
 };
 use larder_policy::push::PushEvent;
 use larder_store::Lease;
@@ -28,17 +25,19 @@ use larder_store::catalog::{OutboxStep, entries};
 use std::collections::HashSet;
 use std::slice;
 
+/// Maximum number of other files in which the server is asked for an entry's missing chunks.
+const MAX_SOURCES: usize = 16;
+
 impl Uploader {
-    /// Sends an entry without uploading its chunks. If `sources` is given, the server does not
-    /// require chunks that a device hosts as part of the files being changed, or as part of the
-    /// files in `sources`.
+    /// Sends an entry without uploading its chunks. With `may_be_hosted`, the server does not
+    /// require the chunks of content that another device hosts, such as a copy of a published file.
     ///
     /// Returns false if the server did not apply the entry because it needs chunks. Returns true if
     /// the entry was applied, or was rejected for another reason and handled accordingly.
     pub(super) fn push_without_chunks(
         &mut self,
         entry: &QueuedEntry,
-        sources: Option<&[NodeId]>,
+        may_be_hosted: bool,
     ) -> Result<bool> {
         if self.mirror.is_blocked(entry)? {
             let reason = Error::unavailable("an earlier change has not been sent yet");
@@ -56,9 +55,11 @@ impl Uploader {
             return Ok(true);
         };
 
-        let response = match sources {
-            Some(sources) => self.mirror.push_hosted(slice::from_ref(&entry), sources)?,
-            None => self.mirror.push(slice::from_ref(&entry))?,
+        let response = if may_be_hosted {
+            self.mirror
+                .push_entries(slice::from_ref(&entry), may_be_hosted)?
+        } else {
+            self.mirror.push(slice::from_ref(&entry))?
         };
         match response.rejected {
             None => {
@@ -81,12 +82,6 @@ impl Uploader {
     /// been lost. Returns false if nothing is lost, in which case the entry can be sent later.
     pub(super) fn salvage(&mut self, entry: &QueuedEntry) -> Result<bool> {
         let sources = self.source_files(entry)?;
-        if !sources.is_empty() {
-            let is_handled = self.push_without_chunks(entry, Some(&sources))?;
-            if is_handled {
-                return Ok(true);
-            }
-        }
 
         // Claim it first, so that later writes are not merged into it.
         let Some(mut entry) = self.mirror.claim(slice::from_ref(entry), &[])?.pop() else {
@@ -320,7 +315,7 @@ impl ChunkUploader {
     /// # Errors
     /// Any error from the server or from `on_chunk`. A single corrupt page on the server causes
     /// `Corrupt`, which says nothing about the other chunks in the request.
-    fn fetch_from_files(
+    pub(super) fn fetch_from_files(
         &self,
         files: &[NodeId],
         mut ids: Vec<ChunkId>,

@@ -29,7 +29,7 @@ impl Uploader {
                 has_blocked_deletion |= self.mirror.store.is_abandoned(entry)?;
                 continue;
             }
-            let is_handled = self.push_without_chunks(entry, None)?;
+            let is_handled = self.push_without_chunks(entry, false)?;
             if is_handled {
                 return Ok(true);
             }
@@ -57,7 +57,7 @@ impl Uploader {
                 && self.is_superseded(&entry)?
                 && !self.mirror.is_blocked(&entry)?
             {
-                self.push_without_chunks(&entry, None)?;
+                self.push_without_chunks(&entry, false)?;
             }
         }
         Ok(self.mirror.queue_state()?.len < before)

@@ -204,12 +204,14 @@ fn remote_content(server: &Server, file: NodeId) -> Option<ManifestRoot> {
         .cloned()
 }
 
-/// Makes `file` device-hosted, so that the server accepts content derived from it without the
-/// `shared` chunks, which no device is currently serving.
+/// Makes `file` device-hosted, so that the server lacks the `shared` chunks, and can serve them only
+/// as part of that file.
 fn make_hosted(server: &Server, file: NodeId, shared: &[ChunkId]) {
-    shared.iter().for_each(|id| _ = server.chunks.lose(id));
     server.missing_chunks.lock().extend(shared);
-    *server.hosted_file.lock() = Some(file);
+    server
+        .chunk_files
+        .lock()
+        .extend(shared.iter().map(|id| (*id, file)));
 }
 
 #[test]
@@ -272,18 +274,50 @@ fn failed_batch_request_does_not_count_as_chunk_loss() {
 }
 
 #[test]
-fn editing_a_hosted_file_does_not_need_its_chunks() {
+fn edit_of_a_hosted_file_is_sent_whole_without_filling_the_cache() {
     let server = Server::new();
     let chunks = Arc::<MemoryChunks>::default();
     let (file, longer, shared) = create_remote_file(&server, &chunks);
     make_hosted(&server, file, &shared);
     let device = Device::new(&server, &chunks);
     device.write(file, &longer);
+    assert_eq!(device.push(), Duration::ZERO, "the upload needs no retry");
+    assert_eq!(*server.missing_chunks.lock(), []);
+    assert_eq!(chunks.missing(&shared).expect("the store works"), shared);
+    assert_eq!(remote_content(&server, file), Some(longer));
+}
+
+#[test]
+fn edit_of_a_hosted_file_waits_for_its_host_and_holds_up_nothing_else() {
+    const STALL_SECS: u32 = 20;
+    let server = Server::new();
+    let chunks = Arc::<MemoryChunks>::default();
+    let (file, longer, shared) = create_remote_file(&server, &chunks);
+    let original = remote_content(&server, file);
+    make_hosted(&server, file, &shared);
+    let device = Device::new(&server, &chunks);
+    let clock = device.clock.clone();
+    *server.chunks.fault.lock() = Some(Box::new(move || {
+        clock.advance(i64::from(STALL_SECS) * larder_core::SECOND_NS);
+        Err(Error::unavailable("the host does not respond"))
+    }));
+    device.write(file, &longer);
+    let other = device.create("other", ManifestRoot::default());
+
+    let started = Instant::now();
+    let mut uploader = device.uploader(started);
+    for step in 0..400 {
+        uploader.step(started + Duration::from_secs(u64::from(step * STALL_SECS)));
+    }
+    drop(uploader);
+    assert_eq!(remote_content(&server, file), original);
     assert_eq!(
-        device.push(),
-        Duration::ZERO,
-        "the upload does not wait for another device"
+        remote_content(&server, other),
+        Some(ManifestRoot::default())
     );
+
+    *server.chunks.fault.lock() = None;
+    device.push();
     assert_eq!(remote_content(&server, file), Some(longer));
 }
 

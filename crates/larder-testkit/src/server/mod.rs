@@ -12,9 +12,7 @@ use larder_device_proto::{
     PushRejection, QuotaSpace, RemoteChange, RemoteProject, RulesRecord, SliceProver, SplitProject,
     StatePage, TreePage,
 };
-use larder_store::catalog::{
-    CatalogFeed, Cursor, NewNode, OutboxEntry, OutboxStep, Unlink, splits,
-};
+use larder_store::catalog::{CatalogFeed, Cursor, NewNode, OutboxEntry, Unlink, splits};
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, CatalogChange, Commit, Durability, KvCatalog, Op};
 use parking_lot::Mutex;
@@ -79,9 +77,6 @@ pub struct Server {
     /// Chunks that are reported as missing until a device uploads them, even though files refer to
     /// them.
     pub missing_chunks: Mutex<Vec<ChunkId>>,
-    /// A file that is hosted by another device. Content derived from it may refer to chunks that
-    /// the server lacks.
-    pub hosted_file: Mutex<Option<NodeId>>,
     /// The files that devices have reported hosting.
     pub hosted_files: Mutex<Vec<HostedFile>>,
     /// Chunks that are served only when requested as part of the given file.
@@ -120,7 +115,6 @@ impl Server {
             created: Mutex::default(),
             chunks: ServedChunks::default(),
             missing_chunks: Mutex::default(),
-            hosted_file: Mutex::default(),
             hosted_files: Mutex::default(),
             chunk_files: Mutex::default(),
             stores_chunks: AtomicBool::new(false),
@@ -525,19 +519,9 @@ impl Origin for Server {
         })
     }
 
-    fn push_hosted(&self, entries: &[OutboxEntry], sources: &[NodeId]) -> Result<PushOutcome> {
+    fn push_hosted(&self, entries: &[OutboxEntry]) -> Result<PushOutcome> {
         let missing = self.missing_chunks.lock().clone();
-        let hosted_file = *self.hosted_file.lock();
-        let is_derived = |step: &OutboxStep| match step {
-            OutboxStep::Content { node, .. } if hosted_file == Some(*node) => true,
-            _ => hosted_file.is_some_and(|file| sources.contains(&file)),
-        };
-        if missing.is_empty()
-            || entries
-                .iter()
-                .flat_map(|entry| &entry.steps)
-                .all(is_derived)
-        {
+        if missing.is_empty() {
             return self.push(entries);
         }
         Ok(PushOutcome {

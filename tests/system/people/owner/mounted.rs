@@ -394,6 +394,7 @@ fn member_can_edit_a_video_while_its_owner_is_offline() {
         .write(true)
         .open(world.file("film"))
         .expect("the video opens");
+    let original_hash = world.video_meta()["hash"].clone();
     // Fetch only the chunks around the edit.
     opened
         .read_exact_at(&mut vec![0; VIDEO_BYTES / 4], 0)
@@ -407,7 +408,13 @@ fn member_can_edit_a_video_while_its_owner_is_offline() {
         .write_all_at(EDIT, MIB)
         .expect("the video is writable");
     drop(opened);
-    push(&world.member);
+    let status = || world.member.json(&["status"], 60).to_string();
+    assert!(
+        eventually(|| status().contains("has to be fetched first")),
+        "{}",
+        status()
+    );
+    assert_eq!(world.video_meta()["hash"], original_hash);
     let rejected = world
         .server
         .client()
@@ -422,15 +429,15 @@ fn member_can_edit_a_video_while_its_owner_is_offline() {
         .find(|name| name.starts_with("Recovered"));
     assert_eq!(recovered, None);
 
-    // Once the owner is back, the server completes the changed file. The owner keeps the old
-    // version.
+    // Once the owner is back, the server gets the whole file. The owner keeps the old version.
     let publisher = world.publish(&folder);
-    let is_complete = || world.video_meta()["residency"] == "available";
     assert!(
-        within(Duration::from_secs(TIMEOUT_SECS), is_complete),
+        eventually(|| world.video_meta()["hash"] != original_hash),
         "{}",
-        world.video_meta()
+        status()
     );
+    assert_eq!(world.video_meta()["residency"], "available");
+    push(&world.member);
     drop(publisher);
     assert!(fs::read(folder.join("film")).expect("the file is read") == video);
     let mut changed = video;

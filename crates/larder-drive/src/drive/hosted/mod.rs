@@ -15,16 +15,12 @@ mod claims;
 
 pub use availability::AvailabilityEstimator;
 
-use super::tree::is_concurrent_change;
+use crate::DriveDeps;
 use crate::fetch::{self, ChunkSource, Chunks, Fetcher, MissingChunks};
-use crate::{DriveDeps, retry_on_conflict};
 use bytes::Bytes;
-use larder_core::{
-    ChunkId, KeepHosted, ManifestRoot, Node, NodeId, PageWalk, Result, chunker, existing, stop,
-};
-use larder_policy::plan::Priority;
-use larder_store::catalog::{HostDevice, HostedContent, MAX_HOSTS};
-use larder_store::{Commit, Durability, HostedCache, Lease, Op};
+use larder_core::{ChunkId, KeepHosted, ManifestRoot, Node, NodeId, PageWalk, Result, chunker};
+use larder_store::catalog::HostedContent;
+use larder_store::{HostedCache, Lease};
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,9 +29,8 @@ use std::time::Duration;
 
 /// Deadline for a read that waits for a device, allowing time for the device's client to restart.
 const READ_DEADLINE: Duration = Duration::from_secs(30);
-/// How long the server keeps trying to fetch the rest of a modified file. Devices may be off over a
-/// weekend.
-const REMAINDER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Number of chunks that are requested at once for a file that is being changed, about 8 MiB.
+const STORE_BATCH_CHUNKS: usize = 32;
 /// The length in bytes to assume when requesting a chunk of which only the id is known.
 const ASSUMED_CHUNK_BYTES: u32 = chunker::AVG_BYTES as u32;
 /// Number of chunks to read ahead in a folder that is shown in place, about 2 MiB. A local disk
@@ -237,7 +232,7 @@ impl HostedContents {
     /// Index errors; `Corrupt` for an invalid manifest; `Unavailable` if this thread's work was
     /// canceled.
     pub fn is_incomplete(&self, root: &ManifestRoot) -> Result<bool> {
-        self.has_missing_chunks(root, PageWalk::default(), None, &|_| true)
+        self.has_missing_chunks(root, &|_| true)
     }
 
     /// Returns true if part of the content is neither local nor, as far as is known, in any
@@ -250,19 +245,14 @@ impl HostedContents {
             self.fetcher()
                 .is_some_and(|fetcher| fetcher.source().are_cached_on_devices(ids))
         };
-        self.has_missing_chunks(root, PageWalk::default(), None, &|missing| {
-            !has_copies(missing)
-        })
+        self.has_missing_chunks(root, &|missing| !has_copies(missing))
     }
 
-    /// Like [`HostedContents::is_incomplete`], but ignores the manifest pages that the walk `pages`
-    /// skips. If `lease` is given, it is extended to all local chunks of the content. A batch of
-    /// missing chunks is ignored unless `is_relevant` returns true for it.
+    /// Like [`HostedContents::is_incomplete`], but ignores a batch of missing chunks unless
+    /// `is_relevant` returns true for it.
     fn has_missing_chunks(
         &self,
         root: &ManifestRoot,
-        mut pages: PageWalk,
-        lease: Option<&Lease>,
         is_relevant: &dyn Fn(&[ChunkId]) -> bool,
     ) -> Result<bool> {
         let found_missing = Cell::new(false);
@@ -274,22 +264,17 @@ impl HostedContents {
             Ok(body)
         };
 
-        pages.visit(root, read, |extents, _| {
+        PageWalk::default().visit(root, read, |extents, _| {
             let ids: Vec<ChunkId> = extents
                 .iter()
                 .map(|extent| extent.id)
                 .filter(|id| !id.is_hole())
                 .collect();
-            if let Some(lease) = lease {
-                // Lease before the lookup, so that chunks found to be present stay present.
-                ids.iter().for_each(|id| lease.protect(id));
-            }
             if !found_missing.get() {
                 let missing = self.deps.chunks.missing(&ids)?;
                 found_missing.set(!missing.is_empty() && is_relevant(&missing));
             }
-            // One missing chunk answers the question, but a lease has to cover every chunk.
-            let should_continue = lease.is_some() || !found_missing.get();
+            let should_continue = !found_missing.get();
             Ok(should_continue)
         })?;
         Ok(found_missing.get())
@@ -355,84 +340,31 @@ impl HostedContents {
         true
     }
 
-    /// Returns the record of a file's current content, or else of its newest device-hosted version.
-    /// Returns `None` if there is no such record or the file no longer exists.
-    pub fn newest_record(&self, file: NodeId) -> Result<Option<HostedContent>> {
-        Ok(existing(HostedContent::read_for_file(&*self.deps.catalog, file))?.flatten())
-    }
-
-    /// Allows commits to reference `root`, which was derived from device-hosted content and has
-    /// chunks that only the host devices have. The first such commit requests the missing chunks.
+    /// Fetches and stores the chunks `ids` of the published `file`, so that other content may
+    /// reference them while `lease` lasts. The hosts know nothing of such content, and garbage
+    /// collection assumes that the project possesses all of its chunks.
     ///
-    /// Does nothing if the content is fully local, already has a record, or has no host devices.
-    /// `hosts` is called only if needed.
-    pub fn register_derived(
-        &self,
-        root: &ManifestRoot,
-        hosts: impl Fn() -> Result<Vec<HostDevice>>,
-    ) -> Result<()> {
-        // Scanning a large file can outlast the client's timeout. Finish the scan anyway, or every
-        // retry would start over.
-        if !self.is_enabled() || !stop::finish(|| self.is_incomplete(root))? {
-            return Ok(());
-        }
-
-        retry_on_conflict(is_concurrent_change, || {
-            let (existing_record, precondition) =
-                HostedContent::read_with_precondition(&*self.deps.catalog, root)?;
-            if existing_record.is_some() {
-                return Ok(());
-            }
-            let mut hosts = hosts()?;
-            if hosts.is_empty() {
-                return Ok(());
-            }
-            hosts.truncate(MAX_HOSTS);
-
-            let record = HostedContent {
-                is_derived: true,
-                ..HostedContent::new(self.deps.clock.now(), KeepHosted::Always, hosts)
-            };
-            let commit = Commit {
-                at: record.last_referenced_at,
-                op_id: None,
-                preconditions: vec![precondition],
-                ops: vec![record.to_op(root)],
-                durability: Durability::Process,
-            };
-            self.deps.catalog.commit(commit).map(drop)
-        })
-    }
-
-    /// Fetches and stores the missing chunks of files that were modified on the server, and of
-    /// their copies. The host devices do not know about the modification and may drop those chunks.
-    /// Runs in the background, and gives up if no host device is reachable for a week.
-    fn fetch_remainder(&self, files: &[NodeId]) {
-        if files.is_empty() {
-            return;
-        }
+    /// # Errors
+    /// `Unavailable` if no host sends the chunks in time; store errors.
+    pub(crate) fn store_chunks(&self, file: NodeId, ids: &[ChunkId], lease: &Lease) -> Result<()> {
         let Some(fetcher) = self.fetcher() else {
-            return;
+            return Ok(());
         };
-        if let Err(error) =
-            fetcher.request_without_scan(files, lowest_priority(), REMAINDER_TIMEOUT)
-        {
-            tracing::warn!(
-                files = files.len(),
-                %error,
-                "failed to request the remaining chunks of modified files"
-            );
+        // Lease before the lookup, so that cached chunks stay present.
+        for id in ids {
+            lease.protect(id);
         }
-    }
 
-    /// Returns the operation that persists the request made by `fetch_remainder`, so that it
-    /// survives a restart.
-    fn remainder_request_op(&self, file: NodeId) -> Option<Op> {
-        self.fetcher()
-            .map(|fetcher| fetcher.request_op(file, lowest_priority(), REMAINDER_TIMEOUT))
+        let mut missing = self.deps.chunks.missing(ids)?;
+        let mut seen = HashSet::new();
+        missing.retain(|id| seen.insert(*id));
+        for batch in missing.chunks(STORE_BATCH_CHUNKS) {
+            self.check_chunks(file, batch)?;
+            let chunks = batch.iter().map(|id| (*id, ASSUMED_CHUNK_BYTES)).collect();
+            for (id, body) in fetcher.wait_for(MissingChunks::new(file, chunks))? {
+                self.deps.chunks.put(lease, &id, &body)?;
+            }
+        }
+        Ok(())
     }
-}
-
-fn lowest_priority() -> Priority {
-    Priority::new(1).expect("1 is the lowest priority")
 }

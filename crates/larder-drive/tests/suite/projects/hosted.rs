@@ -2,17 +2,15 @@
 
 use super::{ROOT, SECOND, Server, name, read};
 use larder_core::{
-    ChunkId, DrivePath, Error, ErrorKind, KeepHosted, ManifestRoot, NodeId, ProjectNumber, Result,
-    Stop, Timestamp,
+    ChunkId, DrivePath, Error, ErrorKind, KeepHosted, NodeId, Result, Stop, Timestamp,
 };
 use larder_device_proto::{Cancel, ChunkCallback};
-use larder_drive::{ChunkSource, CommitEvent, CopyDepth, RestorePoint, WriteTarget};
-use larder_store::catalog::{HostDevice, HostedContent, RawTable};
-use larder_store::{Durability, Op, ProjectStore};
+use larder_drive::{ChunkSource, CopyDepth, RestorePoint, WriteTarget};
+use larder_store::catalog::{HostDevice, HostedContent};
+use larder_store::{Durability, ProjectStore};
 use larder_testkit::{Random, million};
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A chunk source whose host devices are all unreachable.
 struct UnreachableSource;
@@ -228,65 +226,4 @@ fn large_file_is_committed_even_if_the_client_disconnects() {
     stop.set();
     stop.scope(|| content.publish(&server.actor, target, Vec::new()))
         .expect("the commit is made");
-}
-
-#[test]
-fn edit_and_its_fetch_request_commit_atomically() {
-    let server = Server::new();
-    let home = &server.home;
-    let [video, more] = ["film", "more"].map(|name| {
-        server
-            .put(home, (ROOT, name), name.as_bytes())
-            .expect("the content is stored")
-    });
-    mark_hosted(&server, video, &["laptop"]);
-    let [old, new] = [video, more].map(|id| {
-        home.node(id)
-            .expect("the node exists")
-            .manifest_root()
-            .expect("the node is a file")
-            .clone()
-    });
-    // From here on, only the device has the content of `video`.
-    server
-        .chunks
-        .sweep(|id| new.extents.iter().any(|extent| extent.id == *id));
-    let size_bytes = old.size_bytes + new.size_bytes;
-    let extents = [old.extents, new.extents].concat();
-    let root = ManifestRoot {
-        size_bytes,
-        allocated_bytes: size_bytes,
-        depth: 0,
-        extents,
-    };
-
-    let now = server.clock.now();
-    let catalog = server
-        .projects
-        .catalog(ProjectNumber::HOME, now)
-        .expect("the catalog opens");
-    let is_requested = Arc::new(AtomicBool::new(false));
-    let is_requested_in_callback = is_requested.clone();
-    // This callback runs right after the commit, before any later commit could add the fetch
-    // request.
-    let on_commit = move |event: &CommitEvent<'_>| {
-        let request = catalog
-            .record(RawTable::Fetches, &video.0.to_be_bytes())
-            .expect("the index lookup succeeds");
-        is_requested_in_callback.fetch_or(
-            !event.changes.is_empty() && request.is_some(),
-            Ordering::Relaxed,
-        );
-    };
-    let _subscription = home.subscribers().subscribe(Box::new(on_commit), None);
-    let edit = Op::SetContent {
-        node: video,
-        root,
-        mtime: Timestamp(1),
-        interim: None,
-        base: None,
-    };
-    home.commit(&server.actor, Vec::new(), vec![edit], Durability::Process)
-        .expect("the edit is committed");
-    assert!(is_requested.load(Ordering::Relaxed));
 }
