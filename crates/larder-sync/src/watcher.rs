@@ -155,7 +155,7 @@ impl FolderWatcher {
     }
 
     /// Returns true if some folders could not be watched, usually because of a system limit.
-    pub fn is_limited(&self) -> bool {
+    pub(crate) fn is_limited(&self) -> bool {
         *self.is_limited.lock()
     }
 

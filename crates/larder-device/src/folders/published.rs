@@ -7,10 +7,11 @@ use larder_core::{ChunkId, DrivePath, Error, Result};
 use larder_policy::folder_sync::MaxDelete;
 use larder_policy::retry::MAX_SYNC_DELAY;
 use larder_policy::{Direction, Retry};
-use larder_sync::{ChangedFolders, PublishScanner, PublishSettings};
+use larder_sync::PublishSettings;
+use larder_sync::folder::{ScanSchedule, Wakeup};
 use larder_system::random;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How often to check whether the changes that a scan has found have been sent.
 const SENDING_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -70,7 +71,7 @@ pub(super) fn run(
     mirrors.announce(session);
     drop(mirrors);
 
-    let mut changed = ChangedFolders::All;
+    let mut schedule = scanner.schedule();
     let mut retry = Retry::new(MAX_SYNC_DELAY);
     while !runner.is_stopped() {
         runner.begin_run();
@@ -80,22 +81,25 @@ pub(super) fn run(
             return Err(Error::unavailable("this machine has logged in again"));
         }
 
-        let scanned = check_writable(session).and_then(|()| scanner.scan(&changed));
+        let scanned = schedule.scan(|changed| {
+            check_writable(session)?;
+            scanner.scan(&changed)
+        });
         if options.max_delete.is_some() && !scanned.as_ref().is_err_and(Error::is_transient) {
             on_scanned(folder)?;
         }
 
-        changed = match scanned {
+        match scanned {
             Ok(()) => {
                 retry.succeeded();
-                wait_for_changes(env, runner, session, &scanner)?
+                wait_for_changes(env, runner, session, &mut schedule)?;
             }
             Err(error) => {
                 runner.end_run(Outcome::from(&error));
-                scanner.changes().wait(retry.next_delay(random::jitter()));
-                ChangedFolders::All
+                schedule.request_full_scan();
+                schedule.wait(retry.next_delay(random::jitter()));
             }
-        };
+        }
     }
     Ok(())
 }
@@ -105,17 +109,14 @@ fn wait_for_changes(
     env: &FolderEnv,
     runner: &Runner,
     session: &RemoteSession,
-    scanner: &PublishScanner,
-) -> Result<ChangedFolders> {
-    let full_scan_at = Instant::now() + scanner.full_scan_interval();
-    while !runner.is_stopped()
-        && let Some(remaining) = full_scan_at.checked_duration_since(Instant::now())
-    {
+    schedule: &mut ScanSchedule<'_>,
+) -> Result<()> {
+    while !runner.is_stopped() {
         let status = session.pusher.status()?;
         let (outcome, timeout) = if status.entries == 0 {
-            (Outcome::UpToDate, remaining)
+            (Outcome::UpToDate, Duration::MAX)
         } else if let Some(hold) = env.limiter.gate().hold(Direction::Up, false) {
-            (Outcome::from(&hold.error()), remaining)
+            (Outcome::from(&hold.error()), Duration::MAX)
         } else if status.is_held {
             let reason = "`larder push` lists the changes from before the last login";
             (Outcome::Paused(reason.to_owned()), STALLED_CHECK_INTERVAL)
@@ -126,11 +127,11 @@ fn wait_for_changes(
         };
         runner.end_run(outcome);
 
-        if let Some(changed) = scanner.changes().wait(timeout) {
-            return Ok(changed);
+        if schedule.wait(timeout) != Wakeup::Timeout {
+            break;
         }
     }
-    Ok(ChangedFolders::All)
+    Ok(())
 }
 
 fn login_hash(env: &FolderEnv) -> Result<ChunkId> {

@@ -7,8 +7,9 @@ use super::runner::{EventSink, FolderEnv, Outcome, RunEvent, Runner, Trigger, st
 use larder_core::{Error, Result};
 use larder_policy::Retry;
 use larder_policy::retry::MAX_SYNC_DELAY;
-use larder_sync::ChangedFolders;
-use larder_sync::folder::{FolderSync, SyncSummary, TIMES_DELAY};
+use larder_sync::folder::{
+    FolderSync, ScanIntervals, ScanSchedule, SyncSummary, TIMES_DELAY, Wakeup,
+};
 use larder_system::clock::tick;
 use larder_system::random;
 use std::collections::BTreeSet;
@@ -20,6 +21,12 @@ pub(super) const QUIET_PERIOD: Duration = Duration::from_millis(800);
 const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(600);
 /// Interval between full scans if some folders cannot be watched.
 const UNWATCHED_SCAN_INTERVAL: Duration = Duration::from_secs(30);
+const SCAN_INTERVALS: ScanIntervals = ScanIntervals {
+    local: FULL_SCAN_INTERVAL,
+    remote: FULL_SCAN_INTERVAL,
+    unwatched: UNWATCHED_SCAN_INTERVAL,
+    mount_check: Duration::MAX,
+};
 /// Maximum time by which a file that is being written delays the next run.
 const MAX_BUSY_DELAY: Duration = Duration::from_secs(4);
 
@@ -59,24 +66,23 @@ pub(super) fn run(
         transferring: BTreeSet::new(),
         error_text: String::new(),
     };
-    let mut reported_changes = Some(ChangedFolders::All);
-    let mut last_full_scan = tick();
+    let mut schedule = ScanSchedule::new(watcher, local, SCAN_INTERVALS);
+    let mut wakeup = Wakeup::FullScan;
 
     while !runner.is_stopped() {
-        let has_reported_changes = reported_changes.is_some();
         let is_requested = runner.begin_run();
         if is_requested {
-            reported_changes = Some(ChangedFolders::All);
+            schedule.request_full_scan();
         }
-        let changed = reported_changes.unwrap_or(ChangedFolders::Some(BTreeSet::new()));
-        let is_full_scan = changed == ChangedFolders::All;
         // Starting again also replaces the watches, which a mount would have left behind.
         env.check_location(local)?;
-        let outcome = sync.run(changed, &|progress| {
-            runner.record_step(progress);
-            if is_first {
-                sink(RunEvent::Progress(progress.clone()));
-            }
+        let outcome = schedule.scan(|changed| {
+            sync.run(changed, &|progress| {
+                runner.record_step(progress);
+                if is_first {
+                    sink(RunEvent::Progress(progress.clone()));
+                }
+            })
         });
         let has_moved = runner.record_remote_path(&sync.remote_path(), sink);
         if has_moved && runner.trigger == Trigger::Change {
@@ -88,17 +94,9 @@ pub(super) fn run(
             Ok(summary) => runner.end_sync(summary),
             Err(error) => runner.end_run(Outcome::from(error)),
         }
-        if is_full_scan {
-            last_full_scan = tick();
-        }
 
-        let period = if watcher.is_limited() {
-            UNWATCHED_SCAN_INTERVAL
-        } else {
-            FULL_SCAN_INTERVAL
-        };
         // The delay before the next run if no changes arrive.
-        let mut pause = period.saturating_sub(tick().since(last_full_scan));
+        let mut pause = Duration::MAX;
         let has_failed = outcome.is_err();
         // The minimum delay before the next run, even if changes arrive.
         let min_delay = match outcome {
@@ -118,7 +116,7 @@ pub(super) fn run(
 
                 is_first = false;
                 retry.succeeded();
-                delay_after_run(&mut busy_backoff, &summary, has_reported_changes)
+                delay_after_run(&mut busy_backoff, &summary, wakeup != Wakeup::Timeout)
             }
             // The runner is woken when the hold ends.
             Err(error) if error.is_held() => Duration::ZERO,
@@ -156,12 +154,9 @@ pub(super) fn run(
         }
 
         watcher.changes().pause(min_delay);
-        reported_changes = watcher.changes().wait(pause.saturating_sub(min_delay));
-        if reported_changes.is_some() {
+        wakeup = schedule.wait(pause.saturating_sub(min_delay));
+        if wakeup == Wakeup::Changes {
             deferred_retry_delay = QUIET_PERIOD;
-        }
-        if tick().since(last_full_scan) >= period {
-            reported_changes = Some(ChangedFolders::All);
         }
     }
     Err(stopped_error())

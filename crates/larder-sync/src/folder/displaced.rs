@@ -8,6 +8,7 @@ use super::entry::is_known_id;
 use super::filter::Filter;
 use super::in_use::separates_journal;
 use super::root::LocalRoot;
+use super::scanner::{Arrivals, parked_name};
 use larder_core::{Name, NodeId, Result};
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, below, join, name, parent, rebase};
@@ -15,7 +16,6 @@ use larder_policy::folder_sync::{
     CommonState, Item, ItemContent, ItemId, Row, Rows, SideState, SyncAction, TreePath,
     detect_renames,
 };
-use larder_store::catalog::is_backup_name;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The maximum number of names that are tried for a parked item.
@@ -23,11 +23,6 @@ const MAX_PARKING_NAMES: usize = 8;
 
 /// The displaced items by their path in the common state, each with its new local path, if any.
 pub(super) struct Displaced(BTreeMap<TreePath, Option<TreePath>>);
-
-/// Returns the name under which `node` is parked when it has to give up `name`.
-pub(crate) fn parked_name(name: &Name, node: NodeId) -> Result<Name> {
-    name.with_label(&format!("replaced {:x}", node.0))
-}
 
 /// Returns the path at which the `node` at `path` is parked. If an earlier run has left files under
 /// the usual name, the label is repeated.
@@ -76,7 +71,7 @@ impl Displaced {
                 continue;
             }
 
-            let moved_to = arrivals.get(&base.local.id).copied();
+            let moved_to = arrivals.path_of(base.local.id);
             let is_displaced = match (base.remote.content.is_folder(), moved_to) {
                 (true, Some(_)) => true,
                 (true, None) => {
@@ -92,8 +87,7 @@ impl Displaced {
                     row.content(Side::Local).is_none_or(ItemContent::is_folder)
                         && !has_untouched_file
                 }
-                (false, Some(to)) => !is_backup_path(to, path),
-                (false, None) => false,
+                (false, _) => arrivals.is_renamed(base.local.id, path),
             };
             if is_displaced {
                 displaced.insert(path.clone(), moved_to.cloned());
@@ -299,22 +293,14 @@ fn carry_over(rows: &Rows) -> Vec<SyncAction> {
     actions
 }
 
-/// Returns the paths of the local items that are new at their paths.
-pub(super) fn local_arrivals(rows: &Rows) -> HashMap<ItemId, &TreePath> {
-    let mut arrivals = HashMap::new();
+/// Returns the local items that are new at their paths.
+pub(super) fn local_arrivals(rows: &Rows) -> Arrivals<'_> {
+    let mut arrivals = Arrivals::default();
     for (path, row) in rows {
         let id = row.change_token.id;
-        if is_known_id(id) && row.base.as_ref().is_none_or(|base| base.local.id != id) {
+        if row.base.as_ref().is_none_or(|base| base.local.id != id) {
             arrivals.insert(id, path);
         }
     }
     arrivals
-}
-
-/// Returns true if editors use the name of `path` for a previous version of `original`.
-pub(super) fn is_backup_path(path: &[u8], original: &[u8]) -> bool {
-    match (Name::new(name(path)), Name::new(name(original))) {
-        (Ok(name), Ok(original)) => is_backup_name(&name, &original),
-        _ => false,
-    }
 }

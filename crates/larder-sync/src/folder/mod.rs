@@ -17,6 +17,7 @@
 //! - `journal` stores the last common state, and `conflicts` records files changed on both sides.
 //!   `shared_conflicts` exchanges those records with other devices.
 //!   `names` handles name collisions on case-insensitive or normalizing file systems.
+//! - `scanner` reads local folders for `scan` and `tree`, and schedules the scans.
 //! - `tree` lists published folders, and `upload` copies files to the server once, for
 //!   `larder copy`. `originals` verifies and deletes the local files of a move.
 //!
@@ -27,7 +28,7 @@ mod collisions;
 mod conflicts;
 mod content;
 mod databases;
-pub(crate) mod displaced;
+mod displaced;
 mod entry;
 pub(crate) mod filter;
 mod in_use;
@@ -46,6 +47,7 @@ mod root;
 mod round;
 mod run;
 mod scan;
+pub(crate) mod scanner;
 pub(crate) mod selection;
 mod send;
 mod shared_conflicts;
@@ -68,6 +70,7 @@ pub use preview::Preview;
 pub use remote::list_tree;
 pub use root::{MARKER_FILE, TRASH};
 pub use run::FolderSync;
+pub use scanner::{ScanIntervals, ScanSchedule, Wakeup};
 pub use summary::SyncSummary;
 pub use times::TIMES_DELAY;
 pub use upload::{Upload, UploadDeps, UploadEvent};

@@ -16,7 +16,7 @@ use super::published;
 use super::remote::{RemoteState, RemoteTree};
 use super::root::{LocalRoot, MARKER_FILE};
 use super::round::Round;
-use super::scan::{Scan, Scanner};
+use super::scan::{Scan, SyncScanner};
 use super::shared_conflicts::update_server_conflicts;
 use super::summary::{RunTracker, SyncSummary, display_path};
 use super::times::TimesDelay;
@@ -605,7 +605,7 @@ impl FolderSync {
         tracker: &RunTracker<'_>,
     ) -> Result<Scan> {
         let watcher = self.watcher.get();
-        let scanner = Scanner {
+        let scanner = SyncScanner {
             root,
             journal,
             filter,

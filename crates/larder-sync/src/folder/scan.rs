@@ -1,4 +1,4 @@
-//! Compares the local folder with the last common state, reading only names and metadata.
+//! Turns the scanner's findings into differences from the last common state.
 //!
 //! A folder for which the watcher reported no change is assumed to be unchanged. Later scans
 //! therefore read only the reported folders, and the folders that still had differences.
@@ -7,11 +7,12 @@ use super::entry::{EntryStat, LocalEntry, is_known_id};
 use super::filter::{Filter, is_internal};
 use super::journal::Journal;
 use super::root::{CrossFolderChange, LocalRoot};
+use super::scanner::{Descend, Finding, Scanner};
 use crate::parallel::walk_levels;
 use crate::watcher::{ChangedFolders, FolderWatcher};
 use larder_core::{Error, NodeId, Result, Timestamp};
 use larder_policy::conflict::Side;
-use larder_policy::folder_sync::path::{join, name, parent};
+use larder_policy::folder_sync::path::{join, parent};
 use larder_policy::folder_sync::{
     ChangeToken, CommonState, ItemId, RealNames, SideState, TreePath,
 };
@@ -55,7 +56,7 @@ pub(super) struct Scan {
 }
 
 /// The inputs of a scan.
-pub(super) struct Scanner<'a> {
+pub(super) struct SyncScanner<'a> {
     pub(super) root: &'a LocalRoot,
     pub(super) journal: &'a Journal,
     pub(super) filter: &'a Filter,
@@ -78,15 +79,7 @@ enum Subfolder {
     Changed,
 }
 
-/// Which subfolders a visit to a folder descends into.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Descend {
-    All,
-    /// Only the subfolders that are new, have changed, or were not being watched.
-    AsNeeded,
-}
-
-impl Scanner<'_> {
+impl SyncScanner<'_> {
     /// Scans the changed folders and any new folders inside them. Falls back to a full scan on
     /// finding a change that may affect other folders, unless an earlier scan in this run already
     /// found that change.
@@ -154,19 +147,8 @@ impl Scanner<'_> {
         self.root
             .top_folder()
             .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
-        let start_folders = match changed {
-            ChangedFolders::All => vec![(TreePath::new(), Descend::All)],
-            ChangedFolders::Some(folders) => {
-                let paths = folders
-                    .iter()
-                    .filter_map(|folder| self.root.to_tree_path(folder));
-                // New folders are found through their parent, which has also changed.
-                paths
-                    .filter(|path| self.is_known_folder(path))
-                    .map(|path| (path, Descend::AsNeeded))
-                    .collect()
-            }
-        };
+        let mut start_folders = self.scanner().start_folders(changed);
+        start_folders.retain(|(path, _)| self.is_known_folder(path));
 
         let folder_scans = walk_levels(start_folders, |(folder, descend): (TreePath, Descend)| {
             let (subfolders, mut folder_scan) = self.visit(&folder, descend);
@@ -215,23 +197,20 @@ impl Scanner<'_> {
         folder.is_empty() || base.is_some_and(|base| base.remote.content.is_folder())
     }
 
-    /// Watches a folder. Returns true if it was not already watched, in which case changes below it
-    /// may have been missed.
-    fn watch(&self, folder: &[u8]) -> bool {
-        let Some(watcher) = self.watcher else {
-            return false;
-        };
-        watcher.watch(&self.root.absolute(folder))
+    fn scanner(&self) -> Scanner<'_> {
+        Scanner {
+            root: self.root,
+            filter: self.filter,
+            watcher: self.watcher,
+        }
     }
 
     /// Compares the entries of a folder, and returns the subfolders to visit next.
     fn visit(&self, folder: &[u8], descend: Descend) -> (Vec<(TreePath, Descend)>, Scan) {
         let mut scan = Scan::default();
-        // Watch before reading, so that no change is missed.
-        let is_newly_watched = self.watch(folder);
-        let recursive = descend == Descend::All || is_newly_watched;
-        let (dir, names) = match self.root.names(folder) {
-            Ok(listed) => listed,
+        let scanner = self.scanner();
+        let mut listing = match scanner.list(folder) {
+            Ok(listing) => listing,
             // The items that a mount hides must not count as deleted.
             Err(e) if e.kind() == std::io::ErrorKind::CrossesDevices => return (Vec::new(), scan),
             Err(e) => {
@@ -239,73 +218,43 @@ impl Scanner<'_> {
                 return (Vec::new(), scan);
             }
         };
-        let Ok(stat) = EntryStat::read(&dir) else {
-            return (Vec::new(), scan);
-        };
+        let recursive = descend == Descend::All || listing.is_newly_watched;
         let base = self.journal.synced(folder);
-        self.compare_time(&|| folder.to_vec(), base, &stat, &mut scan);
+        self.compare_time(&|| folder.to_vec(), base, &listing.stat, &mut scan);
 
-        let RealNames { by_alias, freed } = self.real_names(folder, &names);
+        let RealNames { by_alias, freed } = self.real_names(folder, &listing.names);
+        listing.by_alias = by_alias;
         scan.freed_aliases = freed;
 
-        // Each listed entry takes its common state out of this list, which leaves the missing ones.
-        let mut base_entries: Vec<_> = self
-            .journal
-            .entries(folder)
-            .into_iter()
-            .map(|(name, base)| (name, Some(base)))
-            .collect();
         let mut folders = Vec::new();
-        let mut entry = LocalEntry {
-            folder: dir,
-            name: Vec::new(),
-        };
-        for listed in names {
-            entry.name = listed;
-            let real_name = by_alias.get(&entry.name).unwrap_or(&entry.name);
-            let index = base_entries.binary_search_by(|(name, _)| (*name).cmp(&real_name[..]));
-            let base = match index {
-                Ok(index) => base_entries[index].1.take(),
-                Err(_) => None,
-            };
-
-            let path = || join(folder, real_name);
-            let should_visit = match self.compare(&entry, &path, base, &mut scan) {
-                None => false,
-                Some(Subfolder::Changed) => true,
-                Some(Subfolder::Unchanged) if recursive => true,
-                // If the subfolder was not watched until now, changes in it may have been missed.
-                Some(Subfolder::Unchanged) => self.watch(&path()),
-            };
-            if should_visit {
-                folders.push((path(), Descend::All));
+        let baseline = self.journal.entries(folder);
+        // The journal has already forgotten the items that new patterns exclude.
+        let is_included = |base: &&CommonState, stat: &EntryStat| is_same_item(base, stat);
+        scanner.compare(listing, baseline, is_included, |name, finding| {
+            let path = || join(folder, name);
+            match finding {
+                Finding::Present(entry, stat, base) => {
+                    let should_visit = match self.compare(entry, stat, &path, base, &mut scan) {
+                        None => false,
+                        Some(Subfolder::Changed) => true,
+                        Some(Subfolder::Unchanged) if recursive => true,
+                        Some(Subfolder::Unchanged) => scanner.watch(&path()),
+                    };
+                    if should_visit {
+                        folders.push((path(), Descend::All));
+                    }
+                }
+                Finding::Gone(_) => {
+                    self.record_gone_below(&path(), &mut scan);
+                    scan.changes
+                        .push((path(), SideState::Gone, ChangeToken::default()));
+                }
+                Finding::Excluded(_) if is_internal(name) => {}
+                Finding::Excluded(_) => scan.excluded_count += 1,
+                Finding::MountPoint => _ = scan.mount_points.insert(path()),
+                Finding::Unreadable(e) => scan.record_unreadable(path(), e),
             }
-        }
-
-        // A file that is replaced during the listing may be missing from that listing, but must not
-        // count as deleted. If a missing name exists after all, list the folder again, and leave
-        // the names that have reappeared to a later scan.
-        let listed_as =
-            |real_name: &[u8]| name(&self.root.disk_path(&join(folder, real_name))).to_vec();
-        let mut gone: Vec<&[u8]> = base_entries
-            .into_iter()
-            .filter(|(_, base)| base.is_some())
-            .map(|(name, _)| name)
-            .collect();
-        let has_reappeared = gone
-            .iter()
-            .any(|real_name| EntryStat::read_at(&entry.folder, &listed_as(real_name)).is_ok());
-        if has_reappeared && let Ok((_, names)) = self.root.names(folder) {
-            let names: HashSet<Vec<u8>> = names.into_iter().collect();
-            gone.retain(|real_name| !names.contains(&listed_as(real_name)));
-        }
-
-        for name in gone {
-            let path = join(folder, name);
-            self.record_gone_below(&path, &mut scan);
-            scan.changes
-                .push((path, SideState::Gone, ChangeToken::default()));
-        }
+        });
         (folders, scan)
     }
 
@@ -338,38 +287,13 @@ impl Scanner<'_> {
     fn compare(
         &self,
         entry: &LocalEntry,
+        stat: EntryStat,
         path: &dyn Fn() -> TreePath,
         base: Option<&CommonState>,
         scan: &mut Scan,
     ) -> Option<Subfolder> {
-        let stat = match entry.stat() {
-            Ok(stat) if self.root.is_same_file_system(&stat) => stat,
-            Ok(stat) => {
-                let is_folder = stat.kind == FileType::Directory;
-                if self.filter.excludes(&path(), is_folder) {
-                    scan.excluded_count += 1;
-                } else {
-                    scan.mount_points.insert(path());
-                }
-                return None;
-            }
-            Err(e) => {
-                scan.record_unreadable(path(), e);
-                return None;
-            }
-        };
-
         let is_folder = stat.kind == FileType::Directory;
         let was_folder = base.is_some_and(|base| base.remote.content.is_folder());
-        let is_new = base.is_none_or(|base| base.local.id != stat.change_token.id)
-            || was_folder != is_folder;
-        if is_new && self.filter.excludes_local(&path(), &stat) {
-            if !is_internal(&entry.name) {
-                scan.excluded_count += 1;
-            }
-            return None;
-        }
-
         if is_folder {
             self.compare_time(path, base, &stat, scan);
         }
@@ -381,7 +305,7 @@ impl Scanner<'_> {
             if is_known_id(stat.change_token.id) {
                 scan.busy_ids.insert(stat.change_token.id);
             }
-            if is_new {
+            if base.is_none_or(|base| !is_same_item(base, &stat)) {
                 // The file's id may show that another file was displaced.
                 scan.changes
                     .push((path(), SideState::Unknown, stat.change_token));
@@ -478,6 +402,12 @@ impl Scan {
     }
 }
 
+/// Returns true if `stat` has the id and the kind of the synced item.
+fn is_same_item(base: &CommonState, stat: &EntryStat) -> bool {
+    base.local.id == stat.change_token.id
+        && base.remote.content.is_folder() == (stat.kind == FileType::Directory)
+}
+
 /// Returns the distance between two times, regardless of their order.
 fn time_between(one: Timestamp, other: Timestamp) -> Duration {
     Duration::from_nanos(one.0.abs_diff(other.0))
@@ -504,7 +434,7 @@ mod tests {
             .expect("the folder opens");
         let filter =
             Filter::read(local.path(), "", &crate::folder::OwnFiles::new([])).expect("no patterns");
-        let scanner = Scanner {
+        let scanner = SyncScanner {
             root: &root,
             journal: &journal,
             filter: &filter,

@@ -1,19 +1,18 @@
-//! Lists and reads a published folder. Symlinks are not followed, and other file systems are
-//! skipped because they may be Larder's own mounts.
+//! Lists and reads a published folder.
 
-use super::entry::{self, EntryStat, is_known_id};
+use super::entry::EntryStat;
 use super::filter::{Filter, IGNORE_FILE};
 use super::root::LocalRoot;
+use super::scanner::{Finding, FolderId, Scanner};
 use super::selection::Selection;
 use crate::parallel_chunker::KnownChunks;
+use crate::watcher::FolderWatcher;
 use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, Name, Result};
 use larder_policy::folder_sync::path::join;
 use larder_policy::folder_sync::{ChangeToken, ItemContent, ItemId, TreePath};
 use rustix::fs::{Access, AtFlags};
 use rustix::io::Errno;
-use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -36,11 +35,13 @@ pub(crate) struct PublishedEntry {
     pub(crate) change_token: ChangeToken,
 }
 
-/// The contents of a directory in a published folder.
-#[derive(Debug, Default)]
-pub(crate) struct FolderListing {
-    /// The entries that can be published, in no particular order.
-    pub(crate) entries: Vec<PublishedEntry>,
+/// The contents of a directory in a published folder. `B` is the record of a published item.
+#[derive(Debug)]
+pub(crate) struct FolderListing<B> {
+    /// The entries that can be published, in no particular order, with the records of their names.
+    pub(crate) entries: Vec<(PublishedEntry, Option<B>)>,
+    /// The records of the items that are gone, or can no longer be published.
+    pub(crate) missing: Vec<B>,
     /// The names of entries whose state is unknown, because they are mount points or cannot be
     /// read.
     pub(crate) unknown: Vec<Name>,
@@ -48,16 +49,6 @@ pub(crate) struct FolderListing {
     pub(crate) denied: Vec<Name>,
     /// The id of the directory itself.
     pub(crate) id: ItemId,
-}
-
-impl FolderListing {
-    /// Returns all names.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
-        self.entries
-            .iter()
-            .map(|entry| &entry.name)
-            .chain(&self.unknown)
-    }
 }
 
 /// A published file as it was when it was read.
@@ -69,28 +60,7 @@ pub(crate) struct ChunkedFile {
     pub(crate) change_token: ChangeToken,
 }
 
-/// Identifies a local folder. An empty mount point has a different id from the folder mounted on
-/// it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FolderId {
-    item: ItemId,
-    /// The device number if `item` is unavailable. Otherwise 0, because device numbers may change
-    /// across reboots.
-    #[serde(rename = "disk")]
-    device: [u32; 2],
-}
-
 impl FolderId {
-    fn new(stat: &EntryStat) -> Self {
-        let item = stat.change_token.id;
-        let device = if is_known_id(item) {
-            [0; 2]
-        } else {
-            stat.device
-        };
-        Self { item, device }
-    }
-
     /// Returns true if this folder is at `path`, but this process may not read it.
     pub(crate) fn is_denied_at(self, path: &Path) -> bool {
         let Ok(path) = path.canonicalize() else {
@@ -178,90 +148,96 @@ impl LocalTree {
 
     /// Returns the folder's id.
     pub(crate) fn id(&self) -> Result<FolderId> {
-        let found = self.root.top_folder().and_then(|top| EntryStat::read(&top));
-        Ok(FolderId::new(
-            &found.map_err(|e| LocalRoot::io_error(b".", e))?,
-        ))
+        FolderId::of(&self.root).map_err(|e| LocalRoot::io_error(b".", e))
     }
 
-    /// Lists a folder. Skips devices, FIFOs, sockets, names that are invalid in a drive, whatever
-    /// `filter` excludes, and entries that disappear during the listing.
-    ///
-    /// # Errors
-    /// `Unsupported` if something is mounted over the folder, or any error from reading it.
-    pub(crate) fn entries(&self, folder: &[u8], filter: &Filter) -> Result<FolderListing> {
-        let io_error = |e: std::io::Error| match e.kind() {
-            std::io::ErrorKind::CrossesDevices => {
-                Error::unsupported(format!("{}: {e}", String::from_utf8_lossy(folder)))
-            }
-            _ => LocalRoot::io_error(folder, e),
-        };
-        let (dir, names) = self.root.names(folder).map_err(io_error)?;
-        let dir_stat = EntryStat::read(&dir).map_err(io_error)?;
-        // An excluded folder may have been moved here since the parent was listed.
-        if filter.own_files.contains_inode(&dir_stat) {
-            return Ok(FolderListing::default());
+    /// Returns a scanner for this folder.
+    pub(crate) fn scanner<'a>(
+        &'a self,
+        filter: &'a Filter,
+        watcher: Option<&'a FolderWatcher>,
+    ) -> Scanner<'a> {
+        Scanner {
+            root: &self.root,
+            filter,
+            watcher,
         }
+    }
 
-        let mut entry = entry::LocalEntry {
-            folder: dir,
-            name: Vec::new(),
-        };
+    /// Compares a folder with the records of its `published` names. Skips devices, FIFOs, sockets,
+    /// and names that are invalid in a drive.
+    pub(crate) fn compare<B>(
+        &self,
+        scanner: &Scanner<'_>,
+        folder: &[u8],
+        mut published: Vec<(Vec<u8>, B)>,
+    ) -> Result<FolderListing<B>> {
+        let listed = scanner
+            .list(folder)
+            .map_err(|e| LocalRoot::io_error(folder, e))?;
         let mut listing = FolderListing {
-            id: dir_stat.change_token.id,
-            ..FolderListing::default()
+            entries: Vec::new(),
+            missing: Vec::new(),
+            unknown: Vec::new(),
+            denied: Vec::new(),
+            id: listed.stat.change_token.id,
         };
-        for raw_name in names {
-            let path = join(folder, &raw_name);
-            // Most exclusions do not depend on the type, so they also cover unreadable entries.
-            if filter.excludes(&path, false) && filter.excludes(&path, true) {
-                continue;
-            }
-            let Ok(name) = Name::new(&raw_name) else {
-                let path = String::from_utf8_lossy(&path);
-                tracing::warn!(%path, "skipping a name that is invalid in a drive");
-                continue;
-            };
 
-            entry.name = raw_name;
-            let with_xattrs = false;
-            let inspected = entry
-                .stat()
-                .and_then(|stat| Ok((stat, entry.item(&stat, with_xattrs)?)));
-            let (stat, item) = match inspected {
-                Ok((stat, _)) if filter.excludes_local(&path, &stat) => continue,
-                Ok((stat, item)) if self.root.is_same_file_system(&stat) => (stat, item),
-                Err(e) if e.kind() == ErrorKind::NotFound => continue,
-                // Another file system is mounted here.
-                Ok(_) => {
-                    listing.unknown.push(name);
-                    continue;
-                }
-                Err(e) => {
-                    let error = LocalRoot::io_error(&path, e);
-                    tracing::warn!(%error, "file cannot be read");
-                    listing.unknown.push(name);
-                    continue;
-                }
-            };
-
-            let kind = match item.map(|item| item.content) {
-                None => continue,
-                Some(ItemContent::Folder) => LocalKind::Folder,
-                Some(ItemContent::Symlink(target)) => LocalKind::Symlink(target),
-                Some(ItemContent::File(_) | ItemContent::Unread(_)) => LocalKind::File,
-            };
-            if self.is_shown && is_denied(&entry.folder, &entry.name, &kind) {
-                listing.denied.push(name);
-                continue;
-            }
-            listing.entries.push(PublishedEntry {
-                name,
-                kind,
-                change_token: stat.change_token,
-            });
-        }
+        published.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+        // A new pattern also applies to the items that are already published.
+        let is_included = |_: &B, _: &EntryStat| false;
+        scanner.compare(listed, published, is_included, |name, finding| {
+            self.add_finding(&mut listing, folder, name, finding);
+        });
         Ok(listing)
+    }
+
+    fn add_finding<B>(
+        &self,
+        listing: &mut FolderListing<B>,
+        folder: &[u8],
+        raw_name: &[u8],
+        finding: Finding<'_, B>,
+    ) {
+        let Ok(name) = Name::new(raw_name) else {
+            let path = String::from_utf8_lossy(&join(folder, raw_name)).into_owned();
+            tracing::warn!(%path, "skipping a name that is invalid in a drive");
+            return;
+        };
+        let (entry, stat, record) = match finding {
+            Finding::Present(entry, stat, record) => (entry, stat, record),
+            Finding::Excluded(record) => return listing.missing.extend(record),
+            Finding::Gone(record) => return listing.missing.push(record),
+            Finding::MountPoint => return listing.unknown.push(name),
+            Finding::Unreadable(e) => {
+                let error = LocalRoot::io_error(&join(folder, raw_name), e);
+                tracing::warn!(%error, "file cannot be read");
+                return listing.unknown.push(name);
+            }
+        };
+
+        let with_xattrs = false;
+        let kind = match entry.item(&stat, with_xattrs) {
+            Ok(Some(item)) => match item.content {
+                ItemContent::Folder => LocalKind::Folder,
+                ItemContent::Symlink(target) => LocalKind::Symlink(target),
+                ItemContent::File(_) | ItemContent::Unread(_) => LocalKind::File,
+            },
+            Ok(None) => return listing.missing.extend(record),
+            Err(e) => return self.add_finding(listing, folder, raw_name, Finding::Unreadable(e)),
+        };
+        if self.is_shown && is_denied(&entry.folder, &entry.name, &kind) {
+            listing.denied.push(name);
+            listing.missing.extend(record);
+            return;
+        }
+
+        let entry = PublishedEntry {
+            name,
+            kind,
+            change_token: stat.change_token,
+        };
+        listing.entries.push((entry, record));
     }
 
     /// Returns true if anything exists at `path`. On a case-insensitive file system, other
@@ -335,9 +311,13 @@ mod tests {
     /// the whole file has been read.
     const VIDEO_BYTES: usize = 32 << 20;
 
-    fn list(tree: &LocalTree, folder: &[u8]) -> Result<FolderListing> {
+    fn list(tree: &LocalTree, folder: &[u8]) -> Result<FolderListing<()>> {
         let filter = Filter::read(&tree.root.absolute(b""), "", &OwnFiles::new([]))?;
-        tree.entries(folder, &filter)
+        tree.compare(
+            &tree.scanner(&filter, None),
+            folder,
+            vec![(b"proc".to_vec(), ())],
+        )
     }
 
     #[test]
@@ -350,8 +330,8 @@ mod tests {
         let tree = LocalTree::open(dir.path()).expect("the folder opens");
         let mut found = list(&tree, b"").expect("the folder is listed").entries;
         drop(socket);
-        found.sort_by(|a, b| a.name.cmp(&b.name));
-        let kinds: Vec<LocalKind> = found.iter().map(|entry| entry.kind.clone()).collect();
+        found.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+        let kinds: Vec<LocalKind> = found.iter().map(|(entry, _)| entry.kind.clone()).collect();
         assert_eq!(
             kinds,
             [
@@ -360,7 +340,7 @@ mod tests {
                 LocalKind::Symlink(b"folder".to_vec())
             ]
         );
-        assert_eq!(found[0].change_token.size_bytes, 3);
+        assert_eq!(found[0].0.change_token.size_bytes, 3);
         assert!(list(&tree, b"link").is_err(), "symlinks are not followed");
         assert_eq!(
             [&b"link"[..], b"socket", b"gone"].map(|path| tree.exists(path)),
@@ -386,8 +366,15 @@ mod tests {
         let own_files = OwnFiles::new([dir.path().join("in/private")]);
         let filter = Filter::read(dir.path(), "", &own_files).expect("there are no patterns");
         let names = |folder: &[u8]| {
-            let listing = tree.entries(folder, &filter).expect("the folder is listed");
-            let mut names: Vec<String> = listing.names().map(ToString::to_string).collect();
+            let listing = tree
+                .compare::<()>(&tree.scanner(&filter, None), folder, Vec::new())
+                .expect("the folder is listed");
+            assert!(listing.unknown.is_empty());
+            let mut names: Vec<String> = listing
+                .entries
+                .iter()
+                .map(|(entry, _)| entry.name.to_string())
+                .collect();
             names.sort();
             names
         };
@@ -400,8 +387,13 @@ mod tests {
         let tree = LocalTree::open(Path::new("/")).expect("the folder opens");
         let listing = list(&tree, b"").expect("the folder is listed");
         let is_proc = |name: &Name| name.as_bytes() == b"proc";
-        assert!(listing.unknown.iter().any(is_proc));
-        assert!(!listing.entries.iter().any(|entry| is_proc(&entry.name)));
+        assert!(listing.unknown.iter().any(is_proc) && listing.missing.is_empty());
+        assert!(
+            !listing
+                .entries
+                .iter()
+                .any(|(entry, _)| is_proc(&entry.name))
+        );
         assert!(
             list(&tree, b"proc").is_err(),
             "its entries are on another file system"

@@ -8,8 +8,8 @@ use super::records::{items, last_folder};
 use super::scan::PublishScan;
 use super::{Publication, PublishDeps, PublishSettings, PublishState};
 use crate::LocalTransfers;
-use crate::folder::OwnFiles;
-use crate::folder::tree::FolderId;
+use crate::folder::scanner::FolderId;
+use crate::folder::{OwnFiles, ScanIntervals, ScanSchedule};
 use crate::watcher::{ChangedFolders, FolderWatcher};
 use larder_core::{ChunkId, DrivePath, Error, ErrorKind, KeepHosted, NodeId, Result};
 use larder_device_proto::{Cancel, ChunkCallback};
@@ -19,24 +19,17 @@ use larder_policy::folder_sync::MaxDelete;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// How often to check whether a disk was mounted at the folder, which inotify does not report. The
-/// kernel serves the check from its cache.
-const MOUNT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval between full scans of a folder whose changes may go unreported, and the maximum
 /// retry delay.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(3600);
-/// Magic numbers of the file systems that can change without this kernel's knowledge: NFS, CIFS,
-/// SMB2, FUSE, 9P and Ceph. See statfs(2).
-const REMOTE_FILE_SYSTEMS: [u32; 6] = [
-    0x6969,
-    0xff53_4d42,
-    0xfe53_4d42,
-    0x6573_5546,
-    0x0102_1997,
-    0x00c3_6400,
-];
+const SCAN_INTERVALS: ScanIntervals = ScanIntervals {
+    local: Duration::MAX,
+    remote: RESCAN_INTERVAL,
+    unwatched: RESCAN_INTERVAL,
+    mount_check: Duration::from_secs(2),
+};
 
 impl Publication {
     /// Starts showing `dir`, without `own_files`, as the whole of a server's `drive`. `attach`
@@ -90,83 +83,44 @@ impl PublishState {
     /// Scans the folder and then its changes, until stopped.
     fn scan_in_place(&self) {
         let watcher = FolderWatcher::start(&self.changes);
-        let mut changed = ChangedFolders::All;
+        let mut schedule = ScanSchedule::new(&watcher, &self.settings.dir, SCAN_INTERVALS);
         let mut retry = Retry::new(RESCAN_INTERVAL);
-        let mut watched_id = self.folder_id();
-        let mut next_full_scan = None;
         while !self.changes.is_stopped() {
-            let folder_id = self.folder_id();
-            if folder_id != watched_id {
-                watched_id = folder_id;
-                watcher.reset();
-            }
-            // If the disk was unmounted and mounted again, the folder has the same id but has lost
-            // its watch. Changes may then have been missed, as they may after a failed scan.
-            let is_newly_watched = watcher.watch(&self.settings.dir);
-            if is_newly_watched || self.outcome.lock().last_error.is_some() {
-                changed = ChangedFolders::All;
-            }
-
-            let outcome = self.scan_shown(&watcher, &changed);
+            let (outcome, changed) =
+                schedule.scan(|changed| (self.scan_shown(&watcher, &changed), changed));
             let is_missing = outcome
                 .as_ref()
                 .is_err_and(|error| error.kind() == ErrorKind::NotFound);
             self.is_missing.store(is_missing, Ordering::Relaxed);
             self.record_outcome(&outcome, changed == ChangedFolders::All);
 
-            if changed == ChangedFolders::All {
-                next_full_scan = None;
-            }
-            if outcome.is_err() && !is_missing {
-                next_full_scan = Some(Instant::now() + retry.next_delay(self.deps.drive.jitter()));
+            if outcome.is_err() {
+                schedule.request_full_scan();
             } else {
                 retry.succeeded();
-                let may_miss_changes = is_missing || watcher.is_limited() || self.is_remote();
-                if may_miss_changes {
-                    next_full_scan.get_or_insert_with(|| Instant::now() + RESCAN_INTERVAL);
-                }
             }
-            changed = self.wait_for_changes(folder_id, next_full_scan);
+            let timeout = match outcome {
+                Ok(()) => Duration::MAX,
+                Err(_) if is_missing => RESCAN_INTERVAL,
+                Err(_) => retry.next_delay(self.deps.drive.jitter()),
+            };
+            schedule.wait(timeout);
         }
     }
 
     fn scan_shown(&self, watcher: &FolderWatcher, changed: &ChangedFolders) -> Result<()> {
         let drive = &self.deps.drive;
         if last_folder(drive.catalog())?.is_some_and(|id| id.is_denied_at(&self.settings.dir)) {
-            for item in items(drive.catalog(), NodeId::ROOT)?.into_values() {
+            for item in items(drive.catalog(), NodeId::ROOT)? {
                 self.withdraw(NodeId::ROOT, &item)?;
             }
         }
         PublishScan::new(self, watcher, changed)?.run()
     }
 
-    /// Waits until files change, the folder is no longer `folder_id`, a full scan is due, or
-    /// scanning stops.
-    fn wait_for_changes(
-        &self,
-        folder_id: Option<FolderId>,
-        next_full_scan: Option<Instant>,
-    ) -> ChangedFolders {
-        loop {
-            let changed = self.changes.wait(MOUNT_CHECK_INTERVAL);
-            let is_due = next_full_scan.is_some_and(|due| due <= Instant::now());
-            if is_due || self.changes.is_stopped() || self.folder_id() != folder_id {
-                return ChangedFolders::All;
-            }
-            if let Some(changed) = changed {
-                return changed;
-            }
-        }
-    }
-
     /// Returns the id of the folder that is at the path now, or `None` if it cannot be opened.
     fn folder_id(&self) -> Option<FolderId> {
         self.open_tree().and_then(|tree| tree.id()).ok()
-    }
-
-    fn is_remote(&self) -> bool {
-        rustix::fs::statfs(&self.settings.dir)
-            .is_ok_and(|disk| REMOTE_FILE_SYSTEMS.contains(&(disk.f_type as u32)))
     }
 }
 

@@ -70,7 +70,7 @@ impl PublishState {
         let mut seen = HashSet::from([root_node]);
         while let Some((path, folder)) = folders.pop() {
             self.check_stopped()?;
-            for item in items(self.deps.drive.catalog(), folder)?.into_values() {
+            for item in items(self.deps.drive.catalog(), folder)? {
                 let path = join(&path, item.name.as_bytes());
                 if item.is_folder {
                     let is_first_visit = seen.insert(item.node);

@@ -19,8 +19,8 @@ mod records;
 mod scan;
 mod wanted_item;
 
-use crate::folder::OwnFiles;
 use crate::folder::tree::LocalTree;
+use crate::folder::{OwnFiles, ScanIntervals, ScanSchedule};
 use crate::local_transfers::interrupted_error;
 use crate::served_files::ServedFile;
 use crate::watcher::{ChangedFolders, FolderChanges, FolderWatcher};
@@ -50,10 +50,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// The interval between full scans, which catch changes that the watcher missed.
-const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// The interval between full scans if some folders cannot be watched.
-const UNWATCHED_SCAN_INTERVAL: Duration = Duration::from_secs(600);
+const SCAN_INTERVALS: ScanIntervals = ScanIntervals {
+    local: Duration::from_secs(24 * 3600),
+    remote: Duration::from_secs(24 * 3600),
+    unwatched: Duration::from_secs(600),
+    mount_check: Duration::MAX,
+};
 /// Maximum number of cached comparisons with other users' files.
 const MAX_CACHED_DIFFERENCES: usize = 10_000;
 /// A connection that lasts this long counts as a success and resets the backoff.
@@ -295,13 +297,9 @@ impl PublishScanner {
         &self.shared.changes
     }
 
-    /// Returns how long the folder may go without a full scan.
-    pub fn full_scan_interval(&self) -> Duration {
-        if self.watcher.is_limited() {
-            UNWATCHED_SCAN_INTERVAL
-        } else {
-            FULL_SCAN_INTERVAL
-        }
+    /// Returns a new schedule for the scans.
+    pub fn schedule(&self) -> ScanSchedule<'_> {
+        ScanSchedule::new(&self.watcher, &self.shared.settings.dir, SCAN_INTERVALS)
     }
 }
 
@@ -434,11 +432,11 @@ impl PublishState {
     fn record_outcome(&self, outcome: &Result<()>, was_full_scan: bool) {
         let last_error = outcome.as_ref().err().map(ToString::to_string);
         let mut last_outcome = self.outcome.lock();
+        // A device reports the failures of its folders itself.
         if let Some(error) = &last_error
             && last_error != last_outcome.last_error
             && !self.changes.is_stopped()
-// A device reports the failures of its folders itself.
-&& self.is_in_place()
+            && self.is_in_place()
         {
             tracing::warn!(%error, "publishing stalled");
         }

@@ -18,7 +18,7 @@
 //! | `s` | the rules that the last scan applied |
 //! | `x` | the [`NamedItem`]s of the last scan |
 
-use crate::folder::tree::FolderId;
+use crate::folder::scanner::FolderId;
 use larder_core::{ChunkId, Error, ManifestRoot, Name, Node, NodeId, Result};
 use larder_device_proto::RulesRecord;
 use larder_policy::folder_sync::{ChangeToken, ItemId};
@@ -26,7 +26,7 @@ use larder_store::catalog::{PAGE_SIZE, RawRecord, RawTable, paginate, records};
 use larder_store::{Catalog, Op};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 /// Length of a name hash in bytes. Names are hashed because they may be too long for a key.
 const HASH_BYTES: usize = 16;
@@ -115,12 +115,8 @@ pub(super) fn item(
 ///
 /// # Errors
 /// Errors from the index; `Corrupt` for a damaged record.
-pub(super) fn items(catalog: &dyn Catalog, folder: NodeId) -> Result<HashMap<Name, PublishedItem>> {
-    let items: Vec<PublishedItem> = folder_records(catalog, b"i", folder)?;
-    Ok(items
-        .into_iter()
-        .map(|item| (item.name.clone(), item))
-        .collect())
+pub(super) fn items(catalog: &dyn Catalog, folder: NodeId) -> Result<Vec<PublishedItem>> {
+    folder_records(catalog, b"i", folder)
 }
 
 /// Returns the local names in `folder` that the device's rules have kept from being published.

@@ -15,8 +15,8 @@ use super::records::{
 };
 use super::wanted_item::WantedItem;
 use crate::Mirror;
-use crate::folder::displaced::parked_name;
 use crate::folder::filter::Filter;
+use crate::folder::scanner::{Arrivals, Descend, Scanner, parked_name};
 use crate::folder::tree::{ChunkedFile, LocalKind, LocalTree, PublishedEntry};
 use crate::parallel_chunker::KnownChunks;
 use crate::watcher::{ChangedFolders, FolderWatcher};
@@ -25,11 +25,9 @@ use larder_core::{
 };
 use larder_policy::folder_sync::path::{is_below, join};
 use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
-use larder_store::catalog::{Commit, Replace, Unlink, is_backup_name};
+use larder_store::catalog::{Commit, Replace, Unlink};
 use larder_store::{Catalog, Durability, Lease, Op};
 use std::collections::{HashMap, HashSet};
-use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 /// Maximum attempts to read a file that keeps changing. Its next change triggers another scan.
@@ -67,14 +65,6 @@ pub(super) struct PublishScan<'a> {
     missing: HashMap<ItemId, (NodeId, PublishedItem)>,
 }
 
-/// Which subfolders the comparison of a folder descends into.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Descend {
-    All,
-    /// Only the subfolders that are new, or were not being watched.
-    AsNeeded,
-}
-
 /// An entry of the local folder.
 struct FoundItem {
     path: TreePath,
@@ -107,19 +97,20 @@ impl<'a> PublishScan<'a> {
         let last_hash = shared.patterns_hash.lock().replace(filter.hash);
         let exclusions = Exclusions::load(shared, &tree)?;
         let has_same_exclusions = last_hash == Some(filter.hash) && !exclusions.needs_full_scan;
-        let folders = match changed {
-            ChangedFolders::Some(changed) if is_same_folder && has_same_exclusions => {
-                let resolve = |path: &PathBuf| {
-                    let path = path.strip_prefix(dir).ok()?.as_os_str().as_bytes().to_vec();
-                    let folder = shared.node_at(&path)?;
-                    Some((path, folder, Descend::AsNeeded))
-                };
-                // The list is processed from the end, so reversing it puts each folder before its
-                // subfolders.
-                changed.iter().rev().filter_map(resolve).collect()
-            }
-            _ => vec![(TreePath::new(), root_node, Descend::All)],
+        let changed = if is_same_folder && has_same_exclusions {
+            changed
+        } else {
+            &ChangedFolders::All
         };
+        // The list is processed from the end, so reversing it puts each folder before its
+        // subfolders.
+        let start_folders = tree.scanner(&filter, Some(watcher)).start_folders(changed);
+        let mut folders = Vec::new();
+        for (path, descend) in start_folders.into_iter().rev() {
+            if let Some(folder) = shared.node_at(&path) {
+                folders.push((path, folder, descend));
+            }
+        }
 
         Ok(Self {
             shared,
@@ -134,6 +125,10 @@ impl<'a> PublishScan<'a> {
             ignore_file_token,
             missing: HashMap::new(),
         })
+    }
+
+    fn scanner(&self) -> Scanner<'_> {
+        self.tree.scanner(&self.filter, Some(self.watcher))
     }
 
     /// Publishes the changes. Items that cannot be read remain as they were published, except that
@@ -180,27 +175,24 @@ impl<'a> PublishScan<'a> {
     /// new versions because the old file is gone or has a backup name.
     fn park_displaced_files(&mut self) -> Result<Vec<(FoundItem, PublishedItem)>> {
         let replaced = std::mem::take(&mut self.replaced_files);
-        let arrivals = replaced.iter().map(|(item, _)| item).chain(&self.new_files);
-        let new_names: HashMap<ItemId, &Name> = arrivals
-            .map(|item| (item.entry.change_token.id, &item.entry.name))
-            .collect();
-        let mut displaced = HashSet::new();
-        for (_, previous) in &replaced {
-            let id = previous.change_token.id;
-            if new_names
-                .get(&id)
-                .is_some_and(|name| !is_backup_name(name, &previous.name))
-            {
-                displaced.insert(id);
+        let mut arrivals = Arrivals::default();
+        for item in replaced.iter().map(|(item, _)| item).chain(&self.new_files) {
+            arrivals.insert(item.entry.change_token.id, &item.path);
+        }
+        let mut renamed = HashSet::new();
+        for (item, previous) in &replaced {
+            for old in std::iter::once(previous).chain(self.missing_original(&item.entry)) {
+                if arrivals.is_renamed(old.change_token.id, old.name.as_bytes()) {
+                    renamed.insert(old.change_token.id);
+                }
             }
         }
 
         let mut saved_files = Vec::new();
         for (item, previous) in replaced {
-            if displaced.contains(&previous.change_token.id) {
+            if renamed.contains(&previous.change_token.id) {
                 self.park(item.folder, &previous)?;
-            } else if displaced.contains(&item.entry.change_token.id) || self.is_moved(&item.entry)
-            {
+            } else if renamed.contains(&item.entry.change_token.id) {
                 // Another published file was renamed over this file, and needs the name. If that
                 // file were withdrawn, the next file with its old name would inherit its links.
                 self.shared.withdraw(item.folder, &previous)?;
@@ -213,15 +205,13 @@ impl<'a> PublishScan<'a> {
         Ok(saved_files)
     }
 
-    /// Returns true if `entry` is a missing file that was moved, other than to a backup name. An
-    /// edited file does not count, because its old content must not appear at the new path.
-    fn is_moved(&self, entry: &PublishedEntry) -> bool {
-        let Some((_, old)) = self.missing.get(&entry.change_token.id) else {
-            return false;
-        };
-        old.change_token.size_bytes == entry.change_token.size_bytes
-            && old.change_token.mtime == entry.change_token.mtime
-            && !is_backup_name(&entry.name, &old.name)
+    /// Returns the missing file that has turned up as `entry`. An edited file does not count,
+    /// because its old content must not appear at the new path.
+    fn missing_original(&self, entry: &PublishedEntry) -> Option<&PublishedItem> {
+        let (_, old) = self.missing.get(&entry.change_token.id)?;
+        let is_unedited = old.change_token.size_bytes == entry.change_token.size_bytes
+            && old.change_token.mtime == entry.change_token.mtime;
+        is_unedited.then_some(old)
     }
 
     /// Moves the node of `item` to a temporary name, and treats the item as missing.
@@ -272,11 +262,12 @@ impl<'a> PublishScan<'a> {
             return Ok(());
         }
 
-        // Watch before reading, so that no change is missed.
-        self.watcher.watch(&self.shared.local_path(path));
-        let mut published = items(self.shared.deps.drive.catalog(), folder)?;
+        let published = items(self.shared.deps.drive.catalog(), folder)?
+            .into_iter()
+            .map(|item| (item.name.as_bytes().to_vec(), item))
+            .collect();
         let is_root = path.is_empty();
-        let listing = match self.tree.entries(path, &self.filter) {
+        let listing = match self.tree.compare(&self.scanner(), path, published) {
             // The folder is gone. The comparison of its parent will withdraw it.
             Err(error) if error.kind() == ErrorKind::NotFound && !is_root => return Ok(()),
             Err(error) if !is_root => {
@@ -288,7 +279,8 @@ impl<'a> PublishScan<'a> {
         };
         if is_root {
             // An empty root may be the mount point of a disk that is not mounted.
-            if listing.names().next().is_none() && listing.denied.is_empty() {
+            if listing.entries.is_empty() && listing.unknown.is_empty() && listing.denied.is_empty()
+            {
                 self.shared.check_missing(&self.tree, folder)?;
             }
             self.shared.record_found();
@@ -303,10 +295,8 @@ impl<'a> PublishScan<'a> {
         for name in &listing.denied {
             self.skip(folder, &join(path, name.as_bytes()), "it cannot be read");
         }
-        // Each listed name is taken out of `published`, which leaves the items that are missing.
-        for name in &listing.unknown {
-            published.remove(name);
-            if self.shared.is_in_place() {
+        if self.shared.is_in_place() {
+            for name in &listing.unknown {
                 self.skip(
                     folder,
                     &join(path, name.as_bytes()),
@@ -316,8 +306,7 @@ impl<'a> PublishScan<'a> {
         }
 
         let mut hidden = hidden_names(self.shared.deps.drive.catalog(), folder)?;
-        for entry in listing.entries {
-            let previous = published.remove(&entry.name);
+        for (entry, previous) in listing.entries {
             let item = FoundItem {
                 path: join(path, entry.name.as_bytes()),
                 folder,
@@ -344,22 +333,7 @@ impl<'a> PublishScan<'a> {
             }
         }
 
-        // A file that is replaced during the listing may be missing from that listing, but must not
-        // be withdrawn. If a missing name exists after all, list the folder again. The watcher will
-        // report the replacement.
-        let has_reappeared = published
-            .keys()
-            .any(|name| self.tree.exists(&join(path, name.as_bytes())));
-        if has_reappeared {
-            let Ok(fresh_listing) = self.tree.entries(path, &self.filter) else {
-                return Ok(());
-            };
-            for name in fresh_listing.names() {
-                published.remove(name);
-            }
-        }
-
-        for item in published.into_values() {
+        for item in listing.missing {
             let id = item.change_token.id;
             // A rename can be detected only by a unique id, and hard links to a file share theirs.
             let has_id = id.number != 0;
@@ -457,7 +431,7 @@ impl<'a> PublishScan<'a> {
 
         if was_folder && descend == Descend::AsNeeded {
             // After a rename, a known name may refer to a different folder that is not watched yet.
-            let is_newly_watched = self.watcher.watch(&self.shared.local_path(&path));
+            let is_newly_watched = self.scanner().watch(&path);
             if !is_newly_watched {
                 return Ok(());
             }
@@ -857,7 +831,7 @@ impl PublishState {
         let is_renamed =
             current.is_some_and(|(parent, current)| parent != folder || current.name != item.name);
         if item.is_folder && !is_renamed {
-            for child in items(drive.catalog(), item.node)?.into_values() {
+            for child in items(drive.catalog(), item.node)? {
                 self.withdraw(item.node, &child)?;
             }
             for name in hidden_names(drive.catalog(), item.node)? {

@@ -8,7 +8,7 @@ mod intents;
 
 pub(super) use intents::ServerChange;
 
-use super::displaced::{is_backup_path, local_arrivals};
+use super::displaced::local_arrivals;
 use super::entry::{LocalEntry, is_known_id};
 use super::in_use::Treatment;
 use super::journal::{JournalRecord, PendingStep, StepKind};
@@ -401,8 +401,7 @@ impl Round<'_> {
 
             // A move that could not be sent as a rename ends in a deletion, but begins no save.
             if let Some(base) = &self.rows[&path].base
-                && let Some(moved_to) = arrivals.get(&base.local.id)
-                && !is_backup_path(moved_to, &path)
+                && arrivals.is_renamed(base.local.id, &path)
             {
                 entry.name_changes.push(not_a_save(node));
             }

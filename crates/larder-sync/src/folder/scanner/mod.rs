@@ -1,0 +1,18 @@
+//! Finds the local changes in synced, published and shown folders.
+//!
+//! - `schedule` decides when to scan which folders, and notices when the disk is replaced.
+//! - `walk` compares a folder with its *baseline*, the items that were recorded for it. It alone
+//!   decides that an item is gone.
+//! - `identity` matches items by inode, and tells a rename from a save.
+//!
+//! Folder sync turns the findings into rows, and publishing turns them into commits. Baselines are
+//! passed in one folder at a time, because the records of a shown disk may not fit into memory.
+
+mod identity;
+mod schedule;
+mod walk;
+
+pub(crate) use identity::{Arrivals, FolderId, parked_name};
+pub use schedule::{ScanIntervals, ScanSchedule, Wakeup};
+pub(super) use walk::Finding;
+pub(crate) use walk::{Descend, Scanner};
