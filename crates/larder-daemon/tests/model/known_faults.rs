@@ -3,7 +3,6 @@
 //! delete its signature.
 
 use crate::History;
-use crate::generator::FIRST_STEP;
 use crate::operation::User::{Anna, Ben};
 use crate::operation::{Client, Command, LaptopEvent, Operation, SaveStyle, Step};
 use crate::oracle::Invariant::{self, *};
@@ -18,18 +17,11 @@ struct Signature {
     kinds: &'static [&'static str],
 }
 
-const SIGNATURES: &[Signature] = &[
-    Signature {
-        name: "revived while being trashed",
-        invariants: &[AllSentIsTrue],
-        kinds: &["Trash", "Delete", "PushOnce", "Sync"],
-    },
-    Signature {
-        name: "move sent as an edit",
-        invariants: &[UndoKeepsOthersWork],
-        kinds: &["folder Move", "folder Sync", "Purge", "Undo"],
-    },
-];
+const SIGNATURES: &[Signature] = &[Signature {
+    name: "revived while being trashed",
+    invariants: &[AllSentIsTrue],
+    kinds: &["Trash", "Delete", "PushOnce", "Sync"],
+}];
 
 /// Returns the name of the known fault that a shrunk history shows.
 pub fn recognize(story: &History) -> Option<&'static str> {
@@ -70,20 +62,6 @@ fn play(operations: impl IntoIterator<Item = Operation>) {
             recognize(&story).unwrap_or("no signature")
         );
     }
-}
-
-#[test]
-#[should_panic(expected = "move sent as an edit: UndoKeepsOthersWork")]
-fn known_fault_an_undo_keeps_a_file_whose_move_looked_like_a_save() {
-    let folder = Client::Folder(Ben);
-    play([
-        Operation::Sync(folder),
-        move_to(folder, "home/x.txt", "home/x.txt~"),
-        move_to(folder, "home/a/x.txt", "home/x.txt"),
-        Operation::Sync(folder),
-        Operation::Server(Command::Purge("home".into())),
-        Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP)),
-    ]);
 }
 
 #[test]

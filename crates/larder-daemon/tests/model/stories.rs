@@ -292,6 +292,20 @@ fn undoing_late_changes_to_a_split_folder_does_not_copy_the_project() {
 }
 
 #[test]
+fn an_undo_keeps_a_file_whose_move_looked_like_a_save() {
+    let folder = Client::Folder(Ben);
+    // The purge finds nothing, unless the move was sent as a deletion.
+    play([
+        Operation::Sync(folder),
+        move_to(folder, "home/x.txt", "home/x.txt~"),
+        move_to(folder, "home/a/x.txt", "home/x.txt"),
+        Operation::Sync(folder),
+        Operation::Server(Command::Purge("home".into())),
+        Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP)),
+    ]);
+}
+
+#[test]
 fn a_moved_and_deleted_folder_returns_without_its_split_subfolder() {
     let delete = Edit::Delete("home/a".into());
     let rename = Edit::Move("home/a".into(), "home/c".into());

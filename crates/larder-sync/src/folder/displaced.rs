@@ -166,7 +166,47 @@ pub(super) fn plan_renames(
     let mut actions = detect_renames(rows, &|from, to| {
         original_path(rows, synced, to).is_none() && filter.may_move(root, from, to)
     });
+    if actions.is_empty() {
+        actions = backup_renames(rows);
+    }
     actions.retain(|action| !separates_journal(root, rows, action));
+    actions
+}
+
+/// Returns the renames of files that made way for another synced file, as in `mv b b~; mv a b`. The
+/// next round renames `a`, and the server recognizes the save. If it saw an edit and a deletion, an
+/// undo could take back the edit although `a` is gone for good.
+fn backup_renames(rows: &Rows) -> Vec<SyncAction> {
+    let gone_ids: HashSet<ItemId> = rows
+        .values()
+        .filter(|row| row.local == SideState::Gone && row.remote == SideState::Same)
+        .filter_map(|row| Some(row.base.as_ref()?.local.id))
+        .collect();
+    if gone_ids.is_empty() {
+        return Vec::new();
+    }
+
+    let arrivals = local_arrivals(rows);
+    let moved_to = |row: &Row| arrivals.path_of(row.base.as_ref()?.local.id);
+    let mut actions = Vec::new();
+    for (path, row) in rows {
+        if row.replaced_file().is_none() || !gone_ids.contains(&row.change_token.id) {
+            continue;
+        }
+        let Some(to) = moved_to(row) else { continue };
+
+        let backup = &rows[to];
+        let is_new = backup.base.is_none() && backup.remote == SideState::Same;
+        let replaces_backup = backup.replaced_file().is_some() && moved_to(backup).is_none();
+        if matches!(backup.local, SideState::Present(_)) && (is_new || replaces_backup) {
+            actions.push(SyncAction::Rename {
+                on: Side::Remote,
+                base_path: path.clone(),
+                from: path.clone(),
+                to: to.clone(),
+            });
+        }
+    }
     actions
 }
 

@@ -270,6 +270,28 @@ fn move_onto_another_file_begins_a_save_only_if_that_file_is_a_backup() {
 }
 
 #[test]
+fn save_through_a_synced_file_is_sent_as_renames_and_keeps_the_link() -> larder_core::Result<()> {
+    let (server, [one, other]) = devices(["doc", "first", "second"]);
+    let (document, ops) = documents::track(&server.catalog, &node(&server, "doc"))?;
+    for op in ops {
+        server.run(op)?;
+    }
+
+    for (old, new) in [("doc", "first"), ("first", "second")] {
+        let moved = node(&server, new).id;
+        one.rename("doc", "doc~");
+        one.rename(new, "doc");
+        one.sync_as_previewed();
+        assert_eq!(node(&server, "doc").id, moved);
+        assert_eq!(documents::current_node(&server.catalog, document)?, moved);
+
+        other.sync();
+        assert_eq!([other.read("doc~"), other.read("doc")], [old, new]);
+    }
+    Ok(())
+}
+
+#[test]
 fn file_waits_for_a_folder_with_ignored_files() {
     let (_, [one, other]) = devices(["app/a"]);
     one.write(".larderignore", ".env");
