@@ -5,6 +5,7 @@ mod backup;
 mod cli;
 mod cluster;
 mod config;
+mod conflicts;
 mod databases;
 mod desktop;
 #[path = "../support/mod.rs"]

@@ -4,7 +4,7 @@ use crate::context::CliContext;
 use larder_core::Result;
 use larder_daemon::config::options::ServerOptions;
 use larder_device::folders::StoredPath;
-use larder_device::folders::pair;
+use larder_device::folders::pair::{self, SyncPair};
 use larder_sync::SharedIds;
 use larder_sync::folder::OwnFiles;
 use larder_system::{data_directory, paths};
@@ -26,6 +26,11 @@ pub fn state_directory(context: &CliContext) -> Option<PathBuf> {
         }
     }
     Some(paths::user_data()?.join(STATE_DIR))
+}
+
+/// Returns all folders that this user has synced.
+pub fn synced_pairs(context: &CliContext) -> Vec<SyncPair> {
+    state_directory(context).map_or_else(Vec::new, |root| SyncPair::all(&root))
 }
 
 /// Returns the files that no command may send anywhere.

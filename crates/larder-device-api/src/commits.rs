@@ -5,6 +5,7 @@
 //! power failure, so `wait_durable` must be called before responding.
 
 use crate::changes::{Subject, name_state, node_state};
+use crate::conflict_authors::add_authors;
 use crate::content_check::{ContentCheck, HostedChunks};
 use crate::describe::{RESPONSE_BUDGET_BYTES, json_bytes};
 use crate::ranges::GrantedRanges;
@@ -46,7 +47,7 @@ pub(crate) async fn push(
 
     let apply = move || {
         let PushRequest {
-            entries,
+            mut entries,
             may_be_hosted,
         } = parse_request(&body)?;
         let drive = &shared.drive;
@@ -55,6 +56,7 @@ pub(crate) async fn push(
             may_be_hosted: may_be_hosted && drive.hosted().is_enabled(),
         };
 
+        add_authors(drive, &actor, &mut entries)?;
         let outcome = apply_entries(&shared, &actor, &allowed, entries)?;
         Ok::<_, Failure>(response::json(StatusCode::OK, &outcome))
     };

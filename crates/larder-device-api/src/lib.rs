@@ -37,6 +37,7 @@ mod check;
 mod chunk_lists;
 mod chunks;
 mod commits;
+mod conflict_authors;
 mod content_check;
 mod describe;
 mod frames;

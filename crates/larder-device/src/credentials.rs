@@ -22,6 +22,8 @@ use larder_device_proto::WireDrive;
 use larder_rest_proto::ChangedPassword;
 use larder_rest_proto::NewPassword;
 use larder_store::log::Disk;
+use larder_sync::LabelFn;
+use larder_system::clock::format_day;
 use larder_system::paths::logins_directory;
 use larder_system::public_url::{PublicUrl, is_this_machine};
 use serde::{Deserialize, Serialize};
@@ -62,6 +64,12 @@ pub struct RegisteredServer {
 }
 
 impl RegisteredServer {
+    /// Returns the label for this device's conflict copies, in mounts and synced folders.
+    pub(crate) fn conflict_label(&self) -> LabelFn {
+        let author = format!("{} on {}", self.user, self.device).replace('/', "-");
+        Arc::new(move |at| format!("conflict from {author}, {}", format_day(at)))
+    }
+
     /// Returns the path of the file that stores the login for the server at `url`.
     pub fn path(url: &str) -> Result<PathBuf> {
         let folder = logins_directory().ok_or_else(|| {

@@ -12,6 +12,7 @@
 //!   user trusts. `client` adds the proxy settings.
 //! - `recent_login` caches a password login for a few minutes, for commands that require one.
 //! - `problems` lists what needs the user's attention, with `sent_marker` for unmounted drives.
+//! - `conflicts` lists and resolves the conflicts of mounts and synced folders.
 //! - `transfers` lists and controls everything that moves, and `paused_paths` stores its pauses.
 //! - `pins` says whether everything that is pinned is on the device, and `fit` whether more fits.
 //! - `reports` sends the device's state to the server, and `wanted_files` fetches what it asks for.
@@ -25,6 +26,7 @@ pub mod blocked_programs;
 pub mod certificates;
 pub mod client;
 pub mod commands;
+pub mod conflicts;
 pub mod credentials;
 pub mod desktop_thumbnails;
 pub mod device;

@@ -3,6 +3,7 @@
 //! `status`, `push`, `doctor` and the event stream show this list, and decide nothing themselves.
 //! A problem's text has no times or rates in it, so that an unchanged problem causes no new event.
 
+use crate::conflicts::{self, ListedConflict};
 use crate::credentials::RegisteredServer;
 use crate::device::{Device, DeviceProject};
 use crate::folders;
@@ -13,8 +14,7 @@ use crate::sent_marker;
 use crate::session::RemoteSession;
 use larder_core::{DrivePath, ErrorKind, NodeId, ProjectNumber, Result};
 use larder_drive::fetch::{Download, FailedFetch};
-use larder_rest_proto::{DeviceFolder, FolderState};
-use larder_sync::conflict::conflicts_below;
+use larder_rest_proto::{ChangeAuthor, ConflictCause, DeviceFolder, FolderState};
 use larder_sync::{FeedFailure, PushStatus};
 use larder_system::shell::shell_quote;
 use larder_system::source;
@@ -50,6 +50,12 @@ pub struct DeviceProblem {
     /// The number of conflicts or rejected changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count: Option<usize>,
+    /// For the conflicts of a synced folder, that folder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder: Option<String>,
+    /// Who wrote the first file in conflict and its copy, if both are known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authors: Option<[ChangeAuthor; 2]>,
     /// For `NotMounted`, the automatic mount that is missing, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mount: Option<MissingMount>,
@@ -153,6 +159,8 @@ impl DeviceProblem {
             project: None,
             subject: None,
             count: None,
+            folder: None,
+            authors: None,
             mount: None,
             may_have_unsent: false,
         }
@@ -218,6 +226,9 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
     }
     if only.is_none() {
         problems.extend(device.folders().list().iter().filter_map(of_folder));
+        for (_, conflicts) in conflicts::only_in_folders(device) {
+            add_conflict_problems(&conflicts, &mut problems);
+        }
     }
 
     problems.sort_by_key(|problem| problem.code);
@@ -400,10 +411,18 @@ fn add_stored_problems(session: &RemoteSession, problems: &mut Vec<DeviceProblem
     problems.extend(upload_problem(&session.pusher.status()?));
     problems.extend(incomplete_problem(&session.drive.incomplete_files()?));
 
-    let conflicts = conflicts_below(&session.drive, &DrivePath::default())?;
+    add_conflict_problems(
+        &conflicts::in_project(session, &DrivePath::default())?,
+        problems,
+    );
+    Ok(())
+}
+
+/// Adds the problems for the conflicts of one project or synced folder.
+fn add_conflict_problems(conflicts: &[ListedConflict], problems: &mut Vec<DeviceProblem>) {
     let (rejected, both_kept): (Vec<_>, Vec<_>) = conflicts
         .iter()
-        .partition(|paths| paths.conflict.old_path().is_some());
+        .partition(|conflict| conflict.over == ConflictCause::Recovered);
     for (code, found, state) in [
         (
             DeviceProblemCode::Rejected,
@@ -419,23 +438,25 @@ fn add_stored_problems(session: &RemoteSession, problems: &mut Vec<DeviceProblem
         let [first, rest @ ..] = &found[..] else {
             continue;
         };
-        // A conflict with a deletion has only one side.
-        let path = if first.theirs.is_root() {
-            &first.ours
-        } else {
-            &first.theirs
-        };
-        let summary = match rest.len() {
-            0 => format!("{path} {state}"),
-            more => format!("{path} {state}, and {more} more"),
-        };
+        let authors = [first.by.clone(), first.copy_by.clone()];
+        let authors = (!authors.contains(&ChangeAuthor::default())).then_some(authors);
+        let folder = first.mount.as_deref().unwrap_or_default();
+
+        let mut summary = format!("{folder}{} {state}", first.path);
+        if let Some([file, copy]) = &authors {
+            summary += &format!(" between {file} and {copy}");
+        }
+        if !rest.is_empty() {
+            summary += &format!(", and {} more", rest.len());
+        }
         let next_step = "Run `larder conflicts`, and choose what to keep.";
         problems.push(DeviceProblem {
             count: Some(found.len()),
-            ..DeviceProblem::new(code, summary, next_step).about(&path.to_string())
+            folder: first.mount.clone(),
+            authors,
+            ..DeviceProblem::new(code, summary, next_step).about(&first.path)
         });
     }
-    Ok(())
 }
 
 fn incomplete_problem(files: &[DrivePath]) -> Option<DeviceProblem> {

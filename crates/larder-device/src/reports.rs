@@ -4,9 +4,10 @@
 //! The device only sends reports unprompted while it is fetching files for the server. A remote
 //! command does the same as the corresponding local one, and must never lose content.
 
+use crate::conflicts::{self, ListedConflict};
 use crate::device::Device;
 use crate::problems::{self, DeviceProblem};
-use crate::transfers::{self, Scope, local_path, local_target, node_target};
+use crate::transfers::{self, Scope, local_path, local_target, node_id, node_target};
 use crate::wanted_files::WantedFiles;
 use larder_core::{DrivePath, Error, Result};
 use larder_drive::fetch::FetchCommand;
@@ -16,9 +17,8 @@ use larder_rest_proto::{
     ReportedConflict, ReportedProblem, TransferTarget,
 };
 use larder_store::workers::Activity;
-use larder_sync::conflict::{ConflictPaths, Keep, conflicts_below, resolve_conflict};
-use larder_system::actor;
-use std::collections::BTreeMap;
+use larder_sync::conflict::Keep;
+use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,7 +121,6 @@ fn current_state(device: &Device) -> Result<DeviceState> {
     list.transfers.retain(|row| row.transfer.is_within_limits());
     list.paused.retain(PausedPath::is_within_limits);
 
-    let mut conflicts = 0;
     let mut conflict_files = Vec::new();
     for session in device
         .sessions()
@@ -129,13 +128,21 @@ fn current_state(device: &Device) -> Result<DeviceState> {
         .filter(|session| !session.is_past())
     {
         // A project that cannot be checked is among the problems.
-        let found = conflicts_below(&session.drive, &DrivePath::default()).unwrap_or_default();
-        conflicts += found.len() as u64;
-        let reported = found
-            .iter()
-            .filter_map(|paths| reported_conflict(&session.id, paths));
-        conflict_files.extend(reported.take(MAX_REPORTED_FILES - conflict_files.len()));
+        for conflict in conflicts::in_project(session, &DrivePath::default()).unwrap_or_default() {
+            conflict_files.extend(reported_conflict(&session.id, "/", conflict));
+        }
     }
+    for (folder, found) in conflicts::only_in_folders(device) {
+        for conflict in found {
+            conflict_files.extend(reported_conflict(&folder.project, &folder.remote, conflict));
+        }
+    }
+
+    // A published folder has a second mirror of its project.
+    let mut seen = HashSet::new();
+    conflict_files.retain(|file| seen.insert((file.project.clone(), file.id.clone())));
+    let conflicts = conflict_files.len() as u64;
+    conflict_files.truncate(MAX_REPORTED_FILES);
 
     // Someone is looking at the device in the web app, and may add or change a schedule there.
     device.folders().refresh_schedules(SCHEDULES_DELAY);
@@ -167,26 +174,27 @@ fn current_state(device: &Device) -> Result<DeviceState> {
 }
 
 fn execute(device: &Device, command: &DeviceCommand) -> Result<()> {
-    let target = match &command.target {
-        Some(target) => Some(resolve(device, target, command.levels_up.unwrap_or(0))?),
-        None => None,
+    let target = || match &command.target {
+        Some(target) => resolve(device, target, command.levels_up.unwrap_or(0)).map(Some),
+        None => Ok(None),
     };
-    let control = |command| transfers::control(device, command, target.as_ref()).map(drop);
+    let control = |command| transfers::control(device, command, target()?.as_ref()).map(drop);
     let keep = match command.action {
         DeviceAction::Pause => return control(FetchCommand::Pause),
         DeviceAction::Resume => return control(FetchCommand::Resume),
         DeviceAction::Cancel => return control(FetchCommand::Cancel),
-        DeviceAction::Free => return free(device, target.as_ref()),
+        DeviceAction::Free => return free(device, target()?.as_ref()),
         DeviceAction::KeepLocal => Keep::Copy,
         DeviceAction::KeepServer => Keep::File,
         DeviceAction::KeepBoth => Keep::Both,
     };
 
-    for (session, node) in Scope::new(device, target.as_ref())?.nodes {
-        let drive = &session.drive;
-        resolve_conflict(drive, &actor::server(), &drive.path_of(node)?, keep)?;
+    if let Some(target @ TransferTarget::Node { project, .. }) = &command.target
+        && let Some(node) = node_id(target)
+    {
+        return conflicts::resolve_node(device, project, node, keep);
     }
-    Ok(())
+    Err(Error::invalid("expected the ID of a conflict copy"))
 }
 
 fn free(device: &Device, target: Option<&TransferTarget>) -> Result<()> {
@@ -255,24 +263,22 @@ fn reported_problem(problem: DeviceProblem) -> ReportedProblem {
     }
 }
 
-fn reported_conflict(project: &str, paths: &ConflictPaths) -> Option<ReportedConflict> {
-    let id = paths.conflict.ours.to_string();
+/// Converts a conflict whose paths are relative to the project's folder `top`.
+fn reported_conflict(
+    project: &str,
+    top: &str,
+    conflict: ListedConflict,
+) -> Option<ReportedConflict> {
+    let in_project = |path: String| shortened(format!("{top}{path}").trim_start_matches('/'));
     Some(ReportedConflict {
         project: project.to_owned(),
-        id,
-        path: path_text(&paths.theirs)?,
-        copy: path_text(&paths.ours)?,
+        id: conflict.node?.to_string(),
+        over: conflict.over,
+        path: in_project(conflict.path),
+        by: conflict.by,
+        copy: conflict.copy.map(in_project),
+        copy_by: conflict.copy_by,
     })
-}
-
-/// Formats a path for the REST API. Returns `None` if it is too long for a report.
-fn path_text(path: &DrivePath) -> Option<String> {
-    let names: Vec<_> = path
-        .names()
-        .iter()
-        .map(|name| name.to_string_lossy())
-        .collect();
-    Some(names.join("/")).filter(|text| text.len() <= MAX_REPORTED_TEXT_BYTES)
 }
 
 /// Extracts the operating system's name from the contents of [`OS_RELEASE`].

@@ -24,7 +24,7 @@ use larder_store::projects::ReceivedChunks;
 use larder_store::{Capacity, CapacityStore, Catalog, KvCatalog};
 use larder_sync::evictor::FreeTarget;
 use larder_sync::{
-    ConflictPolicy, ConflictSettings, Emblems, FeedFailure, FeedFollower, HeldChanges, LabelFn,
+    ConflictPolicy, ConflictSettings, Emblems, FeedFailure, FeedFollower, HeldChanges,
     LocalTransfers, Mirror, Pinner, Publication, PublishScanner, PublishSettings, PublishStatus,
     PublishedFiles, Pusher, ServedChunks, ServedProject, SyncDeps,
 };
@@ -184,9 +184,8 @@ impl RemoteSession {
         let drive = own_drive.open_remote_sibling(deps, fetcher, placements)?;
         drive.quota().set_backpressure(device.backpressure.clone());
 
-        let device = server.device.clone();
-        let label: LabelFn =
-            Arc::new(move |at| format!("conflict from {device}, {}", format_day(at)));
+        let label = server.conflict_label();
+        drive.set_conflict_label(label.clone());
         let device = server.device.clone();
         let recovery_folder =
             Arc::new(move |at| format!("Recovered from {device}, {}", format_day(at)));

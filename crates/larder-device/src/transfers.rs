@@ -49,7 +49,7 @@ pub(crate) fn local_path(target: &TransferTarget) -> Option<PathBuf> {
 }
 
 /// Returns the node of a target in a project.
-fn node_id(target: &TransferTarget) -> Option<NodeId> {
+pub(crate) fn node_id(target: &TransferTarget) -> Option<NodeId> {
     match target {
         TransferTarget::Node { node, .. } => node.parse().ok().map(NodeId),
         TransferTarget::Local { .. } => None,

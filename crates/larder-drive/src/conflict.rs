@@ -1,11 +1,12 @@
 //! Conflict records, which tell the user that a local change conflicted with another device's
 //! change, and that both results were kept.
 
-use larder_core::{Error, Location, NodeId, Result, Timestamp};
+use larder_core::{Error, Location, Name, NodeId, Result, Timestamp};
 use larder_device_proto::SplitProject;
 use larder_store::Op;
-use larder_store::catalog::RawTable;
+use larder_store::catalog::{Author, RawTable};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// The extended attribute in which a node carries its [`SharedConflict`] to other devices. Mounts
 /// do not show it. Resolving the conflict empties the value, which, unlike a removal, also succeeds
@@ -17,6 +18,9 @@ pub const MAX_CONFLICTS: usize = 10_000;
 /// Maximum size of a record from another device, in bytes.
 const MAX_SHARED_BYTES: usize = 16 << 10;
 
+/// Formats a label for a given time, such as "conflict from ben on laptop, 2026-11-21".
+pub type LabelFn = Arc<dyn Fn(Timestamp) -> String + Send + Sync>;
+
 /// A conflict of any kind, as it is stored and sent to other devices.
 #[derive(Clone, Debug)]
 pub struct SharedConflict {
@@ -25,14 +29,27 @@ pub struct SharedConflict {
     /// Where the server's node was. Many programs save a file by replacing it, and the conflict
     /// then continues with the new file at this location.
     pub original: Option<Location>,
+    /// Whose version is which. Unknown until the server has received the record.
+    pub authors: ConflictAuthors,
 }
 
-/// The stored form of a [`SharedConflict`]: the record of its conflict with one more field.
-#[derive(Serialize, Deserialize)]
-struct SharedRecord {
-    #[serde(flatten)]
-    conflict: serde_json::Value,
-    original: Option<Location>,
+/// Who had written each version when a conflict was recorded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConflictAuthors {
+    /// The author of the version that has kept its name.
+    pub file: Author,
+    /// The author of the conflict copy.
+    pub copy: Author,
+}
+
+impl From<Conflict> for SharedConflict {
+    fn from(conflict: Conflict) -> Self {
+        Self {
+            conflict,
+            original: None,
+            authors: ConflictAuthors::default(),
+        }
+    }
 }
 
 impl SharedConflict {
@@ -41,10 +58,24 @@ impl SharedConflict {
     /// # Errors
     /// `Corrupt` for an invalid record.
     pub fn decode(record: &[u8]) -> Result<Self> {
-        let shared = serde_json::from_slice::<SharedRecord>(record).ok();
+        let record: ConflictRecord = serde_json::from_slice(record)
+            .map_err(|e| Error::corrupt("invalid conflict record").with_source(e))?;
+        let kind = match (record.old, record.theirs) {
+            (Some(old_path), _) => ConflictKind::Recovered { old_path },
+            _ if record.deleted => ConflictKind::Deleted {
+                project: record.project,
+            },
+            (None, Some(theirs)) => ConflictKind::BothKept { theirs },
+            (None, None) => return Err(Error::corrupt("incomplete conflict record")),
+        };
         Ok(Self {
-            conflict: Conflict::decode(record)?,
-            original: shared.and_then(|shared| shared.original),
+            conflict: Conflict {
+                ours: record.ours,
+                kind,
+                at: record.at,
+            },
+            original: record.original,
+            authors: record.authors,
         })
     }
 
@@ -53,8 +84,7 @@ impl SharedConflict {
     /// node.
     pub fn from_xattr(node: NodeId, value: &[u8]) -> Option<Self> {
         let shared = Self::decode(value).ok()?;
-        let is_own_copy =
-            matches!(shared.conflict.kind, ConflictKind::BothKept { theirs, .. } if theirs == node);
+        let is_own_copy = shared.conflict.theirs() == Some(node);
         let is_valid =
             value.len() <= MAX_SHARED_BYTES && shared.conflict.ours == node && !is_own_copy;
         is_valid.then_some(shared)
@@ -62,21 +92,23 @@ impl SharedConflict {
 
     /// Encodes the record.
     pub fn encode(&self) -> Vec<u8> {
-        let record = SharedRecord {
-            conflict: serde_json::from_slice(&self.conflict.encode()).expect("a record is JSON"),
+        let conflict = &self.conflict;
+        let (deleted, project) = match &conflict.kind {
+            ConflictKind::Deleted { project } => (true, project.clone()),
+            _ => (false, None),
+        };
+        let record = ConflictRecord {
+            theirs: conflict.theirs(),
+            ours: conflict.ours,
+            at: conflict.at,
+            old: conflict.old_path().map(str::to_owned),
+            deleted,
+            project,
             original: self.original.clone(),
+            authors: self.authors.clone(),
         };
         serde_json::to_vec(&record).expect("plain values always serialize")
     }
-}
-
-/// What the two sides disagreed about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ConflictSubject {
-    /// Both sides changed the content of one file.
-    Content,
-    /// Both sides used the same name.
-    Name,
 }
 
 /// Records a local node that could not be pushed as it was.
@@ -97,10 +129,8 @@ pub enum ConflictKind {
     BothKept {
         /// The server's node.
         theirs: NodeId,
-        /// What the two sides disagreed about.
-        subject: ConflictSubject,
     },
-    /// The node was moved to the recovery folder, because it had no valid location on the server.
+    /// The node had no valid location on the server, and was moved, usually to the recovery folder.
     Recovered {
         /// The previous path of the node.
         old_path: String,
@@ -113,12 +143,11 @@ pub enum ConflictKind {
     },
 }
 
-/// The stored form of a [`Conflict`]. `old` is set only for a recovered node.
+/// The stored form of a [`SharedConflict`]. `old` is set only for a recovered node.
 #[derive(Serialize, Deserialize)]
 struct ConflictRecord {
-    theirs: NodeId,
+    theirs: Option<NodeId>,
     ours: NodeId,
-    over: ConflictSubject,
     at: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     old: Option<String>,
@@ -126,14 +155,17 @@ struct ConflictRecord {
     deleted: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     project: Option<SplitProject>,
+    original: Option<Location>,
+    #[serde(default)]
+    authors: ConflictAuthors,
 }
 
 impl Conflict {
-    /// Returns the server's side of the conflict, or the root folder if there is no such node.
-    pub fn theirs(&self) -> NodeId {
+    /// Returns the server's side of the conflict, if both sides were kept.
+    pub fn theirs(&self) -> Option<NodeId> {
         match self.kind {
-            ConflictKind::BothKept { theirs, .. } => theirs,
-            ConflictKind::Recovered { .. } | ConflictKind::Deleted { .. } => NodeId::ROOT,
+            ConflictKind::BothKept { theirs } => Some(theirs),
+            ConflictKind::Recovered { .. } | ConflictKind::Deleted { .. } => None,
         }
     }
 
@@ -150,45 +182,7 @@ impl Conflict {
     /// # Errors
     /// `Corrupt` for an invalid record.
     pub fn decode(record: &[u8]) -> Result<Conflict> {
-        let record: ConflictRecord = serde_json::from_slice(record)
-            .map_err(|e| Error::corrupt("invalid conflict record").with_source(e))?;
-        let kind = match record.old {
-            Some(old_path) => ConflictKind::Recovered { old_path },
-            None if record.deleted => ConflictKind::Deleted {
-                project: record.project,
-            },
-            None => ConflictKind::BothKept {
-                theirs: record.theirs,
-                subject: record.over,
-            },
-        };
-        Ok(Conflict {
-            ours: record.ours,
-            kind,
-            at: record.at,
-        })
-    }
-
-    fn encode(&self) -> Vec<u8> {
-        let (over, old) = match &self.kind {
-            ConflictKind::BothKept { subject, .. } => (*subject, None),
-            ConflictKind::Recovered { old_path } => (ConflictSubject::Name, Some(old_path.clone())),
-            ConflictKind::Deleted { .. } => (ConflictSubject::Name, None),
-        };
-        let (deleted, project) = match &self.kind {
-            ConflictKind::Deleted { project } => (true, project.clone()),
-            _ => (false, None),
-        };
-        let record = ConflictRecord {
-            theirs: self.theirs(),
-            ours: self.ours,
-            over,
-            at: self.at,
-            old,
-            deleted,
-            project,
-        };
-        serde_json::to_vec(&record).expect("plain values always serialize")
+        Ok(SharedConflict::decode(record)?.conflict)
     }
 
     /// Returns the operation that records the conflict.
@@ -196,7 +190,7 @@ impl Conflict {
         Op::SetRecord {
             table: RawTable::Conflicts,
             key: self.ours.0.to_be_bytes().to_vec(),
-            value: Some(self.encode()),
+            value: Some(SharedConflict::from(self.clone()).encode()),
         }
     }
 
@@ -219,5 +213,16 @@ impl Conflict {
             key: self.ours.0.to_be_bytes().to_vec(),
             value: None,
         }
+    }
+}
+
+/// Returns `name (label).ext` for the first conflict copy, and `name (label 2).ext` for the second.
+///
+/// # Errors
+/// Errors from [`Name::with_label`].
+pub fn copy_name(name: &Name, label: &str, number: u32) -> Result<Name> {
+    match number {
+        1 => name.with_label(label),
+        _ => name.with_label(&format!("{label} {number}")),
     }
 }

@@ -1,6 +1,7 @@
 //! Status reports that a device sends, and the commands it receives in response. Both sides use
 //! these types, so any newly added field needs a default.
 
+use crate::ChangeAuthor;
 use crate::device_folders::{DeviceFolder, MAX_REPORTED_FOLDERS};
 use crate::{DeviceTransfer, PausedPath, TransferList, TransferTarget};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -63,10 +64,29 @@ pub struct ReportedConflict {
     pub project: String,
     /// The ID of the conflict copy, for use in commands.
     pub id: String,
-    /// The path of the file that holds the server's content.
+    /// What happened.
+    pub over: ConflictCause,
+    /// The path of the item that has kept its name, or the previous path of a recovered item.
     pub path: String,
-    /// The path of the conflict copy, which holds the device's content.
-    pub copy: String,
+    /// Who wrote the version at `path`.
+    pub by: ChangeAuthor,
+    /// The path of the conflict copy or the recovered item. Null for a conflict with a deletion.
+    pub copy: Option<String>,
+    /// Who wrote the version at `copy`.
+    pub copy_by: ChangeAuthor,
+}
+
+/// What led to a conflict.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ConflictCause {
+    /// Both sides wrote to one path, and both versions were kept.
+    #[default]
+    Content,
+    /// An item was kept although one side had deleted or moved it.
+    Deleted,
+    /// An item could not be saved in its place, and is in a recovery folder.
+    Recovered,
 }
 
 /// An action that a user can trigger on a device. `pause`, `resume` and `cancel` apply to
@@ -187,10 +207,19 @@ impl DeviceState {
 
     /// Returns true if all lists and strings in the report are within their size limits.
     pub fn is_within_limits(&self) -> bool {
-        let conflicts = self
-            .conflict_files
-            .iter()
-            .flat_map(|file| [&file.project, &file.id, &file.path, &file.copy]);
+        let conflicts = self.conflict_files.iter().flat_map(|file| {
+            let (by, copy_by) = (&file.by, &file.copy_by);
+            [
+                &file.copy,
+                &by.user,
+                &by.device,
+                &copy_by.user,
+                &copy_by.device,
+            ]
+            .into_iter()
+            .flatten()
+            .chain([&file.project, &file.id, &file.path])
+        });
         let problems = self
             .problems
             .iter()

@@ -95,7 +95,9 @@ impl<'a> Emblems<'a> {
         }
         for paths in conflicts_below(drive, &DrivePath::default())? {
             emblems.mark(paths.conflict.ours, Emblem::Conflict)?;
-            emblems.mark(paths.conflict.theirs(), Emblem::Conflict)?;
+            if let Some(theirs) = paths.conflict.theirs() {
+                emblems.mark(theirs, Emblem::Conflict)?;
+            }
         }
         if let Some(fetcher) = drive.fetcher() {
             emblems.mark_downloads(fetcher)?;

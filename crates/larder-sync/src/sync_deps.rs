@@ -1,13 +1,12 @@
 //! The drive, mirror and server that sync tasks share.
 
 use crate::Mirror;
-use larder_core::{Result, Timestamp};
+use larder_core::Result;
 use larder_device_proto::Origin;
 use larder_drive::{Actor, Drive};
 use std::sync::Arc;
 
-/// Formats a label for a given time, such as "conflict from laptop, 2026-11-21".
-pub type LabelFn = Arc<dyn Fn(Timestamp) -> String + Send + Sync>;
+pub use larder_drive::conflict::LabelFn;
 
 /// A device's drive and the server that it mirrors.
 #[derive(Clone)]

@@ -140,6 +140,67 @@ fn a_folder_follows_a_rename_on_the_server() {
 }
 
 #[test]
+fn a_conflict_is_a_problem_until_the_web_app_or_a_command_resolves_it() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut client = server.client();
+    let device = Device::new(server.address());
+    device.sync(&[]);
+    for name in ["a", "b"] {
+        client.ok("PUT", &format!("{DAV}/{name}"), &[], b"server");
+        device.write(name, "device");
+    }
+    device.sync(&["--keep"]);
+    assert!(eventually(|| device.problem() == "conflict"));
+    let status = device.larder(&["status"]).stdout;
+    assert!(
+        status.contains("folder/a has an unresolved conflict between admin"),
+        "{status}"
+    );
+
+    let reported = || {
+        let listed = server.client().ok("GET", "/api/devices", &[], b"");
+        serde_json::from_slice::<Value>(&listed.body).expect("it is JSON")["items"][0].take()
+    };
+    assert!(
+        eventually(|| reported()["state"]["conflicts"] == 2),
+        "{}",
+        reported()
+    );
+    let report = reported();
+    let conflict = &report["state"]["conflict_files"][0];
+    assert_eq!(conflict["path"], "docs/a");
+    assert_eq!(conflict["copy_by"]["device"], report["name"]);
+
+    let target = json!({ "kind": "node", "project": conflict["project"], "node": conflict["id"] });
+    let command = json!({ "action": "keep_local", "target": target }).to_string();
+    let id = report["id"].as_str().expect("there is an ID");
+    client.ok(
+        "POST",
+        &format!("/api/devices/{id}/commands"),
+        &[JSON],
+        command.as_bytes(),
+    );
+    assert!(eventually(|| server
+        .client()
+        .ok("GET", &format!("{DAV}/a"), &[], b"")
+        .body
+        == b"device"));
+    device.env.wait_until_idle();
+
+    // This changes no file, but still has to reach other devices.
+    device
+        .larder(&["conflicts", text(&device.path("b")), "--keep", "both"])
+        .ok();
+    assert_eq!(device.problem(), Value::Null);
+    let other = Device::new(server.address());
+    assert!(eventually(|| {
+        other.sync(&[]);
+        other.env.json(&["conflicts"], TIMEOUT_SECS) == json!([])
+    }));
+}
+
+#[test]
 fn a_folder_from_another_machine_waits_for_approval() {
     let env = TestEnv::new();
     let server = env.start();

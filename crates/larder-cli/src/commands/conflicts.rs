@@ -1,21 +1,22 @@
 //! `larder conflicts`: lists or resolves conflicts in mounts and synced folders.
 //!
-//! `control::conflicts` handles mounts, and `sync::pairs` handles synced folders. A *pair* is a
-//! local folder together with the folder on a server that it is synced with.
+//! A *pair* is a local folder together with the folder on a server that it is synced with.
 
-use super::sync::pairs;
 use crate::context::CliContext;
 use crate::output::Table;
+use crate::sync_state::synced_pairs;
 use crate::{escape, progress, target};
 use clap::{Args, ValueEnum};
 use larder_core::{ErrorKind, Result};
 use larder_daemon::config::StoreSettings;
-use larder_daemon::control::client::decode;
-use larder_daemon::control::conflicts::ConflictResponse;
-use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::control::client::{decode, send_to_running};
+use larder_daemon::control::protocol::{ControlRequest, FoldersRequest};
+use larder_device::conflicts::{ListedConflict, in_folder, resolve_in_folder};
 use larder_device::folders::pair::SyncPair;
+use larder_device::known_projects::KnownProjects;
 use larder_device::origin_file::OriginFile;
 use larder_device_proto::SplitProject;
+use larder_rest_proto::{ChangeAuthor, ConflictCause};
 use larder_sync::conflict::Keep;
 use larder_system::time::to_local;
 use serde_json::{Value, json};
@@ -64,7 +65,7 @@ impl From<KeepArg> for Keep {
 impl ConflictsArgs {
     /// Lists the conflicts, or resolves one.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let pairs = pairs::all(context);
+        let pairs = synced_pairs(context);
         let synced = self.path.as_ref().and_then(|path| {
             let path = std::fs::canonicalize(path).ok()?;
             let pair = pairs.iter().find(|pair| path.starts_with(&pair.local))?;
@@ -73,17 +74,20 @@ impl ConflictsArgs {
 
         let Some(keep) = self.keep.map(Keep::from) else {
             let conflicts = match synced {
-                Some((pair, path)) => json!(pairs::conflicts(pair, &path)),
+                Some((pair, path)) => json!(in_folder(pair, &path)),
                 None => self.list(context, &pairs)?,
             };
-            context.show(&conflicts, |conflicts: Vec<ConflictResponse>| {
+            context.show(&conflicts, |conflicts: Vec<ListedConflict>| {
                 format_conflicts(&conflicts)
             })?;
             return Ok(ExitCode::SUCCESS);
         };
 
         let response = if let Some((pair, path)) = synced {
-            json!(pairs::resolve_conflict(pair, &path, keep)?)
+            let resolved = resolve_in_folder(pair, &path, keep)?;
+            // If this fails, the next run still finds the decision.
+            let _ = notify_device(context, &pair.local);
+            json!(resolved)
         } else {
             let (store, path) = context.resolve_on_device(self.path.as_deref())?;
             let request = ControlRequest::Conflicts {
@@ -94,7 +98,7 @@ impl ConflictsArgs {
             let mounts = target::mounted().unwrap_or_default();
             with_mount(response, mount_point(&store, &mounts))
         };
-        context.show(&response, |response: ConflictResponse| {
+        context.show(&response, |response: ListedConflict| {
             format_resolved(keep, &response)
         })?;
         Ok(ExitCode::SUCCESS)
@@ -104,8 +108,11 @@ impl ConflictsArgs {
     fn list(&self, context: &CliContext, pairs: &[SyncPair]) -> Result<Value> {
         let folders = context.resolve_all_on_device(self.path.as_deref());
         let has_mount = match folders.as_deref() {
-            // A single drive may be the local drive, which has no server.
-            Ok([(store, _)]) => OriginFile::read(&store.data)?.is_some(),
+            // A single drive may be the local drive, or a device that only syncs folders.
+            Ok([(store, _)]) => {
+                OriginFile::read(&store.data)?.is_some()
+                    && !KnownProjects::read(&store.data)?.projects.is_empty()
+            }
             Ok(_) => true,
             Err(error) => error.kind() != ErrorKind::NotFound,
         };
@@ -121,13 +128,23 @@ impl ConflictsArgs {
             )?;
         }
         if self.path.is_none() {
-            let synced = pairs
-                .iter()
-                .flat_map(|pair| pairs::conflicts(pair, &pair.local));
+            let synced = pairs.iter().flat_map(|pair| in_folder(pair, &pair.local));
             conflicts.extend(synced.map(|conflict| json!(conflict)));
         }
         Ok(Value::Array(conflicts))
     }
+}
+
+/// Tells the process that syncs `folder`, if there is one, that a conflict has been resolved.
+fn notify_device(context: &CliContext, folder: &Path) -> Result<()> {
+    if let Some(data) = context.drive_at(folder)? {
+        let request = FoldersRequest::Resolved;
+        send_to_running(
+            &context.store_in(Some(data))?,
+            &ControlRequest::Folders { request },
+        )?;
+    }
+    Ok(())
 }
 
 /// Returns the conflicts in `folders`, each tagged with its mount point. `send` sends a request to
@@ -172,32 +189,49 @@ fn with_mount(mut conflict: Value, mount: Option<&Path>) -> Value {
     conflict
 }
 
-fn format_conflicts(conflicts: &[ConflictResponse]) -> String {
+fn format_conflicts(conflicts: &[ListedConflict]) -> String {
     if conflicts.is_empty() {
         return "No conflicts\n".to_owned();
     }
-    let mut table = Table::new(["Found", "Conflict", "File", "Copy"]);
+    let mut table = Table::new(["Found", "Conflict", "Version", "By", "Path"]);
     for conflict in conflicts {
         let [path, copy] = full_paths(conflict);
-        let copy = match &conflict.project {
-            Some(SplitProject::Hidden) => {
-                "moved to another project, which lacks this change".to_owned()
-            }
-            Some(SplitProject::Named(name)) => {
-                format!("moved to the project {name}, which lacks this change")
-            }
-            None if conflict.over == "deleted" => "none; kept because of a later change".to_owned(),
-            None => copy,
+        let over = match conflict.over {
+            ConflictCause::Content => "content",
+            ConflictCause::Deleted => "deleted",
+            ConflictCause::Recovered => "recovered",
         };
-        table.add([to_local(&conflict.at), conflict.over.clone(), path, copy]);
+        let note = match &conflict.project {
+            Some(SplitProject::Hidden) => " (moved to another project, which lacks this change)",
+            Some(SplitProject::Named(name)) => {
+                &format!(" (moved to the project {name}, which lacks this change)")
+            }
+            None if conflict.copy.is_none() => " (kept, although one side deleted or moved it)",
+            None => "",
+        };
+
+        let found = to_local(&conflict.at);
+        table
+            .add([&*found, over, "file", &author(&conflict.by), &(path + note)].map(str::to_owned));
+        if conflict.copy.is_some() {
+            table.add(["", "", "copy", &author(&conflict.copy_by), &copy].map(str::to_owned));
+        }
     }
     table.to_string()
 }
 
-fn format_resolved(keep: Keep, response: &ConflictResponse) -> String {
+fn author(by: &ChangeAuthor) -> String {
+    if *by == ChangeAuthor::default() {
+        "-".to_owned()
+    } else {
+        by.to_string()
+    }
+}
+
+fn format_resolved(keep: Keep, response: &ListedConflict) -> String {
     let [path, copy] = full_paths(response).map(|path| escape::line(&path).into_owned());
     match keep {
-        _ if response.over == "deleted" => format!("Kept {path}\n"),
+        _ if response.copy.is_none() => format!("Kept {path}\n"),
         Keep::File => format!("Kept {path}\n"),
         Keep::Copy => format!("Kept the conflict copy as {path}\n"),
         Keep::Both => format!("Kept both files: {path} and {copy}\n"),
@@ -205,9 +239,10 @@ fn format_resolved(keep: Keep, response: &ConflictResponse) -> String {
 }
 
 /// Returns the full paths of the file and its conflict copy, in the form that this command accepts.
-fn full_paths(conflict: &ConflictResponse) -> [String; 2] {
+fn full_paths(conflict: &ListedConflict) -> [String; 2] {
     let mount = conflict.mount.as_deref().unwrap_or_default();
-    [&conflict.path, &conflict.copy].map(|path| format!("{mount}{path}"))
+    let copy = conflict.copy.as_ref().unwrap_or(&conflict.path);
+    [&conflict.path, copy].map(|path| format!("{mount}{path}"))
 }
 
 #[cfg(test)]
@@ -218,12 +253,24 @@ mod tests {
     #[test]
     fn empty_list_says_no_conflicts() {
         assert_eq!(format_conflicts(&[]), "No conflicts\n");
-        let one = ConflictResponse {
-            path: "/a".into(),
-            copy: "/b".into(),
-            ..ConflictResponse::default()
+    }
+
+    #[test]
+    fn each_version_has_its_author() {
+        let by = |user: &str, device: &str| ChangeAuthor {
+            user: Some(user.into()),
+            device: Some(device.into()),
         };
-        assert!(format_conflicts(&[one]).ends_with("/a    /b\n"));
+        let one = ListedConflict {
+            path: "/a".into(),
+            copy: Some("/b".into()),
+            by: by("anna", "desk"),
+            copy_by: by("ben", "laptop"),
+            ..ListedConflict::default()
+        };
+        let shown = format_conflicts(&[one]);
+        assert!(shown.contains("file     anna (desk)   /a\n"), "{shown}");
+        assert!(shown.ends_with("copy     ben (laptop)  /b\n"), "{shown}");
     }
 
     #[test]
@@ -243,10 +290,11 @@ mod tests {
             |mount: &str| json!({ "mount": mount, "path": "/letter", "copy": "/letter (2)" });
         assert_eq!(found, [conflict("/home/anna/A"), conflict("/home/anna/B")]);
         let shown = format_conflicts(
-            &decode::<Vec<ConflictResponse>>(&Value::Array(found)).expect("the list is valid"),
+            &decode::<Vec<ListedConflict>>(&Value::Array(found)).expect("the list is valid"),
         );
         assert!(
-            shown.ends_with("  /home/anna/B/letter  /home/anna/B/letter (2)\n"),
+            shown.contains("  /home/anna/B/letter\n")
+                && shown.ends_with("  /home/anna/B/letter (2)\n"),
             "{shown}"
         );
 

@@ -1,9 +1,9 @@
 //! `larder logout`: logs this machine out of a server, and says which of its files stay.
 
 use super::autostart;
-use super::sync::pairs;
 use crate::context::CliContext;
 use crate::output::Fields;
+use crate::sync_state::synced_pairs;
 use crate::{escape, target};
 use clap::Args;
 use larder_core::{Error, Result};
@@ -94,7 +94,7 @@ impl Logout {
     /// `Conflict` while a folder is using the login; `Unsupported` if another version of Larder
     /// wrote its cache; disk errors.
     pub fn run(context: &CliContext, login: &RegisteredServer) -> Result<Self> {
-        let mut pairs = pairs::all(context);
+        let mut pairs = synced_pairs(context);
         pairs.retain(|pair| pair.belongs_to(login.id()));
         let caches = caches(context, login)?;
         check_unused(context, login, &caches, &pairs)?;

@@ -63,6 +63,10 @@ impl RequestHandler {
                 folders.refresh_schedules(Duration::ZERO);
                 Ok(Value::Null)
             }
+            FoldersRequest::Resolved => {
+                folders.notify_resolved();
+                Ok(Value::Null)
+            }
             FoldersRequest::Add(folder) => {
                 let _alive = self.keep_alive()?;
                 encode(folders.add(*folder))

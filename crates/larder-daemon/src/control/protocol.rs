@@ -271,6 +271,8 @@ pub enum FoldersRequest {
     List,
     /// Have the device ask the server for its schedules now.
     Refresh,
+    /// Take note that a command has resolved a conflict in a synced folder.
+    Resolved,
     /// Store a folder.
     Add(Box<Folder>),
     /// Remove a stored folder. The response is the PID if the process now exits.

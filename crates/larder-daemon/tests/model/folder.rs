@@ -143,11 +143,12 @@ impl Folder {
             start_over,
             ..FolderSettings::default()
         };
-        settings.options.device = Client::Folder(self.user).to_string();
         settings.options.sync_deletions = true;
         settings.max_delete.percent = Some(100);
 
+        let label = format!("conflict from {}", Client::Folder(self.user));
         let deps = FolderDeps {
+            conflict_label: Arc::new(move |_| label.clone()),
             cache: None,
             transfers: larder_sync::LocalTransfers::default(),
             origin: self.origin.clone(),

@@ -4,9 +4,9 @@
 
 use crate::History;
 use crate::operation::User::{Anna, Ben};
-use crate::operation::{Client, Command, LaptopEvent, Operation, SaveStyle, Step};
+use crate::operation::{Client, Command, LaptopEvent, Operation, Step};
 use crate::oracle::Invariant::{self, *};
-use crate::stories::{delete, move_to, rename, save, sync, tell, trash, write};
+use crate::stories::{delete, move_to, sync, tell, trash, write};
 
 /// How to tell a known fault from a new fault in a random history.
 struct Signature {
@@ -93,21 +93,5 @@ fn known_fault_late_work_leaves_the_trash_if_its_folder_is_deleted() {
         write(Anna, file),
         Operation::Laptop(Ben, LaptopEvent::PushOnce),
         sync(Anna),
-    ]);
-}
-
-/// This fault has no signature, because its operations are so common that a signature would hide
-/// other faults.
-#[test]
-#[should_panic(expected = "no signature: NothingVanishes")]
-fn known_fault_a_concurrent_edit_survives_a_save_that_takes_two_syncs() {
-    let (phone, file) = (Client::Phone(Ben), "home/x.txt");
-    play([
-        save(phone, file, SaveStyle::InPlace),
-        rename(Anna, file, "home/x.txt~"),
-        sync(Anna),
-        write(Anna, file),
-        sync(Anna),
-        save(phone, file, SaveStyle::Backup),
     ]);
 }

@@ -525,6 +525,20 @@ fn emptying_the_trash_after_a_compaction_brings_nothing_back() {
 }
 
 #[test]
+fn a_concurrent_edit_survives_a_save_that_takes_two_syncs() {
+    let file = "home/x.txt";
+    let save = |style| Operation::Edit(Client::Phone(Ben), Edit::Save(file.into(), style));
+    play([
+        save(SaveStyle::InPlace),
+        rename(Anna, file, "home/x.txt~"),
+        sync(Anna),
+        write(Anna, file),
+        sync(Anna),
+        save(SaveStyle::Backup),
+    ]);
+}
+
+#[test]
 fn a_pin_follows_its_folder() {
     let moved = Edit::Move("home/a".into(), "home/c".into());
     play([

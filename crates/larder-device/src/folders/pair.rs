@@ -1,6 +1,7 @@
 //! Locates the state of synced folders. A local folder and the remote folder that it is synced with
 //! are called a *pair*. The state is kept apart from the device's cache, and outlives a logout.
 
+use super::list::{Folder, FolderMode};
 use larder_client::save_json;
 use larder_core::{ChunkId, DrivePath, Result, Timestamp};
 use larder_device_proto::{escape_bytes, unescape_bytes};
@@ -85,6 +86,31 @@ impl SyncPair {
             }
         }
         Ok(found)
+    }
+
+    /// Returns the pair of a folder that has been synced. Does not touch the folder, which may hang.
+    pub(crate) fn of(folder: &Folder, login: &str) -> Option<Self> {
+        let FolderMode::Sync(options) = &folder.mode else {
+            return None;
+        };
+        let remote = DrivePath::parse(folder.remote.as_str()).ok()?;
+        let project = &folder.project;
+        let unmoved = Self::new(
+            &options.state_root,
+            login,
+            &format!("{project}{remote}"),
+            &folder.local,
+        );
+        if unmoved.data.join(PAIR_FILE).exists() {
+            return Some(unmoved);
+        }
+
+        let prefix = format!("{login}/{project}/");
+        Self::all(&options.state_root).into_iter().find(|pair| {
+            pair.local == folder.local
+                && pair.remote.starts_with(&prefix)
+                && PairLocation::read(&pair.data).is_ok_and(|location| location.has_had(&remote))
+        })
     }
 
     /// Returns true if the pair was last synced by another device than `device_id`.

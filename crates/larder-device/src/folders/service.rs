@@ -453,6 +453,34 @@ impl Folders {
         folders
     }
 
+    /// Returns the stored folders, and those of running commands.
+    pub(crate) fn all(&self) -> Vec<Folder> {
+        let state = self.state.lock();
+        let stored = state.entries.iter().map(|entry| &entry.folder);
+        let mut folders: Vec<Folder> = Vec::new();
+        for folder in stored.chain(state.runners.iter().map(|runner| &runner.folder)) {
+            if !folders.iter().any(|other| other.overlaps(folder)) {
+                folders.push(folder.clone());
+            }
+        }
+        folders
+    }
+
+    /// See [`FolderEnv::check_location`].
+    pub(crate) fn check_location(&self, local: &Path) -> Result<()> {
+        self.env
+            .get()
+            .ok_or_else(stopped_error)?
+            .check_location(local)
+    }
+
+    /// Announces that a conflict has been resolved. Keeping both versions changes no file, so no
+    /// watcher would notice.
+    pub fn notify_resolved(&self) {
+        self.flush(Duration::ZERO);
+        self.activity.send_replace(());
+    }
+
     /// Compares the watched folders now, and waits up to `timeout` until every folder is settled
     /// or needs the user. Returns the folders that are not known to be up to date.
     pub fn flush(&self, timeout: Duration) -> Vec<DeviceFolder> {

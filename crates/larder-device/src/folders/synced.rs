@@ -109,9 +109,10 @@ pub(super) fn run(
         cache: env.cache_on_disk_of(&folder.local),
         clock: Clock::system(),
         trash_folder_name,
+        conflict_label: login.conflict_label(),
         random: random::fill,
     };
-    let sync = FolderSync::open(deps, settings(options, run, login.device.clone()))?;
+    let sync = FolderSync::open(deps, settings(options, run))?;
 
     if run.kind == RunKind::Preview {
         let Preview { plan, warnings, .. } = sync.preview()?;
@@ -189,7 +190,7 @@ fn run_once(runner: &Runner, sync: &FolderSync, sink: &EventSink) -> Result<()> 
     result
 }
 
-fn settings(options: &SyncOptions, run: &RunOptions, device: String) -> FolderSettings {
+fn settings(options: &SyncOptions, run: &RunOptions) -> FolderSettings {
     let policy = match options.resolve {
         None | Some(Resolution::KeepBoth) => ConflictPolicy::KeepBoth,
         Some(Resolution::KeepNewest) => ConflictPolicy::KeepNewest,
@@ -200,7 +201,6 @@ fn settings(options: &SyncOptions, run: &RunOptions, device: String) -> FolderSe
         options: Options {
             policy,
             sync_deletions: !options.keep_deleted,
-            device,
             ..Options::default()
         },
         max_delete: MaxDelete {

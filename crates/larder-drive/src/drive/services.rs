@@ -23,6 +23,7 @@ use super::sorted::FolderIndexCache;
 use crate::actor::Authors;
 use crate::cache::Caches;
 use crate::components::jitter;
+use crate::conflict::LabelFn;
 use crate::indexing::IndexMemory;
 use crate::names::SearchMemory;
 use crate::removed_names::{RemovedNames, RemovedNamesMemory};
@@ -36,7 +37,7 @@ use larder_core::{DrivePath, Name, Node, NodeId, Result, Timestamp};
 use larder_store::{Catalog, ChunkStore, Committed, Durability, Expect, Op};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// Settings of a project's drive.
 #[derive(Clone)]
@@ -89,6 +90,7 @@ struct ProjectState {
     settings: DriveSettings,
     server: ServerState,
     files_in_use: Arc<FilesInUse>,
+    conflict_label: OnceLock<LabelFn>,
     unsaved: UnsavedFiles,
     opened: Arc<OpenedState>,
     quota: Arc<Quota>,
@@ -342,6 +344,7 @@ impl Drive {
             settings,
             server,
             files_in_use,
+            conflict_label: OnceLock::new(),
             unsaved,
             opened,
             quota,
@@ -503,6 +506,7 @@ impl Drive {
             settings: settings.clone(),
             server: server.clone(),
             files_in_use,
+            conflict_label: OnceLock::new(),
             unsaved: UnsavedFiles::default(),
             opened: Arc::default(),
             quota: quota.clone(),
@@ -635,6 +639,19 @@ impl Drive {
     /// Returns the files that mounts have open for writing or locked.
     pub fn files_in_use(&self) -> &FilesInUse {
         &self.project.files_in_use
+    }
+
+    /// Sets how a device names its conflict copies. Only the first call has an effect.
+    pub fn set_conflict_label(&self, label: LabelFn) {
+        self.project.conflict_label.get_or_init(|| label);
+    }
+
+    /// Returns the label for a conflict copy that is made now. A server has none.
+    pub fn conflict_label(&self) -> Option<String> {
+        self.project
+            .conflict_label
+            .get()
+            .map(|label| label(self.now()))
     }
 
     /// Returns the files that were recently opened on this device.

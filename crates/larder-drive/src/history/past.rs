@@ -6,7 +6,7 @@ use larder_core::{
     DrivePath, Error, ErrorKind, MINUTE_NS, Name, Node, NodeId, Result, Timestamp, stop,
 };
 use larder_store::DirEntry;
-use larder_store::catalog::{Author, PAGE_SIZE, paginate};
+use larder_store::catalog::{Author, PAGE_SIZE, paginate, versions};
 use std::collections::{BTreeMap, HashMap};
 
 /// Changes by the same author that are less than this many nanoseconds apart are grouped into one
@@ -45,6 +45,29 @@ impl History<'_> {
     /// Returns who made the last change of a node.
     pub fn last_author(&self, node: &Node) -> Result<Author> {
         self.author_at(node.ctime)
+    }
+
+    /// Returns who last edited a file, or else who put it in its place. The author is unknown if
+    /// the history no longer reaches back that far.
+    pub fn content_author(&self, node: &Node) -> Result<Author> {
+        if let Some(previous) = versions(self.catalog(), node.id).last() {
+            return self.author_at(previous?.ended_at);
+        }
+
+        // Devices set their own `btime`, and many editors save by renaming a new file.
+        if let Some(name) = &node.name {
+            let at = (node.parent, name.clone());
+            for arrival in paginate(|last| self.catalog().arrivals(&at, last, PAGE_SIZE)) {
+                let arrival = arrival?;
+                if arrival.node == node.id {
+                    return self.author_at(arrival.at);
+                }
+            }
+        }
+        if self.earliest_known_time(node) > node.btime {
+            return Ok(Author::default());
+        }
+        self.author_at(node.btime)
     }
 
     /// Returns the folder that had `path` at `time`. The root path always refers to the root

@@ -517,7 +517,7 @@ impl History<'_> {
         conflict: &Conflict,
         return_folder: ReturnFolderFn<'_>,
     ) -> Result<()> {
-        let Some(entry) = finder.entry_of(conflict.theirs())? else {
+        let Some(entry) = finder.entry_of(conflict.theirs().unwrap_or(NodeId::ROOT))? else {
             return Ok(());
         };
         self.bring_back(actor, &entry, return_folder)?;
@@ -600,6 +600,7 @@ impl History<'_> {
                 at: self.commits.now(),
             },
             original: None,
+            authors: Default::default(),
         };
         let mark = Op::SetXattr {
             node: entry.id,

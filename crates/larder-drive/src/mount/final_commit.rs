@@ -7,6 +7,7 @@
 
 use super::Mount;
 use super::data::is_unreadable_content;
+use super::separate_file::labeled_name;
 use super::working_file::WorkingFile;
 use larder_core::{Error, ErrorKind, Result};
 use larder_store::Durability;
@@ -38,7 +39,7 @@ fn save_separately(file: &WorkingFile, cause: Error) -> Result<()> {
         return Ok(());
     };
     let created = file.create_separate_file(
-        "incomplete",
+        &|name, number| labeled_name(name, "incomplete", number),
         &salvaged.root,
         salvaged.mtime,
         Durability::Process,

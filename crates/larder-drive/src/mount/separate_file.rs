@@ -1,4 +1,5 @@
-//! Publishes writes to replaced content as a separate file, `NAME (kept N)`, next to the original.
+//! Publishes writes to replaced content as a separate file next to the original. That is a
+//! conflict copy on a device, and `NAME (kept N)` on a server.
 //!
 //! If another device replaces a file that is open for writing in this mount, the writers continue
 //! with the old content. Their changes are never lost, and never overwrite the new content.
@@ -7,7 +8,7 @@
 //! and every fsync would leave another conflict copy.
 
 use super::working_file::WorkingFile;
-use crate::conflict::{Conflict, ConflictKind, ConflictSubject};
+use crate::conflict::{Conflict, ConflictKind, copy_name};
 use crate::{acl, git};
 use larder_core::name::MAX_NAME_BYTES;
 use larder_core::{
@@ -117,8 +118,13 @@ impl WorkingFile {
         let actor = self.commit_actor();
         for _ in 0..MAX_ATTEMPTS {
             let Some(copy) = self.find_separate_file(edit.base)? else {
+                let label = self.shared.drive.conflict_label();
+                let name_copy = |name: &Name, number| match &label {
+                    Some(label) => copy_name(name, label, number),
+                    None => numbered_name(name, number),
+                };
                 let created =
-                    self.create_separate_file(KEPT_LABEL, edit.root, edit.mtime, durability)?;
+                    self.create_separate_file(&name_copy, edit.root, edit.mtime, durability)?;
                 self.set_separate_file(created.id, &created.committed);
                 return Ok(());
             };
@@ -175,7 +181,7 @@ impl WorkingFile {
                 for record in records(catalog, RawTable::Conflicts) {
                     let (_, value) = record?;
                     if let Ok(conflict) = Conflict::decode(&value)
-                        && conflict.theirs() == self.id
+                        && conflict.theirs() == Some(self.id)
                     {
                         copies.push(conflict.ours);
                     }
@@ -190,13 +196,13 @@ impl WorkingFile {
     }
 
     /// Creates a sibling file with the same owner and permissions, for content that cannot be
-    /// published in this file. Its name is `NAME (label N)`.
+    /// published in this file. `name_copy` returns the candidates for its name, by number.
     ///
     /// # Errors
     /// Store errors; `Exists` if no name is free.
     pub(super) fn create_separate_file(
         &self,
-        label: &str,
+        name_copy: &dyn Fn(&Name, u32) -> Result<Name>,
         root: &ManifestRoot,
         mtime: Timestamp,
         durability: Durability,
@@ -225,7 +231,7 @@ impl WorkingFile {
         let id = catalog.new_id()?;
 
         for number in 1..=MAX_NUMBERED_NAMES {
-            let name = labeled_name(&name, label, number)?;
+            let name = name_copy(&name, number)?;
             let new_node = NewNode {
                 id,
                 kind: NodeKind::File,
@@ -245,10 +251,7 @@ impl WorkingFile {
             if self.replaced.load(Ordering::Acquire) && self.shared.is_mirror {
                 let conflict = Conflict {
                     ours: id,
-                    kind: ConflictKind::BothKept {
-                        theirs: self.id,
-                        subject: ConflictSubject::Content,
-                    },
+                    kind: ConflictKind::BothKept { theirs: self.id },
                     at: self.shared.drive.now(),
                 };
                 ops.push(conflict.record_op());
@@ -279,7 +282,8 @@ pub(super) fn numbered_name(name: &Name, number: u32) -> Result<Name> {
     labeled_name(name, KEPT_LABEL, number)
 }
 
-fn labeled_name(name: &Name, label: &str, number: u32) -> Result<Name> {
+/// Returns `name (label N)`, truncating a long name to fit.
+pub(super) fn labeled_name(name: &Name, label: &str, number: u32) -> Result<Name> {
     let suffix = format!(" ({label} {number})");
     let bytes = name.as_bytes();
     let max_len = bytes.len().min(MAX_NAME_BYTES - suffix.len());

@@ -14,7 +14,7 @@ use super::TreePath;
 use super::path::{ancestors, join, name, parent};
 use super::row::{ItemChange, ItemContent, ItemId, Row, Rows, SideState};
 use crate::conflict::{ConflictPolicy, Side};
-use larder_core::{ChunkId, Name};
+use larder_core::Name;
 use std::collections::{BTreeSet, HashSet};
 
 /// Options for the plan.
@@ -25,8 +25,8 @@ pub struct Options {
     /// Whether to propagate deletions. If false, a file deleted on one side is left in place on the
     /// other.
     pub sync_deletions: bool,
-    /// The name of this device, for the names of conflict copies.
-    pub device: String,
+    /// The label in the names of conflict copies.
+    pub label: String,
     /// Whether this is the first sync. If so, items with equal content keep their own modes and
     /// mtimes. The server's values may be meaningless, because browser uploads carry neither.
     pub is_first_sync: bool,
@@ -49,7 +49,7 @@ pub enum SyncAction {
     SetAside {
         /// The path that both sides use.
         path: TreePath,
-        /// The name of the conflict copy.
+        /// The path of the conflict copy, which gets a number if an earlier copy has that path.
         to: TreePath,
     },
     /// Renames an item as the other side did. On the server, this may replace an unchanged file.
@@ -317,11 +317,7 @@ impl DifferingPath<'_> {
     }
 
     fn set_aside(&self, plan: &mut SyncPlan) -> Option<SyncAction> {
-        let to = conflict_copy_path(
-            self.path,
-            self.row.content(Side::Local)?,
-            &self.options.device,
-        )?;
+        let to = conflict_copy_path(self.path, &self.options.label)?;
         plan.conflicts.insert(self.path.clone());
         Some(SyncAction::SetAside {
             path: self.path.clone(),
@@ -334,19 +330,10 @@ impl DifferingPath<'_> {
     }
 }
 
-/// Returns the path for a conflict copy, or `None` if no valid name exists. The result depends only
-/// on the path, content and device, so an interrupted run does not create a second copy.
-pub fn conflict_copy_path(path: &[u8], content: &ItemContent, device: &str) -> Option<TreePath> {
-    let hash = match content {
-        ItemContent::Folder | ItemContent::Unread(_) => String::new(),
-        ItemContent::File(root) => format!(", {}", &root.etag()[..8]),
-        ItemContent::Symlink(target) => {
-            format!(", {:08x}", ChunkId::from_body(target).prefix() >> 32)
-        }
-    };
-    let label = format!("conflict from {device}{hash}");
+/// Returns the preferred path for a conflict copy, or `None` if no valid name exists.
+pub fn conflict_copy_path(path: &[u8], label: &str) -> Option<TreePath> {
     let name = Name::new(name(path))
-        .and_then(|name| name.with_label(&label))
+        .and_then(|name| name.with_label(label))
         .ok()?;
     Some(join(parent(path), name.as_bytes()))
 }

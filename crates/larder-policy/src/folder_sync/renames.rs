@@ -2,8 +2,8 @@
 //! transferring their content.
 //!
 //! Items are matched by id, and files also by content. A renamed folder takes its descendants with
-//! it. Moves that cannot be replayed, such as two folders moved into each other, fall back to
-//! [`plan`](super::plan()), which copies and deletes.
+//! it. Moves that cannot be replayed fall back to [`plan`](super::plan()), which copies and
+//! deletes.
 //!
 //! A local file that was moved onto another file is renamed too. If the server saw an edit and a
 //! deletion instead, an undo could take back the edit although the deleted file is gone for good.
@@ -76,6 +76,32 @@ pub fn detect_renames(rows: &Rows, may_move: &dyn Fn(&[u8], &[u8]) -> bool) -> V
             .is_some_and(ItemContent::is_folder);
         !is_folder || may_move(local.get(base_path).unwrap_or(base_path), to)
     });
+
+    // The server has moved `a` into `b`, and this device `b` into `a`. As in a mount, the server's
+    // move wins, so `b` goes back first.
+    for (base_path, from) in &local {
+        let is_cycle = ancestors(from)
+            .filter_map(|folder| remote.get(folder))
+            .any(|to| is_below(to, base_path));
+        let has_parent = || {
+            ancestors(base_path).all(|folder| {
+                rows.get(folder)
+                    .is_none_or(|row| row.local == SideState::Same)
+            })
+        };
+        if is_cycle
+            && rows[*base_path].remote == SideState::Same
+            && has_parent()
+            && may_move(from, base_path)
+        {
+            return vec![SyncAction::Rename {
+                on: Side::Local,
+                base_path: base_path.to_vec(),
+                from: from.to_vec(),
+                to: base_path.to_vec(),
+            }];
+        }
+    }
 
     let moved_paths: BTreeSet<&[u8]> = local.keys().chain(remote.keys()).copied().collect();
     let mut planner = RenamePlanner {

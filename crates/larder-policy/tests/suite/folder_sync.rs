@@ -104,7 +104,7 @@ fn options(policy: ConflictPolicy, sync_deletions: bool) -> Options {
     Options {
         policy,
         sync_deletions,
-        device: "laptop".to_owned(),
+        label: "conflict from laptop".to_owned(),
         is_first_sync: false,
     }
 }
@@ -375,10 +375,7 @@ fn each_policy_resolves_concurrent_edits() {
         panic!("one content was dropped")
     };
     let to = String::from_utf8(to).expect("the text is UTF-8");
-    assert!(
-        to.starts_with("a (conflict from laptop, ") && to.ends_with(").txt"),
-        "{to}"
-    );
+    assert_eq!(to, "a (conflict from laptop).txt");
 }
 
 #[test]

@@ -8,17 +8,18 @@
 //!   path to another device's change. Such a change may also have kept the emptied folder alive.
 
 use super::server_state::ServerState;
-use super::{local, moved_folder};
+use super::{local, moved_folder, recover};
 use crate::mirror::{Mirror, none_if_gone};
 use crate::outbox::{FollowUp, is_backup_of};
 use larder_core::{Location, Node, NodeWithXattrs, OutboxStep, QueuedEntry, Result, Timestamp};
 use larder_device_proto::RemoteChange;
-use larder_drive::conflict::{Conflict, ConflictKind, ConflictSubject};
+use larder_drive::conflict::{Conflict, ConflictKind};
 use larder_policy::conflict::Side;
 use larder_store::catalog::record_keys::REVIVED_XATTR;
 use std::collections::HashSet;
+use std::sync::Weak;
 
-/// The label for a backup that contains a concurrent edit, whose device may be unknown.
+/// The label for a backup that contains the edit of another client. Only the server knows whose.
 const EDIT_LABEL: &str = "conflicting edit";
 
 impl Mirror {
@@ -58,7 +59,12 @@ impl Mirror {
                 self.name_of_hidden_edit(step, accepted, &seen, current)?
             {
                 let backup = NodeWithXattrs::new(current.clone(), remote.xattrs_of(id).to_vec());
-                self.keep_hidden_edit(backup, original, &mut follow_up)?
+                let own_label = match (step, self.drive.get().and_then(Weak::upgrade)) {
+                    (OutboxStep::Content { .. }, Some(drive)) => drive.conflict_label(),
+                    _ => None,
+                };
+                let label = own_label.as_deref().unwrap_or(EDIT_LABEL);
+                self.keep_hidden_edit(backup, original, label, &mut follow_up)?
             } else {
                 None
             };
@@ -111,45 +117,48 @@ impl Mirror {
     }
 
     /// Turns `backup` into a conflict copy of the file that has its `original` name. Returns `None`
-    /// if there is no such file, because the rename was then not part of a save.
+    /// if there is no such file, because a person may have chosen a name such as `notes.old`. Only
+    /// editors choose `notes~`, so the rest of that save is still to come.
     fn keep_hidden_edit(
         &self,
         backup: NodeWithXattrs,
         original: Location,
+        label: &str,
         follow_up: &mut FollowUp,
     ) -> Result<Option<ConflictKind>> {
         let node = backup.node.id;
         let (parent, name) = original.clone();
-        let theirs = match local::local_entry(self.local(), &original)? {
-            Some(saved) if saved.id != node => saved.id,
-            _ => {
-                let Some(saved) = none_if_gone(self.origin.lookup(parent, &name))?.flatten() else {
-                    return Ok(None);
-                };
-                let id = saved.node.id;
-                let node = Some(Box::new(saved));
-                follow_up
-                    .changes
-                    .push(RemoteChange::Name { parent, name, node });
-                id
-            }
+        let from = local::location_of(self.local(), &backup.node)?;
+        let kind = if let Some(saved) = local::local_entry(self.local(), &original)?
+            && saved.id != node
+        {
+            ConflictKind::BothKept { theirs: saved.id }
+        } else if let Some(saved) = none_if_gone(self.origin.lookup(parent, &name))?.flatten() {
+            let theirs = saved.node.id;
+            let node = Some(Box::new(saved));
+            follow_up
+                .changes
+                .push(RemoteChange::Name { parent, name, node });
+            ConflictKind::BothKept { theirs }
+        } else if from.1.as_bytes().ends_with(b"~") {
+            let old_path = recover::path(&local::last_known_path(self.local(), parent)?, &name);
+            ConflictKind::Recovered { old_path }
+        } else {
+            return Ok(None);
         };
 
-        let from = local::location_of(self.local(), &backup.node)?;
         follow_up.changes.push(RemoteChange::Name {
             parent,
             name: from.1.clone(),
             node: Some(Box::new(backup)),
         });
-        let to = local::conflict_copy_location(self.local(), &original, EDIT_LABEL)?;
+        let to = local::conflict_copy_location(self.local(), &original, label)?;
         follow_up.steps.push(OutboxStep::Rename {
             node,
             from,
             to,
             over: None,
         });
-
-        let subject = ConflictSubject::Content;
-        Ok(Some(ConflictKind::BothKept { theirs, subject }))
+        Ok(Some(kind))
     }
 }

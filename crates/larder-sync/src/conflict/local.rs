@@ -3,6 +3,7 @@
 use crate::mirror::none_if_gone;
 use larder_core::{Error, GENERATION_XATTR, Name, Node, NodeId, NodeWithXattrs, Result, existing};
 use larder_device_proto::MAX_XATTRS;
+use larder_drive::conflict::copy_name;
 use larder_drive::git;
 use larder_store::catalog::{Catalog, Location, MAX_CREATE_XATTRS_BYTES, entries};
 use std::collections::HashSet;
@@ -66,10 +67,7 @@ pub(super) fn unused_sibling_name(
     label: &str,
 ) -> Result<Location> {
     for number in 1..=MAX_NAME_ATTEMPTS {
-        let name = match number {
-            1 => name.with_label(label)?,
-            _ => name.with_label(&format!("{label} {number}"))?,
-        };
+        let name = copy_name(name, label, number)?;
         if existing(catalog.lookup(*parent, &name))?.is_none() {
             return Ok((*parent, name));
         }

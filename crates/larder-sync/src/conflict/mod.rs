@@ -31,3 +31,4 @@ pub use larder_policy::conflict::ConflictPolicy;
 pub use resolve::{ResolveOptions, RetryStage};
 pub(crate) use restored_server::recover_lost_files;
 pub use settle::{ConflictPaths, Keep, conflicts_below, resolve_conflict};
+pub(crate) use settle::{not_two_files_error, only_conflict};

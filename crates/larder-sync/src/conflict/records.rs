@@ -16,7 +16,8 @@ const PRUNE_INTERVAL: usize = 1000;
 impl Mirror {
     /// Returns the recorded conflicts for which both sides still exist, sorted by the id of `ours`.
     pub fn conflicts(&self) -> Result<Vec<Conflict>> {
-        recorded_conflicts(self.local())
+        let recorded = recorded_conflicts(self.local())?;
+        Ok(recorded.into_iter().map(|shared| shared.conflict).collect())
     }
 
     /// Returns the keys of all conflict records.
@@ -83,29 +84,27 @@ impl Mirror {
 }
 
 /// Implements [`Mirror::conflicts`] for any catalog.
-pub(super) fn recorded_conflicts(catalog: &dyn Catalog) -> Result<Vec<Conflict>> {
+pub(super) fn recorded_conflicts(catalog: &dyn Catalog) -> Result<Vec<SharedConflict>> {
     let is_live =
         |id| local::local_node(catalog, id).map(|node| node.is_some_and(|node| node.nlink > 0));
     let mut live = Vec::new();
     for record in records(catalog, RawTable::Conflicts) {
         let (_, value) = record?;
-        let SharedConflict {
-            mut conflict,
-            original,
-        } = SharedConflict::decode(&value)?;
+        let mut shared = SharedConflict::decode(&value)?;
+        let conflict = &mut shared.conflict;
 
         // Saving the original does not resolve the conflict, even if the save replaces its node.
-        if let ConflictKind::BothKept { theirs, .. } = &mut conflict.kind
+        if let ConflictKind::BothKept { theirs } = &mut conflict.kind
             && !is_live(*theirs)?
-            && let Some((parent, name)) = original
-            && let Ok(successor) = catalog.lookup_local(parent, &name)
+            && let Some((parent, name)) = &shared.original
+            && let Ok(successor) = catalog.lookup_local(*parent, name)
             && successor.id != conflict.ours
         {
             *theirs = successor.id;
         }
 
-        if is_live(conflict.theirs())? && is_live(conflict.ours)? {
-            live.push(conflict);
+        if conflict.theirs().map_or(Ok(true), is_live)? && is_live(conflict.ours)? {
+            live.push(shared);
         }
         if live.len() == MAX_CONFLICTS {
             break;

@@ -6,7 +6,7 @@ use super::resolve::Replacement;
 use super::server_state::ServerState;
 use super::{equivalent, local};
 use larder_core::{Node, NodeId, Result};
-use larder_drive::conflict::ConflictSubject;
+use larder_drive::conflict::{Conflict, ConflictKind};
 use larder_store::catalog::{Location, OutboxStep};
 
 /// Maximum number of nested folders that one entry restores. Deeper nodes go to the recovery
@@ -33,7 +33,11 @@ impl Replacement<'_> {
             return Ok(Some(at));
         };
         let to = local::conflict_copy_location(self.store.catalog(), &at, self.options.label)?;
-        self.conflict = Some((occupant, node, ConflictSubject::Name));
+        self.conflict = Some(Conflict {
+            ours: node,
+            kind: ConflictKind::BothKept { theirs: occupant },
+            at: self.options.at,
+        });
         self.moved = Some((node, at, to.clone()));
         Ok(Some(to))
     }

@@ -9,7 +9,7 @@ use super::resolve::Replacement;
 use super::server_state::ServerState;
 use super::{equivalent, local, moved_folder};
 use larder_core::{ManifestRoot, Node, NodeId, Result};
-use larder_drive::conflict::ConflictSubject;
+use larder_drive::conflict::{Conflict, ConflictKind};
 use larder_drive::desktop_trash::is_entry_folder;
 use larder_policy::conflict::Side;
 use larder_store::catalog::{
@@ -92,10 +92,27 @@ impl Replacement<'_> {
             to: copy.clone(),
             over: None,
         });
-        self.conflict = Some((node, saved, ConflictSubject::Content));
+        self.conflict = Some(Conflict {
+            ours: saved,
+            kind: ConflictKind::BothKept { theirs: node },
+            at: self.options.at,
+        });
         self.moved = Some((saved, original, copy));
         // This needs an entry of its own, because an entry's preconditions are checked up front.
         self.appended.push(move_back);
+        Ok(())
+    }
+
+    /// Reports the file that this device has saved at `at`, a name that another client has removed.
+    ///
+    /// For example, the phone renames `a` to `b` while an editor on the laptop replaces `a`. Both
+    /// files stay, and nobody would notice that `b` lacks the edit.
+    fn keep_saved_file(&mut self, at: &Location) -> Result<()> {
+        if let Some(saved) = local::local_entry(self.store.catalog(), at)?
+            && saved.is_file()
+        {
+            self.kept.push(saved.id);
+        }
         Ok(())
     }
 
@@ -201,6 +218,9 @@ impl Replacement<'_> {
                     .is_none_or(|expected_content| remote.has_content(*id, expected_content))
         };
 
+        if remote.lookup(from).is_none() && is_backup_name(&to.1, &from.1) {
+            self.keep_saved_file(from)?;
+        }
         if !remote.exists(node) {
             if let Some(over) = over
                 && is_expected_file(over)
@@ -242,7 +262,8 @@ impl Replacement<'_> {
             }
             // The file to replace is gone, so a plain rename is enough.
             Some(_) if occupant.is_none() && parent_exists => {
-                self.steps.push(rename_to(to.clone()))
+                self.keep_saved_file(to)?;
+                self.steps.push(rename_to(to.clone()));
             }
             // Keep the server's identical file, just as when a create of that name is rejected.
             _ if equivalent::is_rename_onto_identical(self.store, step, remote)? => {

@@ -21,7 +21,7 @@ use larder_core::{
     StepFailure, Timestamp,
 };
 use larder_device_proto::{LaterConflict, MAX_PUSH_ENTRIES, Origin, RemoteChange};
-use larder_drive::conflict::{Conflict, ConflictKind, ConflictSubject};
+use larder_drive::conflict::{Conflict, ConflictKind};
 use larder_drive::desktop_trash::ORIGIN_XATTR;
 use larder_policy::conflict::{ConflictPolicy, Side};
 use larder_policy::push::DeferredEntries;
@@ -69,8 +69,8 @@ pub(super) struct Replacement<'a> {
     redirected: Option<Redirect>,
     /// A locally created folder, and the server's folder that receives its contents.
     merged: Option<(NodeId, Box<NodeWithXattrs>)>,
-    /// The server's node, the local one, and the subject of the conflict.
-    pub(super) conflict: Option<(NodeId, NodeId, ConflictSubject)>,
+    /// The conflict to record, if both sides are kept.
+    pub(super) conflict: Option<Conflict>,
     /// The nodes that are kept although one side has deleted them.
     pub(super) kept: Vec<NodeId>,
     /// Steps for the end of the outbox, such as those that restore the contents of moved folders.
@@ -180,12 +180,8 @@ impl Mirror {
                 at: options.at,
             })?);
         }
-        if let Some((theirs, ours, subject)) = conflict {
-            records.extend(self.record_conflict_ops(&Conflict {
-                ours,
-                kind: ConflictKind::BothKept { theirs, subject },
-                at: options.at,
-            })?);
+        if let Some(conflict) = conflict {
+            records.extend(self.record_conflict_ops(&conflict)?);
         }
         Ok(Some(Rewrite {
             number: entry.number,
@@ -698,7 +694,11 @@ impl Mirror {
             to: id,
             server_content: content,
         });
-        replacement.conflict = Some((node, id, ConflictSubject::Content));
+        replacement.conflict = Some(Conflict {
+            ours: id,
+            kind: ConflictKind::BothKept { theirs: node },
+            at: replacement.options.at,
+        });
         replacement.steps.push(OutboxStep::Create {
             at,
             node: Box::new(copy),

@@ -3,14 +3,13 @@
 
 use super::records::recorded_conflicts;
 use crate::outbox::copy_of;
-use larder_core::{
-    DrivePath, Error, ErrorKind, Location, Node, NodeContent, NodeId, Result, existing,
-};
-use larder_drive::conflict::{Conflict, ConflictKind};
+use larder_core::{DrivePath, Error, Location, Node, NodeContent, Result, existing};
+use larder_drive::conflict::{Conflict, ConflictAuthors, ConflictKind, SharedConflict};
 use larder_drive::{Actor, Drive, database};
 use larder_store::catalog::{Expect, Unlink};
 use larder_store::{Durability, Op};
 use serde::{Deserialize, Serialize};
+use std::fmt::Display;
 
 /// Which files to keep when resolving a conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,39 +28,76 @@ pub enum Keep {
 pub struct ConflictPaths {
     /// The conflict.
     pub conflict: Conflict,
-    /// Path of the server's node.
-    pub theirs: DrivePath,
-    /// Path of the local node that was created next to the server's node.
-    pub ours: DrivePath,
+    /// Whose version is which.
+    pub authors: ConflictAuthors,
+    /// The path of the item that has kept its name, or the previous path of a recovered item.
+    pub file: DrivePath,
+    /// The path of the conflict copy or the recovered item. A conflict with a deletion has none.
+    pub copy: Option<DrivePath>,
 }
 
 impl ConflictPaths {
-    /// Looks up the paths of both sides of `conflict`. Returns `None` if one side has been deleted
-    /// since the conflict was recorded.
-    fn find(drive: &Drive, conflict: Conflict) -> Option<Self> {
-        let path = |id: NodeId| drive.path_of(id).ok();
-        let theirs = path(conflict.theirs())?;
-        let ours = path(conflict.ours)?;
+    /// Looks up the paths of a conflict. Returns `None` if one side has been deleted, or if a
+    /// recovered item is back in its place.
+    fn find(
+        drive: &Drive,
+        SharedConflict {
+            conflict, authors, ..
+        }: SharedConflict,
+    ) -> Option<Self> {
+        let ours = drive.path_of(conflict.ours).ok()?;
+        let (file, copy) = match &conflict.kind {
+            ConflictKind::BothKept { theirs } => (drive.path_of(*theirs).ok()?, Some(ours)),
+            ConflictKind::Recovered { old_path } if *old_path == ours.to_string() => return None,
+            ConflictKind::Recovered { old_path } => {
+                // The record has the path as text, which cannot represent every name.
+                let old_path = DrivePath::parse(old_path.as_str()).unwrap_or_else(|_| ours.clone());
+                (old_path, Some(ours))
+            }
+            ConflictKind::Deleted { .. } => (ours, None),
+        };
         Some(Self {
             conflict,
-            theirs,
-            ours,
+            authors,
+            file,
+            copy,
         })
+    }
+
+    fn sides(&self) -> impl Iterator<Item = &DrivePath> {
+        std::iter::once(&self.file).chain(&self.copy)
     }
 }
 
 /// Returns the conflicts that have a side at or below `path`.
 pub fn conflicts_below(drive: &Drive, path: &DrivePath) -> Result<Vec<ConflictPaths>> {
-    let is_below = |side: &DrivePath| side.names().starts_with(path.names());
-    let conflicts = recorded_conflicts(drive.catalog())?
+    Ok(recorded_conflicts(drive.catalog())?
         .into_iter()
-        .filter_map(|conflict| ConflictPaths::find(drive, conflict));
-    // A recovered file that is back at its old path needs no more attention.
-    let conflicts =
-        conflicts.filter(|paths| paths.conflict.old_path() != Some(&paths.ours.to_string()));
-    Ok(conflicts
-        .filter(|paths| is_below(&paths.theirs) || is_below(&paths.ours))
+        .filter_map(|shared| ConflictPaths::find(drive, shared))
+        .filter(|paths| {
+            paths
+                .sides()
+                .any(|side| side.names().starts_with(path.names()))
+        })
         .collect())
+}
+
+/// Returns the only one of the conflicts that `path` is a side of.
+pub(crate) fn only_conflict<T>(mut matching: Vec<T>, path: impl Display) -> Result<T> {
+    if matching.len() > 1 {
+        return Err(Error::invalid(format!(
+            "{path} has several conflict copies: name one of them"
+        )));
+    }
+    matching
+        .pop()
+        .ok_or_else(|| Error::not_found(format!("no conflict is recorded for {path}")))
+}
+
+/// Returns the error for a choice between two items that are not both files.
+pub(crate) fn not_two_files_error(path: impl Display) -> Error {
+    Error::unsupported(format!("the versions of {path} are not both files"))
+        .with_hint("move or remove one, or pass `--keep both`")
 }
 
 /// Resolves the conflict that has `path` as one of its sides, on behalf of `actor`.
@@ -78,41 +114,25 @@ pub fn resolve_conflict(
 ) -> Result<ConflictPaths> {
     // Nothing needs to exist at the old path of a recovered file.
     let node = existing(drive.resolve(path))?.map(|node| node.id);
-    let is_theirs = |conflict: &Conflict| match conflict.old_path() {
-        Some(old_path) => old_path == path.to_string(),
-        None => Some(conflict.theirs()) == node,
-    };
-    let mut matching = recorded_conflicts(drive.catalog())?
-        .into_iter()
-        .filter(|conflict| Some(conflict.ours) == node || is_theirs(conflict));
-    let conflict = matching
-        .next()
-        .ok_or_else(|| Error::not_found(format!("no conflict is recorded for {path}")))?;
-    if matching.next().is_some() {
-        return Err(Error::invalid(format!(
-            "{path} has several conflict copies: name one of them"
-        )));
-    }
+    let mut matching = conflicts_below(drive, &DrivePath::default())?;
+    matching.retain(|ConflictPaths { conflict, file, .. }| {
+        file == path || node.is_some_and(|id| id == conflict.ours || Some(id) == conflict.theirs())
+    });
 
-    let Some(paths) = ConflictPaths::find(drive, conflict) else {
-        return Err(Error::not_found(format!(
-            "the other file in the conflict of {path} no longer exists"
-        )));
-    };
+    let paths = only_conflict(matching, path)?;
     let (expect, ops) = resolution_commit(drive, &paths, keep)?;
     drive.commit(actor, expect, ops, Durability::Power)?;
     Ok(paths)
 }
 
 /// Returns the other file that is now where a recovered file used to be.
-fn file_at_old_path(drive: &Drive, old_path: &str, paths: &ConflictPaths) -> Result<Node> {
-    match existing(drive.resolve(&DrivePath::parse(old_path)?))? {
+fn file_at_old_path(drive: &Drive, paths: &ConflictPaths, copy: &DrivePath) -> Result<Node> {
+    match existing(drive.resolve(&paths.file))? {
         Some(node) if node.is_file() && node.id != paths.conflict.ours => Ok(node),
         _ => Err(
-            Error::unsupported(format!("there is no other file at {old_path}")).with_hint(format!(
-                "move {} there or delete it, or pass `--keep both`",
-                paths.ours
-            )),
+            Error::unsupported(format!("there is no other file at {}", paths.file)).with_hint(
+                format!("move {copy} there or delete it, or pass `--keep both`"),
+            ),
         ),
     }
 }
@@ -126,27 +146,22 @@ fn resolution_commit(
 ) -> Result<(Vec<Expect>, Vec<Op>)> {
     let conflict = &paths.conflict;
     let delete_record = conflict.delete_op();
-    let is_deletion = matches!(conflict.kind, ConflictKind::Deleted { .. });
-    if is_deletion || keep == Keep::Both {
+    let (Some(copy), Keep::File | Keep::Copy) = (&paths.copy, keep) else {
         return Ok((Vec::new(), vec![delete_record]));
-    }
+    };
 
     let catalog = drive.catalog();
     let ours = catalog.node(conflict.ours)?;
-    let theirs = match conflict.old_path() {
-        Some(old_path) => file_at_old_path(drive, old_path, paths)?,
-        None => catalog.node(conflict.theirs())?,
+    let theirs = match conflict.theirs() {
+        Some(theirs) => catalog.node(theirs)?,
+        None => file_at_old_path(drive, paths, copy)?,
     };
     let (NodeContent::File(root), Some(was)) = (&ours.content, theirs.manifest_root().cloned())
     else {
-        let problem = format!("{} and {} are not both files", paths.theirs, paths.ours);
-        return Err(Error::new(
-            ErrorKind::Unsupported,
-            format!("{problem}: move or remove one, or keep both"),
-        ));
+        return Err(not_two_files_error(&paths.file));
     };
 
-    let Some((name, parent_names)) = paths.ours.names().split_last() else {
+    let Some((name, parent_names)) = copy.names().split_last() else {
         return Err(Error::invalid("the top folder cannot be in conflict"));
     };
     let parent = drive.resolve(&DrivePath::from(parent_names.to_vec()))?.id;

@@ -19,7 +19,7 @@ use larder_policy::folder_sync::{
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::ErrorKind::NotFound;
 
-/// Returns the actions that move local folders out of the way. `device` names conflict copies.
+/// Returns the actions that move local folders out of the way. `label` names conflict copies.
 ///
 /// # Errors
 /// `Exists` if a folder has unsent changes, but cannot move without exposing excluded items.
@@ -28,7 +28,7 @@ pub(super) fn separate_folders(
     synced: &BTreeMap<TreePath, CommonState>,
     filter: &Filter,
     root: &LocalRoot,
-    device: &str,
+    label: &str,
 ) -> Result<Vec<SyncAction>> {
     let mut plan = SyncPlan::default();
     for path in colliding_paths(rows, synced) {
@@ -44,12 +44,12 @@ pub(super) fn separate_folders(
                 from: path.clone(),
                 to: parking_path(path, NodeId(base.remote.id.number), is_taken)?,
             });
-        } else if let Some(to) = conflict_copy_path(path, &ItemContent::Folder, device) {
+        } else if let Some(to) = conflict_copy_path(path, label) {
             let path = path.clone();
             plan.actions.push(SyncAction::SetAside { path, to });
         }
     }
-    relocate_git_copies(root, rows, &mut plan);
+    relocate_git_copies(root, &mut plan);
 
     let mut actions = Vec::new();
     for action in plan.actions {

@@ -1,47 +1,44 @@
 //! Preserves both versions of a conflicting file, and records the conflict in a small file until
 //! the user resolves it.
 //!
-//! `larder_policy::folder_sync` decides which version keeps the path. The other version becomes a
-//! conflict copy, a file in the trash, or a version in the server's history.
+//! `larder_policy::folder_sync` decides which version keeps the path. The names of copies, the
+//! conflicts that are listed and the ways to resolve them are the same as in a mount.
 
-use super::in_use::{exists, has_writer, read_header};
+use super::entry::is_known_id;
+use super::in_use::{Treatment, exists, has_writer, read_header};
 use super::journal::JournalRecord;
-use super::root::{LocalRoot, MARKER_FILE, TRASH};
+use super::root::{LocalRoot, MARKER_FILE};
 use super::round::Round;
-use larder_core::name::MAX_NAME_BYTES;
-use larder_core::{ChunkId, DAY_NS, Error, ErrorKind, NodeId, Result, Timestamp};
+use crate::conflict::{Keep, not_two_files_error, only_conflict};
+use larder_core::{ChunkId, Error, ErrorKind, Name, NodeId, Result, Timestamp};
 use larder_device_proto::{SplitProject, escape_bytes, unescape_bytes};
+use larder_drive::conflict::{ConflictAuthors, copy_name};
 use larder_drive::{database, git};
 use larder_policy::conflict::Side;
-use larder_policy::folder_sync::path::{below, is_below, join, name, parent};
-use larder_policy::folder_sync::{
-    ItemContent, Row, Rows, SideState, SyncAction, SyncPlan, TreePath,
-};
+use larder_policy::folder_sync::path::{below, join, name, parent};
+use larder_policy::folder_sync::{ItemContent, SideState, SyncAction, SyncPlan, TreePath};
 use larder_store::log::Disk;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Maximum number of conflict copies of a folder.
-pub(super) const MAX_COPIES: u32 = 100;
+/// Maximum number of conflict copies of one item with the same label.
+const MAX_COPIES: u32 = 1000;
 
 /// The subdirectory of a synced folder's data directory that holds one file per conflict.
 pub(super) const CONFLICTS_DIR: &str = "conflicts";
 /// The file name suffix of conflict records.
 const SUFFIX: &str = ".json";
-/// How long a conflict stays listed if the losing content is in the server's history.
-const LISTING_TTL_NS: i64 = 30 * DAY_NS;
 
 /// An item that was changed on both sides. No content was lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FolderConflict {
     /// The path of the file, with `%` and any byte that is not valid UTF-8 escaped as `%XX`.
     pub path: String,
-    /// The path of the losing content within the folder, escaped in the same way. Empty if that
-    /// content is in the server's history, and equal to `path` for a conflict with only one file.
+    /// The path of the conflict copy, escaped in the same way, or `path` if there is only one file.
     pub copy: String,
     /// When the conflict was found.
     #[serde(rename = "at")]
@@ -49,6 +46,9 @@ pub struct FolderConflict {
     /// What happened to the item.
     #[serde(default)]
     pub kind: FolderConflictKind,
+    /// Whose version is which.
+    #[serde(default)]
+    pub authors: ConflictAuthors,
     #[serde(default)]
     pub(super) sharing: Sharing,
 }
@@ -83,9 +83,50 @@ impl FolderConflict {
             path: escape_bytes(path),
             copy: escape_bytes(copy),
             found_at,
+            authors: ConflictAuthors::default(),
             sharing: Sharing::Local,
             kind: FolderConflictKind::Content,
         }
+    }
+
+    /// Returns the node on which the server has the conflict, unless it is unsent or resolved.
+    pub fn node(&self) -> Option<NodeId> {
+        match self.sharing {
+            Sharing::Shared(node) => Some(node),
+            Sharing::Local | Sharing::Resolved(_) => None,
+        }
+    }
+
+    /// Applies the user's decision to the files in `folder`, whose data directory is `data`. The
+    /// other version moves to the trash subfolder named `run`. The next run tells other devices.
+    ///
+    /// # Errors
+    /// `Unsupported` for a choice between anything but two files, `Locked` if one of them is open
+    /// for writing, `NotFound` if it was modified concurrently, or any local I/O error.
+    pub fn resolve(&self, data: &Path, folder: &Path, keep: Keep, run: String) -> Result<()> {
+        if keep != Keep::Both && !matches!(self.kind, FolderConflictKind::Deleted(_)) {
+            let root = LocalRoot::open(folder, run, Arc::default())?;
+            let [path, copy] = self.paths();
+            if path == copy || !is_file(&root, &path) || !is_file(&root, &copy) {
+                return Err(not_two_files_error(root.absolute(&path).display()));
+            }
+
+            check_closed(&root, &copy)?;
+            if keep == Keep::Copy {
+                self.replace_with_copy(&root)?;
+            } else {
+                discard_files(&root, &database::files(&copy))?;
+            }
+        }
+
+        let Some(node) = self.node() else {
+            return self.delete_record(data);
+        };
+        let resolved = Self {
+            sharing: Sharing::Resolved(node),
+            ..self.clone()
+        };
+        resolved.save(&data.join(CONFLICTS_DIR))
     }
 
     /// Returns the paths of the file and its conflict copy, joined to `folder`.
@@ -99,38 +140,25 @@ impl FolderConflict {
         [&self.path, &self.copy].map(|text| unescape_bytes(text).unwrap_or_default())
     }
 
-    /// Replaces the file in `folder` with its conflict copy. The previous content moves to the
-    /// trash subfolder named `run`. The replacement is atomic if the file system can exchange
-    /// names. The journals of a database move along with it.
-    ///
-    /// # Errors
-    /// `NotFound` if either file is missing or was modified concurrently, `Locked` if it is open
-    /// for writing, or any local I/O error.
-    pub fn replace_with_copy(&self, folder: &Path, run: String) -> Result<()> {
-        let root = LocalRoot::open(folder, run, Arc::default())?;
+    /// Replaces the file with its conflict copy, atomically if the file system can exchange names.
+    /// The journals of a database move along with it.
+    fn replace_with_copy(&self, root: &LocalRoot) -> Result<()> {
         let [path, copy] = self.paths();
-        check_closed(&root, &path)?;
-        check_closed(&root, &copy)?;
+        check_closed(root, &path)?;
 
         // The old journals go first, so that an interruption cannot leave them next to the copy.
         // A document such as `travel-journal` stays, unless the copy has its own version of it.
         let [_, log, journal, index] = database::files(&path);
         let [_, _, copied_journal, _] = database::files(&copy);
-        if is_file(&root, &copy) {
-            discard_files(&root, &[log, index])?;
-            if read_header(&root, &path) == Some(*database::HEADER)
-                || is_file(&root, &copied_journal)
-            {
-                discard_files(&root, &[journal])?;
-            }
+        discard_files(root, &[log, index])?;
+        if read_header(root, &path) == Some(*database::HEADER) || is_file(root, &copied_journal) {
+            discard_files(root, &[journal])?;
         }
 
         let replace = || {
             let target = root.entry(&path)?;
             let copy = root.entry(&copy)?;
             let expected = target.stat()?.change_token;
-            // The copy may itself be in the trash, under the name that the file would normally get
-            // there.
             let old = root.trash_entry(&path)?;
             let outcome = copy.replace(&target, &old, &expected);
             // After a concurrent change, the copy is left under the trash name, so move it back.
@@ -146,7 +174,7 @@ impl FolderConflict {
             .zip(&database::files(&path))
             .skip(1)
         {
-            if is_file(&root, from) {
+            if is_file(root, from) {
                 let moved = root
                     .entry(from)
                     .and_then(|journal| journal.rename(&root.entry(to)?));
@@ -154,23 +182,6 @@ impl FolderConflict {
             }
         }
         Ok(())
-    }
-
-    /// Moves the conflict copy to the trash subfolder named `run`, unless it is already in the
-    /// trash.
-    pub fn discard_copy(&self, folder: &Path, run: String) -> Result<()> {
-        let [_, copy] = self.paths();
-        if is_below(&copy, TRASH.as_bytes()) {
-            return Ok(());
-        }
-        let root = LocalRoot::open(folder, run, Arc::default())?;
-        check_closed(&root, &copy)?;
-
-        let discarded = root
-            .entry(&copy)
-            .and_then(|entry| root.discard(&copy, &entry));
-        discarded.map_err(|e| LocalRoot::io_error(&copy, e))?;
-        discard_files(&root, &database::files(&copy)[1..])
     }
 
     /// Durably saves the conflict record in `folder`, which is the [`CONFLICTS_DIR`] in the synced
@@ -182,19 +193,6 @@ impl FolderConflict {
             .create_root()
             .and_then(|()| disk.replace(&self.file_name(), &json));
         saved.map_err(|error| error.context(folder.display()))
-    }
-
-    /// Stops listing the conflict, and leaves it to the next run to tell other devices. `data` is
-    /// the synced folder's data directory.
-    pub fn mark_resolved(&self, data: &Path) -> Result<()> {
-        let Sharing::Shared(node) = self.sharing else {
-            return self.delete_record(data);
-        };
-        let resolved = Self {
-            sharing: Sharing::Resolved(node),
-            ..self.clone()
-        };
-        resolved.save(&data.join(CONFLICTS_DIR))
     }
 
     pub(super) fn delete_record(&self, data: &Path) -> Result<()> {
@@ -224,15 +222,13 @@ fn check_closed(root: &LocalRoot, path: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Moves those of `journals` that exist to the trash.
-fn discard_files(root: &LocalRoot, journals: &[TreePath]) -> Result<()> {
-    for journal in journals {
-        if is_file(root, journal) {
-            let discarded = root
-                .entry(journal)
-                .and_then(|entry| root.discard(journal, &entry));
-            discarded.map_err(|e| LocalRoot::io_error(journal, e))?;
-        }
+/// Moves those of `files` that exist to the trash.
+fn discard_files(root: &LocalRoot, files: &[TreePath]) -> Result<()> {
+    for file in files.iter().filter(|file| is_file(root, file)) {
+        let discarded = root
+            .entry(file)
+            .and_then(|entry| root.discard(file, &entry));
+        discarded.map_err(|e| LocalRoot::io_error(file, e))?;
     }
     Ok(())
 }
@@ -245,30 +241,27 @@ fn is_file(root: &LocalRoot, path: &[u8]) -> bool {
 /// Returns the conflicts of the local `folder`, sorted by path. `data` is the data directory that
 /// holds the folder's sync state.
 ///
-/// Records are deleted once either version has been removed, except while the folder itself is
-/// unavailable.
-pub fn folder_conflicts(data: &Path, folder: &Path, now: Timestamp) -> Vec<FolderConflict> {
+/// Records are deleted once the copy has been removed, except while the folder is unavailable.
+pub fn folder_conflicts(data: &Path, folder: &Path) -> Vec<FolderConflict> {
     // If the disk is not mounted, every file appears to be missing.
     let has_marker = folder.join(MARKER_FILE).exists();
+    let is_present = |path: &TreePath| {
+        folder
+            .join(OsStr::from_bytes(path))
+            .symlink_metadata()
+            .is_ok()
+    };
 
     let mut conflicts = Vec::new();
-    for conflict in read_records(data) {
+    for conflict in conflict_records(data) {
         if matches!(conflict.sharing, Sharing::Resolved(_)) {
             continue;
         }
 
-        let is_in_server_history = conflict.copy.is_empty();
-        let is_current = if is_in_server_history {
-            now.0.saturating_sub(conflict.found_at.0) < LISTING_TTL_NS
-        } else {
-            conflict
-                .local_paths(folder)
-                .iter()
-                .all(|path| path.symlink_metadata().is_ok())
-        };
-        if is_current {
+        let [path, copy] = conflict.paths();
+        if is_present(&path) && is_present(&copy) {
             conflicts.push(conflict);
-        } else if has_marker {
+        } else if has_marker && !database::files(&copy).iter().any(is_present) {
             // If this fails, the next call tries again.
             let _ = conflict.delete_record(data);
         }
@@ -278,8 +271,19 @@ pub fn folder_conflicts(data: &Path, folder: &Path, now: Timestamp) -> Vec<Folde
     conflicts
 }
 
-/// Returns all readable conflict records in a synced folder's data directory.
-pub(super) fn read_records(data: &Path) -> Vec<FolderConflict> {
+/// Returns the conflict in `folder` that the absolute `path` is a side of.
+///
+/// # Errors
+/// `NotFound` if there is no such conflict, and `Invalid` if `path` has several conflict copies.
+pub fn folder_conflict_at(data: &Path, folder: &Path, path: &Path) -> Result<FolderConflict> {
+    let mut matching = folder_conflicts(data, folder);
+    matching.retain(|conflict| conflict.local_paths(folder).iter().any(|side| side == path));
+    only_conflict(matching, path.display())
+}
+
+/// Returns all readable conflict records in a synced folder's data directory. Does not touch the
+/// folder itself, which may hang.
+pub fn conflict_records(data: &Path) -> Vec<FolderConflict> {
     let Ok(files) = std::fs::read_dir(data.join(CONFLICTS_DIR)) else {
         return Vec::new();
     };
@@ -293,7 +297,7 @@ pub(super) fn read_records(data: &Path) -> Vec<FolderConflict> {
 
 /// Moves the conflict copies that `plan` would make inside a git directory to the top of that
 /// directory. See [`git`].
-pub(super) fn relocate_git_copies(root: &LocalRoot, rows: &Rows, plan: &mut SyncPlan) {
+pub(super) fn relocate_git_copies(root: &LocalRoot, plan: &mut SyncPlan) {
     let is_git_dir = |folder: &[u8]| {
         git::GIT_DIR_NAMES
             .iter()
@@ -309,127 +313,216 @@ pub(super) fn relocate_git_copies(root: &LocalRoot, rows: &Rows, plan: &mut Sync
             let folder = parent(&copy);
             copy = join(parent(folder), &git::prefixed(name(folder), name(&copy)));
         }
-        if copy == *to || !is_git_dir(parent(&copy)) {
-            continue;
-        }
-
-        // The plan may have another action for any path in `rows`.
-        let numbered = (2..MAX_COPIES).map(|number| numbered_copy_path(&copy, number));
-        let mut candidates = std::iter::once(copy.clone()).chain(numbered);
-        if let Some(unused) =
-            candidates.find(|path| !rows.contains_key(path) && !exists(root, path))
-        {
-            *to = unused;
+        if is_git_dir(parent(&copy)) {
+            *to = copy;
         }
     }
 }
 
-/// Appends a number to the name of a conflict copy. If the result is too long, the part before the
-/// label is truncated.
-pub(super) fn numbered_copy_path(path: &[u8], number: u32) -> TreePath {
-    let name = name(path);
-    let suffix = format!(" {number}");
-    let label_start = name
-        .windows(2)
-        .rposition(|pair| pair == b" (")
-        .unwrap_or(name.len());
-    let excess = (name.len() + suffix.len()).saturating_sub(MAX_NAME_BYTES);
-    let mut len = label_start.saturating_sub(excess);
-    // Cutting a character in half would make the name invalid UTF-8.
-    while std::str::from_utf8(name).is_ok_and(|text| !text.is_char_boundary(len)) {
-        len -= 1;
+/// Returns the path of another conflict copy, given the `first` one, whose name has `label`.
+fn numbered_copy_path(first: &[u8], label: &str, number: u32) -> Result<TreePath> {
+    let infix = format!(" ({label})").into_bytes();
+    let mut original = name(first).to_vec();
+    if let Some(start) = original
+        .windows(infix.len())
+        .rposition(|part| part == infix)
+    {
+        original.drain(start..start + infix.len());
     }
-    join(
-        parent(path),
-        &[&name[..len], &name[label_start..], suffix.as_bytes()].concat(),
-    )
+
+    let numbered = copy_name(&Name::new(original)?, label, number)?;
+    Ok(join(parent(first), numbered.as_bytes()))
 }
 
 impl Round<'_> {
-    /// Records the conflicts in which the content on `side` is overwritten.
-    pub(super) fn record_conflicts(
-        &self,
-        side: Side,
-        paths: &[TreePath],
-        conflicts: &BTreeSet<TreePath>,
-    ) -> Result<()> {
-        for path in paths.iter().filter(|path| conflicts.contains(*path)) {
-            let copy = match side {
-                Side::Local => self.root.trash_path(path).unwrap_or_default(),
-                // An empty path means that the losing content is in the server's history.
-                Side::Remote => TreePath::new(),
+    /// Records a conflict for each item that `actions` keep although one side has deleted it.
+    pub(super) fn record_survivors(&self, actions: &[SyncAction]) -> Result<()> {
+        let survivors = self.survivors(actions);
+        if survivors.is_empty() {
+            return Ok(());
+        }
+
+        let nodes: Vec<NodeId> = survivors.values().copied().collect();
+        let projects = self.origin.split_projects(&nodes)?;
+        for (path, node) in survivors {
+            let disk_path = self.root.disk_path(path);
+            let conflict = FolderConflict {
+                kind: FolderConflictKind::Deleted(projects.get(&node).cloned()),
+                ..FolderConflict::new(&disk_path, &disk_path, (self.now)())
             };
-            self.record_conflict(path, &copy)?;
+            conflict.save(self.conflicts_dir)?;
+            self.tracker.update(|summary| {
+                summary
+                    .revived
+                    .insert(String::from_utf8_lossy(path).into_owned());
+            });
         }
         Ok(())
     }
 
-    /// Records a conflict if sending `path` brings back an item that the server has deleted. The
-    /// record of a folder also covers its contents.
-    pub(super) fn record_if_deleted(&self, path: &[u8]) -> Result<()> {
-        let deleted_node = |path: &[u8]| match self.rows.get(path)? {
-            Row {
-                base: Some(base),
-                remote: SideState::Gone,
-                ..
-            } => Some(NodeId(base.remote.id.number)),
-            _ => None,
+    /// Returns the paths and former nodes of the items that outlive their deletion.
+    ///
+    /// For example, the phone deletes `a` while this device edits `a/b/x` and moves `a/c` to `c`.
+    /// The survivors are the file `a/b/x`, its folder `a/b`, and `c`, which stands for its contents.
+    fn survivors<'p>(&self, actions: &'p [SyncAction]) -> BTreeMap<&'p [u8], NodeId> {
+        let deleted_node = |path: &[u8]| {
+            let row = self.rows.get(path)?;
+            let node = NodeId(row.base.as_ref()?.remote.id.number);
+            (row.remote == SideState::Gone).then_some(node)
         };
-        let (Some(node), None) = (deleted_node(path), deleted_node(parent(path))) else {
-            return Ok(());
+        let moved = Side::BOTH.map(|side| self.moved_and_deleted(side));
+        let moved_node = |side: Side, path: &[u8]| {
+            let moved = &moved[side as usize];
+            moved
+                .get(path)
+                .filter(|_| !moved.contains_key(parent(path)))
+                .copied()
         };
 
-        let disk_path = self.root.disk_path(path);
-        let conflict = FolderConflict {
-            kind: FolderConflictKind::Deleted(self.origin.split_project(node)?),
-            ..FolderConflict::new(&disk_path, &disk_path, (self.now)())
-        };
-        self.tracker.update(|summary| {
-            summary
-                .revived
-                .insert(String::from_utf8_lossy(path).into_owned());
-        });
-        conflict.save(self.conflicts_dir)
+        let mut survivors = BTreeMap::new();
+        for action in actions {
+            let (path, node) = match action {
+                SyncAction::MakeFolder(Side::Local, path) if self.options.sync_deletions => {
+                    survivors.extend(moved_node(Side::Remote, path).map(|node| (&path[..], node)));
+                    continue;
+                }
+                // This folder only comes back as the path to another change.
+                SyncAction::MakeFolder(Side::Remote, path) if deleted_node(path).is_some() => {
+                    continue;
+                }
+                SyncAction::MakeFolder(Side::Remote, path)
+                | SyncAction::Copy(Side::Remote, path) => {
+                    (path, deleted_node(path).or(moved_node(Side::Local, path)))
+                }
+                SyncAction::Forget(path)
+                    if self
+                        .databases
+                        .with_treatment(path, Treatment::Revive)
+                        .is_some() =>
+                {
+                    (path, deleted_node(path))
+                }
+                SyncAction::Rename {
+                    on: Side::Remote,
+                    to,
+                    ..
+                } => (to, None),
+                _ => continue,
+            };
+            survivors.extend(node.map(|node| (&path[..], node)));
+            survivors.extend(deleted_node(parent(path)).map(|node| (parent(path), node)));
+        }
+        survivors
     }
 
-    /// Records that `copy` holds the other version of `path`.
-    pub(super) fn record_conflict(&self, path: &[u8], copy: &[u8]) -> Result<()> {
+    /// Returns the new paths and the nodes of the items that `side` has moved, and that the other
+    /// side has deleted or replaced.
+    fn moved_and_deleted(&self, side: Side) -> HashMap<&[u8], NodeId> {
+        let other = side.other();
+        let mut left = HashMap::new();
+        for row in self.rows.values() {
+            if let Some(base) = &row.base
+                && is_known_id(base.id(side))
+                && *row.state(side) == SideState::Gone
+                && matches!(row.state(other), SideState::Gone | SideState::Present(_))
+            {
+                left.insert(base.id(side), base);
+            }
+        }
+
+        let mut moved = HashMap::new();
+        if left.is_empty() {
+            return moved;
+        }
+        let mut alive = HashSet::new();
+        for row in self.rows.values() {
+            if let SideState::Present(item) = row.state(other) {
+                alive.insert(item.id);
+            }
+        }
+        for (path, row) in self.rows {
+            if let SideState::Present(item) = row.state(side)
+                && let Some(base) = left.get(&item.id)
+                && !alive.contains(&base.id(other))
+            {
+                moved.insert(&path[..], NodeId(base.remote.id.number));
+            }
+        }
+        moved
+    }
+
+    /// Names `path` as a conflict in the summary of the run.
+    pub(super) fn report_conflict(&self, path: &[u8]) {
         self.tracker.update(|summary| {
             summary
                 .conflicts
                 .insert(String::from_utf8_lossy(path).into_owned());
         });
+    }
+
+    /// Records that `copy` holds the other version of `path`.
+    pub(super) fn record_conflict(&self, path: &[u8], copy: &[u8]) -> Result<()> {
+        self.report_conflict(path);
         let path = self.root.disk_path(path);
         let copy = self.root.disk_path(copy);
         FolderConflict::new(&path, &copy, (self.now)()).save(self.conflicts_dir)
     }
 
-    /// Returns an unused path for a conflict copy, preferring `to`. Unlike a file's conflict copy,
-    /// a folder's is not named after its content, so an earlier copy may already have that name.
-    fn unused_copy_path(&self, row: &Row, to: &TreePath) -> TreePath {
-        if !row.content(Side::Local).is_some_and(ItemContent::is_folder) {
-            return to.clone();
+    /// Returns the recorded conflict copies of `path` that the server does not know about yet.
+    pub(super) fn unsent_copies(&self, path: &[u8]) -> Vec<TreePath> {
+        let records = conflict_records(self.journal.lock().data_dir());
+        records
+            .iter()
+            .filter(|record| record.sharing == Sharing::Local)
+            .map(|record| record.local_paths(&self.root.absolute(b"")))
+            .filter(|[file, _]| *file == self.root.absolute(path))
+            .filter_map(|[_, copy]| self.root.to_tree_path(&copy))
+            .collect()
+    }
+
+    /// Returns `first` if it is suitable for a conflict copy, or else a numbered path.
+    pub(super) fn find_copy_path(
+        &self,
+        first: &TreePath,
+        is_suitable: impl Fn(&TreePath) -> bool,
+    ) -> Result<TreePath> {
+        let mut path = first.clone();
+        for number in 2..=MAX_COPIES {
+            if is_suitable(&path) {
+                return Ok(path);
+            }
+            path = numbered_copy_path(first, &self.options.label, number)?;
         }
-        let numbered_paths = (2..MAX_COPIES).map(|number| numbered_copy_path(to, number));
-        let is_taken = |path: &TreePath| {
-            let exists_locally = self
-                .root
-                .entry(path)
-                .is_ok_and(|entry| entry.stat().is_ok());
-            exists_locally
-                || self.rows.contains_key(path)
-                || self.journal.lock().synced(path).is_some()
+        Err(Error::exists("it has too many conflict copies"))
+    }
+
+    /// Returns true if neither side has an item at `path`, or had one at the last sync.
+    pub(super) fn is_unused(&self, path: &TreePath) -> bool {
+        !exists(self.root, path)
+            && !self.rows.contains_key(path)
+            && self.journal.lock().synced(path).is_none()
+    }
+
+    /// Returns true if both sides already have the content of the local file `path` at `copy`.
+    fn is_copied(&self, path: &TreePath, copy: &TreePath) -> bool {
+        let Some(synced) = self.journal.lock().synced(copy).cloned() else {
+            return false;
         };
-        std::iter::once(to.clone())
-            .chain(numbered_paths)
-            .find(|path| !is_taken(path))
-            .unwrap_or_else(|| to.clone())
+        let found = self.root.entry(copy).and_then(|entry| entry.stat());
+        !synced.remote.content.is_folder()
+            && self.rows[path].content(Side::Local) == Some(&synced.remote.content)
+            && !self.rows.contains_key(copy)
+            && found.is_ok_and(|found| found.change_token == synced.local)
     }
 
     /// Renames the local item to a conflict copy, freeing its path for the server's item.
     pub(super) fn set_aside(&self, path: &TreePath, to: &TreePath) -> Result<()> {
         let row = &self.rows[path];
-        let to = &self.unused_copy_path(row, to);
+        let to = &match self.find_copy_path(to, |to| self.is_unused(to) || self.is_copied(path, to))
+        {
+            Ok(to) => to,
+            Err(error) => return self.tracker.record_failure(path, error),
+        };
         self.record_conflict(path, to)?;
 
         // Mark the item's last synced state (`base`) as gone, or forget it. Otherwise the next scan
@@ -441,19 +534,12 @@ impl Round<'_> {
             _ => JournalRecord::Forgotten(path.clone()),
         };
 
-        // Forget any earlier item at `to`. Such an item is gone locally, so this run may delete it
-        // on the server. After an interruption, the next run would otherwise mistake the copy for
-        // that item and delete the copy too.
-        let mut gone: Vec<_> = self
-            .rows
-            .range(below(to))
-            .chain(self.rows.get_key_value(to))
-            .collect();
         // If the server's file is about to replace a local folder, forget the folder's contents
         // now. Once a file occupies the path, no scan would notice that they are gone.
         let is_remote_folder = row
             .content(Side::Remote)
             .is_some_and(ItemContent::is_folder);
+        let mut gone = Vec::new();
         if !is_remote_folder {
             gone.extend(self.rows.range(below(path)));
         }
@@ -476,74 +562,46 @@ impl Round<'_> {
         let change_token = row.local_change_token().unwrap_or_default();
         self.root.check_unchanged(&source, &change_token)?;
 
-        // The parent folder's mtime is not restored, because the copy is new to both sides.
-        match self.create_new(to, |copy| source.rename(copy)) {
-            Ok(copy) => {
-                self.root.record_rename(&change_token, &copy);
-                Ok(())
-            }
-            Err(error) if error.kind() == ErrorKind::Exists => match row.content(Side::Local) {
-                // The name contains the content hash, so an interrupted run must already have made
-                // an identical copy.
-                Some(ItemContent::File(_) | ItemContent::Symlink(_)) => {
-                    check_closed(self.root, path)?;
-                    self.root.discard(path, &source).map_err(io_error)
-                }
-                _ => Err(Error::exists(
-                    "rename its earlier conflict copy, whose name the new copy needs",
-                )),
-            },
-            Err(error) => Err(error),
+        if self.is_copied(path, to) {
+            check_closed(self.root, path)?;
+            return self.root.discard(path, &source).map_err(io_error);
         }
+
+        // The parent folder's mtime is not restored, because the copy is new to both sides.
+        let copy = self.create_new(to, |copy| source.rename(copy))?;
+        self.root.record_rename(&change_token, &copy);
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::folder::root::TRASH;
+    use larder_core::name::MAX_NAME_BYTES;
 
     #[test]
     fn resolving_a_conflict_loses_no_content() {
-        let dir = tempfile::tempdir().expect("the temporary folder is created");
-        let write = |path: &str, text: &str| {
-            let path = dir.path().join(path);
-            let folder = path.parent().expect("there is a parent");
-            std::fs::create_dir_all(folder)
-                .and_then(|()| std::fs::write(&path, text))
-                .expect("the file is written");
-        };
-        let read = |path: &str| std::fs::read_to_string(dir.path().join(path)).ok();
-        let run = || "today".to_owned();
-        let trashed = |path: &str| format!("{TRASH}/today{path}");
-        // The second copy was put into the trash within the same second.
-        for (copy, old) in [
-            ("a (copy)".to_owned(), trashed("/a")),
-            (trashed("/a"), trashed(" 2/a")),
-        ] {
-            write("a", "server");
-            write(&copy, "device");
-            let conflict = FolderConflict::new(b"a", copy.as_bytes(), Timestamp::default());
-            conflict
-                .replace_with_copy(dir.path(), run())
-                .expect("the copy is there");
-            let found = ["a", &copy, &old].map(read);
-            assert_eq!(
-                found,
-                [Some("device".to_owned()), None, Some("server".to_owned())],
-                "{copy}"
-            );
-        }
-        write("a (copy)", "device");
-        let [beside, in_trash] = ["a (copy)".to_owned(), trashed("/a (copy)")];
-        for copy in [&beside, &in_trash] {
-            let conflict = FolderConflict::new(b"a", copy.as_bytes(), Timestamp::default());
-            conflict
-                .discard_copy(dir.path(), run())
-                .expect("the copy is there");
-            assert_eq!(
-                [&beside, &in_trash].map(|path| read(path)),
-                [None, Some("device".to_owned())]
-            );
+        for (keep, kept, lost) in [(Keep::Copy, "b", "a"), (Keep::File, "a", "b")] {
+            let dir = tempfile::tempdir().expect("the temporary folder is created");
+            let dir = dir.path();
+            for name in ["a", "b"] {
+                std::fs::write(dir.join(name), name).expect("the file is written");
+            }
+            let resolve = |copy| {
+                FolderConflict::new(b"a", copy, Timestamp(1)).resolve(
+                    dir,
+                    dir,
+                    keep,
+                    "today".into(),
+                )
+            };
+
+            resolve(b"a").expect_err("a recovered file may have no other version");
+            resolve(b"b").expect("the conflict is resolved");
+            let found = ["a", "b", &format!("{TRASH}/today/{lost}")]
+                .map(|path| std::fs::read_to_string(dir.join(path)).ok());
+            assert_eq!(found, [Some(kept.into()), None, Some(lost.into())]);
         }
     }
 
@@ -559,7 +617,7 @@ mod tests {
         conflict
             .save(&data.join(CONFLICTS_DIR))
             .expect("the conflict is saved");
-        let listed = || folder_conflicts(&data, &folder, Timestamp(1)).len();
+        let listed = || folder_conflicts(&data, &folder).len();
         std::fs::rename(&folder, &disk).expect("the folder is renamed");
         assert_eq!(listed(), 0);
         std::fs::rename(&disk, &folder).expect("the folder is renamed");
@@ -575,7 +633,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
         let folder = dir.path().join(CONFLICTS_DIR);
         let saved = |at| {
-            let conflict = FolderConflict::new(b"a", b"", Timestamp(at));
+            let conflict = FolderConflict::new(b"a", b"b", Timestamp(at));
             conflict.save(&folder).expect("the conflict is saved");
             std::fs::File::open(folder.join(conflict.file_name())).expect("the file exists")
         };
@@ -588,30 +646,27 @@ mod tests {
         // A power failure during the third write also leaves a temporary file.
         let json = serde_json::to_vec(&kept).expect("plain values always serialize");
         std::fs::write(folder.join("0.json.new"), json).expect("the file is written");
-        assert_eq!(
-            folder_conflicts(dir.path(), dir.path(), Timestamp(2)).len(),
-            1
-        );
+        assert_eq!(conflict_records(dir.path()).len(), 1);
     }
 
     #[test]
     fn numbered_copy_names_fit_the_length_limit() {
+        let numbered = |path: &[u8], number| {
+            numbered_copy_path(path, "conflict from laptop", number).expect("the name is valid")
+        };
         // The longest name that a copy can have.
         let longest = format!("in/{} (conflict from laptop)", "ä".repeat(116));
         assert_eq!(longest.len(), "in/".len() + MAX_NAME_BYTES);
         for (number, characters) in [(2, 115), (10, 114)] {
             let expected = format!(
-                "in/{} (conflict from laptop) {number}",
+                "in/{} (conflict from laptop {number})",
                 "ä".repeat(characters)
             );
-            assert_eq!(
-                numbered_copy_path(longest.as_bytes(), number),
-                expected.as_bytes()
-            );
+            assert_eq!(numbered(longest.as_bytes(), number), expected.as_bytes());
         }
         assert_eq!(
-            numbered_copy_path(b"a (conflict from laptop)", 2),
-            b"a (conflict from laptop) 2"
+            numbered(b"a (conflict from laptop).txt", 2),
+            b"a (conflict from laptop 2).txt"
         );
     }
 }

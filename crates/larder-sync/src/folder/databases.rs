@@ -1,6 +1,5 @@
 //! Sends, replaces and sets aside a database together with its journals, as `in_use` has planned.
 
-use super::conflicts::{MAX_COPIES, numbered_copy_path};
 use super::in_use::{Database, Treatment, exists, is_live_journal};
 use super::journal::JournalRecord;
 use super::root::LocalRoot;
@@ -122,20 +121,23 @@ impl Round<'_> {
 
     /// Renames a database to a conflict copy, preferably `to`, and its journals to match.
     pub(super) fn set_database_aside(&self, database: &Database, to: &TreePath) -> Result<()> {
-        // The name depends on the database alone, so a copy with another log may already have it.
-        // A journal under that name is no obstacle if an interrupted run has moved it there.
-        let is_free = |copy: &TreePath| {
+        // An interrupted run may already have moved the journals, even on another day.
+        let can_resume = |copy: &TreePath| {
             let mut pairs = database.files.iter().zip(database::files(copy));
             !self.rows.contains_key(copy)
                 && pairs.all(|(file, copy)| {
                     !file.row.exists_on(Side::Local) || !exists(self.root, &copy)
                 })
         };
-        let numbered = (2..MAX_COPIES).map(|number| numbered_copy_path(to, number));
-        let copy = std::iter::once(to.clone())
-            .chain(numbered)
-            .find(is_free)
-            .ok_or_else(|| Error::exists("it has too many conflict copies"))?;
+        let recorded = self.unsent_copies(&database.files[0].path);
+        let copy = match recorded.into_iter().find(can_resume) {
+            Some(copy) => copy,
+            None => self.find_copy_path(to, |copy| {
+                database::files(copy)
+                    .iter()
+                    .all(|file| self.is_unused(file))
+            })?,
+        };
         let copies = database::files(&copy);
         for copy in &copies {
             node_name(copy)?;

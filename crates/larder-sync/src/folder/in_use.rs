@@ -80,7 +80,7 @@ impl Planner<'_> {
         }
 
         let mut plan = plan(rows, self.options);
-        databases.adapt(&mut plan, &self.options.device);
+        databases.adapt(&mut plan, &self.options.label);
         Ok((plan, databases))
     }
 
@@ -225,7 +225,7 @@ impl Databases {
     }
 
     /// Replaces the actions that were planned for each file with actions for its whole database.
-    fn adapt(&mut self, plan: &mut SyncPlan, device: &str) {
+    fn adapt(&mut self, plan: &mut SyncPlan, label: &str) {
         let mut planned: HashMap<TreePath, Vec<SyncAction>> = HashMap::new();
         let mut others = Vec::new();
         for action in std::mem::take(&mut plan.actions) {
@@ -244,7 +244,7 @@ impl Databases {
                 continue;
             };
             let is_conflict = plan.conflicts.contains(path);
-            database.treatment = database.choose_treatment(&mut actions, is_conflict, device);
+            database.treatment = database.choose_treatment(&mut actions, is_conflict, label);
             plan.actions.extend(actions);
             if database.treatment != Treatment::Separate {
                 for journal in &database.files[1..] {
@@ -293,7 +293,7 @@ impl Database {
         &self,
         actions: &mut Vec<SyncAction>,
         is_conflict: bool,
-        device: &str,
+        label: &str,
     ) -> Treatment {
         let [database, journals @ ..] = &self.files;
         let is_changed = Side::BOTH
@@ -302,7 +302,7 @@ impl Database {
             .iter()
             .any(|file| Side::BOTH.iter().any(|side| file.data(*side).is_some()));
         let to = match is_changed {
-            [true, true] if has_journal_data => return self.keep_both(actions, device),
+            [true, true] if has_journal_data => return self.keep_both(actions, label),
             [true, false] => Side::Remote,
             _ if actions.contains(&SyncAction::Copy(Side::Remote, database.path.clone()))
                 && is_conflict =>
@@ -352,7 +352,7 @@ impl Database {
 
     /// Handles a database that both sides have changed, possibly in different files. For example,
     /// this device has added rows to the log, and another device has changed the database itself.
-    fn keep_both(&self, actions: &mut Vec<SyncAction>, device: &str) -> Treatment {
+    fn keep_both(&self, actions: &mut Vec<SyncAction>, label: &str) -> Treatment {
         let DatabaseFile { path, row, .. } = &self.files[0];
         if let Some(side) = Side::BOTH
             .into_iter()
@@ -370,8 +370,8 @@ impl Database {
         }
 
         if row.exists_on(Side::Remote)
-            && let Some(content) = row.content(Side::Local)
-            && let Some(to) = conflict_copy_path(path, content, device)
+            && row.content(Side::Local).is_some()
+            && let Some(to) = conflict_copy_path(path, label)
         {
             let path = path.clone();
             *actions = vec![SyncAction::SetAside { path, to }];

@@ -61,7 +61,9 @@ mod uplink;
 mod upload;
 mod writer;
 
-pub use conflicts::{FolderConflict, FolderConflictKind, folder_conflicts};
+pub use conflicts::{
+    FolderConflict, FolderConflictKind, conflict_records, folder_conflict_at, folder_conflicts,
+};
 pub use journal::is_syncing;
 pub use location::PairLocation;
 pub use own_files::OwnFiles;

@@ -13,6 +13,7 @@ use larder_core::{
 };
 use larder_device_proto::{Origin, SplitProject};
 use larder_drive::Clock;
+use larder_drive::conflict::LabelFn;
 use larder_policy::folder_sync::{ItemId, MaxDelete, Options};
 use larder_store::ChunkStore;
 use std::path::PathBuf;
@@ -44,6 +45,8 @@ pub struct FolderDeps {
     pub clock: Clock,
     /// Returns the name of the trash subfolder for a run at the given time.
     pub trash_folder_name: fn(Timestamp) -> String,
+    /// Returns the label in the names of conflict copies.
+    pub conflict_label: LabelFn,
     /// Fills a slice with random bytes.
     pub random: fn(&mut [u8]),
 }

@@ -98,7 +98,7 @@ impl FolderSync {
 
         let options = Options {
             is_first_sync: is_first_run || is_new_pair,
-            ..self.settings.options.clone()
+            ..self.options()
         };
         let (mut preview, copies) =
             self.simulate_rounds(simulation, root, &filter, &options, &tracker)?;
@@ -135,7 +135,7 @@ impl FolderSync {
             }
 
             let synced = simulation.common_states();
-            let mut actions = separate_folders(&rows, synced, filter, root, &options.device)?;
+            let mut actions = separate_folders(&rows, synced, filter, root, &options.label)?;
             if actions.is_empty() {
                 actions = plan_renames(&rows, synced, filter, root);
             }
@@ -148,7 +148,7 @@ impl FolderSync {
                     tracker,
                 };
                 let (mut plan, _) = planner.plan(&mut rows)?;
-                relocate_git_copies(root, &rows, &mut plan);
+                relocate_git_copies(root, &mut plan);
                 warnings = self.settings.max_delete.hold_back(
                     &rows,
                     &mut plan,

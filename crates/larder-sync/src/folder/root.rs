@@ -358,7 +358,7 @@ impl LocalRoot {
 
     /// Returns the trash path that the item at `path` would get if this run removed it now, or
     /// `None` if all candidates are taken.
-    pub(super) fn trash_path(&self, path: &[u8]) -> Option<TreePath> {
+    fn trash_path(&self, path: &[u8]) -> Option<TreePath> {
         let mut candidates = (1..=MAX_TRASH_ATTEMPTS).map(|number| {
             let trash_name = if number == 1 {
                 self.trash_name.clone()

@@ -242,7 +242,7 @@ impl FolderSync {
         let tracker = RunTracker::new(report);
         let options = Options {
             is_first_sync: is_first || is_new_pair,
-            ..self.settings.options.clone()
+            ..self.options()
         };
         let round = Round {
             root: &root,
@@ -350,7 +350,7 @@ impl FolderSync {
             let (mut plan, databases) = planner.plan(rows)?;
             drop(journal);
 
-            relocate_git_copies(round.root, &comparison.rows, &mut plan);
+            relocate_git_copies(round.root, &mut plan);
             let mut warnings = Vec::new();
             if !comparison.rows.is_empty() {
                 let rows = &comparison.rows;
@@ -451,7 +451,7 @@ impl FolderSync {
             let commits_before = journal.commit_count();
             let (rows, synced) = (&comparison.rows, journal.common_states());
             let separations =
-                separate_folders(rows, synced, filter, round.root, &round.options.device)?;
+                separate_folders(rows, synced, filter, round.root, &round.options.label)?;
             let actions = if separations.is_empty() {
                 plan_renames(rows, synced, filter, round.root)
             } else {
@@ -769,6 +769,14 @@ impl FolderSync {
             filter,
             folder: folder.id,
             with_xattrs: self.settings.with_xattrs,
+        }
+    }
+
+    /// Returns the options for a run that starts now.
+    pub(super) fn options(&self) -> Options {
+        Options {
+            label: (self.deps.conflict_label)(self.now()),
+            ..self.settings.options.clone()
         }
     }
 

@@ -5,13 +5,15 @@
 //! saved attributes are translated into the records that `larder conflicts` lists, which have
 //! paths.
 
-use super::conflicts::{FolderConflict, FolderConflictKind, Sharing, read_records};
+use super::conflicts::{FolderConflict, FolderConflictKind, Sharing, conflict_records};
+use super::in_use::exists;
 use super::round::Round;
 use super::writer::node_name;
-use crate::outbox::redacted;
+use crate::outbox::{received_record, redacted};
 use larder_core::{ErrorKind, NodeId, OutboxStep, Result};
+use larder_device_proto::RemoteChange;
 use larder_drive::conflict::{
-    CONFLICT_XATTR, Conflict, ConflictKind, ConflictSubject, MAX_CONFLICTS, SharedConflict,
+    CONFLICT_XATTR, Conflict, ConflictKind, MAX_CONFLICTS, SharedConflict,
 };
 use larder_policy::folder_sync::SideState;
 use larder_policy::folder_sync::path::{join, parent};
@@ -36,17 +38,11 @@ pub(super) fn update_server_conflicts(
 
     let mut current = saved.clone();
     for (node, value) in changes {
-        // This folder's own record may say more than the attribute.
-        if current
-            .get(node)
-            .is_some_and(|record| redacted(record) == *value)
+        let own = current.remove(node);
+        if current.len() < MAX_CONFLICTS
+            && let Some(record) = received_record(*node, value, own.as_deref())
         {
-            continue;
-        }
-
-        current.remove(node);
-        if current.len() < MAX_CONFLICTS && SharedConflict::from_xattr(*node, value).is_some() {
-            current.insert(*node, value.clone());
+            current.insert(*node, record);
         }
     }
 
@@ -64,7 +60,7 @@ impl Round<'_> {
         self.send_conflicts(data)?;
 
         let mut missing = self.server_conflicts(data)?;
-        for record in read_records(data) {
+        for record in conflict_records(data) {
             match record.sharing {
                 Sharing::Local => {}
                 Sharing::Shared(node) if missing.get(&node) != Some(&record) => {
@@ -84,7 +80,7 @@ impl Round<'_> {
     fn send_conflicts(&self, data: &Path) -> Result<()> {
         let mut unsent = Vec::new();
         let mut entries = Vec::new();
-        for record in read_records(data) {
+        for record in conflict_records(data) {
             let Some((node, value)) = self.unsent_xattr(&record) else {
                 continue;
             };
@@ -96,7 +92,17 @@ impl Round<'_> {
             unsent.push((record, node, value));
         }
 
-        let outcomes = match self.writer.commit(&entries) {
+        // The server adds the authors.
+        let mut completed = ConflictXattrs::new();
+        let observe = |change| {
+            if let RemoteChange::Node(found) = change
+                && let Some((_, value)) =
+                    found.xattrs.iter().find(|(name, _)| name == CONFLICT_XATTR)
+            {
+                completed.insert(found.node.id, value.clone());
+            }
+        };
+        let outcomes = match self.writer.commit_and_observe(&entries, observe) {
             // The decisions of a viewer apply only to this folder.
             Err(error) if error.kind() == ErrorKind::Denied => return Ok(()),
             outcomes => outcomes?,
@@ -108,6 +114,10 @@ impl Round<'_> {
             if outcome.is_err_and(|error| error.kind() != ErrorKind::Conflict) {
                 continue;
             }
+            let value = match completed.get(&node) {
+                Some(new) => received_record(node, new, Some(&value)).unwrap_or_default(),
+                None => value,
+            };
             sent.insert(node, value);
             finished.push(record);
         }
@@ -142,7 +152,6 @@ impl Round<'_> {
         } else {
             ConflictKind::BothKept {
                 theirs: node_at(&path)?,
-                subject: ConflictSubject::Content,
             }
         };
         let shared = SharedConflict {
@@ -152,6 +161,7 @@ impl Round<'_> {
                 at: record.found_at,
             },
             original: Some((folder, node_name(&path).ok()?)),
+            authors: record.authors.clone(),
         };
         Some((shared.conflict.ours, shared.encode()))
     }
@@ -179,8 +189,14 @@ impl Round<'_> {
         let mut records = HashMap::new();
         let mut gone = ConflictXattrs::new();
         for (node, value) in xattrs {
-            let (Some(copy), Some(SharedConflict { conflict, original })) =
-                (paths.get(&node), SharedConflict::from_xattr(node, &value))
+            let (
+                Some(copy),
+                Some(SharedConflict {
+                    conflict,
+                    original,
+                    authors,
+                }),
+            ) = (paths.get(&node), SharedConflict::from_xattr(node, &value))
             else {
                 if !not_received.contains(&node) {
                     gone.insert(node, Vec::new());
@@ -188,9 +204,17 @@ impl Round<'_> {
                 continue;
             };
 
-            let path = if !matches!(conflict.kind, ConflictKind::BothKept { .. }) {
-                copy.to_vec()
-            } else if let Some(path) = paths.get(&conflict.theirs()) {
+            let path = if let Some(old_path) = conflict.old_path()
+                && let path = old_path.trim_start_matches('/').as_bytes()
+                && self.writer.folder.id == NodeId::ROOT
+                && journal.synced(path).is_some()
+            {
+                // A recovered item that is back in its place needs no more attention.
+                if path == *copy {
+                    continue;
+                }
+                path.to_vec()
+            } else if let Some(path) = paths.get(&conflict.theirs().unwrap_or(node)) {
                 path.to_vec()
             } else if let Some((folder, name)) = original
                 && let Some(folder) = paths.get(&folder)
@@ -202,9 +226,14 @@ impl Round<'_> {
             } else {
                 continue;
             };
+            if !exists(self.root, &path) || !exists(self.root, copy) {
+                continue;
+            }
+
             let [path, copy] = [&path[..], copy].map(|path| self.root.disk_path(path));
             let mut record = FolderConflict::new(&path, &copy, conflict.at);
             record.sharing = Sharing::Shared(node);
+            record.authors = authors;
             record.kind = match conflict.kind {
                 ConflictKind::BothKept { .. } => FolderConflictKind::Content,
                 ConflictKind::Recovered { .. } => FolderConflictKind::Recovered,

@@ -30,7 +30,7 @@ pub struct SyncSummary {
     pub kept: u64,
     /// Paths of files that both sides had changed.
     pub conflicts: BTreeSet<String>,
-    /// The paths that the server had deleted, and that a local change brought back.
+    /// The paths that one side had deleted, and that a change on the other side brought back.
     pub revived: BTreeSet<String>,
     /// The local aliases given to items whose names would have collided, keyed by path.
     pub aliases: BTreeMap<String, String>,

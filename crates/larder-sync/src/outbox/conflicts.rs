@@ -4,7 +4,7 @@
 //! listings carry it like any other change. [`RawTable::Conflicts`] is the device's index of these
 //! records.
 
-use super::{keys, queue};
+use super::{file_removal, keys, queue};
 use larder_core::{Location, NodeId, OutboxStep, Result, Timestamp};
 use larder_device_proto::SplitProject;
 use larder_drive::conflict::{CONFLICT_XATTR, Conflict, ConflictKind, SharedConflict};
@@ -46,7 +46,7 @@ fn locate(
     moved: Option<&(NodeId, Location, Location)>,
 ) -> Result<SharedConflict> {
     let mut original = None;
-    if let ConflictKind::BothKept { theirs, .. } = conflict.kind {
+    if let ConflictKind::BothKept { theirs } = conflict.kind {
         if let Some((_, from, (parent, name))) = moved {
             original = Some(from.clone());
             // A later save, which is still queued, may have replaced the node.
@@ -55,7 +55,10 @@ fn locate(
             original = node.name.map(|name| (node.parent, name));
         }
     }
-    Ok(SharedConflict { conflict, original })
+    Ok(SharedConflict {
+        original,
+        ..conflict.into()
+    })
 }
 
 fn store_and_queue(txn: &mut Txn<'_>, node: NodeId, record: Option<Vec<u8>>) -> Result<()> {
@@ -64,7 +67,14 @@ fn store_and_queue(txn: &mut Txn<'_>, node: NodeId, record: Option<Vec<u8>>) -> 
         &keys::node_record(node),
         record.clone(),
     )?;
-    let Some(file) = txn.find_node(node)?.filter(|file| file.nlink > 0) else {
+
+    // If the server has deleted the node, an earlier entry is about to restore it.
+    let removal = txn.record(RawTable::Removals, &keys::node_record(node))?;
+    let is_returning = removal.as_deref() == Some(file_removal::REMOVED_ON_SERVER);
+    let Some(file) = txn
+        .find_node(node)?
+        .filter(|file| file.nlink > 0 || is_returning)
+    else {
         return Ok(());
     };
 
@@ -98,14 +108,21 @@ pub(crate) fn redacted(record: &[u8]) -> Vec<u8> {
 /// Updates the index after the server has sent a new `value` for the attribute of `node`.
 pub(super) fn adopt(txn: &mut Txn<'_>, node: NodeId, value: &[u8]) -> Result<()> {
     let key = keys::node_record(node);
-    // This device's own record may say more than the attribute.
     let own = txn.record(RawTable::Conflicts, &key)?;
-    if own.is_some_and(|record| redacted(&record) == value) {
-        return Ok(());
-    }
-
-    let record = SharedConflict::from_xattr(node, value).map(|_| value.to_vec());
+    let record = received_record(node, value, own.as_deref());
     txn.set_record(RawTable::Conflicts, &key, record)
+}
+
+/// Returns the record to store for the server's `value`, or `None` if the conflict is resolved. It
+/// keeps the name of a project, which only this device's `own` record has.
+pub(crate) fn received_record(node: NodeId, value: &[u8], own: Option<&[u8]>) -> Option<Vec<u8>> {
+    let mut shared = SharedConflict::from_xattr(node, value)?;
+    if let Some(own) = own
+        && Conflict::decode(&redacted(own)).is_ok_and(|sent| sent == shared.conflict)
+    {
+        shared.conflict = Conflict::decode(own).ok()?;
+    }
+    Some(shared.encode())
 }
 
 /// Removes a node that is being purged from the index.

@@ -10,7 +10,7 @@ use larder_core::{
     Error, ErrorKind, Location, ManifestRoot, Name, Node, NodeContent, NodeId, OutboxStep,
     QueuedEntry, Result,
 };
-use larder_drive::conflict::{Conflict, ConflictKind, ConflictSubject};
+use larder_drive::conflict::{Conflict, ConflictKind, copy_name};
 use larder_drive::database::{self, DATA_FILE_COUNT};
 use larder_policy::conflict::{ConflictPolicy, Side};
 use larder_store::catalog::{NewNode, Op, PAGE_SIZE, Unlink, XattrMode, paginate};
@@ -153,10 +153,9 @@ impl LocalVersion {
         let base = None;
         Self { at, files, base }.write(txn, &copy, ids)?;
 
-        let subject = ConflictSubject::Content;
         let conflict = Conflict {
             ours: ids[0],
-            kind: ConflictKind::BothKept { theirs, subject },
+            kind: ConflictKind::BothKept { theirs },
             at: txn.at(),
         };
         local::apply(txn, conflict.record_op())?;
@@ -224,10 +223,7 @@ impl LocalVersion {
         self.write(txn, &at, ids)?;
 
         let kind = match &theirs[0] {
-            Some(server) if has_folder => ConflictKind::BothKept {
-                theirs: server.id,
-                subject: ConflictSubject::Content,
-            },
+            Some(server) if has_folder => ConflictKind::BothKept { theirs: server.id },
             _ => ConflictKind::Deleted { project: None },
         };
         let conflict = Conflict {
@@ -366,14 +362,10 @@ fn queue_as_version(txn: &mut Txn<'_>, ours: &Node, server: &Node) -> Result<()>
 /// Returns a location for a conflict copy at which the names of all journals are unused too.
 fn copy_location(txn: &Txn<'_>, folder: NodeId, name: &Name, label: &str) -> Result<Location> {
     'names: for number in 1..=MAX_NAME_ATTEMPTS {
-        let label = match number {
-            1 => label.to_owned(),
-            _ => format!("{label} {number}"),
-        };
-        let mut at = (folder, name.with_label(&label)?);
+        let mut at = (folder, copy_name(name, label, number)?);
         if database::locations(&at).is_none() {
             // The name leaves no room for the suffix of a journal.
-            at.1 = Name::new("database")?.with_label(&label)?;
+            at.1 = copy_name(&Name::new("database")?, label, number)?;
         }
         let Some(locations) = database::locations(&at) else {
             break;

@@ -37,7 +37,7 @@ mod server_state;
 mod times;
 mod versions;
 
-pub(crate) use conflicts::{mark_revived_step, redacted};
+pub(crate) use conflicts::{mark_revived_step, received_record, redacted};
 pub(crate) use database_conflict::{LocalVersion, copy_of};
 pub(crate) use dirty::{mark_stale, request_refresh};
 pub(crate) use known_entries::KnownEntries;

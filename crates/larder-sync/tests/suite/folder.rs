@@ -26,7 +26,11 @@ use larder_core::{DrivePath, Name, Node, NodeId, Result};
 use larder_drive::Clock;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::SyncAction;
-use larder_sync::folder::{FolderDeps, FolderSettings, FolderSync, OwnFiles, Preview, SyncSummary};
+use larder_sync::conflict::Keep;
+use larder_sync::folder::{
+    FolderConflict, FolderDeps, FolderSettings, FolderSync, OwnFiles, Preview, SyncSummary,
+    folder_conflicts,
+};
 use larder_sync::{ChangedFolders, LocalTransfers, SharedIds};
 use larder_testkit::Server;
 use std::collections::BTreeMap;
@@ -47,6 +51,7 @@ const TRASH_DIR: &str = ".larder-trash/today";
 
 /// A device that syncs deletions, with no limit on their number.
 struct Device {
+    name: &'static str,
     server: Arc<Server>,
     local: TempDir,
     data_dir: TempDir,
@@ -102,10 +107,10 @@ impl Device {
     fn new(server: &Arc<Server>) -> Self {
         let folder = || tempfile::tempdir().expect("the temporary folder is created");
         let mut settings = FolderSettings::default();
-        settings.options.device = "laptop".to_owned();
         settings.options.sync_deletions = true;
         settings.max_delete.percent = Some(100);
         Self {
+            name: "laptop",
             server: server.clone(),
             local: folder(),
             data_dir: folder(),
@@ -118,7 +123,9 @@ impl Device {
     fn open(&self) -> FolderSync {
         drop(CHILD_PROCESS.lock());
 
+        let name = self.name;
         let deps = FolderDeps {
+            conflict_label: Arc::new(move |_| format!("conflict from {name}")),
             cache: None,
             transfers: self.transfers.clone(),
             origin: self.server.clone(),
@@ -180,6 +187,19 @@ impl Device {
         );
         assert_eq!(warnings, summary.warnings);
         summary
+    }
+
+    fn conflicts(&self) -> Vec<FolderConflict> {
+        folder_conflicts(self.data_dir.path(), self.local.path())
+    }
+
+    fn resolve(&self, conflict: &FolderConflict, keep: Keep) -> Result<()> {
+        conflict.resolve(
+            self.data_dir.path(),
+            self.local.path(),
+            keep,
+            "today".to_owned(),
+        )
     }
 
     fn path(&self, path: &str) -> PathBuf {

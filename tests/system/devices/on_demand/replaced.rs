@@ -146,7 +146,10 @@ fn writer_keeps_its_version_if_the_server_replaces_it() {
     writer.sync_all().expect("the file is synced");
     assert!(
         world.read("f").expect("the file is read") == new
-            && world.read("f (kept 1)").expect("the file is read") == expected
+            && world
+                .read(&copy_name(&world.device.mount_point()))
+                .expect("the file is read")
+                == expected
     );
     writer
         .write_all_at(b"LATE", 0)
@@ -154,10 +157,13 @@ fn writer_keeps_its_version_if_the_server_replaces_it() {
     expected[..4].copy_from_slice(b"LATE");
     drop((reader, writer));
     assert!(eventually(|| world
-        .read("f (kept 1)")
+        .read(&copy_name(&world.device.mount_point()))
         .expect("the file is read")
         == expected));
-    assert_eq!(names(&world.device.mount_point()), ["f", "f (kept 1)"]);
+    assert_eq!(
+        names(&world.device.mount_point()),
+        ["f", &copy_name(&world.device.mount_point())]
+    );
     assert!(world.read("f").expect("the file is read") == new);
     world.shut_down(device);
 }
@@ -185,11 +191,12 @@ fn a_late_write_fetches_the_rest_of_the_replaced_version() {
         writer.sync_all().expect("the file is synced");
         expected[MIB as usize..][..4].copy_from_slice(text);
         // The server also gets the late write once the change is sent.
+        let copy = copy_name(&world.device.mount_point()).replace(' ', "%20");
         let read = || {
             world
                 .server()
                 .client()
-                .send("GET", "/dav/home/f%20(kept%201)", &[], b"")
+                .send("GET", &format!("/dav/home/{copy}"), &[], b"")
         };
         assert!(
             eventually(|| read().is_ok_and(|response| response.body == expected)),
@@ -202,9 +209,20 @@ fn a_late_write_fetches_the_rest_of_the_replaced_version() {
         .expect("the data is read");
     assert!(bytes == expected, "the old descriptor");
     assert!(
-        world.read("f (kept 1)").expect("the file is read") == expected
+        world
+            .read(&copy_name(&world.device.mount_point()))
+            .expect("the file is read")
+            == expected
             && world.read("f").expect("the file is read") == b"new"
     );
     drop(writer);
     world.shut_down(device);
+}
+
+/// Returns the name of the conflict copy of `f`.
+fn copy_name(mount: &std::path::Path) -> String {
+    names(mount)
+        .into_iter()
+        .find(|name| name.starts_with("f (conflict from admin on "))
+        .expect("there is a conflict copy")
 }

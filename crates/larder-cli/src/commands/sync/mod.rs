@@ -1,7 +1,5 @@
 //! `larder sync`: two-way sync between a local folder and a project folder. The device's process
-//! does the work, and this command prints its results. `pairs` handles conflicts.
-
-pub mod pairs;
+//! does the work, and this command prints its results.
 
 use super::folders;
 use crate::context::CliContext;
@@ -271,7 +269,7 @@ fn format_summary(summary: &SyncSummary) -> String {
     }
     for path in &summary.revived {
         lines.push(format!(
-            "Conflict, changed here but gone from the server (see `larder conflicts`): {path}"
+            "Conflict, kept although one side removed it (see `larder conflicts`): {path}"
         ));
     }
     for (path, name) in &summary.aliases {

@@ -166,7 +166,7 @@ fn open_handles_keep_the_old_content_of_a_replaced_file() {
     );
     let conflicts = device.mirror.conflicts().expect("conflicts are readable");
     assert!(
-        matches!(&conflicts[..], [conflict] if conflict.theirs() == id),
+        matches!(&conflicts[..], [conflict] if conflict.theirs() == Some(id)),
         "{conflicts:?}"
     );
 }

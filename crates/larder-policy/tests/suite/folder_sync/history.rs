@@ -342,7 +342,15 @@ impl World {
                 self.step()?;
                 remove_subtree(&mut self.base, &path);
             }
-            SyncAction::SetAside { path, to } => {
+            SyncAction::SetAside { path, mut to } => {
+                while self.base.contains_key(&to)
+                    || Side::BOTH
+                        .iter()
+                        .any(|side| self.item(*side, &to).is_some())
+                {
+                    to.push(b'2');
+                }
+
                 let remote = self.item(Side::Remote, &path);
                 match self.base.get_mut(&path) {
                     Some(base) if remote.as_ref() == Some(&base.remote) => {
@@ -350,9 +358,6 @@ impl World {
                     }
                     _ => drop(remove_subtree(&mut self.base, &path)),
                 }
-                // Any item that had the conflict copy's name is gone locally, and may be deleted on
-                // the server next.
-                remove_subtree(&mut self.base, &to);
                 self.step()?;
                 let Some(actual_path) = self.actual_path(Side::Local, &path) else {
                     return Some(());

@@ -74,7 +74,11 @@ fn requested_report(world: &World, stream: &mut Body) -> Value {
     json!({
         "number": number.trim().parse::<u64>().expect("the value is a number"),
         "system": "Debian", "kept_bytes": 5, "free_bytes": 7, "problems": [], "conflicts": 1,
-        "conflict_files": [{ "project": "p", "id": "9", "path": "a", "copy": "a (conflict)" }],
+        "conflict_files": [{
+            "project": "p", "id": "9", "over": "content", "path": "a", "copy": "a (conflict)",
+            "by": { "user": "ann", "device": null },
+            "copy_by": { "user": "ed", "device": "laptop" },
+        }],
         "transfers": TransferList { unsent_changes: 2, ..TransferList::default() },
     })
 }

@@ -37,28 +37,15 @@ impl Round<'_> {
         // These two are indexed by the `Side` that changes: local first, then remote.
         let mut copies = [Vec::new(), Vec::new()];
         let mut deletions = [Vec::new(), Vec::new()];
+        self.record_survivors(&plan.actions)?;
         for action in plan.actions {
-            if let SyncAction::MakeFolder(Side::Remote, path)
-            | SyncAction::Copy(Side::Remote, path) = &action
-            {
-                self.record_if_deleted(path)?;
-            }
             match action {
                 SyncAction::Adopt(path) => {
                     if let Some(record) = self.adoption_record(path) {
                         records.push(record);
                     }
                 }
-                SyncAction::Forget(path) => {
-                    if self
-                        .databases
-                        .with_treatment(&path, Treatment::Revive)
-                        .is_some()
-                    {
-                        self.record_if_deleted(&path)?;
-                    }
-                    records.push(JournalRecord::Forgotten(path));
-                }
+                SyncAction::Forget(path) => records.push(JournalRecord::Forgotten(path)),
                 SyncAction::SetAside { path, to } => {
                     let Some(database) = self.databases.with_treatment(&path, Treatment::SetAside)
                     else {
@@ -82,7 +69,13 @@ impl Round<'_> {
         self.create_and_rename(creates_and_renames)?;
 
         for side in Side::BOTH {
-            self.record_conflicts(side, &copies[side as usize], &plan.conflicts)?;
+            // The policy has decided these conflicts, so they are reported, but not listed.
+            for path in &copies[side as usize] {
+                if plan.conflicts.contains(path) {
+                    self.report_conflict(path);
+                }
+            }
+
             let size = |path: &TreePath| {
                 self.rows[path]
                     .content(side.other())

@@ -179,7 +179,7 @@ fn find_failure(history: &[Step]) -> Option<String> {
     let server = server();
     let devices = ["one", "other"].map(|name| {
         let mut device = Device::new(&server);
-        device.settings.options.device = name.to_owned();
+        device.name = name;
         device
     });
     for folder in ["D", "E"] {

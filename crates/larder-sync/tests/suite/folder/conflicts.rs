@@ -1,15 +1,12 @@
 //! Tests where conflict copies go, and which devices list them.
 
 use super::{Device, devices};
-use larder_sync::folder::{FolderConflict, folder_conflicts};
+use larder_sync::conflict::Keep;
+use larder_sync::folder::FolderConflict;
 
 fn sync_and_list(device: &Device) -> Vec<FolderConflict> {
     device.sync();
-    folder_conflicts(
-        device.data_dir.path(),
-        device.local.path(),
-        device.clock.now(),
-    )
+    device.conflicts()
 }
 
 #[test]
@@ -30,8 +27,8 @@ fn every_synced_folder_lists_a_conflict_until_one_resolves_it() {
         assert_eq!(sync_and_list(device), conflicts);
     }
 
-    conflicts[0]
-        .mark_resolved(third.data_dir.path())
+    third
+        .resolve(&conflicts[0], Keep::Both)
         .expect("the decision is saved");
     for device in [&third, &one, &other] {
         assert_eq!(sync_and_list(device), []);
@@ -58,4 +55,38 @@ fn conflict_copies_in_a_git_directory_go_to_its_top() {
             assert_eq!([device.read(&branch), device.read(copy)], ["one", "other"]);
         }
     }
+}
+
+#[test]
+fn a_second_conflict_on_the_same_day_gets_a_numbered_copy() {
+    let (_, [one, other]) = devices(["a.txt"]);
+    for text in ["first", "second"] {
+        one.write("a.txt", text.repeat(2));
+        one.sync();
+        other.write("a.txt", text);
+        other.sync();
+    }
+
+    assert_eq!(sync_and_list(&one).len(), 2);
+    assert_eq!(one.read("a (conflict from laptop).txt"), "first");
+    assert_eq!(one.read("a (conflict from laptop 2).txt"), "second");
+}
+
+#[test]
+fn a_database_joins_the_log_that_an_interrupted_run_has_set_aside() {
+    let (_, [one, other]) = devices(["db"]);
+    one.write("db", "SQLite format 3\0theirs");
+    one.write("db-wal", "their log");
+    one.sync();
+
+    other.write("db", "SQLite format 3\0ours");
+    other.write("db (yesterday)-wal", "our log");
+    let records = other.data_dir.path().join("conflicts");
+    let record = r#"{"path": "db", "copy": "db (yesterday)", "at": 1}"#;
+    std::fs::create_dir_all(&records).expect("the folder is created");
+    std::fs::write(records.join("0.json"), record).expect("the record is written");
+
+    other.sync();
+    assert_eq!(other.read("db (yesterday)"), "SQLite format 3\0ours");
+    assert_eq!(other.read("db (yesterday)-wal"), "our log");
 }

@@ -2,11 +2,11 @@
 //! may be a different one.
 
 use super::{Device, REMOTE, devices, name, node, remote_root, server};
-use larder_core::{ErrorCode, ErrorKind, NodeId, NodeKind, Result, Timestamp};
+use larder_core::{ErrorCode, ErrorKind, NodeId, NodeKind, Result};
 use larder_device_proto::SplitProject;
 use larder_store::catalog::record_keys::REVIVED_XATTR;
 use larder_store::{Catalog, Op};
-use larder_sync::folder::{FolderConflictKind, SyncSummary, folder_conflicts};
+use larder_sync::folder::{FolderConflictKind, SyncSummary};
 
 /// Syncs a device that is expected to hold back deletions, and returns the warnings that explain
 /// why.
@@ -162,21 +162,21 @@ fn late_edit_in_a_split_folder_is_a_conflict_that_names_the_project() {
     let (server, [one, other]) = devices(["trip/plan", "trip/photo", "other"]);
     one.write("trip/plan", "south");
     server.split(remote_root(&server), "trip");
-    assert_eq!(Vec::from_iter(one.sync().revived), ["trip"]);
+    assert_eq!(Vec::from_iter(one.sync().revived), ["trip", "trip/plan"]);
     other.sync();
     assert_eq!(other.read("trip/plan"), "south");
     assert!(!other.path("trip/photo").exists());
 
-    let conflicts = folder_conflicts(one.data_dir.path(), one.local.path(), Timestamp(0));
+    let conflicts = one.conflicts();
     let listed = conflicts
         .iter()
         .map(|conflict| (&*conflict.path, conflict.kind.clone()));
     assert_eq!(
         Vec::from_iter(listed),
-        [(
-            "trip",
+        ["trip", "trip/plan"].map(|path| (
+            path,
             FolderConflictKind::Deleted(Some(SplitProject::Named("project 7".to_owned())))
-        )]
+        ))
     );
 }
 

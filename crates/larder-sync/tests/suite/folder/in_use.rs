@@ -3,7 +3,8 @@
 use super::{Device, devices, node, remote_root};
 use larder_core::{ErrorKind, NodeKind, SECOND_NS, Timestamp};
 use larder_drive::Clock;
-use larder_sync::folder::{FolderConflict, folder_conflicts};
+use larder_sync::conflict::Keep;
+use larder_sync::folder::FolderConflict;
 use larder_testkit::Request;
 use std::fs::File;
 use std::io::Write;
@@ -24,11 +25,7 @@ fn waiting(device: &Device) -> Vec<String> {
 }
 
 fn only_conflict(device: &Device) -> FolderConflict {
-    let mut conflicts = folder_conflicts(
-        device.data_dir.path(),
-        device.local.path(),
-        device.clock.now(),
-    );
+    let mut conflicts = device.conflicts();
     assert_eq!(conflicts.len(), 1, "{conflicts:?}");
     conflicts.remove(0)
 }
@@ -134,7 +131,7 @@ fn a_conflict_keeps_each_log_with_its_database() {
         assert_eq!(database(&other, &conflict.copy), ours);
         assert_eq!(one.snapshot(), other.snapshot());
 
-        let keep_copy = || conflict.replace_with_copy(other.local.path(), "today".to_owned());
+        let keep_copy = || other.resolve(&conflict, Keep::Copy);
         let file = open(&other, "db");
         assert_eq!(
             keep_copy().map_err(|error| error.kind()),
@@ -246,8 +243,7 @@ fn keeping_a_copy_spares_a_document_that_is_named_like_a_journal() {
         device.sync();
     }
     one.write("travel-journal", "diary");
-    only_conflict(&one)
-        .replace_with_copy(one.local.path(), "today".to_owned())
+    one.resolve(&only_conflict(&one), Keep::Copy)
         .expect("the conflict is resolved");
     assert_eq!(
         [one.read("travel"), one.read("travel-journal")],

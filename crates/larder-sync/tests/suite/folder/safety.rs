@@ -2,10 +2,8 @@
 
 use super::{Device, TRASH_DIR, devices, name, node, remote_root, server};
 use larder_core::ChunkId;
-use larder_drive::Clock;
 use larder_store::{Catalog, Op};
 use larder_sync::ConflictPolicy;
-use larder_sync::folder::folder_conflicts;
 use std::fs::{File, Permissions};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -41,25 +39,19 @@ fn every_conflict_policy_keeps_both_versions() {
         );
         assert_eq!(other.read("a.txt"), expected, "{policy:?}");
 
-        let listed = folder_conflicts(
-            other.data_dir.path(),
-            other.local.path(),
-            Clock::system().now(),
+        let listed = other.conflicts();
+        assert_eq!(
+            listed.len(),
+            usize::from(policy == ConflictPolicy::KeepBoth)
         );
-        assert_eq!(listed.len(), 1, "{policy:?}");
-        let [_, copy] = listed[0].local_paths(other.local.path());
+        assert_eq!(other.snapshot().len(), 1 + listed.len());
         match policy {
-            ConflictPolicy::KeepBoth => {
-                assert!(copy.starts_with(other.path("")) && other.snapshot().len() == 2)
+            ConflictPolicy::KeepBoth => assert_eq!(other.read(&listed[0].copy), "device"),
+            ConflictPolicy::KeepServer => {
+                assert_eq!(other.read(&format!("{TRASH_DIR}/a.txt")), "device")
             }
-            ConflictPolicy::KeepServer => assert_eq!(copy, other.path(TRASH_DIR).join("a.txt")),
             // The losing content is kept as a version on the server.
-            ConflictPolicy::KeepNewest | ConflictPolicy::KeepLocal => {
-                assert!(listed[0].copy.is_empty())
-            }
-        }
-        if expected == "server" {
-            assert_eq!(std::fs::read(copy).expect("the file is read"), b"device");
+            ConflictPolicy::KeepNewest | ConflictPolicy::KeepLocal => {}
         }
         one.sync();
         assert_eq!(one.snapshot(), other.snapshot(), "{policy:?}");
@@ -222,7 +214,7 @@ fn folder_never_overwrites_a_conflict_copy() {
     other.sync();
     let copies = [
         "a (conflict from laptop)/y",
-        "a (conflict from laptop) 2/new",
+        "a (conflict from laptop 2)/new",
     ];
     assert_eq!(copies.map(|path| other.read(path)), ["y", "new"]);
     assert_eq!(other.read("a"), "a file");

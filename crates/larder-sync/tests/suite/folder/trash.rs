@@ -5,7 +5,6 @@ use super::{Device, devices};
 use larder_core::{DAY_NS, Timestamp};
 use larder_drive::Clock;
 use larder_sync::ConflictPolicy;
-use larder_sync::folder::folder_conflicts;
 use std::fs::File;
 use std::os::unix::fs::PermissionsExt;
 
@@ -106,7 +105,7 @@ fn other_users_cannot_read_the_trash() {
 }
 
 #[test]
-fn each_conflict_points_to_its_losing_version() {
+fn each_losing_version_stays_in_the_trash() {
     let (_, [one, mut other]) = devices(["a"]);
     other.settings.options.policy = ConflictPolicy::KeepServer;
     // The second run reuses the same trash directory, as happens when two runs start within one
@@ -116,16 +115,7 @@ fn each_conflict_points_to_its_losing_version() {
         one.sync();
         other.write("a", text);
         other.sync();
-        let listed = folder_conflicts(
-            other.data_dir.path(),
-            other.local.path(),
-            Clock::system().now(),
-        );
-        let copies = listed.iter().map(|conflict| {
-            let [_, copy] = conflict.local_paths(other.local.path());
-            std::fs::read_to_string(copy).expect("the file is read")
-        });
-        let copies: Vec<String> = copies.collect();
-        assert!(copies.iter().any(|copy| copy == text), "{copies:?}");
     }
+    let copies = ["today", "today 2"].map(|run| other.read(&format!(".larder-trash/{run}/a")));
+    assert_eq!(copies, ["first", "second"]);
 }

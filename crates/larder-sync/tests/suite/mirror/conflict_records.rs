@@ -5,7 +5,7 @@ use super::device::{Device, manifest_root};
 use super::{ROOT, commit, tree};
 use larder_core::{NodeId, Timestamp};
 use larder_device_proto::SplitProject;
-use larder_drive::conflict::{Conflict, ConflictKind, ConflictSubject};
+use larder_drive::conflict::{Conflict, ConflictKind};
 use larder_store::catalog::{Attrs, RawTable};
 use larder_store::{Catalog, Op};
 use larder_testkit::Server;
@@ -33,13 +33,7 @@ fn conflicts_are_listed_while_both_sides_exist() {
     let [conflict] = &conflicts[..] else {
         panic!("expected one conflict")
     };
-    assert_eq!(
-        conflict.kind,
-        ConflictKind::BothKept {
-            theirs: file,
-            subject: ConflictSubject::Content
-        }
-    );
+    assert_eq!(conflict.kind, ConflictKind::BothKept { theirs: file });
     // The conflict copy immediately has the latest local content.
     let copy = two.mirror.node(conflict.ours).expect("the node exists");
     assert_eq!((copy.size_bytes(), copy.mtime), (4, Timestamp(7)));
@@ -169,7 +163,7 @@ fn every_device_lists_a_conflict_until_one_resolves_it() {
     // The conflict outlives its original node, even for a device that never knew that node.
     let saved = replace(&one, ROOT, "file", 4);
     let conflicts = listed(&one);
-    assert_eq!(conflicts[0].theirs(), saved);
+    assert_eq!(conflicts[0].theirs(), Some(saved));
     let three = Device::new(&server);
     assert_eq!(listed(&three), conflicts);
 
@@ -277,11 +271,35 @@ fn edit_in_a_backup_that_the_editor_keeps_becomes_a_conflict_copy() -> larder_co
         for device in [&devices[1 - first], &devices[first]] {
             let conflicts = listed(device);
             let sides = conflicts.iter().map(|found| (found.ours, found.theirs()));
-            assert_eq!(Vec::from_iter(sides), [(file, saved)], "{first} {follows}");
+            assert_eq!(
+                Vec::from_iter(sides),
+                [(file, Some(saved))],
+                "{first} {follows}"
+            );
             assert_eq!(device.lookup(ROOT, "f (conflicting edit)"), file);
             assert_eq!(device.contents(), BTreeSet::from([2, 3]));
             assert_eq!(tree(&device.mirror), tree(&server.catalog));
         }
     }
+    Ok(())
+}
+
+#[test]
+fn conflict_is_shared_even_if_the_feed_has_already_replaced_its_file() -> larder_core::Result<()> {
+    let server = Server::new();
+    let [editor, other] = [Device::new(&server), Device::new(&server)];
+    let file = editor.create_node(ROOT, "f", Some(0))?;
+    listed(&editor);
+    listed(&other);
+
+    other.write(file, 1)?;
+    editor.create_node(ROOT, "new", Some(2))?;
+    editor.rename((ROOT, "new"), (ROOT, "f"))?;
+    editor.settle();
+    other.follow();
+
+    let conflicts = listed(&other);
+    assert_eq!(conflicts.len(), 1);
+    assert_eq!(listed(&editor), conflicts);
     Ok(())
 }

@@ -293,7 +293,7 @@ fn recovered_files_are_recorded_with_both_paths() {
     };
     assert_eq!(
         (conflict.theirs(), conflict.old_path()),
-        (ROOT, Some("/moved/file"))
+        (None, Some("/moved/file"))
     );
     assert_eq!(
         device

@@ -614,7 +614,7 @@ fn a_concurrent_edit_is_not_left_in_an_editors_backup() -> larder_core::Result<(
                     .iter()
                     .map(|conflict| (conflict.ours, conflict.theirs()))
             ),
-            [(saved, file)]
+            [(saved, Some(file))]
         );
     }
     Ok(())
