@@ -97,7 +97,8 @@ test("a paused computer uploads nothing, and its conflict can be resolved on the
   await expect.poll(() => server.text("Budget.txt")).toBe("first");
   await server.put("Budget.txt", "of another");
   await button(page, "Resume").click();
-  await expect(page.getByRole("link", { name: /Budget \(conflict from Laptop/ })).toBeVisible();
+  await expect(page.getByRole("link", { name: /Budget \(conflict from \w+ on Laptop/ })).toBeVisible();
+  await expect(page.getByText(/Conflict copy:.* · Laptop/)).toBeVisible();
   await expectAccessible(page);
   await button(page, "The copy").click();
   await expect.poll(() => server.text("Budget.txt")).toBe("of the laptop");

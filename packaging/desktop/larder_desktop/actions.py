@@ -10,7 +10,7 @@ from gi.repository import Gio, GLib
 
 from . import command, dialogs, drives, mounts
 from .command import CommandError
-from .texts import has_text, text
+from .texts import author, has_text, text
 
 # The maximum number of failures in one dialog, and of browser tabs that open without a question.
 MAX_LISTED = 8
@@ -287,12 +287,15 @@ def _resolve_conflicts(paths, for_each):
 
 def _resolve(conflict, copy):
     file = conflict["mount"] + conflict["path"]
-    kind = conflict["over"] if conflict["over"] in ("deleted", "recovered") else "content"
+    kind = conflict["over"]
     message = text(f"conflict.{kind}", name=_name(file), copy=_name(copy))
 
     # Someone else's symbolic link could lead anywhere on this machine.
     if kind == "content" and all(stat.S_ISREG(os.lstat(path).st_mode) for path in (file, copy)):
-        links = [_version_link("conflict.open-file", file), _version_link("conflict.open-copy", copy)]
+        links = [
+            _version_link("conflict.open-file", file, conflict["by"]),
+            _version_link("conflict.open-copy", copy, conflict["copy_by"]),
+        ]
         keep = dialogs.ask(message, ["file", "copy", "both"], links)
     else:
         dialogs.ask(
@@ -302,10 +305,11 @@ def _resolve(conflict, copy):
     command.run("conflicts", copy, "--keep", keep)
 
 
-def _version_link(key, path):
+def _version_link(key, path, by):
     status = os.lstat(path)
     time = GLib.DateTime.new_from_unix_local(int(status.st_mtime)).format("%x %X")
-    return dialogs.file_link(f"{text(key)} ({time}, {GLib.format_size(status.st_size)})", path)
+    details = ", ".join(filter(None, [author(by), time, GLib.format_size(status.st_size)]))
+    return dialogs.file_link(f"{text(key)}: {details}", path)
 
 
 def _review_held(folder):

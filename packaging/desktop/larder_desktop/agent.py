@@ -140,7 +140,7 @@ class Agent(Gio.Application):
                 # problem in all projects.
                 project = entry.get("project")
                 is_per_subject = entry["code"] == "bulk_download" or entry["code"].startswith("folder_")
-                scope = entry["subject"] if is_per_subject else project
+                scope = entry["subject"] if is_per_subject else entry.get("folder", project)
                 problems[mount.data, entry["code"], scope] = Problem.parse(
                     entry, mount.project_folder(project)
                 )

@@ -9,7 +9,7 @@ from gi.repository import Gio, GLib
 
 from . import command
 from .bus import Service
-from .texts import has_text, text
+from .texts import author, has_text, text
 
 # The action for the next step of each problem, and the field of `Problem` that is its argument.
 NEXT_STEPS = {
@@ -22,6 +22,9 @@ NEXT_STEPS = {
     "quota_full": ("browse", "folder"),
 }
 
+# The server names the authors of a conflict a moment after the device has found it.
+AUTHORS_WAIT_S = 3
+
 
 class Problem(NamedTuple):
     """An entry of a device's list of problems, with the local folder that it is about."""
@@ -33,13 +36,17 @@ class Problem(NamedTuple):
     details: str
     # For `not_mounted`, the mount point and the arguments of `larder mount`, as JSON.
     mount: str
+    # For `conflict`, who wrote the first file and its copy, if that is known.
+    authors: tuple
 
     @classmethod
     def parse(cls, entry, folder):
         details = f"{entry['summary']}\n\n{entry['next_step']}"
         subject = entry.get("subject", "")
         mount = json.dumps(entry.get("mount", {"arguments": [subject]}))
-        return cls(entry["code"], folder, subject, entry.get("count", 1), details, mount)
+        authors = tuple(map(author, entry.get("authors", [])))
+        folder = entry.get("folder", folder)
+        return cls(entry["code"], folder, subject, entry.get("count", 1), details, mount, authors)
 
 
 class Notifications:
@@ -51,9 +58,9 @@ class Notifications:
         self._service = Service(Gio.BusType.SESSION, "org.freedesktop.Notifications")
         self._service.subscribe("ActionInvoked", self._on_action)
         self._service.subscribe("NotificationClosed", self._on_closed)
-        self._service.when_started(lambda: self.update(self._problems))
+        self._service.when_started(self._announce_all)
 
-    def update(self, problems):
+    def update(self, problems, may_wait=True):
         """Announces the problems that are new or affect more files, and withdraws the solved ones.
 
         `problems` is a dictionary, whose keys identify each problem for as long as it lasts.
@@ -63,11 +70,19 @@ class Notifications:
                 self._service.call("CloseNotification", "u", notification)
 
         for key, problem in problems.items():
+            if may_wait and key not in self._ids and problem.code == "conflict" and not problem.authors:
+                if key not in self._problems:
+                    GLib.timeout_add_seconds(AUTHORS_WAIT_S, self._announce_all)
+                continue
+
             if key not in self._ids or problem.count > self._problems[key].count:
                 notification = self._show(problem, replaces=self._ids.get(key, 0))
                 if notification is not None:
                     self._ids[key] = notification
         self._problems = problems
+
+    def _announce_all(self):
+        self.update(self._problems, may_wait=False)
 
     def _show(self, problem, replaces):
         title, _, body = describe(problem).partition("\n")
@@ -103,6 +118,9 @@ def describe(problem):
     key = f"problem.{problem.code}" if has_text(f"problem.{problem.code}") else "problem.check_failed"
     is_local = problem.code == "not_mounted" or problem.code.startswith("folder_")
     subject = problem.subject if is_local else problem.subject.lstrip("/")
+    if problem.authors:
+        file, copy = problem.authors
+        subject = text("conflict.authors", name=subject, file=file, copy=copy)
     if problem.count > 1:
         subject = text("and-more", first=subject, count=problem.count - 1)
     project = GLib.filename_display_name(os.path.basename(problem.folder))

@@ -20,3 +20,9 @@ def has_text(key):
 
 def text(key, **values):
     return _TEXTS[key].format(**values)
+
+
+def author(by):
+    """Returns a person and a device as the commands show them, or "" if both are unknown."""
+    user, device = by["user"], by["device"]
+    return f"{user} ({device})" if user and device else user or device or ""

@@ -2948,6 +2948,11 @@ export interface components {
              */
             last: number;
         };
+        /**
+         * @description What led to a conflict.
+         * @enum {string}
+         */
+        ConflictCause: "content" | "deleted" | "recovered";
         /** @description A newly created app password. */
         CreatedAppPassword: components["schemas"]["TokenEntry"] & {
             /** @description The password. It is only returned in this response. */
@@ -4727,11 +4732,17 @@ export interface components {
         };
         /** @description A file that was changed both on a device and elsewhere. */
         ReportedConflict: {
-            /** @description The path of the conflict copy, which holds the device's content. */
-            copy: string;
+            /** @description Who wrote the version at `path`. */
+            by: components["schemas"]["ChangeAuthor"];
+            /** @description The path of the conflict copy or the recovered item. Null for a conflict with a deletion. */
+            copy?: string | null;
+            /** @description Who wrote the version at `copy`. */
+            copy_by: components["schemas"]["ChangeAuthor"];
             /** @description The ID of the conflict copy, for use in commands. */
             id: string;
-            /** @description The path of the file that holds the server's content. */
+            /** @description What happened. */
+            over: components["schemas"]["ConflictCause"];
+            /** @description The path of the item that has kept its name, or the previous path of a recovered item. */
             path: string;
             /** @description The ID of the project. */
             project: string;

@@ -2,9 +2,10 @@
 
 import { For, Index, Show } from "solid-js";
 import { folderUrl } from "../router";
-import type { Device } from "../api/types";
+import type { Device, Version } from "../api/types";
 import { parentOf } from "../files/paths";
 import { findProject } from "../layout/projects";
+import { personName } from "../people/names";
 import { Card } from "../components/card";
 import { attempt } from "../components/toasts";
 import { featureTexts } from "../i18n/features";
@@ -12,7 +13,9 @@ import { sendDeviceCommand } from "./devices";
 
 const texts = () => featureTexts().devices.conflictsCard;
 
-const RESOLUTIONS = ["keep_local", "keep_server", "keep_both"] as const;
+const RESOLUTIONS = ["keep_server", "keep_local", "keep_both"] as const;
+/** A conflict with a deletion has only one version. */
+const ONLY_KEEP = ["keep_both"] as const;
 
 export function ConflictsCard(props: { device: string; state: Device["state"] }) {
   const conflictList = () => props.state?.conflict_files ?? [];
@@ -23,12 +26,21 @@ export function ConflictsCard(props: { device: string; state: Device["state"] })
           {(conflict) => (
             <li class="wrap">
               <span class="grow lines fill-row">
-                <FileLink project={conflict().project} path={conflict().path} />
+                <span>
+                  <VersionLink project={conflict().project} path={conflict().path} by={conflict().by} />
+                </span>
                 <small class="muted">
-                  {texts().copy} <FileLink project={conflict().project} path={conflict().copy} />
+                  <Show when={conflict().copy} fallback={texts().deleted}>
+                    {(copy) => (
+                      <>
+                        {conflict().over === "recovered" ? texts().recovered : texts().copy}{" "}
+                        <VersionLink project={conflict().project} path={copy()} by={conflict().copy_by} />
+                      </>
+                    )}
+                  </Show>
                 </small>
               </span>
-              <For each={RESOLUTIONS}>
+              <For each={conflict().copy ? RESOLUTIONS : ONLY_KEEP}>
                 {(action) => (
                   <button
                     class="btn"
@@ -41,7 +53,7 @@ export function ConflictsCard(props: { device: string; state: Device["state"] })
                       )
                     }
                   >
-                    {texts()[action]}
+                    {conflict().copy ? texts()[action] : texts().done}
                   </button>
                 )}
               </For>
@@ -53,8 +65,15 @@ export function ConflictsCard(props: { device: string; state: Device["state"] })
   );
 }
 
-function FileLink(props: { project: string; path: string }) {
+function VersionLink(props: { project: string; path: string; by: Version["by"] }) {
   const folder = () => folderUrl(findProject(props.project)?.name ?? props.project, parentOf(props.path));
   const name = () => encodeURIComponent(props.path.split("/").at(-1)!);
-  return <a href={`${folder()}?open=${name()}`}>{props.path}</a>;
+  const author = () =>
+    [props.by.user && personName(props.by.user), props.by.device].filter(Boolean).join(" · ");
+  return (
+    <>
+      <a href={`${folder()}?open=${name()}`}>{props.path}</a>
+      <Show when={author()}> – {author()}</Show>
+    </>
+  );
 }

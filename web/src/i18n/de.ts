@@ -746,8 +746,11 @@ export const features: FeatureTexts = {
       title: "An zwei Orten geändert. Welche Datei gilt?",
       note: "Nichts geht verloren: Die andere bleibt als Version oder gelöschte Datei.",
       copy: "Konfliktkopie:",
+      deleted: "Behalten, obwohl es jemand gelöscht oder verschoben hat.",
+      recovered: "Konnte nicht an seinem Ort gespeichert werden:",
+      done: "Erledigt",
       keep_local: "Die Kopie",
-      keep_server: "Die andere",
+      keep_server: "Das Original",
       keep_both: "Beide behalten",
     },
     devicePage: {

@@ -748,8 +748,11 @@ export const features = {
       title: "Changed in two places. Which version do you want?",
       note: "Nothing is lost: the other one is kept as an earlier version or a deleted file.",
       copy: "Conflict copy:",
+      deleted: "Kept, although someone deleted or moved it.",
+      recovered: "Could not be saved in its place:",
+      done: "Done",
       keep_local: "The copy",
-      keep_server: "The other one",
+      keep_server: "The original",
       keep_both: "Keep both",
     },
     devicePage: {
