@@ -152,11 +152,16 @@ fn a_conflict_is_a_problem_until_the_web_app_or_a_command_resolves_it() {
     }
     device.sync(&["--keep"]);
     assert!(eventually(|| device.problem() == "conflict"));
-    let status = device.larder(&["status"]).stdout;
-    assert!(
-        status.contains("folder/a has an unresolved conflict between admin"),
-        "{status}"
-    );
+    for command in [
+        &["status"][..],
+        &["status", text(&device.path(""))],
+        &["doctor"],
+    ] {
+        let output = device.larder(command);
+        let summary = "folder/a has an unresolved conflict between admin";
+        assert!(output.stdout.contains(summary), "{output}");
+    }
+    assert_eq!(device.larder(&["status", "--line"]).stdout, "conflict\n");
 
     let reported = || {
         let listed = server.client().ok("GET", "/api/devices", &[], b"");
