@@ -49,11 +49,6 @@ impl World {
         Self::start_or_skip(TestEnv::new)
     }
 
-    /// Like [`World::new`], with a configuration file for the server.
-    pub fn with_config(toml: &str) -> Option<World> {
-        Self::start_or_skip(|| TestEnv::new().with_config(toml))
-    }
-
     fn start_or_skip(env: impl FnOnce() -> TestEnv) -> Option<World> {
         if let Some(reason) = missing_requirement(true, &[]) {
             skip(&reason);

@@ -171,6 +171,11 @@ fn send_and_verify(device: &Device) -> Result<()> {
         }
         session.pusher.flush(SEND_TIMEOUT)?;
 
+        if session.has_unsent_trash() {
+            return Err(failure(
+                "has unsent files in the trash, which an export omits",
+            ));
+        }
         if let Some(name) = session.find_last_copy()? {
             return Err(failure(&format!(
                 "has content that the server lacks, such as {name}"

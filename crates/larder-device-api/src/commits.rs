@@ -22,9 +22,7 @@ use larder_device_proto::{
 };
 use larder_drive::{Actor, Drive, Frontend, is_in_tree};
 use larder_services::{Caller, ServerRole};
-use larder_store::catalog::{
-    Cursor, HostedContent, Op, OutboxEntry, OutboxStep, backup_preconditions,
-};
+use larder_store::catalog::{HostedContent, Op, OutboxEntry, OutboxStep, backup_preconditions};
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
@@ -391,16 +389,6 @@ fn commit(
     let committed = drive
         .commits()
         .commit_once(actor, entries[0].op_id, preconditions, ops)?;
-
-    // The entries are applied either way, and whatever stays in a trash can still be restored.
-    let history = drive.history();
-    let decode = |cursor: &Cursor| service.decode_cursor(cursor);
-    let shares = service.services().shares();
-    let return_folder = |folder, since| shares.avoid_links_since(service.number, folder, since);
-    let kept = history.keep_later_work(actor, entries, &committed.changes, decode, &return_folder);
-    if let Err(error) = kept {
-        tracing::warn!(%error, "failed to take changed files out of the trash");
-    }
 
     // A device that gets no response retries while its original request may still be running. If
     // the other request has applied the first entry in the meantime, this commit was a no-op, and

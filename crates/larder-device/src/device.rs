@@ -25,6 +25,7 @@ use larder_bandwidth::limiter::{Limiter, LimiterStop};
 use larder_client::{CallMetrics, SharedConnections};
 use larder_core::{DrivePath, Error, ErrorKind, ProjectNumber, Result, Stop};
 use larder_drive::backpressure::{Backpressure, UploadOutlook};
+use larder_drive::desktop_trash::Trash;
 use larder_drive::fetch::FetchSettings;
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{Worker, has_autosaves};
@@ -431,7 +432,10 @@ impl Device {
 
         let settings = self.settings.lock();
         let mut known = self.known();
-        known.update(&listed, |number| self.has_work(number));
+        known.update(&listed, |number| {
+            let session = self.state.read().session(number).cloned();
+            self.has_work(number) || session.is_some_and(|session| session.has_unsent_trash())
+        });
         self.store_list(known)?;
         self.open_missing(&settings);
         drop(settings);
@@ -675,6 +679,7 @@ impl Device {
         for session in self.sessions() {
             if !session.is_project_gone() {
                 count += session.drive.retention().purge_history()?.count;
+                Trash::of(&session.drive).prune()?;
             }
         }
         Ok(count)

@@ -407,6 +407,12 @@ impl RemoteSession {
         self.mirror.held_changes()
     }
 
+    /// Returns true if the desktop's trash may have the only copy of a file.
+    pub fn has_unsent_trash(&self) -> bool {
+        let mut items = larder_drive::desktop_trash::unsent_items(self.drive.catalog());
+        items.next().is_some()
+    }
+
     /// See [`larder_sync::find_last_copy`].
     pub fn find_last_copy(&self) -> Result<Option<Name>> {
         // The session's own connection rejects the query while uploads are paused.

@@ -27,7 +27,6 @@ pub(crate) use restored::RestoredPrivileges;
 
 use crate::acl::{self, Acl};
 use crate::conflict::CONFLICT_XATTR;
-use crate::names::trash_layout::ORIGIN_XATTR;
 use crate::reachability::is_in_tree;
 use crate::{Actor, Frontend};
 use larder_core::{Error, GENERATION_XATTR, Node, NodeContent, NodeId, NodeKind, Result, existing};
@@ -37,6 +36,8 @@ use larder_store::{Catalog, Op};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::HashMap;
 
+/// The hidden attribute in which older builds recorded where a trashed node came from.
+pub(crate) const OLD_TRASH_XATTR: &[u8] = b"larder.trashed";
 /// The extended attribute that holds an executable's capabilities. See capabilities(7).
 pub const CAPABILITY: &[u8] = b"security.capability";
 /// Prefixes of attributes that only a privileged process may set. Source: xattr(7).
@@ -179,7 +180,7 @@ fn check_name(op: &Op) -> Result<()> {
         CONFLICT_XATTR,
         GENERATION_XATTR,
         REVIVED_XATTR,
-        ORIGIN_XATTR,
+        OLD_TRASH_XATTR,
     ]
     .contains(&name.as_slice());
     if is_plain || is_acl || is_hidden || is_dead_property(name, value) {

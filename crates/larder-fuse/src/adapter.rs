@@ -41,10 +41,7 @@ impl Filesystem for Adapter {
         let op = self.0.operation(Op::Lookup, parent, req);
         let fast_path = |view: &View| view.try_look_up(parent.0, name);
         self.0
-            .reply_with_fast_path(op, reply, fast_path, move |view| {
-                view.create_trash_on_lookup(&entry)?;
-                view.look_up(parent.0, &entry.name)
-            });
+            .reply_with_fast_path(op, reply, fast_path, move |view| view.look_up_as(&entry));
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, _: u64) {
@@ -477,7 +474,7 @@ impl Filesystem for Adapter {
         let op = self.0.operation(Op::Lseek, ino, req);
         let context = op.context();
         self.0.reply(op, reply, move |view| {
-            view.seek(fh.0, offset, whence, context)
+            view.seek(ino.0, fh.0, offset, whence, context)
         });
     }
 

@@ -105,7 +105,8 @@ impl View {
     /// no write bit, unless the kernel checks permissions. As on a local disk, root needs no write
     /// bit.
     pub(crate) fn check_writable(&self, actor: &Actor, ino: u64) -> FuseResult<()> {
-        if self.access_at(ino) == Access::ReadOnly {
+        // File managers ask this of a folder in the trash before they offer to take items out.
+        if self.access_at(ino) == Access::ReadOnly && !self.holds_trashed(ino) {
             return Err(Errno::EROFS.into());
         }
         if self.shared.owners.are_checked() {

@@ -29,8 +29,12 @@ impl View {
         if !self.may_fetch() {
             return None;
         }
-        let file = self.mount.inode_node(Inode(ino)).ok()?;
-        let is_local = || !matches!(self.drive.local_state(&file), Ok((_, ..100)));
+        let trashed = self.trashed(ino);
+        let (drive, file) = match &trashed {
+            Some(shown) => (&shown.drive, shown.item.node.clone()),
+            None => (&self.drive, self.mount.inode_node(Inode(ino)).ok()?),
+        };
+        let is_local = || !matches!(drive.local_state(&file), Ok((_, ..100)));
         if file.size_bytes() <= SMALL_FILE_BYTES && is_local() {
             return None;
         }
@@ -44,7 +48,7 @@ impl View {
             return Some(Blocked::Program);
         }
 
-        if !self.drive.is_blocked(&process) || is_local() {
+        if !drive.is_blocked(&process) || is_local() {
             return None;
         }
         if !process.is_thumbnailer {

@@ -8,7 +8,7 @@
 
 use crate::attributes::CallingProcess;
 use crate::errno::{self, Failure, FuseResult};
-use crate::names::{NameArgs, to_name};
+use crate::names::NameArgs;
 use crate::procfs::PROCFS;
 use crate::view::View;
 use fuser::{Errno, FileAttr, FopenFlags, WriteFlags};
@@ -191,7 +191,7 @@ impl View {
         let (actor, mode) = self.creator_and_mode(args, mode);
         let created = self.mount.create(
             &actor,
-            (self.folder(args.ino), to_name(&args.name)?),
+            self.new_location(args.ino, &args.name)?,
             mode,
             flags,
         );
@@ -287,6 +287,7 @@ impl View {
 
     pub(crate) fn seek(
         &self,
+        ino: u64,
         handle: u64,
         offset: i64,
         whence: i32,
@@ -298,10 +299,17 @@ impl View {
             _ => return Err(Errno::EINVAL.into()),
         };
         let offset = u64::try_from(offset).map_err(|_| Errno::ENXIO)?;
-        let found = self
-            .mount
-            .seek_with_context(Handle(handle), offset, target, context)
-            .map_err(errno::from_seek_error)?;
+        let trashed_bytes = self.trashed(ino).map(|shown| shown.item.node.size_bytes());
+        let found = match trashed_bytes {
+            // A trashed file is reported as having no holes.
+            Some(size) if offset >= size => return Err(Errno::ENXIO.into()),
+            Some(size) if target == Seek::Hole => size,
+            Some(_) => offset,
+            None => self
+                .mount
+                .seek_with_context(Handle(handle), offset, target, context)
+                .map_err(errno::from_seek_error)?,
+        };
         i64::try_from(found).map_err(|_| Errno::EOVERFLOW.into())
     }
 
@@ -322,6 +330,7 @@ impl View {
 mod tests {
     use super::*;
     use crate::FuseOptions;
+    use crate::names::to_name;
     use crate::view::{Place, SharedState};
     use larder_core::{DrivePath, ErrorKind, Timestamp};
     use larder_drive::{
@@ -484,7 +493,10 @@ mod tests {
         let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
         let mount = drive.mount();
         let shared = SharedState::new(&FuseOptions::default());
-        (View::new(drive, mount, shared, Place::Alone), faults)
+        (
+            View::new(drive, mount, shared, Place::Alone(Default::default())),
+            faults,
+        )
     }
 
     /// Returns `NameArgs` for `/file`, as uid 0.

@@ -4,7 +4,6 @@
 use crate::dir_cursor::{DOT_COOKIES, DirCursor, DirectoryReply, Folder, cookie};
 use crate::errno::FuseResult;
 use crate::mount::kernel;
-use crate::names::is_hidden;
 use crate::view::View;
 use fuser::{FileAttr, FileType, FopenFlags};
 use larder_core::{Name, NodeId};
@@ -51,7 +50,8 @@ impl View {
         let mut cursor = folder.cursor.lock();
         if after == 0 {
             *cursor = DirCursor::default();
-            self.add_trash_records(folder.id, None)?;
+            let is_listing = true;
+            self.fill_trash_folder(folder.id, is_listing)?;
         }
         let is_full = self.add_dots(&folder, after, sink)?;
         if is_full {
@@ -73,7 +73,7 @@ impl View {
             let is_last_batch = entries.len() < batch_size;
             after_name = entries.last().map(|(name, _)| name.clone());
             for (name, stat) in entries {
-                if is_hidden(folder.id, &name) {
+                if self.is_reserved(folder.id, &name) {
                     continue;
                 }
                 let os_name = OsStr::from_bytes(name.as_bytes());
@@ -161,10 +161,6 @@ impl View {
         after: Option<&Name>,
         limit: usize,
     ) -> FuseResult<Vec<(Name, FileAttr)>> {
-        if let Some(joined) = self.joined(folder) {
-            return Ok(self.list_trashed(&joined, after, limit)?);
-        }
-
         let entries = match self.mount.list(folder, after, limit) {
             Ok(entries) => entries,
             Err(_) if self.is_removed(folder) => Vec::new(),

@@ -5,11 +5,10 @@
 use crate::errno::FuseResult;
 use crate::owners::Owners;
 use crate::replies::negative_entry;
-use crate::view::View;
+use crate::view::{Place, View};
 use fuser::{FileAttr, Owner};
-use larder_core::{ErrorKind, Name, Node, NodeContent, NodeId};
-use larder_drive::desktop_trash::is_device_trash;
-use larder_drive::{Actor, MakeKind, NewMode, RenameFlags, Renamed};
+use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId};
+use larder_drive::{Actor, MakeKind, NewMode, RenameFlags, Renamed, is_trash_name};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
@@ -63,13 +62,24 @@ fn is_dot(name: &OsStr) -> bool {
     matches!(name.as_bytes(), b"." | b"..")
 }
 
-/// Returns true for the names that mounts do not show: the trashes of devices, whose entries appear
-/// in the top folder instead.
-pub(crate) fn is_hidden(parent: NodeId, name: &Name) -> bool {
-    parent == NodeId::ROOT && is_device_trash(name)
-}
-
 impl View {
+    /// Returns true for a name in a project that a desktop would take for the mount's trash. Another
+    /// member can create such a folder, so the mount neither shows nor creates it.
+    pub(crate) fn is_reserved(&self, parent: NodeId, name: &Name) -> bool {
+        parent == NodeId::ROOT
+            && matches!(self.place, Place::Alone(_))
+            && is_trash_name(name.as_bytes())
+    }
+
+    /// Converts a name that a request is about to create.
+    pub(crate) fn new_location(&self, parent: u64, name: &OsStr) -> FuseResult<Location> {
+        let (parent, name) = (self.folder(parent), to_name(name)?);
+        if self.is_reserved(parent, &name) {
+            return Err(fuser::Errno::EACCES.into());
+        }
+        Ok((parent, name))
+    }
+
     /// Looks up `name`. Returns [`negative_entry`] if it does not exist.
     pub(crate) fn look_up(&self, parent: u64, name: &OsStr) -> FuseResult<FileAttr> {
         if name.as_bytes() == b"." {
@@ -82,13 +92,12 @@ impl View {
         }
 
         let name = to_name(name)?;
-        if is_hidden(parent, &name) {
-            return Ok(negative_entry());
+        if self.is_reserved(parent, &name) {
+            // The kernel must not cache this, because the owner of that trash gets another reply.
+            return Err(fuser::Errno::ENOENT.into());
         }
-        if let Some(joined) = self.joined(parent) {
-            return self.look_up_trashed(&joined, &name);
-        }
-        self.add_trash_records(parent, Some(&name))?;
+        let is_listing = false;
+        self.fill_trash_folder(parent, is_listing)?;
 
         match self.mount.lookup(parent, &name) {
             Ok(node) => Ok(self.attr(&node)),
@@ -106,7 +115,7 @@ impl View {
         }
         let parent = self.folder(parent);
         let name = to_name(name).ok()?;
-        if is_hidden(parent, &name) {
+        if self.is_reserved(parent, &name) {
             return None;
         }
         let node = self.mount.lookup_local(parent, &name)?;
@@ -142,7 +151,7 @@ impl View {
         let (actor, mode) = self.creator_and_mode(args, mode);
         let created = self
             .mount
-            .make(&actor, (folder, to_name(&args.name)?), kind, mode);
+            .make(&actor, self.new_location(args.ino, &args.name)?, kind, mode);
         let created = created.map_err(|error| self.creation_failure(folder, error))?;
         Ok(self.attr(&created))
     }
@@ -174,19 +183,14 @@ impl View {
 
     pub(crate) fn link(&self, args: &NameArgs, ino: u64) -> FuseResult<FileAttr> {
         let node = self.node_for_write(ino)?;
-        let linked = self.mount.link(
-            &args.actor,
-            node,
-            self.folder(args.ino),
-            to_name(&args.name)?,
-        )?;
+        let (parent, name) = self.new_location(args.ino, &args.name)?;
+        let linked = self.mount.link(&args.actor, node, parent, name)?;
         Ok(self.attr(&linked))
     }
 
     pub(crate) fn unlink(&self, args: &NameArgs) -> FuseResult<()> {
-        if let Some(joined) = self.joined(self.folder(args.ino)) {
-            let (project, args) = self.redirect(&joined, args)?;
-            return project.unlink(&args);
+        if self.holds_trashed(args.ino) {
+            return self.remove_trashed(args);
         }
 
         let removed =
@@ -197,9 +201,8 @@ impl View {
     }
 
     pub(crate) fn rmdir(&self, args: &NameArgs) -> FuseResult<()> {
-        if let Some(joined) = self.joined(self.folder(args.ino)) {
-            let (project, args) = self.redirect(&joined, args)?;
-            return project.rmdir(&args);
+        if self.holds_trashed(args.ino) {
+            return self.remove_trashed(args);
         }
 
         let removed =
@@ -233,7 +236,7 @@ impl View {
         };
 
         let from = (self.folder(args.ino), to_name(&args.name)?);
-        let to = (self.folder(new_parent), to_name(new_name)?);
+        let to = self.new_location(new_parent, new_name)?;
         let Renamed { node, target } = self.mount.rename(&args.actor, from, to, flags)?;
         if flags.replace()
             && let Some(replaced) = target

@@ -244,10 +244,10 @@ impl Dispatcher {
             None => (self.views.top.clone(), None),
         };
         let rejection = match access {
-            // The entries of a trash can be removed, if their project allows it.
+            // Trashed items cannot be changed, but they can be removed and restored.
             Some(Access::ReadOnly)
                 if matches!(op, Op::Unlink | Op::Rmdir | Op::Rename)
-                    && view.joined(view.folder(ino.0)).is_some() =>
+                    && view.holds_trashed(ino.0) =>
             {
                 None
             }
@@ -522,6 +522,10 @@ impl Dispatcher {
     ) {
         let FileOffset { handle, offset } = request.at;
         let context = request.context;
+        if let Some(shown) = op.view.trashed(op.ino) {
+            let len = request.len;
+            return self.run(op, move |_, op| reply(op.run(|| shown.read(offset, len))));
+        }
 
         let started = op.begin(|| {
             op.view
@@ -660,7 +664,7 @@ mod tests {
                 drive.clone(),
                 drive.mount(),
                 shared,
-                Place::Alone,
+                Place::Alone(Default::default()),
             )),
             rejection: None,
             arrived_at: clock.monotonic(),

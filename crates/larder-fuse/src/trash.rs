@@ -1,224 +1,295 @@
-//! The desktop's trash in a mount of several projects.
+//! Shows the [desktop's trash](larder_drive::desktop_trash) as `.Trash-UID` at the top of a mount.
 //!
-//! Desktops look for `.Trash-UID` at the top of a mount, but a file cannot leave its project by a
-//! rename. Each project therefore has a hidden trash for this machine and user, and the top folder
-//! joins them:
+//! The folder is part of the mount's drive in memory, and appears when its user first looks it up.
+//! Each trashed item has a read-only node there, whose content is read from the item's project.
+//! These nodes have their own inodes, so emptying the trash can never reach a live file.
 //!
-//! - `.Trash-UID/files` and `.Trash-UID/expunged` list the entries of that folder in all projects.
-//!   Moving a file there moves it into the trash of its own project.
-//! - `.Trash-UID/info` is an ordinary folder of the top folder's drive, and so exists only in
-//!   memory. In the next mount, its records are made again from the [`Origin`] of each entry.
-//!
-//! A user's trash appears when that user first looks it up. Source: the FreeDesktop.org Trash
-//! specification.
+//! After a rename into or out of the trash, the kernel has the old inode under the new name, and is
+//! told to look that name up again. Source: the FreeDesktop.org Trash specification.
 
-use crate::errno::FuseResult;
-use crate::names::{NameArgs, new_mode, to_name};
-use crate::trash_folders::{Joined, TrashFolder};
-use crate::view::{Access, View};
+use crate::errno::{self, FuseResult};
+use crate::names::{NameArgs, to_name};
+use crate::trash_folders::{ShownItem, TrashNode, Trashes, UserTrash};
+use crate::view::{Access, Place, View};
+use bytes::Bytes;
 use fuser::{Errno, FileAttr};
-use larder_core::{ErrorKind, Name, Node, NodeId, Result, existing};
-use larder_drive::desktop_trash::{ENTRY_FOLDERS, INFO_SUFFIX, Origin};
-use larder_drive::{Actor, CommitEvent, Frontend, MakeKind, WriteTarget};
-use larder_store::{CatalogChange, DirEntry};
-use std::collections::BTreeMap;
+use larder_core::{Location, Name, NodeId, Result, existing, percent};
+use larder_drive::desktop_trash::{Trash, TrashItem};
+use larder_drive::{Actor, CommitEvent, Drive, Frontend, MakeKind, WriteTarget};
+use larder_store::catalog::{Replace, Unlink, entries};
+use larder_store::{CatalogChange, DirEntry, Durability, Op};
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::sync::Arc;
 
 /// The permissions of a trash and its folders, which desktops insist on.
 const FOLDER_MODE: u16 = 0o700;
-/// The permissions of a record in `info`.
-const RECORD_MODE: u16 = 0o600;
+/// The permissions of a file in `info`.
+const INFO_MODE: u16 = 0o600;
+/// A number that no mount has. The kernel is notified of the commits of another mount, and they do
+/// not wait for that, as they must not while the kernel waits for a reply.
+const OTHER_MOUNT: u64 = u64::MAX;
 
 impl View {
-    /// Returns the joined folder of a trash that `folder` stands for, if any.
-    pub(crate) fn joined(&self, folder: NodeId) -> Option<Joined> {
-        match self.top_folder()?.trashes.folders.read().get(&folder) {
-            Some(TrashFolder::Joined(joined)) => Some(joined.clone()),
-            _ => None,
+    /// Looks up a name, and first creates the caller's trash if that is what the name stands for.
+    pub(crate) fn look_up_as(&self, args: &NameArgs) -> FuseResult<FileAttr> {
+        let is_own_trash = self.folder(args.ino) == NodeId::ROOT
+            && args.name == *format!(".Trash-{}", args.actor.uid);
+        match &self.place {
+            Place::Top(_) if is_own_trash => self.open_trash(args),
+            Place::Alone(top) if is_own_trash => {
+                top.upgrade().ok_or(Errno::ENOENT)?.open_trash(args)
+            }
+            _ => self.look_up(args.ino, &args.name),
         }
     }
 
-    /// Creates the caller's trash, if `args` is the first lookup of it.
-    pub(crate) fn create_trash_on_lookup(&self, args: &NameArgs) -> FuseResult<()> {
-        let Some(top) = self.top_folder() else {
-            return Ok(());
-        };
-        let actor = &args.actor;
-        let name = format!(".Trash-{}", actor.uid);
-        if self.folder(args.ino) != NodeId::ROOT || args.name != *name {
-            return Ok(());
-        }
-        let trashes = &top.trashes;
-        let _guard = trashes.creation_lock.lock();
-        if self.mount.lookup(NodeId::ROOT, &Name::new(&name)?).is_ok() {
-            return Ok(());
+    fn trashes(&self) -> &Trashes {
+        let top = self.top_folder();
+        &top.expect("only the top folder has trash nodes").trashes
+    }
+
+    fn open_trash(&self, args: &NameArgs) -> FuseResult<FileAttr> {
+        let name = to_name(&args.name)?;
+        let _guard = self.trashes().filled.lock();
+        if let Some(top) = existing(self.mount.lookup(NodeId::ROOT, &name))? {
+            return Ok(self.attr(&top));
         }
 
-        let name_in_projects = trashes.group.trash_name(actor.uid)?;
-        let trash = self.ensure_folder(actor, NodeId::ROOT, &Name::new(name)?)?;
-        trashes.folders.write().insert(trash, TrashFolder::Top);
-
-        let add_joined = |name: &str| -> Result<Joined> {
-            let name = Name::new(name)?;
-            let joined = Joined {
-                id: self.ensure_folder(actor, trash, &name)?,
-                path: [name_in_projects.clone(), name],
-                owner: actor.clone(),
-            };
-            let folder = TrashFolder::Joined(joined.clone());
-            trashes.folders.write().insert(joined.id, folder);
-            Ok(joined)
+        let Actor { uid, gid, .. } = args.actor;
+        let owner = Actor::for_mount(self.mount.number(), uid, gid);
+        let make = |at| self.mount.make(&owner, at, MakeKind::Folder, FOLDER_MODE);
+        let top = make((NodeId::ROOT, name))?.id;
+        let trash = UserTrash {
+            uid,
+            gid,
+            files: make((top, Name::new("files")?))?.id,
+            expunged: make((top, Name::new("expunged")?))?.id,
+            info: make((top, Name::new("info")?))?.id,
         };
-        let [files, expunged] = ENTRY_FOLDERS;
-        let files = add_joined(files)?;
-        add_joined(expunged)?;
+        self.trashes().nodes.write().extend([
+            (top, TrashNode::Top),
+            (trash.files, TrashNode::Entries(trash)),
+            (trash.expunged, TrashNode::Entries(trash)),
+            (trash.info, TrashNode::Info(trash)),
+        ]);
+        Ok(self.attr(&self.mount.node(top)?))
+    }
 
-        let info = self.ensure_folder(actor, trash, &Name::new("info")?)?;
-        let folder = TrashFolder::Info { files };
-        trashes.folders.write().insert(info, folder);
+    /// Fills `folder` on its first use, if it is part of a trash. A listing also brings the entries
+    /// up to date, because they can expire or be restored elsewhere.
+    pub(crate) fn fill_trash_folder(&self, folder: NodeId, is_listing: bool) -> Result<()> {
+        let Some(node) = self.trash_node(folder) else {
+            return Ok(());
+        };
+
+        let mut filled = self.trashes().filled.lock();
+        match node {
+            TrashNode::Entries(trash) | TrashNode::Info(trash)
+                if folder != trash.expunged && (is_listing || !filled.contains(&trash.files)) =>
+            {
+                self.update_entries(trash, &mut filled)?;
+                filled.insert(trash.files);
+            }
+            TrashNode::Item(shown) if !filled.contains(&folder) => {
+                let mount = self.mount.number();
+                for child in Trash::of(&shown.drive).children(&shown.item)? {
+                    let at = (folder, child.location.1.clone());
+                    self.show_item(mount, &shown.drive, child, at)?;
+                }
+                filled.insert(folder);
+            }
+            _ => {}
+        }
         Ok(())
     }
 
-    /// Adds the missing records to `folder` if it is the `info` of a trash: the record with the
-    /// name `only`, or else all of them.
-    pub(crate) fn add_trash_records(&self, folder: NodeId, only: Option<&Name>) -> Result<()> {
-        let Some(top) = self.top_folder() else {
-            return Ok(());
-        };
-        let Some(TrashFolder::Info { files }) = top.trashes.folders.read().get(&folder).cloned()
-        else {
-            return Ok(());
-        };
-        let wanted = match only.map(entry_of_record) {
-            Some(Some(name)) => Some(name),
-            Some(None) => return Ok(()),
-            None => None,
-        };
-
-        for (project_name, project, parent) in self.parts_of(&files) {
-            let mut entries = Vec::new();
-            if let Some(name) = &wanted {
-                let node = existing(project.mount.lookup(parent, name))?;
-                let name = name.clone();
-                entries.extend(node.map(|node| DirEntry { name, node }));
-            } else {
-                entries = project.mount.list(parent, None, usize::MAX)?;
-            }
-
-            for DirEntry { name, node } in entries {
-                if let Some(origin) = Origin::read(project.drive.catalog(), node.id)? {
-                    let text = origin.trash_info(&project_name, &node);
-                    self.add_trash_record(&files.owner, folder, &name, &text)?;
+    fn update_entries(&self, trash: UserTrash, filled: &mut HashSet<NodeId>) -> Result<()> {
+        let mut unmatched = HashMap::new();
+        for folder in [trash.files, trash.expunged] {
+            for entry in entries(self.drive.catalog(), folder) {
+                let DirEntry { name, node } = entry?;
+                if let Some(shown) = self.shown_item(node.id) {
+                    let key = (Arc::as_ptr(&shown.drive), shown.item.id);
+                    unmatched.insert(key, ((folder, name), shown));
                 }
             }
         }
+
+        for (project_name, project) in self.projects() {
+            let drive = &project.drive;
+            let stored = Trash::of(drive);
+            if let Err(error) = stored.prune() {
+                tracing::debug!(%error, project = %project_name, "failed to prune the trash");
+            }
+            let items = stored.entries(trash.uid).unwrap_or_else(|error| {
+                tracing::warn!(%error, project = %project_name, "failed to list the trash");
+                Vec::new()
+            });
+
+            for item in items {
+                let (at, shown) = match unmatched.remove(&(Arc::as_ptr(drive), item.id)) {
+                    Some(known) => known,
+                    None => {
+                        let at = (trash.files, self.free_entry_name(trash, &item)?);
+                        (at.clone(), self.show_item(OTHER_MOUNT, drive, item, at)?)
+                    }
+                };
+                if at.0 == trash.files {
+                    self.update_info(trash, &at.1, &shown)?;
+                }
+            }
+        }
+
+        for (at, _) in unmatched.into_values() {
+            self.remove_node(OTHER_MOUNT, &at, filled)?;
+            if at.0 == trash.files {
+                let info = (trash.info, info_name(&at.1)?);
+                existing(self.remove_node(OTHER_MOUNT, &info, filled))?;
+            }
+        }
         Ok(())
     }
 
-    fn add_trash_record(&self, owner: &Actor, info: NodeId, of: &Name, text: &[u8]) -> Result<()> {
-        // An entry whose name leaves no room for the suffix was not put there by a desktop.
-        let Ok(name) = Name::new([of.as_bytes(), INFO_SUFFIX].concat()) else {
-            return Ok(());
-        };
-        if self.mount.lookup(info, &name).is_ok() {
+    /// Returns a name for an entry that no other entry has, and that no desktop has reserved.
+    fn free_entry_name(&self, trash: UserTrash, item: &TrashItem) -> Result<Name> {
+        let catalog = self.drive.catalog();
+        let original = &item.location.1;
+        let unique = catalog.new_id()?.to_string();
+        for name in [original.clone(), original.with_label(&unique)?] {
+            if let Ok(info) = info_name(&name)
+                && existing(catalog.lookup(trash.info, &info))?.is_none()
+                && existing(catalog.lookup(trash.files, &name))?.is_none()
+            {
+                return Ok(name);
+            }
+        }
+        Name::new(format!("trashed {unique}"))
+    }
+
+    /// Returns the path to which an entry is restored, from the top of the mount, percent-encoded.
+    fn info_path(&self, shown: &ShownItem) -> Result<Vec<u8>> {
+        let mut names = Vec::new();
+        if let Some((name, project)) = self.project_of(&shown.drive)
+            && matches!(project.place, Place::Project(_))
+        {
+            names.push(name);
+        }
+        names.extend_from_slice(Trash::of(&shown.drive).return_path(&shown.item)?.names());
+
+        let mut path = Vec::new();
+        for name in names {
+            percent::encode(name.as_bytes(), &mut path);
+            path.push(b'/');
+        }
+        path.pop();
+        Ok(path)
+    }
+
+    /// Writes the `.trashinfo` file of an entry, unless it was written with the current path.
+    fn update_info(&self, trash: UserTrash, entry: &Name, shown: &ShownItem) -> Result<()> {
+        let path = self.info_path(shown)?;
+        let mut written_path = shown.info_path.lock();
+        if written_path.as_ref() == Some(&path) {
             return Ok(());
         }
 
         let mut upload = self.drive.upload();
-        upload.write(text)?;
+        upload.write(&shown.item.trash_info(&path))?;
         let target = WriteTarget {
-            parent: info,
-            name,
+            parent: trash.info,
+            name: info_name(entry)?,
             expect: Vec::new(),
             mtime: None,
-            mode: RECORD_MODE,
+            mode: INFO_MODE,
         };
-        upload.finish(owner, target).map(drop)
+        upload.finish(&Actor::for_mount(OTHER_MOUNT, trash.uid, trash.gid), target)?;
+        *written_path = Some(path);
+        Ok(())
     }
 
-    /// Returns the name, the view and the folder of each project that has a part of `joined`. A
-    /// project that cannot tell, for example because it is offline, is left out.
-    fn parts_of(&self, joined: &Joined) -> Vec<(Name, Arc<View>, NodeId)> {
-        let mut parts = Vec::new();
-        for (name, project) in self.projects() {
-            let [trash, folder] = &joined.path;
-            let found = project.mount.lookup(NodeId::ROOT, trash);
-            let found = found.and_then(|trash| project.mount.lookup(trash.id, folder));
-            if let Ok(part) = found {
-                project.trash_parts.lock().insert(part.id, joined.id);
-                parts.push((name, project, part.id));
-            }
-        }
-        parts
-    }
-
-    /// Finds the entry `name` of a joined folder. Returns its project, and its folder there.
-    fn find_trashed(&self, joined: &Joined, name: &Name) -> Result<Option<TrashedNode>> {
-        for (_, project, parent) in self.parts_of(joined) {
-            if let Some(node) = existing(project.mount.lookup(parent, name))? {
-                return Ok(Some(TrashedNode {
-                    project,
-                    parent,
-                    node,
-                }));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Looks up `name` in a joined folder.
-    pub(crate) fn look_up_trashed(&self, joined: &Joined, name: &Name) -> FuseResult<FileAttr> {
-        match self.find_trashed(joined, name)? {
-            Some(found) => Ok(found.project.attr(&found.node)),
-            // The kernel must not cache this, because a project with the name may appear.
-            None => Err(Errno::ENOENT.into()),
-        }
-    }
-
-    /// Returns up to `limit` entries of a joined folder that follow `after`.
-    pub(crate) fn list_trashed(
+    /// Creates the node that stands for `item`.
+    fn show_item(
         &self,
-        joined: &Joined,
-        after: Option<&Name>,
-        limit: usize,
-    ) -> Result<Vec<(Name, FileAttr)>> {
-        let mut entries = BTreeMap::new();
-        for (_, project, parent) in self.parts_of(joined) {
-            for DirEntry { name, node } in project.mount.list(parent, after, limit)? {
-                entries.entry(name).or_insert_with(|| project.attr(&node));
+        mount: u64,
+        drive: &Arc<Drive>,
+        item: TrashItem,
+        (parent, name): Location,
+    ) -> Result<Arc<ShownItem>> {
+        let mut node = Box::new(item.new_node(self.drive.catalog().new_id()?));
+        node.mode &= 0o777;
+        if item.node.is_folder() {
+            // The owner has to be able to empty the folder, and cannot change its mode.
+            node.mode |= FOLDER_MODE;
+        }
+
+        let shown = Arc::new(ShownItem {
+            drive: drive.clone(),
+            item,
+            info_path: Default::default(),
+        });
+        let trash_node = TrashNode::Item(shown.clone());
+        self.trashes().nodes.write().insert(node.id, trash_node);
+        self.commit_as(mount, Op::Create { parent, name, node })?;
+        Ok(shown)
+    }
+
+    /// Removes a node and its contents from the drive in memory.
+    fn remove_node(&self, mount: u64, at: &Location, filled: &mut HashSet<NodeId>) -> Result<()> {
+        let (parent, name) = at.clone();
+        let mut pending = vec![self.mount.lookup(parent, &name)?.id];
+        while let Some(id) = pending.pop() {
+            self.trashes().nodes.write().remove(&id);
+            let was_filled = filled.remove(&id);
+            if was_filled {
+                for entry in entries(self.drive.catalog(), id) {
+                    pending.push(entry?.node.id);
+                }
             }
         }
-        Ok(entries.into_iter().take(limit).collect())
+
+        let mode = Unlink::Tree;
+        self.commit_as(mount, Op::Unlink { parent, name, mode })?;
+        if self.shown_item(parent).is_none() {
+            self.drive.retention().purge_history_older_than(0)?;
+        }
+        Ok(())
     }
 
-    /// Converts a request about an entry of a joined folder into the same request in the entry's
-    /// project.
-    pub(crate) fn redirect(
-        &self,
-        joined: &Joined,
-        args: &NameArgs,
-    ) -> FuseResult<(Arc<View>, NameArgs)> {
-        let Some(found) = self.find_trashed(joined, &to_name(&args.name)?)? else {
-            return Err(Errno::ENOENT.into());
-        };
-        let project = found.project;
-        if project.access() != Access::ReadWrite {
-            return Err(Errno::EROFS.into());
+    fn commit_as(&self, mount: u64, op: Op) -> Result<()> {
+        let actor = Actor::for_mount(mount, 0, 0);
+        self.drive
+            .commit(&actor, Vec::new(), vec![op], Durability::Process)?;
+        Ok(())
+    }
+
+    fn project_of(&self, drive: &Arc<Drive>) -> Option<(Name, Arc<View>)> {
+        let projects = self.top_folder()?.projects.read();
+        let mut projects = projects.iter();
+        let found = projects.find(|(_, view)| Arc::ptr_eq(&view.drive, drive));
+        found.cloned()
+    }
+
+    /// Deletes a file or an empty folder from a trash.
+    pub(crate) fn remove_trashed(&self, args: &NameArgs) -> FuseResult<()> {
+        let at = (self.folder(args.ino), to_name(&args.name)?);
+        let mut filled = self.trashes().filled.lock();
+        let shown = self.item_at(&at)?;
+        let trash = Trash::of(&shown.drive);
+        if !trash.children(&shown.item)?.is_empty() {
+            return Err(Errno::ENOTEMPTY.into());
         }
 
-        let args = NameArgs {
-            actor: Actor {
-                mount: project.mount.number(),
-                ..args.actor.clone()
-            },
-            ino: project.mount.inodes().current(found.parent).0,
-            name: args.name.clone(),
-        };
-        Ok((project, args))
+        trash.remove(&shown.item)?;
+        Ok(self.remove_node(self.mount.number(), &at, &mut filled)?)
     }
 
-    /// Renames into `target`, which may be this view. Either folder may be a joined folder.
+    fn item_at(&self, (parent, name): &Location) -> FuseResult<Arc<ShownItem>> {
+        let node = self.mount.lookup(*parent, name)?;
+        Ok(self.shown_item(node.id).ok_or(Errno::ENOENT)?)
+    }
+
+    /// Renames into `target`, which may be this view. Either folder may be part of a trash.
     pub(crate) fn rename_into(
         &self,
         args: &NameArgs,
@@ -226,99 +297,128 @@ impl View {
         (new_parent, new_name): (u64, &OsStr),
         flags: u32,
     ) -> FuseResult<()> {
-        if let Some(joined) = self.joined(self.folder(args.ino)) {
-            let (project, args) = self.redirect(&joined, args)?;
-            return project.rename_into(&args, target, (new_parent, new_name), flags);
+        let leaves_trash = self.holds_trashed(args.ino);
+        let entered_trash = match target.trash_node(target.folder(new_parent)) {
+            Some(TrashNode::Entries(trash)) => Some(trash),
+            _ => None,
+        };
+        if entered_trash.is_none() {
+            match target.access_at(new_parent) {
+                Access::Hidden => return Err(Errno::ESTALE.into()),
+                _ if !leaves_trash && !std::ptr::eq(self, target) => {
+                    return Err(Errno::EXDEV.into());
+                }
+                Access::ReadOnly => return Err(Errno::EROFS.into()),
+                Access::ReadWrite if leaves_trash => {}
+                Access::ReadWrite => return self.rename(args, new_parent, new_name, flags),
+            }
         }
 
-        let Some(joined) = target.joined(target.folder(new_parent)) else {
-            if !std::ptr::eq(self, target) {
+        if flags & !libc::RENAME_NOREPLACE != 0 {
+            return Err(Errno::EINVAL.into());
+        }
+        let from = (self.folder(args.ino), to_name(&args.name)?);
+        let to = target.new_location(new_parent, new_name)?;
+        match entered_trash {
+            Some(trash) => target.move_to_trash(&args.actor, self, from, trash, to),
+            None => self.restore(&args.actor, &from, target, to, flags == 0),
+        }
+    }
+
+    /// Trashes a file of the project `source`, or moves an entry within its trash.
+    fn move_to_trash(
+        &self,
+        actor: &Actor,
+        source: &View,
+        from: Location,
+        trash: UserTrash,
+        to: Location,
+    ) -> FuseResult<()> {
+        if actor.uid != trash.uid {
+            return Err(Errno::EACCES.into());
+        }
+        let info = info_name(&to.1)?;
+        let _guard = self.trashes().filled.lock();
+        if existing(self.mount.lookup(to.0, &to.1))?.is_some() {
+            return Err(Errno::EEXIST.into());
+        }
+
+        if std::ptr::eq(self, source) {
+            if ![trash.files, trash.expunged].contains(&from.0) {
                 return Err(Errno::EXDEV.into());
             }
-            if self.access_at(new_parent) != Access::ReadWrite {
-                return Err(Errno::EROFS.into());
-            }
-            return self.rename(args, new_parent, new_name, flags);
-        };
+            let replace = Replace::Nothing;
+            return Ok(self.commit_as(OTHER_MOUNT, Op::Rename { from, to, replace })?);
+        }
 
-        // Only the files of a project can be trashed, and they cannot replace those of another.
-        let occupant = target.find_trashed(&joined, &to_name(new_name)?)?;
-        let is_foreign = |found: TrashedNode| !std::ptr::eq(&*found.project, self);
-        if std::ptr::eq(self, target) || occupant.is_some_and(is_foreign) {
+        // After an error, a part of the folder may be gone without the kernel's knowledge.
+        let node = source.mount.lookup(from.0, &from.1)?.id;
+        let (parent, name) = from.clone();
+        let item = source.mount.trash(actor, from).inspect_err(|_| {
+            source.look_up_again(&[CatalogChange::Linked { parent, name, node }]);
+        })?;
+        let shown = self.show_item(OTHER_MOUNT, &source.drive, item, to)?;
+
+        // A desktop writes this file before the rename, and its Undo relies on the date in it.
+        if existing(self.mount.lookup(trash.info, &info))?.is_some() {
+            *shown.info_path.lock() = Some(self.info_path(&shown)?);
+        }
+        Ok(())
+    }
+
+    /// Moves an item back into its project.
+    fn restore(
+        &self,
+        actor: &Actor,
+        from: &Location,
+        project: &View,
+        to: Location,
+        may_replace: bool,
+    ) -> FuseResult<()> {
+        let mut filled = self.trashes().filled.lock();
+        let shown = self.item_at(from)?;
+        if !Arc::ptr_eq(&shown.drive, &project.drive) {
             return Err(Errno::EXDEV.into());
         }
 
-        // These folders reach the server, where the caller's uid may belong to someone else.
-        let (creator, _) = self.creator_and_mode(args, new_mode(FOLDER_MODE.into(), 0));
-        let [trash, folder] = &joined.path;
-        let trash = self.ensure_folder(&creator, NodeId::ROOT, trash)?;
-        let part = self.ensure_folder(&creator, trash, folder)?;
-        self.trash_parts.lock().insert(part, joined.id);
-        self.rename(args, self.mount.inodes().current(part).0, new_name, flags)
-    }
-
-    /// Returns the folder `name`, creating it if necessary. On a device, creating it first avoids
-    /// asking the server: the folder is merged with one that the server turns out to have.
-    fn ensure_folder(&self, actor: &Actor, parent: NodeId, name: &Name) -> Result<NodeId> {
-        if let Some(folder) = self.mount.lookup_local(parent, name) {
-            return Ok(folder.id);
-        }
-
-        let location = (parent, name.clone());
-        match self
-            .mount
-            .make(actor, location, MakeKind::Folder, FOLDER_MODE)
-        {
-            Ok(folder) => Ok(folder.id),
-            Err(error) if error.kind() == ErrorKind::Exists => {
-                Ok(self.mount.lookup(parent, name)?.id)
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Tells the kernel about the entries that others have taken out of this project's trashes. The
-    /// kernel knows them under the top folder, where emptying the trash would otherwise reach a
-    /// folder that was restored.
-    pub(crate) fn forward_trash_changes(&self, top: &View, event: &CommitEvent<'_>) {
-        if event.frontend == Frontend::Mount && event.mount == self.mount.number() {
-            return;
-        }
-
-        let parts = self.trash_parts.lock();
+        let mount = &project.mount;
+        let actor = &Actor::for_mount(mount.number(), actor.uid, actor.gid);
         let mut changes = Vec::new();
-        for change in event.changes {
-            if let CatalogChange::Unlinked { parent, name, .. } = change
-                && let Some(joined) = parts.get(parent)
-            {
-                changes.push(CatalogChange::Unlinked {
-                    parent: *joined,
-                    name: name.clone(),
-                    // The entry has no id in the top folder's drive.
-                    node: *joined,
-                });
-            }
-        }
-        drop(parts);
+        let restored = mount.restore_trashed(actor, &shown.item, to, may_replace, &mut changes);
+        project.look_up_again(&changes);
+        restored?;
+        Ok(self.remove_node(self.mount.number(), from, &mut filled)?)
+    }
 
-        if !changes.is_empty() {
-            top.invalidator.record_commit(&CommitEvent {
-                frontend: Frontend::Api,
-                mount: 0,
-                changes: &changes,
-            });
-        }
+    /// Makes the kernel drop these names, once the current request has released their folders.
+    fn look_up_again(&self, changes: &[CatalogChange]) {
+        self.invalidator.record_commit(&CommitEvent {
+            frontend: Frontend::Mount,
+            mount: OTHER_MOUNT,
+            changes,
+        });
     }
 }
 
-/// An entry of a joined folder, in its project.
-struct TrashedNode {
-    project: Arc<View>,
-    parent: NodeId,
-    node: Node,
+impl ShownItem {
+    /// Reads up to `len` bytes of a trashed file, which may have to be downloaded.
+    pub(crate) fn read(&self, mut offset: u64, mut len: usize) -> FuseResult<Vec<Bytes>> {
+        let reader = self.drive.reader(&self.item.node)?;
+        // The history may have been purged since the file was listed.
+        Trash::of(&self.drive).check_present(&self.item)?;
+
+        let mut parts = Vec::new();
+        while len > 0 && offset < reader.size_bytes() {
+            let part = reader.read(offset, len).map_err(errno::from_read_error)?;
+            offset += part.len() as u64;
+            len -= part.len();
+            parts.push(part);
+        }
+        Ok(parts)
+    }
 }
 
-/// Returns the name of the entry that the record `name` describes.
-fn entry_of_record(name: &Name) -> Option<Name> {
-    Name::new(name.as_bytes().strip_suffix(INFO_SUFFIX)?).ok()
+/// Returns the name of the file in `info` that describes `entry`.
+fn info_name(entry: &Name) -> Result<Name> {
+    Name::new([entry.as_bytes(), b".trashinfo"].concat())
 }

@@ -1,58 +1,47 @@
-//! Tracks which folders at the top of a mount of several projects belong to a desktop's trash.
-//! `trash` handles the requests for them.
+//! Tracks what the nodes of a mount's drive in memory stand for in a desktop's trash. `trash`
+//! handles the requests for them.
 
-use larder_core::{Name, NodeId};
-use larder_drive::{Actor, MountGroup};
+use larder_core::NodeId;
+use larder_drive::Drive;
+use larder_drive::desktop_trash::TrashItem;
 use parking_lot::{Mutex, RwLock};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// The trashes in the top folder.
+/// The trashes of a mount.
+#[derive(Default)]
 pub(crate) struct Trashes {
-    pub(crate) group: Arc<MountGroup>,
-    /// The folders of the top folder's drive that belong to a trash.
-    pub(crate) folders: RwLock<HashMap<NodeId, TrashFolder>>,
-    /// Held while a trash is being created.
-    pub(crate) creation_lock: Mutex<()>,
+    pub(crate) nodes: RwLock<HashMap<NodeId, TrashNode>>,
+    /// The folders that have been filled. The lock is held during every change to a trash.
+    pub(crate) filled: Mutex<HashSet<NodeId>>,
 }
 
 #[derive(Clone)]
-pub(crate) enum TrashFolder {
+pub(crate) enum TrashNode {
     /// `.Trash-UID` itself.
     Top,
-    /// A folder that joins the folders of that name in all projects.
-    Joined(Joined),
-    /// The folder `info`, with the records of the entries in `files`.
-    Info { files: Joined },
+    /// The folder `files` or `expunged`.
+    Entries(UserTrash),
+    /// The folder `info`.
+    Info(UserTrash),
+    Item(Arc<ShownItem>),
 }
 
-/// A folder of a trash whose entries are in the projects.
-#[derive(Clone)]
-pub(crate) struct Joined {
-    /// The empty folder in the top folder's drive.
-    pub(crate) id: NodeId,
-    /// The path of the folder in each project.
-    pub(crate) path: [Name; 2],
-    /// The user whose trash this is.
-    pub(crate) owner: Actor,
+/// The owner and the folders of a trash.
+#[derive(Clone, Copy)]
+pub(crate) struct UserTrash {
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    pub(crate) files: NodeId,
+    /// GNOME empties the trash by moving each entry here, and then deleting it.
+    pub(crate) expunged: NodeId,
+    pub(crate) info: NodeId,
 }
 
-impl Trashes {
-    pub(crate) fn new(group: Arc<MountGroup>) -> Self {
-        Self {
-            group,
-            folders: RwLock::default(),
-            creation_lock: Mutex::default(),
-        }
-    }
-
-    /// Returns true if processes may create and change files at or in the node `id` of the top
-    /// folder's drive. This is true only of `info` and its records.
-    pub(crate) fn is_writable(&self, id: NodeId) -> bool {
-        match self.folders.read().get(&id) {
-            Some(TrashFolder::Info { .. }) => true,
-            Some(TrashFolder::Top | TrashFolder::Joined(_)) => false,
-            None => id != NodeId::ROOT,
-        }
-    }
+/// A trashed file or folder, and its project.
+pub(crate) struct ShownItem {
+    pub(crate) drive: Arc<Drive>,
+    pub(crate) item: TrashItem,
+    /// The encoded path in an entry's `.trashinfo` file, once that file has been written.
+    pub(crate) info_path: Mutex<Option<Vec<u8>>>,
 }

@@ -9,7 +9,7 @@ use crate::requests::RequestMetrics;
 use crate::running_executables::RunningExecutables;
 use crate::stat::to_file_attr;
 use crate::threads::blocking_pool::{self, BlockingPool};
-use crate::trash_folders::Trashes;
+use crate::trash_folders::{ShownItem, TrashNode, Trashes};
 use crate::unlinked_inodes::UnlinkedInodes;
 use crate::writers::Writers;
 use crate::{FolderCommand, FuseOptions, ThumbnailProvider};
@@ -62,8 +62,8 @@ impl SharedState {
 
 /// Where a view's root is in its mount.
 pub(crate) enum Place {
-    /// At the root of a mount of one drive.
-    Alone,
+    /// At the root of a mount of one drive. This top folder is not shown, except for its trashes.
+    Alone(Weak<View>),
     /// At the root of a mount of these projects.
     Top(TopFolder),
     /// In this top folder.
@@ -71,6 +71,7 @@ pub(crate) enum Place {
 }
 
 /// The contents of the root of a mount of several projects.
+#[derive(Default)]
 pub(crate) struct TopFolder {
     pub(crate) projects: RwLock<Vec<(Name, Arc<View>)>>,
     pub(crate) trashes: Trashes,
@@ -105,8 +106,6 @@ pub(crate) struct View {
     pub(crate) thumbnail_fallbacks: Mutex<HashMap<NodeId, Duration>>,
     /// Commands whose responses have not been read yet, keyed by uid and thread.
     pub(crate) commands: Mutex<BTreeMap<(u32, u32), SentCommand>>,
-    /// The folders of this project's trashes, each with the folder that shows it in the top folder.
-    pub(crate) trash_parts: Mutex<HashMap<NodeId, NodeId>>,
     /// True once a file with set-id bits or capabilities was found. Until then, writes need not
     /// check for them.
     has_privileges: AtomicBool,
@@ -137,7 +136,6 @@ impl View {
             thumbnails: Mutex::default(),
             thumbnail_fallbacks: Mutex::default(),
             commands: Mutex::default(),
-            trash_parts: Mutex::default(),
             has_privileges: AtomicBool::new(false),
         }
     }
@@ -146,16 +144,51 @@ impl View {
         *self.access.read()
     }
 
-    /// Returns the access to an inode. The top folder is read-only, except for records in a trash.
+    /// Returns the access to an inode. The top folder is read-only, except for `info` in a trash.
     pub(crate) fn access_at(&self, ino: u64) -> Access {
-        if let Some(top) = self.top_folder()
-            && self
-                .node_id(ino)
-                .is_ok_and(|id| top.trashes.is_writable(id))
-        {
-            return Access::ReadWrite;
+        if self.top_folder().is_none() {
+            return self.access();
         }
-        self.access()
+        let id = self.node_id(ino).unwrap_or(NodeId::ROOT);
+        let is_info = |id| matches!(self.trash_node(id), Some(TrashNode::Info(_)));
+        let is_in_info = || self.mount.node(id).is_ok_and(|node| is_info(node.parent));
+
+        match self.trash_node(id) {
+            Some(TrashNode::Info(_)) => Access::ReadWrite,
+            Some(_) => Access::ReadOnly,
+            None if id == NodeId::ROOT => Access::ReadOnly,
+            None if is_in_info() => Access::ReadWrite,
+            // The item has left the trash. ESTALE makes the kernel find the restored file instead.
+            None => Access::Hidden,
+        }
+    }
+
+    /// Returns what a node stands for, if it is part of a trash.
+    pub(crate) fn trash_node(&self, id: NodeId) -> Option<TrashNode> {
+        self.top_folder()?.trashes.nodes.read().get(&id).cloned()
+    }
+
+    /// Returns the trashed file or folder that a node stands for, if any.
+    pub(crate) fn shown_item(&self, id: NodeId) -> Option<Arc<ShownItem>> {
+        match self.trash_node(id)? {
+            TrashNode::Item(shown) => Some(shown),
+            _ => None,
+        }
+    }
+
+    /// Like [`View::shown_item`], for an inode.
+    pub(crate) fn trashed(&self, ino: u64) -> Option<Arc<ShownItem>> {
+        self.top_folder()?;
+        self.shown_item(self.node_id(ino).ok()?)
+    }
+
+    /// Returns true if the entries of the folder `ino` are trashed items.
+    pub(crate) fn holds_trashed(&self, ino: u64) -> bool {
+        match self.trash_node(self.folder(ino)) {
+            Some(TrashNode::Entries(_)) => true,
+            Some(TrashNode::Item(shown)) => shown.item.node.is_folder(),
+            _ => false,
+        }
     }
 
     pub(crate) fn set_access(&self, access: Access) {
@@ -165,7 +198,7 @@ impl View {
     pub(crate) fn top_folder(&self) -> Option<&TopFolder> {
         match &self.place {
             Place::Top(top) => Some(top),
-            Place::Alone | Place::Project(_) => None,
+            Place::Alone(_) | Place::Project(_) => None,
         }
     }
 

@@ -11,7 +11,6 @@
 use crate::cache::invalidator::DriveAccess;
 use crate::cache::notifier::KernelNotifier;
 use crate::mount::mountinfo::{self, DeviceNumber};
-use crate::trash_folders::Trashes;
 use crate::view::{Access, Place, SharedState, TopFolder, View};
 use crate::{FuseOptions, ThumbnailProvider};
 use fuser::Notifier;
@@ -25,7 +24,7 @@ use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, KvCatalog};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -90,6 +89,8 @@ impl ProjectFolders {
 pub(crate) struct Views {
     /// The view of the mount's root.
     pub(crate) top: Arc<View>,
+    /// The top folder that holds the trashes of a mount of a single drive.
+    hidden_top: Option<Arc<View>>,
     /// `None` if the mount shows a single drive.
     group: Option<Arc<MountGroup>>,
     /// Every project that was ever shown. A view is never replaced, because the kernel may still
@@ -114,11 +115,20 @@ impl Views {
         shared: SharedState,
         options: &FuseOptions,
     ) -> Result<Self> {
-        let (top, group) = match content {
+        let (top, hidden_top, group) = match content {
             MountContent::Drive(drive) => {
-                let view = View::new(drive.clone(), drive.mount(), shared, Place::Alone);
+                let memory = top_drive(drive)?;
+                let mount = memory.auxiliary_mount();
+                let place = Place::Top(TopFolder::default());
+                let hidden_top = Arc::new(View::new(memory, mount, shared.clone(), place));
+
+                let place = Place::Alone(Arc::downgrade(&hidden_top));
+                let view = Arc::new(View::new(drive.clone(), drive.mount(), shared, place));
                 *view.thumbnails.lock() = options.thumbnails.clone();
-                (view, None)
+                if let Some(top) = hidden_top.top_folder() {
+                    *top.projects.write() = vec![(Name::new("project")?, view.clone())];
+                }
+                (view, Some(hidden_top), None)
             }
             MountContent::Projects { settings, .. } => {
                 let group = Arc::new(MountGroup::new(settings));
@@ -130,18 +140,14 @@ impl Views {
                 };
                 mount.set_attrs(&own_actor(), NodeId::ROOT, attrs)?;
 
-                let top = TopFolder {
-                    projects: RwLock::default(),
-                    trashes: Trashes::new(group.clone()),
-                };
-                let view = View::new(drive, mount, shared, Place::Top(top));
-                view.set_access(Access::ReadOnly);
-                (view, Some(group))
+                let view = View::new(drive, mount, shared, Place::Top(TopFolder::default()));
+                (Arc::new(view), None, Some(group))
             }
         };
 
         Ok(Self {
-            top: Arc::new(top),
+            top,
+            hidden_top,
             group,
             projects: RwLock::default(),
             kernel: Mutex::default(),
@@ -168,6 +174,9 @@ impl Views {
 
         let mut kernel = self.kernel.lock();
         let kernel = kernel.as_mut().expect("the kernel was set above");
+        if let Some(hidden_top) = &self.hidden_top {
+            self.start_notifying(hidden_top, kernel)?;
+        }
         self.start_notifying(&self.top, kernel)
     }
 
@@ -179,6 +188,9 @@ impl Views {
     /// Returns the view that an inode belongs to.
     pub(crate) fn find(&self, ino: u64) -> Option<Arc<View>> {
         let Some(group) = &self.group else {
+            if Inode(ino).is_auxiliary() {
+                return self.hidden_top.clone();
+            }
             return Some(self.top.clone());
         };
         match group.project_of(Inode(ino))? {
@@ -191,6 +203,7 @@ impl Views {
     pub(crate) fn all(&self) -> Vec<Arc<View>> {
         let mut views: Vec<Arc<View>> = self.projects.read().values().cloned().collect();
         views.push(self.top.clone());
+        views.extend(self.hidden_top.clone());
         views
     }
 
@@ -289,10 +302,6 @@ impl Views {
             .task
             .attach(pages_step)
             .map_err(to_error)?;
-        // A project may have passed changes of its trash on to the top folder already.
-        if matches!(view.place, Place::Top(_)) {
-            invalidator.task.wake();
-        }
 
         kernel.subscriptions.push(subscribe(view));
         register_lock_probe(view, kernel.device);
@@ -348,7 +357,6 @@ fn top_drive(sibling: &Drive) -> Result<Arc<Drive>> {
         random: sibling.random_source(),
     };
     let settings = DriveSettings {
-        history_ns: 0,
         chunk_cache_bytes: 0,
         ..DriveSettings::default()
     };
@@ -366,29 +374,15 @@ fn own_actor() -> Actor {
 /// Subscribes the invalidator to commits. Commits from other frontends then wait until the kernel
 /// has been notified.
 fn subscribe(view: &Arc<View>) -> Subscription {
-    let top = match &view.place {
-        Place::Project(top) => top.clone(),
-        Place::Alone | Place::Top(_) => Weak::new(),
-    };
-
-    let mut invalidators = vec![view.invalidator.clone()];
-    invalidators.extend(top.upgrade().map(|top| top.invalidator.clone()));
+    let invalidator = view.invalidator.clone();
     let settle = move || {
-        for invalidator in &invalidators {
-            if !invalidator.flush(NOTIFY_TIMEOUT) {
-                tracing::debug!("kernel notification timed out");
-            }
+        if !invalidator.flush(NOTIFY_TIMEOUT) {
+            tracing::debug!("kernel notification timed out");
         }
     };
 
     let invalidator = view.invalidator.clone();
-    let project = Arc::downgrade(view);
-    let on_commit = Box::new(move |event: &CommitEvent<'_>| {
-        invalidator.record_commit(event);
-        if let (Some(project), Some(top)) = (project.upgrade(), top.upgrade()) {
-            project.forward_trash_changes(&top, event);
-        }
-    });
+    let on_commit = Box::new(move |event: &CommitEvent<'_>| invalidator.record_commit(event));
     view.drive
         .subscribers()
         .subscribe(on_commit, Some(Arc::new(settle)))

@@ -7,7 +7,6 @@ use crate::Mirror;
 use crate::conflict::conflicts_below;
 use crate::outbox::KnownEntries;
 use larder_core::{DrivePath, Node, NodeId, Result, existing};
-use larder_drive::desktop_trash::is_device_trash;
 use larder_drive::fetch::PausedPaths;
 use larder_drive::{Drive, Fetcher, LocalState, Placement, is_in_tree};
 use larder_policy::TransferState;
@@ -217,7 +216,7 @@ impl<'a> Emblems<'a> {
                     if emblem != Emblem::Cached {
                         return Ok(emblem);
                     }
-                } else if !is_device_trash(&entry.name) {
+                } else {
                     folders.push(entry.node.id);
                 }
             }

@@ -11,7 +11,7 @@ use larder_core::{Error, ErrorKind, Name, NodeId, Result, existing};
 use larder_drive::fetch::{FetchFailure, TRANSIENT_PATIENCE};
 use larder_drive::{
     CommitEvent, DeviceRules, Drive, Fetcher, Frontend, NodePath, PinOutcome, Placements,
-    Stoppable, Subscription, Worker, is_in_tree, is_trash_name,
+    Stoppable, Subscription, Worker, is_in_tree,
 };
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
 use larder_policy::selective_sync::Placement;
@@ -455,7 +455,7 @@ impl PinTask {
     }
 
     /// Returns the placement of a file, which is pinned if any of its names is. A deleted file
-    /// counts as excluded, and so does a file in a trash that no rule pins.
+    /// counts as excluded.
     fn placement(&self, id: NodeId) -> Result<Placement> {
         let catalog = self.drive.catalog();
         if !is_in_tree(catalog, id)? {
@@ -473,11 +473,10 @@ impl PinTask {
             let path = NodePath::for_folder(catalog, parent)?
                 .into_path()
                 .join(name);
-            let is_trashed = is_trash_name(path.names()[0].as_bytes());
             match rules.decide(&path, node.kind).placement {
                 Placement::Pinned => return Ok(Placement::Pinned),
-                Placement::OnDemand if !is_trashed => placement = Placement::OnDemand,
-                Placement::OnDemand | Placement::Excluded => {}
+                Placement::OnDemand => placement = Placement::OnDemand,
+                Placement::Excluded => {}
             }
         }
         Ok(placement)

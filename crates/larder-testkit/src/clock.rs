@@ -88,6 +88,11 @@ impl MachineClock {
         self.update(|setting| setting.wall_offset_s = offset_s);
     }
 
+    /// Moves the wall clock ahead by more than the shortest retention period, which is a day.
+    pub fn outlast_shortest_history(&self) {
+        self.update(|setting| setting.wall_offset_s += 25 * 3600);
+    }
+
     /// Returns the time on the monotonic clock.
     pub fn now(&self) -> Duration {
         Duration::from_nanos(self.setting.lock().shown_at(real_now_ns()) as u64)

@@ -378,6 +378,7 @@ PATH_ACTIONS = {
     "resume-all": _resume_all,
     "browse": _browse,
     "versions": lambda path: _browse(path, "--versions"),
+    "delete": lambda path: Gio.File.new_for_path(path).trash(),
     "review": _review_held,
 }
 # The actions on the subject of a problem.

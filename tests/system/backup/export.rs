@@ -230,9 +230,10 @@ fn both_exporters_match_the_mount_after_compaction_and_a_kill() -> std::io::Resu
         return Ok(());
     }
     for is_encrypted in [false, true] {
-        let mut home = TestEnv::new()
+        let (clock, mut home) = TestEnv::new()
             .with_config("history-days = 0")
-            .with_mount(TIMEOUT_SECS);
+            .with_mount(TIMEOUT_SECS)
+            .with_clock();
         let key = is_encrypted.then(|| home.path("key"));
         if let Some(key) = &key {
             fs::write(key, KEY)?;
@@ -251,7 +252,8 @@ fn both_exporters_match_the_mount_after_compaction_and_a_kill() -> std::io::Resu
         crash_and_end_segment(&home, server)?;
 
         let server = home.start();
-        home.json(&["admin", "gc"], TIMEOUT_SECS);
+        clock.outlast_shortest_history();
+        home.json(&["admin", "gc", "--accept-clock"], TIMEOUT_SECS);
         assert!(
             !home.data_dir().join("segments/00000001").exists(),
             "the segment is compacted"

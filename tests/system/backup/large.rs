@@ -67,7 +67,7 @@ fn drive_ten_times_larger_than_its_disk_works() {
     let (bucket, _) = bucket_in_memory();
     let arguments = ["--backup", &bucket.url("home"), "--drive-size", "1TiB"];
     let home = backup_env(&arguments)
-        .with_config("history-days = 0\ncache-mib = 8")
+        .with_config("cache-mib = 8")
         .with_mount(TIMEOUT_SECS);
     let _disk = SmallDisk::with_size(home.data_dir(), disk_mib);
     let seed = Random::seeded().next();
@@ -138,7 +138,7 @@ fn drive_ten_times_larger_than_its_disk_works() {
     for number in (0..files).filter(|number| number % 8 != 0) {
         client.ok("DELETE", &format!("/dav/home/video-{number}"), &[], b"");
     }
-    let collected = home.json(&["admin", "gc"], TIMEOUT_SECS);
+    let collected = home.json(&["deleted", "--purge"], TIMEOUT_SECS);
     assert!(
         collected["freed_bytes"].as_u64() > Some((files * FILE_MIB / 2) << 20),
         "{collected}"

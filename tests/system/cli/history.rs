@@ -335,7 +335,9 @@ fn status_shows_where_the_space_went_and_versions_can_be_purged() {
 
 #[test]
 fn gc_without_a_server_honors_the_retention_of_home() {
-    let env = TestEnv::new().with_config("history-days = 0\n");
+    let (clock, env) = TestEnv::new()
+        .with_config("history-days = 0\n")
+        .with_clock();
     let server = env.start();
     env.run(&["project", "change", "home", "--keep-days", "90"], 60)
         .ok();
@@ -345,7 +347,8 @@ fn gc_without_a_server_honors_the_retention_of_home() {
             .ok("PUT", "/dav/home/note.txt", &[], text.as_bytes());
     }
     assert!(server.stop().success());
-    env.run(&["admin", "gc"], 60).ok();
+    clock.outlast_shortest_history();
+    env.run(&["admin", "gc", "--accept-clock"], 60).ok();
     assert_eq!(
         env.json(&["versions", "/note.txt"], 60)
             .as_array()

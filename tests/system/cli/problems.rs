@@ -175,7 +175,9 @@ fn gc_reports_that_it_lacks_the_space_to_purge_history() {
         return skip("only root can mount a small disk");
     }
     for project in ["home", "photos"] {
-        let env = TestEnv::new().with_args(&["--history-days", "0"]);
+        let (clock, env) = TestEnv::new()
+            .with_args(&["--history-days", "0"])
+            .with_clock();
         let _disk = SmallDisk::mount(env.data_dir());
         let server = env.start();
         env.run(&["project", "add", "photos"], TIMEOUT_SECS).ok();
@@ -193,7 +195,8 @@ fn gc_reports_that_it_lacks_the_space_to_purge_history() {
         client.ok("DELETE", &film, &[], b"");
 
         let ballast = fill_disk(&env);
-        let output = env.run(&["admin", "gc", "--json"], TIMEOUT_SECS);
+        clock.outlast_shortest_history();
+        let output = env.run(&["admin", "gc", "--accept-clock", "--json"], TIMEOUT_SECS);
         assert_eq!(output.code(), 1, "{output}");
         let stuck: Value = serde_json::from_str(&output.stdout).expect("the output is JSON");
         let shortfall_bytes = stuck["shortfall_bytes"].as_u64().expect("it is a number");

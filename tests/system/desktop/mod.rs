@@ -5,6 +5,7 @@ mod file_managers;
 mod launcher;
 mod screen;
 mod session;
+mod trash;
 
 /// Declares a module for each program, with the tests of `file_managers` that apply to it.
 macro_rules! test_in {

@@ -70,9 +70,7 @@ fn full_disk_loses_nothing_and_recovers() {
     if !support::is_root() {
         return support::skip("only root can mount a small disk");
     }
-    let env = TestEnv::new()
-        .with_config("history-days = 0\n")
-        .with_mount(400);
+    let env = TestEnv::new().with_mount(400);
     let disk = SmallDisk::mount(env.data_dir());
     let mut random = Random::seeded();
     let mut stored = StoredFiles::new();
@@ -100,7 +98,7 @@ fn full_disk_loses_nothing_and_recovers() {
     let server = env.start();
     assert_stored(&server, &mount, &stored);
 
-    // Deleting works on a full disk, and garbage collection then frees the space.
+    // Deleting works on a full disk, and a purge then frees the space.
     let deleted: Vec<String> = stored.keys().take(stored.len() / 2).cloned().collect();
     for name in &deleted {
         server
@@ -108,7 +106,7 @@ fn full_disk_loses_nothing_and_recovers() {
             .ok("DELETE", &format!("/dav/home/{name}"), &[], b"");
         stored.remove(name);
     }
-    env.run(&["admin", "gc"], 120).ok();
+    env.run(&["deleted", "--purge"], 120).ok();
     let before = stored.len();
     fill(&mut server.client(), &mut random, "b", &mut stored);
     assert!(

@@ -64,9 +64,10 @@ fn reads_succeed_during_maintenance() {
         return support::skip(&reason);
     }
     let rounds = support::scaled(1);
-    let env = TestEnv::new()
+    let (clock, env) = TestEnv::new()
         .with_config("history-days = 0\n")
-        .with_mount(300 + rounds * 5 * TIMEOUT_SECS);
+        .with_mount(300 + rounds * 5 * TIMEOUT_SECS)
+        .with_clock();
     let server = env.start();
     let mut random = Random::seeded();
     let seed = random.next();
@@ -91,7 +92,9 @@ fn reads_succeed_during_maintenance() {
         // If a command fails, this guard stops the other threads so that the test does not hang.
         let _stop = StopGuard(stop);
         for round in 0..rounds {
-            maintain(&env, &mut server.client(), &mut random, round);
+            write_garbage(&mut server.client(), &mut random);
+            clock.outlast_shortest_history();
+            maintain(&env, round);
         }
     });
     println!("{reads:?} reads meanwhile, over WebDAV and in the mount");
@@ -116,17 +119,15 @@ impl Drop for StopGuard<'_> {
     }
 }
 
-/// Runs each maintenance command once, after creating data for garbage collection to move and to
-/// free.
-fn maintain(env: &TestEnv, client: &mut Client, random: &mut Random, round: u64) {
-    write_garbage(client, random);
+/// Runs each maintenance command once. Garbage collection must find data to move and to free.
+fn maintain(env: &TestEnv, round: u64) {
     let number = |json: &serde_json::Value, key: &str| {
         json[key]
             .as_u64()
             .unwrap_or_else(|| panic!("round {round}: no {key} in {json}"))
     };
     let before = env.json(&["admin", "stats"], TIMEOUT_SECS);
-    let collected = env.json(&["admin", "gc"], TIMEOUT_SECS);
+    let collected = env.json(&["admin", "gc", "--accept-clock"], TIMEOUT_SECS);
     for key in [
         "chunks",
         "chunk_bytes",

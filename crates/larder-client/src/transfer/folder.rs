@@ -152,7 +152,7 @@ impl FolderDownload<'_> {
         downloader.deps.show("Listing".to_owned());
         let mut entries = downloader.retry(downloader.deadline(), || {
             let start = vec![(TreePath::new(), folder.id)];
-            // What is in a project's trash counts as deleted.
+            // On the destination's disk, this folder could become the user's own trash.
             let is_trash =
                 |path: &[u8], is_folder| from.is_root() && is_folder && is_trash_name(path);
             list_tree(downloader.origin, folder.id, start, &is_trash)

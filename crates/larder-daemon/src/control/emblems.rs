@@ -6,7 +6,6 @@ use crate::drive::projects::OpenProject;
 use larder_core::{DrivePath, NodeId, Result, percent};
 use larder_device::device::Device;
 use larder_device::session::RemoteSession;
-use larder_drive::desktop_trash::is_device_trash;
 use larder_policy::NetworkMode;
 use larder_store::DirEntry;
 use larder_store::catalog::entries;
@@ -71,10 +70,6 @@ fn of_entries(project: &OpenProject<'_>, path: &DrivePath) -> Result<BTreeMap<St
     let mut found = BTreeMap::new();
     for entry in entries(catalog, folder).take(MAX_ENTRIES) {
         let DirEntry { name, node } = entry?;
-        if is_device_trash(&name) {
-            continue;
-        }
-
         let mut encoded = Vec::new();
         percent::encode(name.as_bytes(), &mut encoded);
         let emblem = match &mut emblems {

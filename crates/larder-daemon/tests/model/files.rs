@@ -1,7 +1,7 @@
 //! The file operations that all clients have, and the edits that applications build from them.
 
 use crate::operation::{Edit, SaveStyle};
-use crate::tree::{Content, Tree, is_in_trash, is_within, parent};
+use crate::tree::{Content, Tree, is_within, parent};
 use larder_core::Result;
 use std::collections::BTreeMap;
 
@@ -45,7 +45,6 @@ impl Edit {
             Self::Delete(root) => files.retain(|path, _| !is_within(path, root)),
         }
 
-        files.retain(|path, _| !is_in_trash(path));
         files
     }
 

@@ -3,10 +3,10 @@
 //! delete its signature.
 
 use crate::History;
-use crate::operation::User::{Anna, Ben};
-use crate::operation::{Client, Command, LaptopEvent, Operation, Step};
+use crate::operation::User::Ben;
+use crate::operation::{Command, DesktopAction, LaptopEvent, Operation, Step};
 use crate::oracle::Invariant::{self, *};
-use crate::stories::{delete, move_to, sync, tell, trash, write};
+use crate::stories::{sync, tell, trash};
 
 /// How to tell a known fault from a new fault in a random history.
 struct Signature {
@@ -18,9 +18,9 @@ struct Signature {
 }
 
 const SIGNATURES: &[Signature] = &[Signature {
-    name: "revived while being trashed",
-    invariants: &[AllSentIsTrue],
-    kinds: &["Trash", "Delete", "PushOnce", "Sync"],
+    name: "purged while in the trash",
+    invariants: &[UncontestedChangesArrive],
+    kinds: &["Trash", "Purge"],
 }];
 
 /// Returns the name of the known fault that a shrunk history shows.
@@ -65,33 +65,13 @@ fn play(operations: impl IntoIterator<Item = Operation>) {
 }
 
 #[test]
-#[should_panic(expected = "revived while being trashed: AllSentIsTrue")]
-fn known_fault_late_work_leaves_the_trash_despite_a_stale_origin() {
-    let (phone, file) = (Client::Phone(Ben), "home/a/b/z.txt");
+#[should_panic(expected = "purged while in the trash: UncontestedChangesArrive")]
+fn known_fault_the_trash_does_not_offer_a_purged_file() {
     play([
-        // The restored file keeps the origin that this move records.
-        move_to(phone, file, "home/.Trash-1000/files/z.txt"),
-        Operation::Server(Command::Undelete(file.into())),
-        sync(Anna),
+        trash(Ben, "home/x.txt"),
         sync(Ben),
-        trash(Ben, file),
-        delete(phone, file),
-        write(Anna, file),
-        Operation::Laptop(Ben, LaptopEvent::PushOnce),
-        sync(Anna),
-    ]);
-}
-
-#[test]
-#[should_panic(expected = "revived while being trashed: AllSentIsTrue")]
-fn known_fault_late_work_leaves_the_trash_if_its_folder_is_deleted() {
-    let file = "home/a/b/z.txt";
-    play([
-        trash(Ben, file),
-        delete(Client::Laptop(Ben), "home/a/b"),
-        delete(Client::Phone(Ben), file),
-        write(Anna, file),
-        Operation::Laptop(Ben, LaptopEvent::PushOnce),
-        sync(Anna),
+        Operation::Server(Command::Purge("home".into())),
+        sync(Ben),
+        Operation::Desktop(Ben, DesktopAction::PutBack("home/x.txt".into())),
     ]);
 }

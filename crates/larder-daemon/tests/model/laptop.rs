@@ -8,6 +8,7 @@ use crate::replica::Replica;
 use crate::server::Server;
 use crate::tree::{Content, FolderId, Tree, in_project, overlap, project};
 use larder_core::{ErrorKind, NodeId, ProjectNumber, Result};
+use larder_drive::desktop_trash::{Trash, TrashItem};
 use larder_drive::{Handle, Placement};
 use larder_policy::NetworkMode;
 use larder_store::Capacity;
@@ -304,8 +305,8 @@ impl Laptop {
         }
     }
 
-    /// Returns the paths of the trash's entries, by the paths that they came from.
-    pub fn trashed(&self) -> Result<BTreeMap<String, String>> {
+    /// Returns the trash's entries, by the paths that they return to.
+    pub fn trashed(&self) -> Result<BTreeMap<String, TrashItem>> {
         let mut entries = BTreeMap::new();
         for (name, replica) in &self.replicas {
             if !replica.is_gone() {
@@ -316,8 +317,8 @@ impl Laptop {
     }
 
     pub fn empty_trash(&mut self) -> Result<()> {
-        while let Some((_, entry)) = self.trashed()?.pop_first() {
-            self.replica(&entry).expunge(&entry)?;
+        while let Some((path, entry)) = self.trashed()?.pop_first() {
+            Trash::of(&self.replica(&path).deps.drive).remove(&entry)?;
         }
         Ok(())
     }

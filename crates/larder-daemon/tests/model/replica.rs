@@ -7,11 +7,11 @@ use crate::files::Files;
 use crate::operation::User;
 use crate::server::{Server, actor};
 use crate::slow_line::SlowLine;
-use crate::tree::{Content, FILE_BYTES, LARGE, Tree, file_name, in_project, parent, project};
+use crate::tree::{Content, FILE_BYTES, LARGE, Tree, file_name, in_project, parent};
 use larder_client::{Credentials, HttpOrigin};
-use larder_core::{Error, ErrorKind, Name, Node, NodeId, ProjectNumber, Result, existing};
+use larder_core::{Error, ErrorKind, Name, Node, NodeId, ProjectNumber, Result};
 use larder_device_proto::{Cancel, Origin};
-use larder_drive::desktop_trash;
+use larder_drive::desktop_trash::{Trash, TrashItem};
 use larder_drive::fetch::FetchSettings;
 use larder_drive::{
     Actor, DriveDeps, Fetcher, FilteredCatalog, Handle, MakeKind, Mount, OpenFlags, Placements,
@@ -61,7 +61,6 @@ pub struct Replica {
     /// The cache of all projects.
     chunks: Arc<LogStore>,
     local: Arc<KvCatalog>,
-    trash_name: Name,
 }
 
 impl Replica {
@@ -127,7 +126,6 @@ impl Replica {
             started,
             chunks: device.cache.store.clone(),
             local,
-            trash_name: device.mounts.trash_name(0)?,
         })
     }
 
@@ -366,50 +364,43 @@ impl Replica {
     }
 
     /// Moves `path` to the trash.
-    pub fn trash(&mut self, path: &str) -> Result<()> {
-        self.move_to_trash_folder(path, "files").map(drop)
+    pub fn trash(&self, path: &str) -> Result<()> {
+        let location = self.location(path)?;
+        self.mount.trash(&self.actor(), location).map(drop)
     }
 
-    /// Deletes an entry of the trash, as GNOME does.
-    pub fn expunge(&mut self, entry: &str) -> Result<()> {
-        let expunged = self.move_to_trash_folder(entry, "expunged")?;
-        self.remove(&expunged)
+    /// Moves an entry of the trash to `path`.
+    pub fn put_back(&self, entry: &TrashItem, path: &str) -> Result<()> {
+        let to = self.location(path)?;
+        let may_replace = false;
+        self.mount
+            .restore_trashed(&self.actor(), entry, to, may_replace, &mut Vec::new())
     }
 
-    /// Makes the calls with which `larder-fuse` serves such a move, and returns the new path.
-    fn move_to_trash_folder(&mut self, path: &str, folder: &str) -> Result<String> {
-        let folder = format!("{}/{}/{folder}", project(path), self.trash_name);
-        for needed in [parent(&folder), &folder] {
-            if existing(self.node(needed))?.is_none() {
-                self.make_folder(needed)?;
-            }
-        }
-
-        let mut entry = format!("{folder}/{}", file_name(path));
-        while existing(self.node(&entry))?.is_some() {
-            entry += ".2";
-        }
-        self.rename(path, &entry)?;
-        Ok(entry)
-    }
-
-    /// Returns the original and the current path of each entry of this laptop's trash.
-    pub fn trashed(&self, project: &str) -> Result<Vec<(String, String)>> {
-        let drive = &self.deps.drive;
-        let path = format!("{project}/{}/files", self.trash_name);
-        let Some(folder) = existing(drive.resolve(&in_project(&path)))? else {
-            return Ok(Vec::new());
-        };
+    /// Returns the entries of the trash, oldest first, with the paths that they return to.
+    pub fn trashed(&self, project: &str) -> Result<Vec<(String, TrashItem)>> {
+        let trash = Trash::of(&self.deps.drive);
+        trash.prune()?;
 
         let mut entries = Vec::new();
-        for entry in self.mount.list(folder.id, None, 1000)? {
-            let original = match desktop_trash::Origin::read(drive.catalog(), entry.node.id)? {
-                Some(origin) => format!("{project}{}", origin.path),
-                None => format!("{project}/{}", entry.name),
-            };
-            entries.push((original, format!("{path}/{}", entry.name)));
+        for entry in trash.entries(self.actor().uid)? {
+            entries.push((format!("{project}{}", trash.return_path(&entry)?), entry));
         }
+        entries.sort_by_key(|(_, entry)| entry.id.trashed_at);
         Ok(entries)
+    }
+
+    /// Returns the files that the trash shows in `item`, as if the item were at `path`.
+    pub fn trashed_files(&self, item: &TrashItem, path: &str) -> Result<Vec<(String, Content)>> {
+        if item.node.is_file() {
+            return Ok(vec![(path.to_owned(), Content::of_node(&item.node))]);
+        }
+
+        let mut files = Vec::new();
+        for child in Trash::of(&self.deps.drive).children(item)? {
+            files.extend(self.trashed_files(&child, &format!("{path}/{}", child.location.1))?);
+        }
+        Ok(files)
     }
 }
 

@@ -71,9 +71,18 @@ pub fn trash(user: User, path: &str) -> Operation {
     Operation::Desktop(user, DesktopAction::Trash(path.into()))
 }
 
-/// Makes Ben's laptop list Anna's trash, so that it follows the files that move there.
-fn show_trash_to_ben() -> [Operation; 3] {
-    [trash(Anna, "home/x.txt"), sync(Anna), sync(Ben)]
+#[test]
+fn late_work_survives_if_its_file_is_trashed_and_deleted_at_once() {
+    let file = "home/a/b/z.txt";
+    let race = [
+        delete(Client::Phone(Ben), file),
+        write(Anna, file),
+        Operation::Laptop(Ben, LaptopEvent::PushOnce),
+        sync(Anna),
+    ];
+    let trash_and_delete = [trash(Ben, file), delete(Client::Laptop(Ben), "home/a/b")];
+    check([&trash_and_delete[..1], &race].concat());
+    check([&trash_and_delete[..], &race].concat());
 }
 
 #[test]
@@ -84,8 +93,7 @@ fn a_conflict_copy_of_a_trashed_file_stays_out_of_the_trash() {
         sync(Anna),
         write(Ben, "home/a/x.txt"),
     ];
-    check(race.clone());
-    check(show_trash_to_ben().into_iter().chain(race));
+    check(race);
 }
 
 #[test]
@@ -103,10 +111,7 @@ fn late_work_leaves_the_trash_into_which_an_undo_moved_its_file() {
 
 #[test]
 fn late_work_does_not_return_to_an_emptied_or_purged_trash() {
-    let empty = [
-        Operation::Desktop(Anna, DesktopAction::EmptyTrash),
-        sync(Anna),
-    ];
+    let empty = [Operation::Desktop(Anna, DesktopAction::EmptyTrash)];
     let purge = [Operation::Server(Command::Purge("home".into()))];
     for ending in [&empty[..], &purge] {
         for (path, written) in [
@@ -118,11 +123,12 @@ fn late_work_does_not_return_to_an_emptied_or_purged_trash() {
         ] {
             let race = [
                 write(Ben, written),
+                trash(Anna, "home/x.txt"),
                 trash(Anna, path),
                 sync(Anna),
                 pull(Ben),
             ];
-            check([&show_trash_to_ben()[..], &race, ending].concat());
+            check([&race[..], ending].concat());
         }
     }
 }
@@ -276,13 +282,17 @@ fn undoing_late_changes_to_a_split_folder_does_not_copy_the_project() {
             write(Anna, "home/a/new.txt"),
             "home/a/new.txt",
         ),
-        (trash(Anna, "home/a/x.txt"), save, "home/a/x.txt"),
+        (
+            rename(Anna, "home/a/x.txt", "home/early.txt"),
+            save,
+            "home/a/x.txt",
+        ),
     ] {
         check([
             early_change,
             sync(Anna),
             late_change,
-            trash(Anna, file),
+            rename(Anna, file, "home/late.txt"),
             Operation::Server(Command::Split("home/a".into())),
             edit(Edit::Delete("home/a".into())),
             sync(Anna),

@@ -100,44 +100,24 @@ pub type FolderId = (String, NodeId);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tree {
     pub files: BTreeMap<String, Content>,
-    /// The files in the desktops' trashes, which are not among `files`.
-    pub trash: BTreeMap<String, Content>,
     /// A folder on a local disk has no id until it is synced.
     pub folders: BTreeMap<String, Option<FolderId>>,
-    /// The folders in the desktops' trashes, which are not among `folders`.
-    pub trashed_folders: BTreeMap<String, Option<FolderId>>,
     /// The folders that could not be listed without the server.
     pub unavailable: BTreeSet<FolderId>,
 }
 
 impl Tree {
-    fn add_file(&mut self, path: String, content: Content) {
-        if is_in_trash(&path) {
-            self.trash.insert(path, content);
-        } else {
-            self.files.insert(path, content);
-        }
-    }
-
-    fn add_folder(&mut self, path: String, id: Option<FolderId>) {
-        if is_in_trash(&path) {
-            self.trashed_folders.insert(path, id);
-        } else {
-            self.folders.insert(path, id);
-        }
-    }
-
     /// Adds `node` and everything below it.
     pub fn add_node(&mut self, catalog: &dyn Catalog, path: &str, node: &Node) -> Result<()> {
         if !node.is_folder() {
             if !node.draft && !is_bookkeeping(path) {
-                self.add_file(path.into(), Content::of_node(node));
+                self.files.insert(path.into(), Content::of_node(node));
             }
             return Ok(());
         }
 
         let id = (project(path).to_owned(), node.id);
-        self.add_folder(path.into(), Some(id.clone()));
+        self.folders.insert(path.into(), Some(id.clone()));
         let entries = match catalog.list(node.id, None, 1000) {
             // A device has heard of this folder, but the server has deleted it since.
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -173,11 +153,11 @@ impl Tree {
                 }
 
                 if local.is_dir() {
-                    tree.add_folder(path, None);
+                    tree.folders.insert(path, None);
                     directories.push(local);
                 } else {
                     let bytes = fs::read(local).expect("the file is read");
-                    tree.add_file(path, Content::of_bytes(&bytes));
+                    tree.files.insert(path, Content::of_bytes(&bytes));
                 }
             }
         }
@@ -209,10 +189,9 @@ impl Tree {
             .any(|id| self.unavailable.contains(id))
     }
 
-    /// Returns the size of the files in a project and in its trashes.
+    /// Returns the size of the files in a project.
     pub fn used_bytes(&self, project: &str) -> u64 {
-        let files = self.files.iter().chain(&self.trash);
-        let own = files.filter(|(path, _)| is_within(path, project));
+        let own = self.files_in(project);
         own.map(|(_, content)| content.size_bytes()).sum()
     }
 
@@ -243,18 +222,6 @@ impl Tree {
 fn is_bookkeeping(path: &str) -> bool {
     let name = file_name(path);
     name.starts_with(".larder-") || name == ".larderignore"
-}
-
-pub fn is_in_trash(path: &str) -> bool {
-    path[project(path).len()..].starts_with("/.Trash-")
-}
-
-/// Returns the entry of a trash that holds the trashed file `path`, as in `home/.Trash-1/files/a`.
-pub fn trash_entry(path: &str) -> &str {
-    match path.match_indices('/').nth(3) {
-        Some((end, _)) => &path[..end],
-        None => path,
-    }
 }
 
 /// Returns true if `path` is `root` or lies below it.

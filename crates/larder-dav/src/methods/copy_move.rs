@@ -10,11 +10,11 @@ use crate::body::Body;
 use crate::call::{DavCall, Depth, read_only_error};
 use crate::failure::Failure;
 use crate::methods::get::header_value;
+use crate::methods::mkcol::reject_trash;
 use crate::path::{self, FinalSymlink, FoundNode, ParsedUrl, Resolved};
 use http::header;
 use http::{Response, StatusCode, Uri};
 use larder_core::{Error, ErrorKind, Location, Node, Result, Role};
-use larder_drive::desktop_trash::record_origin;
 use larder_drive::{
     Actor, Copier, CopyDepth, Destination, NodeSnapshot, check_overwrite, is_within,
     retry_on_conflict,
@@ -245,6 +245,7 @@ fn resolve_endpoints(
         }
     };
 
+    reject_trash(location.0, &location.1)?;
     if replaces && to.replace == Replace::Nothing {
         return Err(Failure::new(
             StatusCode::PRECONDITION_FAILED,
@@ -392,7 +393,6 @@ fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
         replace: to.replace,
         expect: endpoints.expect,
     };
-    record_origin(drive, &call.actor(), &from, destination.to.0)?;
     let renamed = if replaced == Some(source) {
         drive.rename_onto_hard_link(&call.actor(), source, from, destination)
     } else {

@@ -8,8 +8,8 @@ use crate::methods::options;
 use crate::path::{FinalSymlink, ParsedUrl, Resolved};
 use crate::{Incoming, read_xml_body};
 use http::{Response, StatusCode};
-use larder_core::{ErrorKind, Result};
-use larder_drive::{WriteTarget, retry_on_conflict};
+use larder_core::{ErrorKind, Name, NodeId, Result};
+use larder_drive::{WriteTarget, is_trash_name, retry_on_conflict};
 use std::sync::Arc;
 
 /// Permissions of a new folder.
@@ -50,6 +50,9 @@ pub(crate) async fn create_requested_parents(call: &Arc<DavCall>) -> Result<(), 
             && let Some((parent, _)) = path.split()
         {
             call.conditions.check(&call, &Resolved::MissingParent)?;
+            if let Some(top) = parent.names().first() {
+                reject_trash(NodeId::ROOT, top)?;
+            }
             call.service
                 .drive
                 .make_folders(&call.actor(), &parent, FOLDER_MODE)?;
@@ -57,6 +60,16 @@ pub(crate) async fn create_requested_parents(call: &Arc<DavCall>) -> Result<(), 
         Ok(())
     };
     queue.call_checked(create).await
+}
+
+/// Rejects a desktop's trash folder in a project's root, which all members would share and which
+/// would never expire. The desktop then deletes files instead, and the history keeps them.
+pub(super) fn reject_trash(parent: NodeId, name: &Name) -> Result<(), Failure> {
+    if parent == NodeId::ROOT && is_trash_name(name.as_bytes()) {
+        let message = "a project has no trash folder: deleted files stay in its history";
+        return Err(Failure::new(StatusCode::FORBIDDEN, message));
+    }
+    Ok(())
 }
 
 fn create(call: &DavCall, mtime: Option<RequestedTime>) -> Result<Response<Body>, Failure> {
@@ -73,6 +86,7 @@ fn create(call: &DavCall, mtime: Option<RequestedTime>) -> Result<Response<Body>
         }
         Resolved::Found(_) | Resolved::ProjectList => return Err(options::not_allowed(call)),
     };
+    reject_trash(parent, &name)?;
 
     let target = WriteTarget {
         parent,

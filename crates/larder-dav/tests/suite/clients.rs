@@ -304,35 +304,26 @@ fn office_edits_in_place() {
 }
 
 #[test]
-fn a_file_in_a_desktop_trash_counts_as_deleted() {
-    for (folder, is_trash) in [
-        (".Trashes/501", true),
-        (".Trash-1000/files", true),
-        (".Trash/0/files", true),
-        (".Trash-x/files", false),
-        ("d/501", false),
-        (".Trash/2024", false),
-        (".Trash/files", false),
-        (".Trash-1000/7", false),
+fn a_project_gets_no_trash_folder() {
+    for (folder, status) in [
+        (".Trashes", 403),
+        (".Trash-1000", 403),
+        (".Trash", 403),
+        (".Trash-x", 201),
+        ("disk/.Trash-1000", 201),
     ] {
         let server = Server::start();
-        let mut path = "/dav/home".to_owned();
-        for name in folder.split('/') {
-            path = format!("{path}/{name}");
-            assert_eq!(server.status("MKCOL", &path, &[]), 201);
+        for path in ["/dav/home/disk", "/dav/home/a"] {
+            assert_eq!(server.status("MKCOL", path, &[]), 201);
         }
-        path.push_str("/a 2");
-        let path = path.replace(' ', "%20");
-        assert_eq!(server.send("PUT", "/dav/home/a", &[], "text").status, 201);
 
-        let moved = server.status("MOVE", "/dav/home/a", &[("Destination", &path)]);
-        assert_eq!(moved, 201);
-        assert_eq!(server.get(&path).text(), "text");
-        let history = server.drive.history();
-        let deleted = history.newest_deleted(&Default::default(), None, 9);
-        let deleted = deleted.expect("the deleted files are listed");
-        let paths: Vec<_> = deleted.iter().map(|found| found.path.to_string()).collect();
-        assert_eq!(paths, if is_trash { &["/a"][..] } else { &[] }, "{folder}");
+        let path = format!("/dav/home/{folder}");
+        for method in ["COPY", "MOVE"] {
+            let destination = [("Destination", path.as_str())];
+            assert_eq!(server.status(method, "/dav/home/a", &destination), status);
+            server.status("DELETE", &path, &[]);
+        }
+        assert_eq!(server.status("MKCOL", &path, &[]), status, "{folder}");
     }
 }
 

@@ -4,7 +4,6 @@
 //! present state of those nodes counts, so the result is the same after one rename as after a week
 //! offline. See `docs/design/devices.md` for examples.
 
-use crate::names::is_trash_name;
 use larder_core::{
     DrivePath, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing,
 };
@@ -250,10 +249,7 @@ impl Locator<'_> {
     /// Returns what has become of `path`, whose leading names once belonged to `anchors`.
     fn follow_path(&mut self, path: &DrivePath, anchors: &[NodeId]) -> Result<Route> {
         let names = path.names();
-        let is_in_trash = names
-            .first()
-            .is_some_and(|top| is_trash_name(top.as_bytes()));
-        if is_in_trash || names.len() > MAX_DEPTH {
+        if names.len() > MAX_DEPTH {
             return Ok(Route {
                 path: path.clone(),
                 nodes: Vec::new(),
@@ -337,7 +333,7 @@ impl Locator<'_> {
         Ok(id)
     }
 
-    /// Returns the route to a node, unless the node is deleted, trashed or nested too deeply.
+    /// Returns the route to a node, unless the node is deleted or nested too deeply.
     fn locate(&mut self, mut id: NodeId) -> Result<Option<Route>> {
         let mut names = Vec::new();
         let mut nodes = Vec::new();
@@ -348,8 +344,7 @@ impl Locator<'_> {
             let Some(name) = node.name.clone() else {
                 return Ok(None);
             };
-            let is_trash = node.parent == NodeId::ROOT && is_trash_name(name.as_bytes());
-            if node.nlink == 0 || is_trash || has_hard_links(node) || names.len() == MAX_DEPTH {
+            if node.nlink == 0 || has_hard_links(node) || names.len() == MAX_DEPTH {
                 return Ok(None);
             }
             names.push(name);

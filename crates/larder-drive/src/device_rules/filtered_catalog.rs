@@ -2,7 +2,7 @@
 //!
 //! Excluded nodes do not appear in lookups or listings. Creating, renaming or linking to an
 //! excluded name fails, so hidden nodes are never replaced or mixed with visible nodes. A folder
-//! is never deleted or trashed together with hidden contents. Lookup by id still works, so files
+//! is never deleted together with hidden contents. Lookup by id still works, so files
 //! that are already open remain usable.
 
 use super::folder_move::FolderMove;
@@ -10,7 +10,6 @@ use super::match_cache::MatchCache;
 use super::name_check::{NameCheck, Phase};
 use super::removed_folders::marked;
 use super::{DeviceRules, Placements};
-use crate::names::trash_layout::is_entry_folder;
 use larder_core::{Error, Name, Node, NodeId, Result, Timestamp, stop};
 use larder_policy::selective_sync::FolderRules;
 use larder_store::Op;
@@ -209,9 +208,6 @@ impl Catalog for FilteredCatalog {
                 replace: Replace::Tree,
                 ..
             } => check.check_tree(*parent, name),
-            Op::Rename { from, to, .. } if is_entry_folder(&*self.inner, to.0)? => {
-                check.check_tree(from.0, &from.1)
-            }
             _ => Ok(()),
         })
     }

@@ -1,15 +1,12 @@
-//! Keeps excluded files at their paths when a device trashes or replaces their folder.
+//! Keeps excluded files at their paths when a device renames a folder over another one.
 //!
 //! The kernel expects the renamed folder itself under the new name, so the excluded files have to
-//! change folders instead. For example, trashing `trip` first moves `trip/.DS_Store` into a new
-//! *stand-in* folder, which then gets the name `trip` and is [marked](super::removed_folders) as
-//! removed. Undoing that moves the file back, and replaces the empty stand-in.
-//!
-//! The server may apply the steps one by one, so no step puts an excluded file into the trash.
+//! change folders instead. For example, `mv -T new trip` first moves `new/.DS_Store` into a
+//! *stand-in* folder, which then gets the name `new` and is [marked](super::removed_folders) as
+//! removed. The renamed folder takes over `trip/.DS_Store`.
 
 use super::name_check::NameCheck;
 use super::removed_folders::{mark_op, marked};
-use crate::names::trash_layout::is_entry_folder;
 use larder_core::{Error, Location, Name, Node, NodeContent, NodeId, NodeKind, Result, existing};
 use larder_store::catalog::{NewNode, Replace, Unlink, XattrMode};
 use larder_store::{Commit, DirEntry, Expect, Op};
@@ -27,11 +24,11 @@ pub(super) struct FolderMove<'a> {
     /// The names that `ops` have freed.
     vacated: HashSet<Location>,
     /// The folder whose hidden entries the moved folder takes over.
-    replaced: Option<(Location, NodeId)>,
+    replaced: (Location, NodeId),
 }
 
 impl<'a> FolderMove<'a> {
-    fn new(names: NameCheck<'a>, replaced: Option<(Location, NodeId)>) -> Self {
+    fn new(names: NameCheck<'a>, replaced: (Location, NodeId)) -> Self {
         Self {
             names,
             ops: Vec::new(),
@@ -61,24 +58,15 @@ impl<'a> FolderMove<'a> {
         let Some(source) = source.filter(|source| source.is_folder() && from != to) else {
             return Ok(None);
         };
-        let replaced = names.replaceable_folder(to, *replace)?;
-        if replaced.is_none() && !is_entry_folder(names.catalog, to.0)? {
+        let Some(target) = names.replaceable_folder(to, *replace)? else {
             return Ok(None);
-        }
+        };
 
-        let mut plan = Self::new(names, replaced.map(|target| (to.clone(), target)));
-        // Whatever is in a trash was visible when it was deleted.
-        if !is_entry_folder(plan.names.catalog, from.0)? {
-            plan.leave_hidden_entries(&source)?;
-        }
-
-        let mut replace = *replace;
-        if let Some(target) = replaced {
-            plan.take_over_entries(target, source.id)?;
-            plan.ops.push(mark_op(to.0, &to.1, None));
-            replace = Replace::Posix;
-        }
-        plan.rename(from.clone(), to.clone(), replace);
+        let mut plan = Self::new(names, (to.clone(), target));
+        plan.leave_hidden_entries(&source)?;
+        plan.take_over_entries(target, source.id)?;
+        plan.ops.push(mark_op(to.0, &to.1, None));
+        plan.rename(from.clone(), to.clone(), Replace::Posix);
 
         if let Some(&stand_in) = plan.stand_ins.get(&source.id) {
             let temporary = (from.0, temporary_name(stand_in)?);
@@ -106,7 +94,7 @@ impl<'a> FolderMove<'a> {
         let id = node.id;
         let temporary = (at.0, temporary_name(id)?);
         let (parent, name) = temporary.clone();
-        let mut plan = Self::new(names, Some((at.clone(), removed)));
+        let mut plan = Self::new(names, (at.clone(), removed));
         plan.ops.push(Op::Create { parent, name, node });
         for entry in plan.names.entries(removed) {
             plan.move_entry(removed, entry?, id)?;
@@ -121,14 +109,13 @@ impl<'a> FolderMove<'a> {
         commit.ops.splice(..1, self.ops);
 
         // To the caller, the name of a removed folder has looked free.
-        if let Some(((folder, replaced_name), id)) = self.replaced {
-            for expect in &mut commit.preconditions {
-                if let Expect::Name(parent, name, node) = expect
-                    && *parent == folder
-                    && *name == replaced_name
-                {
-                    node.get_or_insert(id);
-                }
+        let ((folder, replaced_name), id) = self.replaced;
+        for expect in &mut commit.preconditions {
+            if let Expect::Name(parent, name, node) = expect
+                && *parent == folder
+                && *name == replaced_name
+            {
+                node.get_or_insert(id);
             }
         }
     }

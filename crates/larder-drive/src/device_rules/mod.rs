@@ -8,7 +8,7 @@
 //! - `path` computes the path of a node, and `rule_changes` finds the names affected by a rule
 //!   change.
 //! - `anchors` lets rules follow moved items, and `stored_rules` stores the result on a server.
-//! - `removed_folders` and `folder_move` let a device remove, trash or replace a folder whose
+//! - `removed_folders` and `folder_move` let a device remove or replace a folder whose
 //!   excluded files have to stay on the server.
 //!
 //! See `docs/design/devices.md`.

@@ -55,7 +55,7 @@ pub(crate) struct RemovedFolders<'a> {
 
 impl RemovedFolders<'_> {
     /// Returns the removed folder that still has this name on the server.
-    fn find(&self, parent: NodeId, name: &Name) -> Result<Option<NodeId>> {
+    pub(crate) fn find(&self, parent: NodeId, name: &Name) -> Result<Option<NodeId>> {
         let Some(id) = marked(self.catalog, parent, name)? else {
             return Ok(None);
         };
@@ -75,6 +75,14 @@ impl RemovedFolders<'_> {
 
         // A file may have arrived since the caller found the folder empty.
         self.review(node)
+    }
+
+    /// Shows the removed folder `node` again.
+    pub(crate) fn show(&self, parent: NodeId, name: Name, node: NodeId) -> Result<()> {
+        self.store(mark_op(parent, &name, None))?;
+        self.subscribers
+            .notify(&[CatalogChange::Linked { parent, name, node }]);
+        Ok(())
     }
 
     /// Shows the removed folders in which `changes` have made something visible.
@@ -136,11 +144,8 @@ impl RemovedFolders<'_> {
             && self.find(folder.parent, &name)? == Some(node)
             && !self.catalog.list_local(node, None, 1)?.is_empty()
         {
-            let parent = folder.parent;
-            self.store(mark_op(parent, &name, None))?;
-            self.subscribers
-                .notify(&[CatalogChange::Linked { parent, name, node }]);
-            node = parent;
+            self.show(folder.parent, name, node)?;
+            node = folder.parent;
         }
         Ok(())
     }

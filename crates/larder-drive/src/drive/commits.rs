@@ -40,6 +40,8 @@ pub struct Commits {
     horizon: Horizon,
     /// Hidden folders left behind by failed copies and restores whose rollback also failed.
     pending_rollbacks: Arc<Mutex<Vec<NodeId>>>,
+    /// Held while an entry moves into or out of a desktop's trash, which takes many commits.
+    pub(crate) trash_lock: Arc<Mutex<()>>,
     /// Folders and the change tokens that they must still have. See [`Commits::if_unchanged`].
     expected_tokens: Option<(Vec<NodeId>, Vec<u64>)>,
 }
@@ -77,6 +79,7 @@ impl Commits {
             loss_observer: Arc::default(),
             horizon: Horizon::default(),
             pending_rollbacks: Arc::default(),
+            trash_lock: Arc::default(),
             expected_tokens: None,
         }
     }

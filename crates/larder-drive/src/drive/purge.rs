@@ -7,7 +7,7 @@
 use super::holds::HistoryHolds;
 use super::shared_time::SharedTime;
 use crate::{Clock, Commits};
-use larder_core::{HOUR_NS, Result, Timestamp};
+use larder_core::{DAY_NS, HOUR_NS, Result, Timestamp};
 use larder_store::catalog::RawTable;
 use larder_store::catalog::record_keys::settings::PURGED_BEFORE;
 use larder_store::{Catalog, Commit, Durability, Op};
@@ -18,6 +18,8 @@ use std::time::Duration;
 /// Maximum number of nodes and versions to purge per commit. Bounds how long other commits are
 /// blocked.
 const PURGE_BATCH_SIZE: usize = 1000;
+/// The shortest retention period, so that Undo in a file manager works in every project.
+const MIN_HISTORY_NS: i64 = DAY_NS;
 
 /// The result of a purge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -212,9 +214,9 @@ impl Retention {
         self.known_time.known_time()
     }
 
-    /// Returns how long replaced and deleted versions are kept, in nanoseconds.
+    /// Returns how long replaced and deleted versions are kept, in nanoseconds: at least a day.
     pub fn history_ns(&self) -> i64 {
-        self.history_ns.load(Ordering::Relaxed)
+        self.history_ns.load(Ordering::Relaxed).max(MIN_HISTORY_NS)
     }
 
     /// Sets the retention period for replaced and deleted versions, in nanoseconds.

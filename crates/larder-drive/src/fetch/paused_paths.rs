@@ -23,7 +23,7 @@ pub enum Pause {
     MovedAside(Location),
     /// The file was paused, and a save has replaced it with this other file.
     ReplacedBy(NodeId),
-    /// The node was moved to the trash, which holds only the uploads of its large new files.
+    /// An older build has held this upload in its trash. It is read as [`Pause::Requested`].
     Trashed,
 }
 
@@ -43,8 +43,15 @@ impl PausedPaths {
         let Some(bytes) = record else {
             return Ok(Self::default());
         };
-        postcard::from_bytes(&bytes)
-            .map_err(|e| Error::corrupt("unreadable list of paused files").with_source(e))
+        let mut paths: Self = postcard::from_bytes(&bytes)
+            .map_err(|e| Error::corrupt("unreadable list of paused files").with_source(e))?;
+
+        for pause in paths.0.values_mut() {
+            if *pause == Pause::Trashed {
+                *pause = Pause::Requested;
+            }
+        }
+        Ok(paths)
     }
 
     /// Returns the operation that stores the record.
@@ -68,10 +75,10 @@ impl PausedPaths {
     /// Returns true if the user has paused the node `id`, or a folder above it.
     pub fn covers(&self, catalog: &dyn Catalog, id: NodeId) -> Result<bool> {
         let found = self.find(id, |id| existing(catalog.node(id)))?;
-        Ok(found.is_some_and(|(_, pause)| *pause != Pause::Trashed))
+        Ok(found.is_some())
     }
 
-    /// Returns the nearest pause at or above the node `id`. [`Pause::Trashed`] counts last.
+    /// Returns the nearest pause at or above the node `id`.
     pub fn find(
         &self,
         mut id: NodeId,
@@ -81,19 +88,16 @@ impl PausedPaths {
             return Ok(None);
         }
 
-        let mut trashed = None;
         for _ in 0..=name::MAX_PATH_DEPTH {
-            match self.0.get(&id) {
-                Some(pause @ Pause::Trashed) => trashed = Some((id, pause)),
-                Some(pause) => return Ok(Some((id, pause))),
-                None => {}
+            if let Some(pause) = self.0.get(&id) {
+                return Ok(Some((id, pause)));
             }
             match find_node(id)? {
                 Some(node) if id != NodeId::ROOT => id = node.parent,
                 _ => break,
             }
         }
-        Ok(trashed)
+        Ok(None)
     }
 
     /// Ends the pause of a node, and of the files that it has replaced.

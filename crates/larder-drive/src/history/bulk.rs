@@ -27,14 +27,7 @@ impl History<'_> {
     pub fn undelete_many(&self, actor: &Actor, deletions: Vec<Deleted>) -> Result<BulkRestore> {
         let mut result = BulkRestore::default();
         let mut by_path = BTreeMap::new();
-        let mut trashed = Vec::new();
         for deletion in deletions {
-            // An entry of a desktop's trash returns to another folder, and is restored separately.
-            if let Some(path) = self.trashed_from(&deletion)? {
-                trashed.push((path, deletion));
-                continue;
-            }
-
             let Some(folder) = existing(self.tree.path_of(deletion.parent))? else {
                 let message = format!(
                     "the folder of {} was also deleted: restore it first",
@@ -79,15 +72,6 @@ impl History<'_> {
                     Some((path, _)) => result.problems.add(path, error)?,
                     None => return Err(error),
                 },
-            }
-        }
-
-        // Restore folders before the files that were trashed from them.
-        trashed.sort_by_key(|(path, _)| path.names().len());
-        for (path, deletion) in trashed {
-            match self.undelete(actor, &deletion, None) {
-                Ok(restored) => result.paths.push(restored.path),
-                Err(error) => result.problems.add(path, error)?,
             }
         }
 

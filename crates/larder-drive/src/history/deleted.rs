@@ -31,8 +31,7 @@ pub struct DeletedPage {
 impl History<'_> {
     /// Returns up to `limit` restorable deleted entries in the folder at `path`, starting after
     /// `after`. If no folder has that path now, uses the last folder that had it. Entries deleted
-    /// together with a folder are listed under that folder. The last page also has everything that
-    /// went from the folder to a desktop's trash.
+    /// together with a folder are listed under that folder.
     ///
     /// # Errors
     /// `NotFound`, `NotADirectory`.
@@ -42,11 +41,7 @@ impl History<'_> {
         after: Option<&Deleted>,
         limit: usize,
     ) -> Result<DeletedPage> {
-        let mut page = self.deleted_in_folder(self.newest_folder(path)?, after, limit)?;
-        if page.next.is_none() {
-            page.entries.extend(self.trashed_in(path)?);
-        }
-        Ok(page)
+        self.deleted_in_folder(self.newest_folder(path)?, after, limit)
     }
 
     /// Like [`History::deleted_in`], by folder id. The folder itself may be deleted.
@@ -184,14 +179,6 @@ impl History<'_> {
     /// still exists; `Unsupported` for a file that still has another name; `Locked` while a reader
     /// that started before the deletion may still be using it.
     pub fn purge_deleted(&self, actor: &Actor, deletion: &Deleted) -> Result<()> {
-        // An entry of a desktop's trash is still in the tree, so it has to be deleted first.
-        if self.is_trashed(deletion)? {
-            return match self.delete_trashed(actor, deletion)? {
-                Some(deleted) => self.purge_deleted(actor, &deleted),
-                None => Ok(()),
-            };
-        }
-
         let node = self
             .still_deleted(deletion)?
             .ok_or_else(|| Error::not_found(format!("{} is no longer deleted", deletion.name)))?;
@@ -369,10 +356,6 @@ impl History<'_> {
         path: &DrivePath,
         after: Option<&Deleted>,
     ) -> Result<(usize, Option<Deleted>)> {
-        if after.is_none() {
-            self.empty_trashes(actor, path)?;
-        }
-
         retry_on_conflict(is_concurrent_change, || {
             let deletions = self.catalog().all_deleted(after, PAGE_SIZE)?;
             let mut saves = Saves::new(*self);
@@ -405,9 +388,6 @@ impl History<'_> {
     fn was_in(&self, path: &DrivePath, deletion: &Deleted) -> Result<bool> {
         if path.is_root() {
             return Ok(true);
-        }
-        if let Some(origin) = self.trashed_from(deletion)? {
-            return Ok(path.contains(&origin));
         }
         match existing(self.tree.path_of(deletion.parent))? {
             Some(folder) => Ok(path.contains(&folder.join(deletion.name.clone()))),

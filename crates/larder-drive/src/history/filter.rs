@@ -111,32 +111,6 @@ impl<'a> DeletionSearch<'a> {
         }
     }
 
-    /// Calls `visit` for each matching entry of a desktop's trash.
-    fn for_each_trashed(
-        &mut self,
-        mut visit: impl FnMut(DeletionMatch) -> Result<()>,
-    ) -> Result<()> {
-        let Self {
-            history, filter, ..
-        } = *self;
-        history.for_each_trashed(|entry| {
-            let at = entry.deletion.at;
-            let author = self.author(at)?;
-            let path = history.original_path(&entry.deletion)?;
-            if filter.matches_time(at)
-                && filter.matches_author(&author)
-                && filter.matches_path(&path)
-            {
-                visit(DeletionMatch {
-                    entry,
-                    path,
-                    author,
-                })?;
-            }
-            Ok(())
-        })
-    }
-
     fn check_match(&mut self, deletion: Deleted) -> Result<Option<DeletionMatch>> {
         if !self.filter.matches_time(deletion.at) {
             return Ok(None);
@@ -148,10 +122,7 @@ impl<'a> DeletionSearch<'a> {
         let Some(folder) = self.path_of(deletion.parent)? else {
             return Ok(None);
         };
-        let deleted_path = match self.history.trashed_from(&deletion)? {
-            Some(path) => path,
-            None => folder.join(deletion.name.clone()),
-        };
+        let deleted_path = folder.join(deletion.name.clone());
         if !self.filter.matches_path(&deleted_path) {
             return Ok(None);
         }
@@ -202,8 +173,7 @@ impl<'a> DeletionSearch<'a> {
 
 impl History<'_> {
     /// Returns the newest `limit` deletions that match `filter`, newest first. Pass `before` to
-    /// continue from an earlier page. Each call scans all deletions of the project, and the entries
-    /// of its desktop trashes.
+    /// continue from an earlier page. Each call scans all deletions of the project.
     ///
     /// # Errors
     /// `Unsupported` on a device; catalog errors.
@@ -218,7 +188,7 @@ impl History<'_> {
             found.sort_unstable_by_key(|found| std::cmp::Reverse(found.sort_key()));
             found.truncate(limit);
         };
-        let mut add = |found: DeletionMatch| -> Result<()> {
+        let add = |found: DeletionMatch| -> Result<()> {
             if before.is_none_or(|before| found.sort_key() < before) {
                 newest.push(found);
                 // Trim now and then, to bound memory without sorting after every match.
@@ -229,9 +199,7 @@ impl History<'_> {
             Ok(())
         };
 
-        let mut search = DeletionSearch::new(*self, filter);
-        search.for_each(&mut add)?;
-        search.for_each_trashed(add)?;
+        DeletionSearch::new(*self, filter).for_each(add)?;
         keep_newest(&mut newest);
         Ok(newest)
     }

@@ -32,7 +32,6 @@ mod rollback;
 mod saves;
 mod splits;
 mod states;
-mod trashed;
 mod tree;
 mod undo;
 mod view;
@@ -47,7 +46,6 @@ pub use saves::is_temporary_name;
 pub use states::RestorePoint;
 pub use undo::{UndoAction, UndoReport, UndoneChange};
 
-use crate::desktop_trash::is_in_trash;
 use crate::{Actor, Commits, Drive, Retention, Tree, retry_on_conflict};
 use larder_core::{DrivePath, Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, stop};
 use larder_store::catalog::{OldVersion, PAGE_SIZE, versions};
@@ -159,13 +157,13 @@ impl<'a> History<'a> {
             .map(StateWindow::into_versions)
     }
 
-    /// Returns the current path of the node in `state`, if it differs from `path` and is not in a
-    /// trash. Paths can be long, so callers that build lists should cap their total size.
+    /// Returns the current path of the node in `state`, if it differs from `path`. Paths can be
+    /// long, so callers that build lists should cap their total size.
     pub fn moved_to(&self, state: &VersionEntry, path: &DrivePath) -> Option<DrivePath> {
         self.tree
             .path_of(state.node.id)
             .ok()
-            .filter(|current| current != path && !is_in_trash(current))
+            .filter(|current| current != path)
     }
 
     /// Permanently deletes the content that `path` had until `until`. This covers all consecutive

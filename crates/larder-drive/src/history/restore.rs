@@ -59,7 +59,7 @@ impl History<'_> {
     /// [`Restored::problems`]. Newer paths are kept, and a node that has moved elsewhere stays
     /// there and is copied. Rolling back more than 100,000 changes in an existing folder takes
     /// several commits. If `to` is given, the state at that time is copied there instead, without
-    /// duplicating any content. An entry of a desktop's trash comes back with its newer paths.
+    /// duplicating any content.
     ///
     /// A file's state is written into the file that currently has the path, unless that is a
     /// different file with other hard links. Set-id bits and capabilities are cleared (see
@@ -85,12 +85,6 @@ impl History<'_> {
             return self.previous_result(to.unwrap_or(path).clone());
         }
 
-        if point == RestorePoint::Latest
-            && let Some(trashed) = self.last_trashed_from(path)?
-        {
-            return self.undelete(actor, &trashed, Some(to.unwrap_or(path)));
-        }
-
         self.commits.retry_rollbacks();
         let _pin = self.commits.pin_snapshot();
         let op_id = actor.op_id;
@@ -102,7 +96,6 @@ impl History<'_> {
             && path.is_root()
             && to.is_none()
         {
-            tree.from_trash = self.delete_returning_entries(actor, path, time)?;
             let root = FolderPair {
                 path: path.clone(),
                 past: NodeId::ROOT,
@@ -131,18 +124,6 @@ impl History<'_> {
             to,
         };
         let target = self.target(path, to)?;
-        if to.is_none() {
-            match point {
-                RestorePoint::At(time) => {
-                    tree.from_trash = self.delete_returning_entries(actor, path, time)?;
-                }
-                RestorePoint::Version(_) if !state.node.is_folder() => {
-                    tree.from_trash = self.delete_returning_entries(actor, path, state.since)?;
-                }
-                _ => {}
-            }
-        }
-
         let id = match self.tree.lookup(target.0, &target.1) {
             Ok(occupant) => self.restore_to_occupied(&mut tree, &request, target, &occupant)?,
             Err(_) => self.restore_to_vacant(&mut tree, &request, target)?,
@@ -233,27 +214,7 @@ impl History<'_> {
                 .map(|folder| folder.join(deletion.name.clone())),
         };
         if self.is_already_done(actor)? {
-            // An entry of a desktop's trash was moved away from `path`, which is in the trash, so
-            // look up where its node is now.
-            let restored_path = match path {
-                Ok(path) if self.tree.resolve(&path).is_ok() => path,
-                _ => self.tree.path_of(deletion.node)?,
-            };
-            return self.previous_result(restored_path);
-        }
-
-        if self.is_trashed(deletion)? {
-            let path = self.restore_trashed(actor, deletion, to)?;
-            let outcome = Outcome {
-                recreated: 1,
-                ..Outcome::default()
-            };
-            return self.result(deletion.node, path, outcome);
-        }
-
-        if to.is_none() && self.trashed_from(deletion)?.is_some() {
-            // The trash was emptied. The node belongs where it was before it was trashed.
-            return self.undelete(actor, deletion, Some(&self.return_path(deletion)?));
+            return self.previous_result(path?);
         }
 
         self.commits.retry_rollbacks();
@@ -507,7 +468,7 @@ impl History<'_> {
 
         let (time, origin) = match point {
             RestorePoint::At(time) if to.is_some() => (time, Origin::Copy),
-            RestorePoint::At(time) if is_deleted => (time, tree.undeleted_origin(folder.id)),
+            RestorePoint::At(time) if is_deleted => (time, Origin::Undeleted),
             RestorePoint::At(time) => (time, Origin::Recreated),
             _ => match self.moved_to(state, path) {
                 Some(new_path) => {

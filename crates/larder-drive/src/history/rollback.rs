@@ -16,7 +16,7 @@ use std::collections::HashSet;
 /// Where the folder that receives a past folder's entries comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// The folder is in the tree, or comes back from a desktop's trash. It keeps its newer entries.
+    /// The folder is in the tree. It keeps its newer entries.
     Existing,
     /// The folder comes back from the history with the entries that it had when it was deleted.
     /// Newer entries stay deleted.
@@ -64,18 +64,6 @@ impl TreeRestore<'_> {
             rollback.compare_folder(&folder)?;
         }
         Ok(())
-    }
-
-    /// Returns the origin of a `folder` that this restore undeletes.
-    ///
-    /// A trash entry keeps its newer files. A device that has not heard of the restore can still
-    /// take the entry out of its trash, and must get all of it.
-    pub(super) fn undeleted_origin(&self, folder: NodeId) -> Origin {
-        if self.from_trash.contains(&folder) {
-            Origin::Existing
-        } else {
-            Origin::Undeleted
-        }
     }
 
     /// Removes the file `at` if it is a journal, because SQLite would apply that journal to the
@@ -321,7 +309,7 @@ impl Rollback<'_, '_> {
             let path = folder.path.join(at.1.clone());
             let (target, origin) = if is_deleted {
                 self.restore.undelete(&state, at)?;
-                (state.id, self.restore.undeleted_origin(state.id))
+                (state.id, Origin::Undeleted)
             } else {
                 let id = catalog.new_id()?;
                 self.restore.copy(&state, id, at)?;

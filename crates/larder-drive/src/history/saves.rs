@@ -5,7 +5,6 @@
 //! [records](saves) each save. Only for history from before those records is the answer inferred.
 
 use super::VersionEntry;
-use crate::desktop_trash::INFO_SUFFIX;
 use crate::{History, is_in_tree};
 use larder_core::{Location, Name, Node, NodeId, Result, Timestamp, existing, stop};
 use larder_store::catalog::{Arrival, Deleted, FormerName};
@@ -325,7 +324,7 @@ impl History<'_> {
 /// records of a desktop's trash.
 pub fn is_temporary_name(name: &Name) -> bool {
     const PREFIXES: [&[u8]; 4] = [b".#", b"~$", b".~lock.", b".goutputstream-"];
-    const SUFFIXES: [&[u8]; 4] = [b"~", b".tmp", b".kate-swp", INFO_SUFFIX];
+    const SUFFIXES: [&[u8]; 4] = [b"~", b".tmp", b".kate-swp", b".trashinfo"];
 
     match name.as_bytes().to_ascii_lowercase().as_slice() {
         // Vim's swap files, the file with which Vim probes a folder, and Emacs's autosave files.

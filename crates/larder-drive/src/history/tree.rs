@@ -7,7 +7,6 @@ use crate::{Actor, History};
 use larder_core::{Error, Location, MINUTE_NS, Node, NodeId, OpId, Result, Timestamp, existing};
 use larder_store::Op;
 use larder_store::catalog::{Deleted, NewNode, PAGE_SIZE, XattrMode, paginate, splits};
-use std::collections::HashSet;
 
 /// Deletions at most this many nanoseconds apart count as one operation. `rm -r` deletes children
 /// first, and a busy disk may slow it down. Restoring too much does less harm than restoring too
@@ -110,8 +109,6 @@ pub(super) struct TreeRestore<'a> {
     pub(super) outcome: Outcome,
     /// False if the files go to another path, where no document is offered to them.
     pub(super) is_in_place: bool,
-    /// The nodes that were entries of a desktop's trash when the restore began.
-    pub(super) from_trash: HashSet<NodeId>,
 }
 
 impl<'a> TreeRestore<'a> {
@@ -123,7 +120,6 @@ impl<'a> TreeRestore<'a> {
             links: Vec::new(),
             outcome: Outcome::default(),
             is_in_place: true,
-            from_trash: HashSet::new(),
         }
     }
 

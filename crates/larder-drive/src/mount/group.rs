@@ -8,10 +8,10 @@
 
 use super::id_blocks::{BLOCK_BITS, rebase, store_setting};
 use crate::Drive;
-use larder_core::{Error, NodeId, ProjectNumber, Result};
+use larder_core::{NodeId, ProjectNumber};
 use larder_store::catalog::RawTable;
-use larder_store::catalog::record_keys::settings::{GROUP_INODE_BLOCKS, TRASH_NUMBER};
-use parking_lot::{Mutex, RwLock};
+use larder_store::catalog::record_keys::settings::GROUP_INODE_BLOCKS;
+use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
@@ -28,7 +28,6 @@ pub(super) struct GroupBlocks {
     /// The drive in whose catalog the mapping is stored.
     drive: Weak<Drive>,
     map: RwLock<BlockMap>,
-    device_number_lock: Mutex<()>,
 }
 
 #[derive(Default)]
@@ -82,7 +81,6 @@ impl GroupBlocks {
         Self {
             drive: Arc::downgrade(drive),
             map: RwLock::new(map),
-            device_number_lock: Mutex::default(),
         }
     }
 
@@ -116,24 +114,6 @@ impl GroupBlocks {
         // This runs under the lock, so that an older, shorter list cannot overwrite this one.
         on_add(&map);
         rebase(number, id.0)
-    }
-
-    /// Returns a random number that identifies this machine, creating it on first use.
-    pub(super) fn device_number(&self) -> Result<u64> {
-        let Some(drive) = self.drive.upgrade() else {
-            return Err(Error::unavailable("the drive is closed"));
-        };
-        // The lock keeps two callers from storing different numbers.
-        let _guard = self.device_number_lock.lock();
-        let stored = drive.catalog().record(RawTable::Settings, TRASH_NUMBER)?;
-        if let Some(bytes) = stored.and_then(|bytes| bytes.try_into().ok()) {
-            return Ok(u64::from_be_bytes(bytes));
-        }
-
-        let mut bytes = [0; 8];
-        (drive.random_source())(&mut bytes);
-        store_setting(&self.drive, TRASH_NUMBER, bytes.to_vec())?;
-        Ok(u64::from_be_bytes(bytes))
     }
 
     /// Returns the node with this inode number, or `None` if the number was never assigned.

@@ -3,7 +3,7 @@
 use super::working_file::{BlockedWrite, WorkingFile};
 use super::{FileOffset, Mount};
 use crate::backpressure::{Admission, SpaceRequest};
-use crate::{Drive, desktop_trash, is_in_tree};
+use crate::{Drive, is_in_tree};
 use larder_core::{DrivePath, Node, NodeId, Result, Timestamp, existing};
 use larder_store::Op;
 use larder_store::catalog::RawTable;
@@ -88,13 +88,11 @@ impl Mount {
 
 impl Drive {
     /// Returns the files that lack a write because the device's disk was full, newest first. A file
-    /// is listed until it is changed, touched, trashed or deleted.
+    /// is listed until it is changed, touched or deleted.
     pub fn incomplete_files(&self) -> Result<Vec<DrivePath>> {
         let files = read_list(self)?;
         let paths = files.iter().filter_map(|file| self.path_of(file.id).ok());
-        Ok(paths
-            .filter(|path| !desktop_trash::is_in_trash(path))
-            .collect())
+        Ok(paths.collect())
     }
 }
 

@@ -11,7 +11,7 @@
 use super::group::GroupBlocks;
 use super::id_blocks::IdBlocks;
 use super::working_file::WorkingFile;
-use larder_core::{FIRST_TIME_BASED_ID, Node, NodeId, ProjectNumber};
+use larder_core::{FIRST_TIME_BASED_ID, Node, NodeId, ProjectNumber, RANGE_BITS};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
@@ -22,6 +22,8 @@ use std::sync::{Arc, Weak};
 /// server creates 4 billion nodes before its first restart. The first 16 million numbers in the
 /// range fit in 32 bits.
 const REPLACEMENT_RANGE: Range<u64> = 0xFF00_0000..FIRST_TIME_BASED_ID;
+/// The bits that are set in the inode numbers of an auxiliary mount.
+const AUXILIARY_BITS: u64 = u64::MAX << RANGE_BITS;
 /// Maximum number of renumbered nodes, at about 200 bytes each. Beyond this, the oldest revert to
 /// their original numbers, and the kernel has to look them up again.
 const MAX_RENUMBERED: usize = 65_536;
@@ -29,6 +31,13 @@ const MAX_RENUMBERED: usize = 65_536;
 /// The number of a file in a kernel mount: st_ino, and the node id of FUSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Inode(pub u64);
+
+impl Inode {
+    /// Returns true for an inode of a [`Drive::auxiliary_mount`](crate::Drive::auxiliary_mount).
+    pub fn is_auxiliary(self) -> bool {
+        self.0 >= AUXILIARY_BITS
+    }
+}
 
 /// What an [`Inode`] refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +56,8 @@ pub(super) enum Numbering {
     Alone(IdBlocks),
     /// The drive is one of the projects in a kernel mount.
     InGroup(Arc<GroupBlocks>, ProjectNumber),
+    /// The drive is in memory, and shares the kernel mount of a single other drive.
+    Auxiliary,
 }
 
 impl Default for Numbering {
@@ -59,6 +70,7 @@ impl Numbering {
     fn number(&self, id: NodeId) -> u64 {
         match self {
             Self::Alone(blocks) => blocks.number(id),
+            Self::Auxiliary => id.0 | AUXILIARY_BITS,
             Self::InGroup(blocks, project) => blocks.number(*project, id),
         }
     }
@@ -66,6 +78,7 @@ impl Numbering {
     fn id(&self, number: u64) -> NodeId {
         match self {
             Self::Alone(blocks) => blocks.id(number),
+            Self::Auxiliary => NodeId(number & !AUXILIARY_BITS),
             Self::InGroup(blocks, project) => match blocks.find(number) {
                 Some((found, id)) if found == *project => id,
                 // No node has the id 0.
@@ -79,6 +92,7 @@ impl Numbering {
         let number = REPLACEMENT_RANGE.start + serial;
         match self {
             Self::Alone(_) => Inode(number),
+            Self::Auxiliary => Inode(number | AUXILIARY_BITS),
             Self::InGroup(blocks, project) => {
                 Inode(blocks.temporary_number(*project, NodeId(number)))
             }
@@ -88,7 +102,7 @@ impl Numbering {
     fn is_replacement(&self, inode: Inode) -> bool {
         match self {
             Self::Alone(_) => REPLACEMENT_RANGE.contains(&inode.0),
-            Self::InGroup(..) => REPLACEMENT_RANGE.contains(&self.id(inode.0).0),
+            Self::InGroup(..) | Self::Auxiliary => REPLACEMENT_RANGE.contains(&self.id(inode.0).0),
         }
     }
 }

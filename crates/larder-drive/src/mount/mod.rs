@@ -46,6 +46,7 @@ mod space;
 mod staging;
 mod stream;
 mod table;
+mod trash;
 mod worker;
 mod working_file;
 
@@ -249,6 +250,12 @@ impl Drive {
         self.mount_with(numbering, MemoryBudget::new(MAX_MEMORY_BYTES))
     }
 
+    /// Like [`Drive::mount`], for a drive in memory that shares the kernel mount of a single other
+    /// drive. See [`Inode::is_auxiliary`].
+    pub fn auxiliary_mount(self: &Arc<Self>) -> Mount {
+        self.mount_with(Numbering::Auxiliary, MemoryBudget::new(MAX_MEMORY_BYTES))
+    }
+
     fn mount_with(self: &Arc<Self>, numbering: Numbering, budget: MemoryBudget) -> Mount {
         let (worker, queue) = Queue::start(WorkingFile::chunk_on_worker);
         let table = Arc::new(OpenFileTable::new(Inodes::new(numbering)));
@@ -342,15 +349,6 @@ impl MountGroup {
     pub fn mount(&self, project: ProjectNumber, drive: &Arc<Drive>) -> Mount {
         let numbering = Numbering::InGroup(self.blocks.clone(), project);
         drive.mount_with(numbering, self.budget.clone())
-    }
-
-    /// Returns the name of the trash that the local user `uid` has in the root of each project. The
-    /// name stays the same in later mounts, and differs between machines.
-    ///
-    /// # Errors
-    /// Catalog errors.
-    pub fn trash_name(&self, uid: u32) -> Result<larder_core::Name> {
-        crate::desktop_trash::device_trash_name(self.blocks.device_number()?, uid)
     }
 
     /// Returns the project that `inode` belongs to, or `None` if the number was never assigned.

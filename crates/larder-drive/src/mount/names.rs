@@ -3,7 +3,7 @@
 use super::live_attrs::UnlinkedXattrs;
 use super::{MakeKind, Mount, NewMode, RenameFlags};
 use crate::drive::tree::is_concurrent_change;
-use crate::{Actor, acl, desktop_trash, retry_on_conflict};
+use crate::{Actor, acl, retry_on_conflict};
 use larder_core::{
     Error, ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind, Result, existing,
 };
@@ -230,7 +230,7 @@ impl Mount {
     }
 
     /// Cleans up the unsaved-file bookkeeping of a node that just lost a name.
-    fn after_unlink(&self, id: NodeId) {
+    pub(super) fn after_unlink(&self, id: NodeId) {
         self.table.drop_saved(id);
         let is_gone = || match self.drive.catalog().node(id) {
             Ok(node) => node.nlink == 0,
@@ -246,7 +246,7 @@ impl Mount {
 
     /// Commits `ops`, which remove a name of `removed`. If that is the last name of an open file,
     /// the file lives on until its last handle is closed.
-    fn commit_removal(
+    pub(super) fn commit_removal(
         &self,
         actor: &Actor,
         removed: Option<&Node>,
@@ -287,8 +287,6 @@ impl Mount {
         to: Location,
         flags: RenameFlags,
     ) -> Result<Renamed> {
-        desktop_trash::record_origin(&self.drive, actor, &from, to.0)?;
-
         let renamed = retry_on_conflict(is_concurrent_change, || {
             self.try_rename(actor, from.clone(), to.clone(), flags)
         })?;

@@ -15,13 +15,12 @@ mod clutter;
 mod folding;
 mod memory;
 mod sorted;
-pub(crate) mod trash_layout;
+mod trash_names;
 
 pub use clutter::is_clutter;
 pub(crate) use folding::folded;
-pub use larder_store::catalog::is_trash_name;
-pub(crate) use larder_store::catalog::is_uid;
 pub(crate) use memory::SearchMemory;
+pub use trash_names::is_trash_name;
 
 use crate::events::changes_after;
 use larder_core::{Error, ErrorKind, Location, Result, stop};

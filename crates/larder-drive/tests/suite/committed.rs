@@ -40,11 +40,7 @@ fn fixture() -> Fixture {
         clock: clock.clone(),
         random,
     };
-    let settings = DriveSettings {
-        history_ns: 100 * SECOND,
-        ..DriveSettings::default()
-    };
-    let drive = Drive::open(deps, settings).expect("drive opens");
+    let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
     Fixture {
         drive,
         chunks,
@@ -93,7 +89,7 @@ impl Fixture {
     fn sweep(&self) {
         self.drive
             .retention()
-            .purge_history()
+            .purge_history_older_than(100 * SECOND)
             .expect("the history is purged");
         let mut live = std::collections::HashSet::new();
         self.catalog

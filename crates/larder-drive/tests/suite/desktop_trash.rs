@@ -1,244 +1,211 @@
-//! Tests that files in a desktop's trash count as deleted.
+//! Tests the desktop's trash on a server's own mount, and trash folders in a project.
 
 use crate::selective_sync::{Fixture, assert_rejected, fixture, name};
 use larder_core::{
-    DAY_NS, DrivePath, ErrorKind, Location, NodeId, NodeTimes, SECOND_NS, Timestamp,
+    DAY_NS, DrivePath, ErrorKind, HOUR_NS, Location, NodeId, Result, SECOND_NS, Timestamp,
 };
+use larder_drive::desktop_trash::{self, Trash, TrashItem};
 use larder_drive::{
-    ChangeFilter, ListStart, RenameFlags, RestorePoint, SortBy, SortOrder, desktop_trash,
+    Actor, ChangeFilter, ListStart, MakeKind, OpenFlags, RestorePoint, SortBy, SortOrder,
 };
-use larder_store::catalog::{Deleted, Replace};
+use larder_store::catalog::{Deleted, XattrMode};
 use larder_store::{Durability, Op};
 use std::collections::BTreeMap;
 
-/// A time at which [`with_trashed_album`] had not trashed the album yet.
-const BEFORE_TRASHING: RestorePoint = RestorePoint::At(Timestamp(SECOND_NS));
+const TREE: [&str; 4] = ["docs/", "docs/album/", "docs/album/a", "other"];
+const WRITE: OpenFlags = OpenFlags {
+    read: false,
+    write: true,
+    truncate: false,
+};
 
-/// Returns a drive in which the folder `album` in `docs` was moved to the trash as `x`.
-fn with_trashed_album() -> Fixture {
-    let f = fixture(
-        "",
-        &[
-            ".Trash-7/",
-            ".Trash-7/info/",
-            ".Trash-7/info/x.trashinfo",
-            ".Trash-7/files/",
-            "docs/",
-            "docs/album/",
-            "docs/album/a",
-            "other",
-        ],
-    );
-    trash(&f, (f.id("docs"), name("album")), "x");
-    f
+fn location(f: &Fixture, path: &str) -> Location {
+    let (folder, last) = path.rsplit_once('/').unwrap_or(("/", path));
+    (f.id(folder), name(last))
 }
 
-/// Lets two seconds pass, then moves a node to the trash under the name `entry`.
-fn trash(f: &Fixture, from: Location, entry: &str) {
+fn trash(f: &Fixture, path: &str) -> Result<TrashItem> {
     f.unfiltered.clock().advance(2 * SECOND_NS);
-
-    let to = (f.id(".Trash-7/files"), name(entry));
-    let mount = f.unfiltered.mount();
-    mount
-        .rename(&f.actor, from, to, RenameFlags::NoReplace)
-        .expect("it is trashed");
+    f.unfiltered.mount().trash(&f.actor, location(f, path))
 }
 
-fn deleted(f: &Fixture) -> BTreeMap<String, Deleted> {
-    let found = f
-        .unfiltered
-        .history()
-        .newest_deleted(&ChangeFilter::default(), None, 9)
-        .expect("it is listed");
-    found
+fn restore(f: &Fixture, entry: &TrashItem) -> Result<()> {
+    let to = entry.location.clone();
+    let mount = f.unfiltered.mount();
+    mount.restore_trashed(&f.actor, entry, to, false, &mut Vec::new())
+}
+
+/// Returns the paths to which the entries of the trash return.
+fn trashed(f: &Fixture) -> Result<Vec<String>> {
+    let trash = Trash::of(&f.unfiltered);
+    trash.prune()?;
+    let path = |entry| Ok(trash.return_path(&entry)?.to_string());
+    trash.entries(0)?.into_iter().map(path).collect()
+}
+
+fn deleted(f: &Fixture) -> Result<BTreeMap<String, Deleted>> {
+    let history = f.unfiltered.history();
+    let found = history.newest_deleted(&ChangeFilter::default(), None, 9)?;
+    Ok(found
         .into_iter()
         .map(|found| (found.path.to_string(), found.entry.deletion))
-        .collect()
+        .collect())
 }
 
 #[test]
-fn an_entry_returns_to_its_folder_or_else_to_the_root() {
-    for (renames_folder, restored) in [(false, "/docs/album"), (true, "/album")] {
-        let f = with_trashed_album();
-        if renames_folder {
-            let [from, to] = ["docs", "papers"].map(|text| (NodeId::ROOT, name(text)));
-            f.unfiltered
-                .rename(&f.actor, from, to)
-                .expect("it is renamed");
-        }
+fn a_trashed_folder_is_deleted_and_returns_with_its_nodes() -> Result<()> {
+    let f = fixture("", &TREE);
+    let (file, mount) = (f.id("docs/album/a"), f.unfiltered.mount());
+    mount.link(&f.actor, file, f.id("docs"), name("link"))?;
+    let ids = || ["docs", "docs/album/a", "docs/link"].map(|path| f.id(path));
+    let before = ids();
 
-        let entry = deleted(&f)["/docs/album"].clone();
-        let result = f
-            .unfiltered
-            .history()
-            .undelete_many(&f.actor, vec![entry])
-            .expect("it is restored");
-        assert_eq!(result.paths[0].to_string(), restored);
-        let paths = f.paths(&f.unfiltered);
-        assert!(paths.contains(&format!("{restored}/a")), "{paths:?}");
-        assert!(deleted(&f).is_empty() && !paths.iter().any(|path| path.ends_with(".trashinfo")));
-    }
+    let entry = trash(&f, "docs")?;
+    assert_eq!(f.paths(&f.unfiltered), ["/other"]);
+    assert_eq!(Vec::from_iter(deleted(&f)?.into_keys()), ["/docs"]);
+    assert_eq!(trashed(&f)?, ["/docs"]);
+    assert_eq!(Trash::of(&f.unfiltered).entries(1000)?, []);
+
+    restore(&f, &entry)?;
+    assert_eq!(ids(), before);
+    assert!(deleted(&f)?.is_empty() && Trash::of(&f.unfiltered).is_empty());
+    Ok(())
 }
 
 #[test]
-fn restoring_replaces_nothing_and_purging_removes_the_entry() {
-    let f = with_trashed_album();
-    f.put(&f.unfiltered, f.id("docs"), name("album"), b"x")
-        .expect("it is stored");
-    let entry = &deleted(&f)["/docs/album"];
-    let history = f.unfiltered.history();
-    assert_rejected(ErrorKind::Exists, history.undelete(&f.actor, entry, None));
+fn an_open_file_is_trashed_with_what_was_written() -> Result<()> {
+    let f = fixture("", &[]);
+    let mount = f.unfiltered.mount();
+    let actor = Actor::for_mount(mount.number(), 0, 0);
+    let (_, handle) = mount.create(&actor, location(&f, "new"), 0o644, WRITE)?;
+    mount.write(handle, 0, b"text")?;
+    let entry = mount.trash(&actor, location(&f, "new"))?;
+    mount.release(handle)?;
 
-    history
-        .purge_deleted(&f.actor, entry)
-        .expect("it is purged");
-    assert!(deleted(&f).is_empty());
-    let paths = f.paths(&f.unfiltered);
-    assert!(!paths.iter().any(|path| path.contains("/x")), "{paths:?}");
+    restore(&f, &entry)?;
+    assert_eq!(f.unfiltered.node(f.id("new"))?.size_bytes(), 4);
+    Ok(())
 }
 
 #[test]
-fn restoring_a_path_takes_its_entry_out_of_the_trash() {
-    let f = with_trashed_album();
-    let entry = deleted(&f)["/docs/album"].clone();
-    let path = DrivePath::parse("/docs/album").expect("the path is valid");
+fn a_folder_with_a_locked_file_stays_whole() -> Result<()> {
+    let f = fixture("", &["docs/", "docs/a", "docs/locked", "docs/z"]);
+    let before = f.paths(&f.unfiltered);
+    let mount = f.unfiltered.mount();
+    mount.open(&f.actor, f.id("docs/locked"), WRITE)?;
 
-    let history = f.unfiltered.history();
-    let restored = history.restore(&f.actor, &path, RestorePoint::Latest, None);
-    assert_eq!(restored.expect("it is restored").node.id, entry.node);
-    assert!(deleted(&f).is_empty());
+    assert_rejected(ErrorKind::Locked, trash(&f, "docs"));
+    assert_eq!(f.paths(&f.unfiltered), before);
+    Ok(())
 }
 
 #[test]
-fn restoring_to_a_time_takes_the_entry_out_of_the_trash() {
-    for path in ["/docs/album", "/docs", "/"] {
-        let f = with_trashed_album();
-        let trashed = [".Trash-7/files/x", ".Trash-7/files/x/a"].map(|path| f.id(path));
-        let path = DrivePath::parse(path).expect("the path is valid");
+fn the_next_file_with_the_name_is_neither_a_save_nor_replaced() -> Result<()> {
+    let f = fixture("", &TREE);
+    let entry = trash(&f, "other")?;
+    f.put(&f.unfiltered, NodeId::ROOT, name("other"), b"unrelated")?;
+
+    assert!(deleted(&f)?.contains_key("/other"));
+    assert_rejected(ErrorKind::Exists, restore(&f, &entry));
+    assert_eq!(trashed(&f)?, ["/other"]);
+    Ok(())
+}
+
+#[test]
+fn an_entry_leaves_the_trash_when_it_is_restored_or_purged_elsewhere() -> Result<()> {
+    for action in ["undelete", "roll back", "purge"] {
+        let f = fixture("", &TREE);
+        let before = RestorePoint::At(Timestamp(SECOND_NS));
+        let entry = trash(&f, "docs/album")?;
+        let deletion = &deleted(&f)?["/docs/album"];
 
         let history = f.unfiltered.history();
-        let restored = history.restore(&f.actor, &path, BEFORE_TRASHING, None);
-        restored.expect("it is restored");
-
-        assert_eq!([f.id("docs/album"), f.id("docs/album/a")], trashed);
-        assert!(deleted(&f).is_empty(), "{path}");
+        match action {
+            "undelete" => history.undelete(&f.actor, deletion, None).map(drop),
+            "purge" => history.purge_deleted(&f.actor, deletion),
+            _ => history
+                .restore(&f.actor, &DrivePath::default(), before, None)
+                .map(drop),
+        }?;
+        assert_rejected(ErrorKind::NotFound, restore(&f, &entry));
+        assert!(trashed(&f)?.is_empty() && Trash::of(&f.unfiltered).is_empty());
     }
+    Ok(())
 }
 
 #[test]
-fn restoring_a_version_takes_the_file_out_of_the_trash() {
-    let f = with_trashed_album();
-    let path = DrivePath::parse("/other").expect("the path is valid");
-    let first = f.unfiltered.resolve(&path).expect("the file exists");
-    f.put(
-        &f.unfiltered,
-        NodeId::ROOT,
-        name("other"),
-        b"second version",
-    )
-    .expect("it is stored");
-    trash(&f, (NodeId::ROOT, name("other")), "y");
-
-    let history = f.unfiltered.history();
-    let restored = history.restore(&f.actor, &path, RestorePoint::Version(1), None);
-    let restored = restored.expect("it is restored").node;
-
-    assert_eq!((restored.id, restored.content), (first.id, first.content));
-    assert!(!deleted(&f).contains_key("/other"));
-}
-
-#[test]
-fn restoring_to_a_time_keeps_the_newer_files_of_an_entry() {
-    for path in ["/docs", "/"] {
-        let f = with_trashed_album();
-        let photo = f.id(".Trash-7/files/x/a");
-        f.put(&f.unfiltered, f.id("docs"), name("newer"), b"x")
-            .expect("it is stored");
-        let newer = f.id("docs/newer");
-        trash(&f, (NodeId::ROOT, name("docs")), "y");
-        let path = DrivePath::parse(path).expect("the path is valid");
-
-        let history = f.unfiltered.history();
-        let restored = history.restore(&f.actor, &path, BEFORE_TRASHING, None);
-
-        assert_eq!(restored.expect("it is restored").skipped, 0);
-        assert_eq!([f.id("docs/newer"), f.id("docs/album/a")], [newer, photo]);
-        assert!(deleted(&f).is_empty(), "{path}");
-    }
-}
-
-#[test]
-fn undoing_a_restore_to_a_time_lists_the_entry_as_deleted_again() {
-    let f = with_trashed_album();
-    let photo = f.id(".Trash-7/files/x/a");
-    let path = DrivePath::parse("/docs").expect("the path is valid");
-    let (clock, history) = (f.unfiltered.clock(), f.unfiltered.history());
-    clock.advance(SECOND_NS);
-    let restore = ChangeFilter {
-        since: Some(clock.now()),
-        ..ChangeFilter::default()
+fn an_entry_returns_to_its_folder_but_never_through_a_symlink() -> Result<()> {
+    let f = fixture("", &TREE);
+    let mount = f.unfiltered.mount();
+    let plant_symlink = |path| {
+        let symlink = MakeKind::Symlink(b"../../.config".to_vec());
+        mount.make(&f.actor, location(&f, path), symlink, 0o777)
     };
-    clock.advance(SECOND_NS);
-    let restored = history.restore(&f.actor, &path, BEFORE_TRASHING, None);
-    restored.expect("it is restored");
+    trash(&f, "docs/album")?;
 
-    history.undo(&f.actor, &restore).expect("it is undone");
-
-    let entry = &deleted(&f)["/docs/album"];
-    let restored = history.undelete(&f.actor, entry, None);
-    restored.expect("it is restored again");
-    assert_eq!(f.id("docs/album/a"), photo);
-}
-
-#[test]
-fn restoring_a_copy_or_another_path_leaves_the_trash_alone() {
-    let f = with_trashed_album();
-    let entries = deleted(&f);
-    let [docs, copy, other] =
-        ["/docs", "/copy", "/other"].map(|path| DrivePath::parse(path).expect("the path is valid"));
-
-    for (path, to) in [(&docs, Some(&copy)), (&other, None)] {
-        let history = f.unfiltered.history();
-        let restored = history.restore(&f.actor, path, BEFORE_TRASHING, to);
-        restored.expect("it is restored");
-        assert_eq!(deleted(&f), entries, "{path}");
-    }
-}
-
-#[test]
-fn purging_the_deleted_files_of_a_folder_includes_the_trash() {
-    let f = with_trashed_album();
-    let purge = |path: &str| {
-        let path = DrivePath::parse(path).expect("the path is valid");
-        let purged = f.unfiltered.history().purge_deleted_in(&f.actor, &path);
-        purged.expect("the deleted files are purged")
-    };
-    assert_eq!((purge("/other"), deleted(&f).len()), (0, 1));
-    assert_eq!((purge("/docs"), deleted(&f).len()), (1, 0));
-}
-
-#[test]
-fn a_restored_entry_cannot_be_purged() {
-    let f = fixture(
-        "",
-        &[
-            ".Trash/",
-            ".Trash/7/",
-            ".Trash/7/info",
-            ".Trash/7/files/",
-            ".Trash/7/files/a",
-        ],
-    );
-    let entry = &deleted(&f)["/a"];
     f.unfiltered
-        .history()
-        .undelete(&f.actor, entry, None)
-        .expect("it is restored");
-    assert_rejected(
-        ErrorKind::NotFound,
-        f.unfiltered.history().purge_deleted(&f.actor, entry),
-    );
-    assert_eq!(f.id("a"), entry.node);
+        .rename(&f.actor, location(&f, "docs"), location(&f, "papers"))?;
+    plant_symlink("docs")?;
+    assert_eq!(trashed(&f)?, ["/papers/album"]);
+
+    mount.rmdir(&f.actor, NodeId::ROOT, &name("papers"))?;
+    plant_symlink("papers")?;
+    assert_eq!(trashed(&f)?, ["/album"]);
+    Ok(())
+}
+
+#[test]
+fn deleted_content_stays_for_a_day_even_without_history() -> Result<()> {
+    let f = fixture("", &TREE);
+    let retention = f.unfiltered.retention();
+    retention.set_history_ns(0);
+    trash(&f, "other")?;
+
+    for (elapsed_ns, count) in [(DAY_NS - HOUR_NS, 1), (2 * HOUR_NS, 0)] {
+        f.unfiltered.clock().advance(elapsed_ns);
+        retention.accept_clock()?;
+        retention.purge_history()?;
+        assert_eq!([deleted(&f)?.len(), trashed(&f)?.len()], [count; 2]);
+    }
+    Ok(())
+}
+
+#[test]
+fn the_entries_of_an_old_trash_folder_become_deleted_files() -> Result<()> {
+    let old = [".Trash-7/", ".Trash-7/files/", ".Trash-7/files/copied"];
+    let f = fixture("", &[&TREE[..], &old].concat());
+    let [photo, other] = ["docs/album/a", "other"].map(|path| f.id(path));
+    for path in ["docs/album", "other"] {
+        let from = location(&f, path);
+        let origin = format!(r#"{{"path":"{path}","folder":{},"seen":null}}"#, from.0.0);
+        let ops = vec![Op::SetXattr {
+            node: f.id(path),
+            name: b"larder.trashed".to_vec(),
+            value: Some(origin.into_bytes()),
+            mode: XattrMode::Any,
+        }];
+        f.unfiltered
+            .commit(&f.actor, Vec::new(), ops, Durability::Process)?;
+        let to = (f.id(".Trash-7/files"), from.1.clone());
+        f.unfiltered.rename(&f.actor, from, to)?;
+    }
+    f.put(&f.unfiltered, NodeId::ROOT, name("other"), b"newer")?;
+
+    desktop_trash::convert_old_folders(&f.unfiltered, &f.actor)?;
+    let left = [
+        "/.Trash-7",
+        "/.Trash-7/files",
+        "/.Trash-7/files/copied",
+        "/docs",
+        "/other",
+    ];
+    assert_eq!(f.paths(&f.unfiltered), left);
+
+    let deletions = deleted(&f)?.into_values().collect();
+    f.unfiltered.history().undelete_many(&f.actor, deletions)?;
+    assert_eq!(f.id("docs/album/a"), photo);
+    assert_eq!(f.id(&format!("other (trashed {other})")), other);
+    Ok(())
 }
 
 #[test]
@@ -268,8 +235,8 @@ fn the_view_for_links_has_no_trash_at_any_depth() {
 }
 
 #[test]
-fn search_and_recent_files_omit_the_trash() {
-    let f = with_trashed_album();
+fn search_and_recent_files_omit_a_copied_trash() {
+    let f = fixture("", &[".Trash-7/", ".Trash-7/x", "other"]);
     let search = f.unfiltered.search();
     let found = search.by_name("x", None, 9).expect("the search works");
     assert_eq!(found.entries, []);
@@ -277,78 +244,4 @@ fn search_and_recent_files_omit_the_trash() {
     let recent = search.recent(9).expect("the files are listed");
     let paths: Vec<_> = recent.iter().map(|hit| hit.path.to_string()).collect();
     assert_eq!(paths, ["/other"]);
-}
-
-/// Lets `days` pass with a retention period of 30 days, and returns how many entries expire.
-fn expire_after(f: &Fixture, days: i64) -> usize {
-    let retention = f.unfiltered.retention();
-    retention.set_history_ns(30 * DAY_NS);
-    f.unfiltered.clock().advance(days * DAY_NS);
-    retention.accept_clock().expect("the clock is accepted");
-
-    retention.purge_history().expect("the history is purged");
-    let history = f.unfiltered.history();
-    history.expire_trashed().expect("the trash is checked")
-}
-
-/// Returns a drive in which a device whose clock is 40 days behind has just trashed `thesis`.
-fn trashed_by_a_slow_clock() -> Fixture {
-    let f = fixture("", &[".Trash-7/", ".Trash-7/files/", "thesis"]);
-    let file = f.unfiltered.node(f.id("thesis")).expect("it exists");
-    expire_after(&f, 40);
-
-    let device_time = Timestamp(file.ctime.0 + SECOND_NS);
-    let ops = vec![
-        Op::SetTimes(vec![NodeTimes {
-            node: file.id,
-            base_ctime: Some(file.ctime),
-            mtime: None,
-            ctime: device_time,
-        }]),
-        Op::Rename {
-            from: (NodeId::ROOT, name("thesis")),
-            to: (f.id(".Trash-7/files"), name("thesis")),
-            replace: Replace::Nothing,
-        },
-    ];
-    f.unfiltered
-        .commit(&f.actor, Vec::new(), ops, Durability::Process)
-        .expect("it is trashed");
-    let trashed = f.unfiltered.node(file.id).expect("it exists");
-    assert_eq!(trashed.ctime, device_time);
-    f
-}
-
-#[test]
-fn retention_counts_from_the_commit_and_not_from_the_clock_of_a_device() {
-    let f = trashed_by_a_slow_clock();
-    assert!(deleted(&f)["/thesis"].at >= Timestamp(40 * DAY_NS));
-    assert_eq!([0, 29, 2].map(|days| expire_after(&f, days)), [0, 0, 1]);
-}
-
-#[test]
-#[should_panic(expected = "the entry stays for a day")]
-fn known_fault_trash_without_history_ignores_the_clock_of_a_device() {
-    let f = trashed_by_a_slow_clock();
-    let retention = f.unfiltered.retention();
-    retention.set_history_ns(0);
-    f.unfiltered.clock().advance(SECOND_NS);
-    let history = f.unfiltered.history();
-    let expire = || history.expire_trashed().expect("the trash is checked");
-    assert_eq!(expire(), 0);
-
-    retention.purge_history().expect("the history is purged");
-    assert_eq!(expire(), 0, "the entry stays for a day");
-}
-
-#[test]
-fn old_files_do_not_expire_at_once_when_their_folder_becomes_a_trash() {
-    let f = fixture("", &["work/", "work/files/", "work/files/thesis"]);
-    expire_after(&f, 40);
-
-    let [from, to] = ["work", ".Trash-7"].map(|text| (NodeId::ROOT, name(text)));
-    f.unfiltered
-        .rename(&f.actor, from, to)
-        .expect("it is renamed");
-    assert_eq!([0, 29, 2].map(|days| expire_after(&f, days)), [0, 0, 1]);
 }

@@ -10,16 +10,7 @@ use larder_store::catalog::{MAX_RECORD_BYTES, RawTable, Replace, Unlink};
 use larder_store::{Durability, Op};
 
 const DEVICE: &[u8] = b"laptop";
-const TREE: [&str; 8] = [
-    "a/",
-    "a/b/",
-    "a/x.txt",
-    "c/",
-    "new",
-    "e\u{301}/",
-    ".Trash-0/",
-    ".Trash-0/files/",
-];
+const TREE: [&str; 6] = ["a/", "a/b/", "a/x.txt", "c/", "new", "e\u{301}/"];
 
 fn commit(f: &Fixture, op: Op) -> Result<()> {
     f.unfiltered
@@ -136,8 +127,7 @@ fn the_server_and_an_offline_device_move_rules_alike() -> Result<()> {
         // Deletions and replacements.
         ("pin a", "rm a; restore d", "pin /d"),
         ("pin a/b", "rm a/b; mv a d", "pin /d/b"),
-        ("pin a", "mv a .Trash-0/files/a", "pin a"),
-        ("pin a", "mv a .Trash-0/a; mv .Trash-0/a d", "pin /d"),
+        ("pin a", "rm a", "pin a"),
         ("pin a", "rm a; mv c a; restore d; rm d", "pin a"),
         ("pin /a", "mv a old; mv c a; rm old", "pin /a"),
         // Saves.

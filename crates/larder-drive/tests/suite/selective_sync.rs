@@ -347,27 +347,20 @@ fn a_mount_removes_folders_of_excluded_files_only_from_its_own_view() {
 
 #[test]
 fn trashing_a_folder_leaves_its_excluded_files_and_can_be_undone() {
-    let trash = [".Trash-1/", ".Trash-1/files/"];
-    let f = fixture(
-        "exclude *.iso\nexclude a/keep/x",
-        &[&TREE[..], &trash].concat(),
-    );
+    let f = fixture("exclude *.iso\nexclude a/keep/x", &TREE);
     let before = [f.paths(&f.filtered), f.paths(&f.unfiltered)];
     let excluded = || ["a/b.iso", "a/keep/x"].map(|path| f.id(path));
     let ids = excluded();
     let mount = f.filtered.mount();
-    let rename = |from, to| {
-        let [from, to] = [from, to].map(|folder| (f.id(folder), name("a")));
-        mount
-            .rename(&f.actor, from, to, RenameFlags::NoReplace)
-            .expect("the folder is moved");
-    };
+    let at = (NodeId::ROOT, name("a"));
 
-    rename("/", ".Trash-1/files");
+    let entry = mount.trash(&f.actor, at.clone()).expect("it is trashed");
     assert_rejected(ErrorKind::NotFound, mount.lookup(NodeId::ROOT, &name("a")));
     assert_eq!(excluded(), ids);
 
-    rename(".Trash-1/files", "/");
+    mount
+        .restore_trashed(&f.actor, &entry, at, false, &mut Vec::new())
+        .expect("it is restored");
     assert_eq!([f.paths(&f.filtered), f.paths(&f.unfiltered)], before);
     assert_eq!(excluded(), ids);
 }

@@ -308,7 +308,7 @@ impl<'a> Change<'a> {
         }
 
         // The change was a deletion. Find its record, with which the client can restore the node.
-        // There is no such record in a project that keeps no history.
+        // There is no such record if the node has been purged since.
         let Writer {
             services, handle, ..
         } = self.writer;

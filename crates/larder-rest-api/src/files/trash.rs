@@ -27,13 +27,7 @@ fn deleted_file(path: &DrivePath, entry: &DeletedEntry, author: Author) -> Delet
     let DeletedEntry { deletion, node } = entry;
     DeletedFile {
         path: path.to_text(),
-        // Prefer the name in `path`, because a desktop may have renamed the file in its trash.
-        name: path
-            .names()
-            .last()
-            .unwrap_or(&deletion.name)
-            .to_text()
-            .into_owned(),
+        name: deletion.name.to_text().into_owned(),
         kind: FileType::from_kind(node.kind),
         size: node.size_bytes(),
         modified_at: time::rfc3339(node.mtime),
@@ -126,10 +120,7 @@ pub(crate) fn list(call: &DriveCall<'_>) -> HandlerResult {
     let to_entry = |entry: DeletedEntry| {
         let history = call.drive.history();
         let author = history.author_at(entry.deletion.at)?;
-        let path = match history.trashed_from(&entry.deletion)? {
-            Some(origin) => origin,
-            None => path.join(entry.deletion.name.clone()),
-        };
+        let path = path.join(entry.deletion.name.clone());
         match &describer {
             Some(describer) => describer.file(&path, &entry, author),
             None => Ok(deleted_file(&path, &entry, author)),

@@ -10,6 +10,7 @@ use crate::callers::SERVER;
 use crate::hosts::HostDevices;
 use crate::records::{ProjectRecord, Records, Versioned, unknown_project};
 use larder_core::{ChunkId, DAY_NS, DrivePath, NodeId, ProjectNumber, Result};
+use larder_drive::desktop_trash::{Trash, convert_old_folders};
 use larder_drive::{Actor, Clock, Drive, DriveDeps, Frontend, Losses, NO_QUOTA, ProjectSettings};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{HostedContent, RawTable, records};
@@ -47,6 +48,7 @@ impl Drives {
         records: &Records,
         hosts: &Arc<HostDevices>,
     ) -> Arc<Self> {
+        tidy_trash(&deps.home);
         Arc::new_cyclic(|this| Self {
             this: this.clone(),
             records: records.clone(),
@@ -120,6 +122,9 @@ impl Drives {
         }
 
         drives.insert(number, drive.clone());
+        // A commit may open the other projects that share the quota.
+        drop(drives);
+        tidy_trash(&drive);
         Ok(drive)
     }
 
@@ -238,10 +243,8 @@ impl Drives {
     pub fn maintain_projects(&self) -> Result<usize> {
         let mut count = 0;
         // Shortening a retention period takes effect after a delay, which may have passed by now.
-        let mut outcome = self.reload_settings(ProjectNumber::HOME).and_then(|()| {
-            count += self.open(ProjectNumber::HOME)?.history().expire_trashed()?;
-            Ok(())
-        });
+        let mut outcome = self.reload_settings(ProjectNumber::HOME);
+        tidy_trash(&self.home);
         self.records.for_each(|stored: Versioned<ProjectRecord>| {
             let project = stored.record;
             if project.number != ProjectNumber::HOME && !project.is_purged {
@@ -342,8 +345,8 @@ impl Drives {
         self.reload_settings(project.number)?;
         self.remove_deleted_devices(&drive)?;
 
-        let expired = drive.history().expire_trashed()?;
-        Ok(expired + drive.retention().purge_history()?.count)
+        tidy_trash(&drive);
+        Ok(drive.retention().purge_history()?.count)
     }
 
     /// Removes the rules and ID ranges of deleted devices. In `home`, this already happens when the
@@ -411,4 +414,13 @@ pub fn id_offset(number: ProjectNumber, id: &str) -> u64 {
             .try_into()
             .expect("the range has 8 bytes"),
     )
+}
+
+/// Converts a project's old trash folders, and prunes the trash of the server's own mounts. After a
+/// failure, such as on a full disk, the next maintenance tries again.
+fn tidy_trash(drive: &Drive) {
+    let converted = convert_old_folders(drive, &server_actor());
+    if let Err(error) = converted.and(Trash::of(drive).prune()) {
+        tracing::warn!(%error, "failed to tidy the trash");
+    }
 }

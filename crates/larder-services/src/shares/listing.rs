@@ -242,7 +242,7 @@ impl ShareLinks {
 }
 
 /// Returns all folders that contain a node at any depth, through any of its hard links.
-pub(super) fn folders_above(catalog: &dyn Catalog, node: NodeId) -> Result<HashSet<NodeId>> {
+fn folders_above(catalog: &dyn Catalog, node: NodeId) -> Result<HashSet<NodeId>> {
     let mut folders = HashSet::new();
     let mut pending = vec![node];
     while let Some(id) = pending.pop() {

@@ -19,7 +19,7 @@ pub(crate) use incoming::over_upload_limit;
 pub use target::{ShareTarget, unknown_link};
 
 use crate::access::{Access, ProjectAction, authorize};
-use crate::callers::{Caller, Callers, SERVER, TokenUses};
+use crate::callers::{Caller, Callers, TokenUses};
 use crate::drives::Drives;
 use crate::records::{
     AuditEvent, LinkVisits, MemberRecord, Precondition, Prepared, REMOVAL_BATCH_SIZE,
@@ -227,50 +227,6 @@ impl ShareLinks {
                 return self.records.commit(changes);
             }
             self.remove_links(changes, link.record.project, &[link])
-        })
-    }
-
-    /// Returns the folder for something that was deleted from `folder` at `since`, and now comes
-    /// back without anyone's request. If a link made since then shows `folder`, the result is the
-    /// project's root. Such links to the root itself are revoked, because nothing is outside them.
-    ///
-    /// # Errors
-    /// `Corrupt` for a damaged record; catalog errors.
-    pub fn avoid_links_since(
-        &self,
-        project: ProjectNumber,
-        folder: NodeId,
-        since: Timestamp,
-    ) -> Result<NodeId> {
-        let catalog = self.drives.open(project)?.shared_catalog();
-        let mut folders = listing::folders_above(&*catalog, folder)?;
-        folders.insert(folder);
-
-        retry(|| {
-            let mut links: Vec<Versioned<ShareLink>> = self
-                .records
-                .all(Some(ShareLink::BY_CREATOR), &project_range(project))?;
-            links.retain(|link| link.record.kind.allows_read() && link.record.created_at >= since);
-
-            let mut destination = folder;
-            for link in links {
-                let target = link.record.current_node(&*catalog)?;
-                if target == NodeId::ROOT {
-                    let mut changes = RecordChanges::default();
-                    changes.audit(AuditEvent {
-                        actor: SERVER.to_owned(),
-                        ..share_event(
-                            &link.record,
-                            &Caller::operator_without_user(),
-                            "share-removed",
-                        )
-                    });
-                    self.remove_links(changes, project, &[link])?;
-                } else if folders.contains(&target) {
-                    destination = NodeId::ROOT;
-                }
-            }
-            Ok(destination)
         })
     }
 

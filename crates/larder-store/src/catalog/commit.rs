@@ -6,7 +6,8 @@ use super::{
 };
 use crate::locks::{LockHolder, LockOp};
 use larder_core::{
-    ManifestRoot, Name, NameChange, Node, NodeContent, NodeId, NodeKind, OpId, Timestamp,
+    ManifestRoot, Name, NameChange, NameTiming, Node, NodeContent, NodeId, NodeKind, OpId,
+    Timestamp,
 };
 
 /// The durability of a commit when [`Catalog::commit`](super::Catalog::commit) returns.
@@ -340,6 +341,15 @@ pub enum Op {
         /// The maximum number of nodes and versions to delete in this commit.
         limit: usize,
     },
+}
+
+impl Op {
+    /// Returns the operation that keeps the following changes to the names of `node` from being
+    /// taken for steps of a save.
+    pub fn not_a_save(node: NodeId) -> Self {
+        let timing = NameTiming::NotASave;
+        Self::DescribeNames(vec![NameChange { node, timing }])
+    }
 }
 
 /// The maximum number of operations in a commit.

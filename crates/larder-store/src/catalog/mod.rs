@@ -20,7 +20,6 @@ pub mod record_keys;
 mod size;
 pub mod splits;
 mod table;
-mod trash_names;
 mod versioned_records;
 
 pub use backup_names::is_backup_name;
@@ -44,7 +43,6 @@ pub use outbox::Outbox;
 pub use pages::{DirEntry, PAGE_SIZE, entries, paginate, paginate_pages, records, versions};
 pub use size::{CatalogOverview, Counts, SizeEstimate};
 pub use table::{CatalogRecords, MAX_RECORD_BYTES, RawRecord, RawTable};
-pub use trash_names::{is_trash_name, is_uid};
 pub use versioned_records::{
     IndexKey, MAX_INDEX_KEYS, MAX_RECORD_EXPECTS, MAX_RECORD_KEY_BYTES, MAX_RECORD_OPS,
     MAX_RECORDS_PER_PAGE, NewRecord, RecordCursor, RecordRange, RecordScan, RecordTable,

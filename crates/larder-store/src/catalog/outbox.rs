@@ -1,7 +1,6 @@
 //! A drive's view of the changes that its server has not acknowledged yet. `larder-sync` stores and
 //! sends them.
 
-use super::Cursor;
 use larder_core::{NodeId, Result};
 
 /// The outbox of a device, as its drive sees it.
@@ -25,9 +24,6 @@ pub trait Outbox {
     /// Returns true if this device has noticed that the server was restored from a backup, and has
     /// not yet queued the files that the server has lost. The cache may hold their only copy.
     fn is_recovering(&self) -> bool;
-
-    /// Returns the position up to which this device shows all content in the server's change feed.
-    fn server_cursor(&self) -> Result<Cursor>;
 
     /// Returns by how many bytes the entries will grow the project. Negative if they free space.
     fn growth_bytes(&self) -> Result<i64>;

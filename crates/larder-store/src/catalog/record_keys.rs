@@ -37,9 +37,6 @@ pub mod settings {
     /// (4 bytes) and a block (8 bytes), big endian.
     pub const GROUP_INODE_BLOCKS: &[u8] = b"group-inode-blocks";
 
-    /// The random number in the names of the trashes that the mount of all projects uses (8 bytes).
-    pub const TRASH_NUMBER: &[u8] = b"trash-number";
-
     /// The files that were recovered after a crash, as a list of node ids with the time of the
     /// recovery, in the catalog's encoding.
     pub const INTERRUPTED_FILES: &[u8] = b"interrupted-files";

@@ -63,6 +63,8 @@ pub enum RecordTable {
     /// The unpublished content of a mount's open files. A key starts with the node id, as 8
     /// big-endian bytes. A draft that has such a record survives a restart.
     Autosaves = 19,
+    /// The deleted files and folders that this machine shows in a desktop's trash.
+    Trash = 20,
 }
 
 impl RecordTable {

@@ -3,7 +3,7 @@
 //! A *document* follows its node through renames, and passes to the file that replaces the node in
 //! a [save](saves). Only files that were passed to [`track`] are followed. The old node gets the
 //! document back if a restore or an undo returns the node to its name, and the document would
-//! otherwise be deleted or in a desktop's trash.
+//! otherwise be deleted.
 //!
 //! | key in [`RawTable::Documents`] | value |
 //! |---|---|
@@ -375,7 +375,7 @@ fn has_had_name(txn: &Txn<'_>, file: &Node, (parent, name): &Location) -> Result
 }
 
 /// Gives node `id` its former document back if the node has returned to `location`, and the
-/// document's current node is no longer in the tree, is in a trash, or is left with a backup name.
+/// document's current node is no longer in the tree, or is left with a backup name.
 fn take_back(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
     let Some(bytes) = txn.record(TABLE, &former_key(id))? else {
         return Ok(());
@@ -402,12 +402,7 @@ fn take_back(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
         None => former.id,
     };
     let current_location = load(txn, current)?.and_then(|document| document.location);
-    let is_set_aside = match current_location {
-        Some((folder, name)) => {
-            is_backup_name(&name, &location.1) || saves::is_in_trash(txn, folder)?
-        }
-        None => false,
-    };
+    let is_set_aside = current_location.is_some_and(|(_, name)| is_backup_name(&name, &location.1));
     match txn.is_visible(current) {
         Ok(true) if !is_set_aside => Ok(()),
         Ok(_) => hand_over(txn, former.id, current, id, location),
@@ -442,7 +437,7 @@ fn hand_over(
     if let Some(mut document) = load(txn, from)?
         && let Some(node) = txn.find_node(from)?
     {
-        // A node that still has a name is a backup, or is in a deleted folder or a trash.
+        // A node that still has a name is a backup, or is in a deleted folder.
         match &document.location {
             Some((_, name)) if !is_backup_name(name, &location.1) => {
                 txn.set_record(

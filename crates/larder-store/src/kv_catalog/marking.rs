@@ -187,8 +187,8 @@ impl KvCatalog {
     }
 
     /// Calls `visit` for each content that a mirror has yet to send: in records such as autosaves,
-    /// in drafts, and in the outbox. Content only moves in that direction, so a concurrent commit
-    /// cannot hide it.
+    /// in drafts, and in the outbox. Content moves in that direction, and from the outbox to the
+    /// records of the trash. The scan follows it, so a concurrent commit cannot hide it.
     pub fn for_each_pending_content(
         &self,
         mut visit: impl FnMut(&ManifestRoot) -> Result<()>,
@@ -204,7 +204,10 @@ impl KvCatalog {
                 None => Ok(()),
             }
         })?;
-        self.for_each_unsent(visit)
+        self.for_each_unsent(&mut visit)?;
+        self.for_each_pair(keys::RECORD_ROOTS, |_, value| {
+            visit(&versioned_records::decode_root(value)?)
+        })
     }
 
     /// Returns the eight-byte id prefixes of all chunks in a mirror that may never have reached the

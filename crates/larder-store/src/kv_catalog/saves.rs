@@ -14,8 +14,7 @@
 
 use super::keys;
 use super::txn::{DeviceTime, Txn};
-use crate::catalog::{Author, Catalog, CatalogChange, RawTable, is_backup_name, is_trash_name};
-use larder_core::name::MAX_PATH_DEPTH;
+use crate::catalog::{Author, Catalog, CatalogChange, RawTable, is_backup_name};
 use larder_core::{ErrorKind, Location, NameTiming, Node, NodeId, Result, SECOND_NS, Timestamp};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::{HashMap, HashSet};
@@ -253,15 +252,11 @@ fn name_taken(
         return Ok(None);
     }
 
-    // Find out what has become of the old file. All steps of a save have the same author, and no
-    // editor keeps its backup in the trash.
+    // Find out what has become of the old file. All steps of a save have the same author.
     let mut old_location = vacancy.moved_to;
     let mut removed_backup = None;
     for _ in 0..MAX_NAMES {
         let Some(aside) = &old_location else { break };
-        if aside.0 != location.0 && is_in_trash(txn, aside.0)? {
-            return Ok(None);
-        }
         let Some(next) = load_vacancy(txn, aside)?.filter(|next| next.node == old) else {
             break;
         };
@@ -330,28 +325,6 @@ fn holder(txn: &Txn<'_>, at: &Location, later_changes: &[CatalogChange]) -> Resu
         }
     }
     txn.entry(at.0, &at.1)
-}
-
-/// Returns true if `folder` is at or below a desktop's trash.
-pub(super) fn is_in_trash(txn: &Txn<'_>, folder: NodeId) -> Result<bool> {
-    let mut id = folder;
-    for _ in 0..MAX_PATH_DEPTH {
-        if id == NodeId::ROOT {
-            break;
-        }
-        let Some(folder) = txn.find_node(id)? else {
-            break;
-        };
-
-        if folder
-            .name
-            .is_some_and(|name| is_trash_name(name.as_bytes()))
-        {
-            return Ok(true);
-        }
-        id = folder.parent;
-    }
-    Ok(false)
 }
 
 /// Describes the commit's change number `index`, unless it cannot be a step of a save.

@@ -10,7 +10,6 @@ use super::server_state::ServerState;
 use super::{equivalent, local, moved_folder};
 use larder_core::{ManifestRoot, Node, NodeId, Result};
 use larder_drive::conflict::{Conflict, ConflictKind};
-use larder_drive::desktop_trash::is_entry_folder;
 use larder_policy::conflict::Side;
 use larder_store::catalog::{
     Location, OutboxStep, PAGE_SIZE, Removal, entries, is_backup_name, paginate,
@@ -32,12 +31,11 @@ impl Replacement<'_> {
         Ok(OutboxStep::Undelete { node, to })
     }
 
-    /// Restores a node that this device moved to `to`, unless this device has deleted or trashed
-    /// it. If the location is unavailable, the server rejects the entry again.
+    /// Restores a node that this device moved to `to`, unless this device has deleted it.
+    /// If the location is unavailable, the server rejects the entry again.
     fn restore_at(&mut self, node: NodeId, to: &Location) -> Result<()> {
         if let Some(moved) = local::local_node(self.store.catalog(), node)?
             && moved.nlink > 0
-            && !is_entry_folder(self.store.catalog(), to.0)?
         {
             let step = self.keep_moved(&moved, to.clone())?;
             self.steps.push(step);

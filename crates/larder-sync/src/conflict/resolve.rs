@@ -22,7 +22,6 @@ use larder_core::{
 };
 use larder_device_proto::{LaterConflict, MAX_PUSH_ENTRIES, Origin, RemoteChange};
 use larder_drive::conflict::{Conflict, ConflictKind};
-use larder_drive::desktop_trash::ORIGIN_XATTR;
 use larder_policy::conflict::{ConflictPolicy, Side};
 use larder_policy::push::DeferredEntries;
 use larder_store::catalog::{Location, OutboxStep, Removal};
@@ -618,7 +617,7 @@ impl Mirror {
 
         let policy = replacement.options.policy;
         let Some(winner) = policy.choose(written.mtime, server_node.mtime) else {
-            return self.create_conflict_copy(written, server_node, remote, replacement);
+            return self.create_conflict_copy(written, server_node, replacement);
         };
 
         // The local content is written in either case, so that the loser becomes a version in the
@@ -650,7 +649,6 @@ impl Mirror {
         &self,
         written: LocalContent,
         server_node: &Node,
-        remote: &ServerState,
         replacement: &mut Replacement<'_>,
     ) -> Result<()> {
         let LocalContent {
@@ -660,18 +658,9 @@ impl Mirror {
         let local_node =
             local::local_node(self.local(), node)?.unwrap_or_else(|| server_node.clone());
 
-        // Nobody would hear of a copy in another device's trash, so it stays where it was written.
-        let mut xattrs = remote.xattrs_of(node).iter();
-        let may_be_trashed = xattrs.any(|(name, _)| name == ORIGIN_XATTR)
-            && local::local_node(self.local(), server_node.parent)?.is_none();
-        let neighbor = if may_be_trashed {
-            &local_node
-        } else {
-            server_node
-        };
         let at = local::conflict_copy_location(
             self.local(),
-            &local::location_of(self.local(), neighbor)?,
+            &local::location_of(self.local(), server_node)?,
             replacement.options.label,
         )?;
 

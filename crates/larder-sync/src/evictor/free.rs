@@ -13,6 +13,7 @@ use larder_core::{
     Result, Timestamp, existing,
 };
 use larder_device_proto::{MAX_MISSING_QUERY_IDS, Origin};
+use larder_drive::desktop_trash::Trash;
 use larder_drive::{DeviceRules, Subtree};
 use larder_policy::selective_sync::{Decision, Placement};
 use larder_store::catalog::{CatalogHistory, Outbox, entries};
@@ -189,8 +190,9 @@ impl Evictor {
     /// of both. Returns the size of those chunks in bytes.
     fn clean_up(&self, projects: &[&SyncDeps], should_continue: &dyn Fn() -> bool) -> Result<u64> {
         for deps in projects {
-            // The history tells whether an unsent change is a save, which share links follow.
-            if deps.mirror.queue_state()?.len == 0 {
+            // The history tells whether an unsent change is a save, which share links follow. It
+            // also has the nodes that come back from the trash.
+            if deps.mirror.queue_state()?.len == 0 && Trash::of(&deps.drive).is_empty() {
                 deps.drive.retention().purge_history_older_than(0)?;
             }
         }

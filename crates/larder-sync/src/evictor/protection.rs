@@ -5,7 +5,7 @@
 
 use crate::outbox::MirrorStore;
 use larder_core::{ChunkId, ManifestRoot, NodeId, Result, Timestamp, existing};
-use larder_drive::{Drive, Fetcher, Placements};
+use larder_drive::{Drive, Fetcher, Placements, desktop_trash};
 use larder_store::kv_catalog::PageMarker;
 use larder_store::{Catalog, ChunkStore, KvCatalog};
 use std::collections::{HashMap, HashSet};
@@ -68,6 +68,7 @@ impl Activity {
 pub(super) struct ProtectedSet {
     pub pinned: HashSet<NodeId>,
     outbox_len: u64,
+    unsent_in_trash: usize,
     activity: Activity,
 }
 
@@ -76,6 +77,7 @@ impl ProtectedSet {
         let catalog = &*project.catalog;
         Ok(Self {
             outbox_len: MirrorStore::new(project.catalog.clone()).queue_state()?.len,
+            unsent_in_trash: desktop_trash::unsent_items(catalog).count(),
             activity: Activity::read(project),
             pinned: match project.drive.as_deref().and_then(Drive::placements) {
                 Some(placements) => placements.pinned(catalog)?,

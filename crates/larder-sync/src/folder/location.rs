@@ -9,7 +9,6 @@ use super::root::LocalRoot;
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{DrivePath, Error, NodeId, Result};
 use larder_device_proto::{Origin, RemoteChange};
-use larder_drive::is_trash_name;
 use larder_store::log::Disk;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -109,7 +108,7 @@ impl PairLocation {
     }
 }
 
-/// Asks the server for the path of a folder. Returns `None` if the folder is deleted or trashed.
+/// Asks the server for the path of a folder. Returns `None` if the folder is deleted.
 pub(super) fn path_on_server(origin: &dyn Origin, mut id: NodeId) -> Result<Option<DrivePath>> {
     let mut names = Vec::new();
     while id != NodeId::ROOT {
@@ -121,8 +120,7 @@ pub(super) fn path_on_server(origin: &dyn Origin, mut id: NodeId) -> Result<Opti
             return Ok(None);
         };
 
-        let is_trash = id == NodeId::ROOT && is_trash_name(name.as_bytes());
-        if is_trash || names.len() == MAX_PATH_DEPTH {
+        if names.len() == MAX_PATH_DEPTH {
             return Ok(None);
         }
         names.push(name);

@@ -618,16 +618,6 @@ impl Outbox for Mirror {
         self.is_recovering.load(Ordering::Relaxed) || self.is_project_gone()
     }
 
-    fn server_cursor(&self) -> Result<Cursor> {
-        match self
-            .local()
-            .record(RawTable::PushState, keys::SHOWN_UP_TO)?
-        {
-            Some(position) => Ok(Cursor(position)),
-            None => self.cursor(),
-        }
-    }
-
     fn growth_bytes(&self) -> Result<i64> {
         keys::from_json(self.local().record(RawTable::PushState, keys::GROWTH)?)
     }

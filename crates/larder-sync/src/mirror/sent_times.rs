@@ -53,11 +53,8 @@ impl SentTimes {
             if let Some(sent) = sent {
                 times.push(sent);
             }
-            if let Some(at) = name_change_time(id, &queued.steps, store)? {
-                name_changes.push(NameChange {
-                    node: id,
-                    timing: NameTiming::At(at),
-                });
+            if let Some(timing) = name_change_time(id, &queued.steps, store)? {
+                name_changes.push(NameChange { node: id, timing });
             }
         }
 
@@ -118,7 +115,7 @@ fn name_change_time(
     id: NodeId,
     steps: &[OutboxStep],
     store: &MirrorStore,
-) -> Result<Option<Timestamp>> {
+) -> Result<Option<NameTiming>> {
     for step in steps {
         let at = match step {
             // A rename of an unsent file is merged into its creation.
@@ -126,7 +123,7 @@ fn name_change_time(
                 if (node.node.parent, node.node.name.as_ref()) == (at.0, Some(&at.1)) {
                     continue;
                 }
-                return arrival_time(id, at, store);
+                return Ok(arrival_time(id, at, store)?.map(NameTiming::At));
             }
             OutboxStep::Unlink { node, at, .. } if *node == id => at,
             OutboxStep::Rename { node, from, .. } if *node == id => from,
@@ -168,7 +165,7 @@ fn arrival_time(file: NodeId, at: &Location, store: &MirrorStore) -> Result<Opti
 ///
 /// An editor may save by replacing the file: A with B, and then B with C. If B is never sent, the
 /// server sees C follow A. This therefore returns when B lost the name.
-fn departure_time(file: &Node, at: &Location, store: &MirrorStore) -> Result<Timestamp> {
+fn departure_time(file: &Node, at: &Location, store: &MirrorStore) -> Result<NameTiming> {
     let catalog = store.catalog();
     // The file may have been created on a machine whose clock is ahead.
     let earliest = file.btime.min(file.ctime);
@@ -200,9 +197,9 @@ fn departure_time(file: &Node, at: &Location, store: &MirrorStore) -> Result<Tim
     departures.sort_unstable();
 
     let Some(own) = departures.iter().rposition(|(_, id)| *id == file.id) else {
-        return Ok(file.ctime);
+        return store.departure_timing(file.id, file.ctime);
     };
-    let (mut time, _) = departures[own];
+    let (mut time, mut last) = departures[own];
 
     let mut successor = saves::successor(catalog, file.id, at)?;
     for &(left_at, id) in &departures[own + 1..] {
@@ -221,7 +218,7 @@ fn departure_time(file: &Node, at: &Location, store: &MirrorStore) -> Result<Tim
         if successor.is_none() && !may_be_in_save {
             break;
         }
-        time = left_at;
+        (time, last) = (left_at, id);
     }
-    Ok(time)
+    store.departure_timing(last, time)
 }

@@ -26,6 +26,8 @@ pub(super) const REMOVED_ON_SERVER: &[u8] = b"t";
 /// The tag byte of the record for a file that was deleted locally with unsent content. The server's
 /// manifest root follows.
 const UNSENT_TAG: u8 = b'u';
+/// The record for a file whose creation was canceled, so that the server has nothing to undelete.
+const NEVER_SENT: &[u8] = b"c";
 
 /// The unsent changes of a removed file.
 #[derive(Default)]
@@ -250,6 +252,10 @@ pub(super) fn cancel_creation(txn: &mut Txn<'_>, creation: Vec<QueuedEntry>) -> 
         for location in step.touched().names {
             folders.insert(location.0);
         }
+        if let OutboxStep::Create { node: created, .. } = step {
+            let key = keys::node_record(created.node.id);
+            txn.set_record(RawTable::Removals, &key, Some(NEVER_SENT.to_vec()))?;
+        }
 
         let OutboxStep::Rename {
             to,
@@ -273,6 +279,12 @@ pub(super) fn cancel_creation(txn: &mut Txn<'_>, creation: Vec<QueuedEntry>) -> 
         queue_mtime(txn, folder)?;
     }
     Ok(())
+}
+
+/// Returns true if [`cancel_creation`] has kept a deleted file from reaching the server.
+pub(super) fn was_never_sent(txn: &Txn<'_>, id: NodeId) -> Result<bool> {
+    let record = txn.record(RawTable::Removals, &keys::node_record(id))?;
+    Ok(record.as_deref() == Some(NEVER_SENT))
 }
 
 /// Takes a file's deletion out of the outbox, if it is the last change to both the file and its
@@ -374,7 +386,7 @@ pub(super) fn server_content_of_removed(txn: &Txn<'_>, id: NodeId) -> Result<Opt
         .record(RawTable::Removals, &keys::node_record(id))?
         .as_deref()
     {
-        None | Some(REMOVED_ON_SERVER) => Ok(None),
+        None | Some(REMOVED_ON_SERVER | NEVER_SENT) => Ok(None),
         Some([UNSENT_TAG, manifest_root @ ..]) => decode(manifest_root).map(Some),
         Some(_) => Err(Error::corrupt("invalid removal record")),
     }

@@ -57,6 +57,10 @@ impl TxnHooks for DeviceHooks {
         dirty::take_stale_mark(txn, node.id)?;
         conflicts::forget(txn, node.id)?;
         file_removal::forget_removal(txn, node.id)?;
+        let not_a_save = keys::not_a_save(node.id);
+        if txn.record(RawTable::Removals, &not_a_save)?.is_some() {
+            txn.set_record(RawTable::Removals, &not_a_save, None)?;
+        }
         times::forget_server_ctime(txn, node.id)
     }
 }

@@ -38,9 +38,6 @@ pub(crate) const ID_RANGE: &[u8] = b"range";
 /// Record key for the feed position after the newest acknowledged changes. The record is kept until
 /// the feed has been read up to there.
 pub(crate) const ACKNOWLEDGED: &[u8] = b"acknowledged";
-/// Record key for the feed position before the first new content that a dirty flag has hidden from
-/// the user. The record is kept until the outbox is empty.
-pub(crate) const SHOWN_UP_TO: &[u8] = b"shown-up-to";
 /// Record key for the number of bytes by which all entries will grow the project, in JSON.
 pub(crate) const GROWTH: &[u8] = b"growth";
 /// Record key for the used and the available bytes of the project's quota on the server, in JSON.
@@ -103,6 +100,11 @@ pub(super) fn unordered_version(id: NodeId) -> Vec<u8> {
 
 pub(super) fn items_waiting_for(id: NodeId) -> Vec<u8> {
     [WAITING_ITEMS, &id.0.to_be_bytes()].concat()
+}
+
+/// Returns the key in `Removals` of the time of a file's last deletion that cannot be a save.
+pub(super) fn not_a_save(node: NodeId) -> Vec<u8> {
+    [&node_record(node)[..], b"n"].concat()
 }
 
 /// Returns the number or id that follows the prefix of a key.

@@ -13,12 +13,12 @@ use super::{
     conflicts, dirty, file_removal, keys, known_entries, link_counts, queue, rewrite, versions,
 };
 use larder_core::{
-    Error, Location, MAX_CREATE_XATTRS_BYTES, ManifestRoot, Node, NodeId, NodeWithXattrs,
-    OutboxStep, Result,
+    Error, Location, MAX_CREATE_XATTRS_BYTES, ManifestRoot, NameTiming, Node, NodeId,
+    NodeWithXattrs, OutboxStep, Result,
 };
 use larder_drive::database;
 use larder_store::catalog::{Op, RawTable, Unlink, is_backup_name};
-use larder_store::kv_catalog::Txn;
+use larder_store::kv_catalog::{Txn, encode};
 
 /// Names and values of extended attributes.
 type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
@@ -29,7 +29,7 @@ enum Creation {
     Draft(Location),
     /// A draft gets its first content.
     Published(NodeId),
-    /// A node is created without being a draft first.
+    /// A node is created without being a draft first, or is restored and was never sent.
     Immediate(NodeId),
 }
 
@@ -49,6 +49,15 @@ pub(crate) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
                 dirty::mark_stale(txn, node)
             }
             Op::SetRecord { .. } => conflicts::apply_record(txn, op, None),
+            Op::DescribeNames(ref changes) => {
+                for change in changes {
+                    if change.timing == NameTiming::NotASave {
+                        let key = keys::not_a_save(change.node);
+                        txn.set_record(RawTable::Removals, &key, Some(encode(&txn.at())))?;
+                    }
+                }
+                txn.apply_local(op)
+            }
             _ => txn.apply_local(op),
         };
     };
@@ -59,6 +68,11 @@ pub(crate) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
         }
         Op::Create { node, .. } => Some(Creation::Immediate(node.id)),
         Op::SetContent { node, .. } if txn.node(*node)?.draft => Some(Creation::Published(*node)),
+        Op::Undelete { node, .. } | Op::Revive { node, .. }
+            if file_removal::was_never_sent(txn, *node)? =>
+        {
+            Some(Creation::Immediate(*node))
+        }
         _ => None,
     };
     txn.apply_local(op)?;

@@ -54,7 +54,7 @@ pub(crate) use times::record_server_ctime;
 use databases::TrackedDatabase;
 use dirty::DirtyFlag;
 use hooks::DeviceHooks;
-use larder_core::{Name, NodeId, QueuedEntry, Result, Timestamp, existing};
+use larder_core::{Name, NameTiming, NodeId, QueuedEntry, Result, Timestamp, existing};
 use larder_store::catalog::{PAGE_SIZE, RawTable, paginate};
 use larder_store::kv::KeyValue;
 use larder_store::kv_catalog::{OUTBOX_PREFIX, Transactional, Txn, decode};
@@ -271,6 +271,17 @@ impl MirrorStore {
                 .record(RawTable::Mirror, &keys::node_record(folder))?
                 .as_deref(),
         )
+    }
+
+    /// Returns how the server should treat the loss of a name by `file` at the time `at`.
+    pub(crate) fn departure_timing(&self, file: NodeId, at: Timestamp) -> Result<NameTiming> {
+        let key = keys::not_a_save(file);
+        let stated_at = keys::decode_optional(self.catalog.record(RawTable::Removals, &key)?)?;
+        Ok(if stated_at == Some(at) {
+            NameTiming::NotASave
+        } else {
+            NameTiming::At(at)
+        })
     }
 
     /// Returns true if a node's last name was removed on the server rather than on this device.

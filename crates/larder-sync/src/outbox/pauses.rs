@@ -1,12 +1,11 @@
-//! Keeps the [`PausedPaths`] current when files are saved, trashed and deleted, and lets a deletion
+//! Keeps the [`PausedPaths`] current when files are saved and deleted, and lets a deletion
 //! end an upload.
 //!
 //! See `docs/decisions/0840-paused-and-deleted-uploads.md`.
 
 use super::{dirty, file_removal};
-use larder_core::{Location, Node, NodeId, NodeKind, Result, name};
+use larder_core::{Location, Node, NodeId, NodeKind, Result};
 use larder_drive::fetch::{Pause, PausedPaths};
-use larder_drive::is_trash_name;
 use larder_store::catalog::{Op, RawTable, is_backup_name};
 use larder_store::kv_catalog::{Txn, encode, saves};
 
@@ -63,21 +62,11 @@ fn before_rename(
         take_deleted_name(txn, paused, node.id, to)?;
     }
 
-    let may_have_long_upload =
-        node.is_folder() || (is_long_upload(&node) && dirty::node_flag(txn, node.id)?.is_some());
-    if paused.0.is_empty() && !may_have_long_upload {
-        return Ok(());
-    }
-
-    if is_in_trash(to.0, |id| txn.find_node(id))? {
-        if may_have_long_upload && paused.0.len() < PausedPaths::MAX_LEN {
-            paused.0.entry(node.id).or_insert(Pause::Trashed);
-        }
+    if paused.0.is_empty() {
         return Ok(());
     }
 
     match paused.0.get_mut(&node.id) {
-        Some(Pause::Trashed) => paused.remove(node.id),
         Some(pause) if node.is_file() && is_backup_name(&to.1, &from.1) => {
             *pause = Pause::MovedAside(from.clone());
         }
@@ -106,9 +95,7 @@ fn before_unlink(
 
     let ends_upload = match paused.find(node.id, |id| txn.find_node(id))? {
         // An offline edit may be a day's work, so it stays restorable.
-        None | Some((_, Pause::Trashed)) => {
-            is_long_upload(node) && (is_uploading || file_removal::is_new_file(txn, node.id)?)
-        }
+        None => is_long_upload(node) && (is_uploading || file_removal::is_new_file(txn, node.id)?),
         Some(_) => true,
     };
     if node.is_file() && ends_upload {
@@ -166,21 +153,4 @@ fn hand_over(txn: &Txn<'_>, paused: &mut PausedPaths, old: NodeId, new: NodeId) 
 
 fn is_long_upload(node: &Node) -> bool {
     node.size_bytes() > SHORT_UPLOAD_BYTES
-}
-
-/// Returns true if a node is part of a trash in the project's root.
-pub(crate) fn is_in_trash(
-    mut id: NodeId,
-    find_node: impl Fn(NodeId) -> Result<Option<Node>>,
-) -> Result<bool> {
-    for _ in 0..=name::MAX_PATH_DEPTH {
-        let Some(node) = find_node(id)? else {
-            break;
-        };
-        if id == NodeId::ROOT || node.parent == NodeId::ROOT {
-            return Ok(node.name.is_some_and(|name| is_trash_name(name.as_bytes())));
-        }
-        id = node.parent;
-    }
-    Ok(false)
 }

@@ -122,7 +122,6 @@ pub(super) fn dequeue(txn: &mut Txn<'_>, entry: QueuedEntry) -> Result<()> {
     save_queue_state(txn, state);
 
     if state.len == 0 {
-        txn.set_record(RawTable::PushState, keys::SHOWN_UP_TO, None)?;
         // Start again from zero, so that an error in the total cannot outlive its entries.
         txn.set_record(RawTable::PushState, keys::GROWTH, None)?;
     }

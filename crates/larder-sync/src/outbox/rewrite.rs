@@ -409,7 +409,7 @@ fn cancel_if_removed(txn: &mut Txn<'_>, creation: &QueuedEntry) -> Result<bool> 
 }
 
 /// Drops expendable content whose file has since been renamed or given attributes, and then
-/// deleted, as by emptying the trash. Returns true if the entry was dropped.
+/// deleted. Returns true if the entry was dropped.
 fn drop_if_moved_and_removed(txn: &mut Txn<'_>, entry: &QueuedEntry) -> Result<bool> {
     let [OutboxStep::Content { node, was, .. }] = &entry.steps[..] else {
         return Ok(false);

@@ -9,7 +9,6 @@ use super::{conflicts, dirty, file_removal, keys, known_entries, link_counts, ti
 use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeWithXattrs, Result};
 use larder_device_proto::RemoteChange;
 use larder_drive::conflict::CONFLICT_XATTR;
-use larder_store::catalog::record_keys::mirror::CURSOR;
 use larder_store::catalog::{CatalogChange, RawTable, is_backup_name};
 use larder_store::kv_catalog::Txn;
 
@@ -54,15 +53,6 @@ pub(super) fn apply_node(txn: &mut Txn<'_>, remote: NodeWithXattrs) -> Result<bo
 /// Replaces a node with the server's state, unless the node has local changes or is newer.
 fn update_node(txn: &mut Txn<'_>, before: &Node, remote: NodeWithXattrs) -> Result<()> {
     if dirty::is_node_dirty(txn, remote.node.id)? {
-        // The user does not get to see this content, so it must not go to the trash as seen.
-        if before.content != remote.node.content
-            && txn
-                .record(RawTable::PushState, keys::SHOWN_UP_TO)?
-                .is_none()
-        {
-            let cursor = txn.record(RawTable::Mirror, CURSOR)?;
-            txn.set_record(RawTable::PushState, keys::SHOWN_UP_TO, cursor)?;
-        }
         return Ok(());
     }
 

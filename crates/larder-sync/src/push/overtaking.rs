@@ -101,7 +101,7 @@ impl Uploader {
     }
 
     /// A copy by reference needs chunks that only the server has. Large content must not be deleted
-    /// ahead of such a copy, because the server may keep no history.
+    /// ahead of such a copy, because the server may purge its history.
     fn protect_sources_of_copies(&self, candidates: &mut [Candidate]) -> Result<()> {
         let Some(last_deletion) = candidates
             .iter()

@@ -4,12 +4,11 @@
 //! See `docs/decisions/0840-paused-and-deleted-uploads.md`.
 
 use super::entry_facts::{EntryFacts, changed_folders, drops_large_content};
-use crate::outbox::pauses::{SHORT_UPLOAD_BYTES, is_in_trash};
 use larder_core::{NodeId, OutboxStep, QueuedEntry, Result, existing};
 use larder_drive::fetch::{Pause, PausedPaths};
 use larder_policy::overtaking::only_sets_attributes;
 use larder_policy::push::DeferredEntries;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 
 /// The number of waiting entries that stay open when later entries are claimed. This is half of
 /// the mirror's limit, so that a large paused folder leaves room for reopening other entries.
@@ -20,8 +19,6 @@ const MAX_OPEN_ENTRIES: usize = 512;
 pub(super) enum Wait {
     /// The entry has content at or below this paused node.
     Paused(NodeId),
-    /// The entry creates a large file at or below this node, which is in the trash.
-    Trashed(NodeId),
     /// The entry must not arrive ahead of another waiting entry.
     Behind,
 }
@@ -32,8 +29,6 @@ pub(super) struct PausedEntries {
     pub(super) paths: PausedPaths,
     /// The waiting entries, by number.
     pub(super) waiting: BTreeMap<u64, Wait>,
-    /// The trashed nodes with large new files, even if those files have to be sent.
-    pub(super) unsent_in_trash: BTreeSet<NodeId>,
     /// The paused entries whose files have been deleted.
     pub(super) abandoned: Vec<u64>,
     /// The number of the first entry that was queued too late to be examined.
@@ -51,34 +46,18 @@ impl PausedEntries {
         let end = outbox.last().map_or(0, |last| last.number + 1);
 
         let mut paused = BTreeMap::new();
-        let mut trashed = BTreeMap::new();
-        let mut unsent_in_trash = BTreeSet::new();
         let mut abandoned = Vec::new();
         for entry in &outbox {
-            match own_wait(&facts, &paths, entry)? {
-                Some(wait @ Wait::Trashed(root)) => {
-                    trashed.insert(entry.number, wait);
-                    unsent_in_trash.insert(root);
+            if let Some(wait) = own_wait(&facts, &paths, entry)? {
+                paused.insert(entry.number, wait);
+                if facts.mirror.store.is_abandoned(entry)? {
+                    abandoned.push(entry.number);
                 }
-                Some(wait) => {
-                    paused.insert(entry.number, wait);
-                    if facts.mirror.store.is_abandoned(entry)? {
-                        abandoned.push(entry.number);
-                    }
-                }
-                None => {}
             }
         }
 
-        // Nobody has asked to pause a trashed file, so it is sent rather than hold up other work.
-        let mut closed_areas = HashSet::new();
-        find_waiting(&mut facts, &outbox, &trashed, &mut closed_areas)?;
-        if closed_areas.is_empty() {
-            paused.append(&mut trashed);
-        }
-
         // Closing an area also affects the earlier entries in it.
-        closed_areas.clear();
+        let mut closed_areas = HashSet::new();
         loop {
             let closed_count = closed_areas.len();
             let waiting = find_waiting(&mut facts, &outbox, &paused, &mut closed_areas)?;
@@ -86,7 +65,6 @@ impl PausedEntries {
                 return Ok(Self {
                     paths,
                     waiting,
-                    unsent_in_trash,
                     abandoned,
                     end: Some(end),
                 });
@@ -113,24 +91,13 @@ fn own_wait(
     entry: &QueuedEntry,
 ) -> Result<Option<Wait>> {
     for step in &entry.steps {
-        let (Some(id), Some(content)) = (step.subject(), step.manifest_root()) else {
+        let (Some(id), Some(_)) = (step.subject(), step.manifest_root()) else {
             continue;
         };
-        // The edit of an existing file has to be sent, or else others would keep seeing the file.
-        // However, a shell's `>` publishes an empty file before it writes anything.
-        let is_new = match step {
-            OutboxStep::Content { was, .. } => was.as_ref().is_some_and(|old| old.size_bytes == 0),
-            _ => true,
-        };
-        let is_large_and_new = is_new && content.size_bytes > SHORT_UPLOAD_BYTES;
 
         let find_node = |id| existing(facts.mirror.local().node(id));
         match paths.find(id, find_node)? {
-            // Another device may have restored the folder.
-            Some((root, Pause::Trashed)) if is_large_and_new && is_in_trash(root, find_node)? => {
-                return Ok(Some(Wait::Trashed(root)));
-            }
-            Some((_, Pause::Trashed)) | None => {}
+            None => {}
             Some((_, Pause::ReplacedBy(current))) => return Ok(Some(Wait::Paused(*current))),
             Some((root, _)) => return Ok(Some(Wait::Paused(root))),
         }
@@ -152,7 +119,7 @@ fn find_waiting(
     }
 
     let mut earlier = DeferredEntries::default();
-    let mut paused_files = BTreeMap::new();
+    let mut paused_files = HashSet::new();
     let mut vacated_names = HashSet::new();
     let mut possible_copies: Vec<&QueuedEntry> = Vec::new();
     let mut follows_copy = false;
@@ -184,8 +151,8 @@ fn find_waiting(
         let wait = paused.get(&entry.number).copied().unwrap_or(Wait::Behind);
         let waits_alone = if wait != Wait::Behind {
             let files = entry.steps.iter().filter_map(OutboxStep::subject);
-            paused_files.extend(files.map(|id| (id, wait)));
-            matches!(wait, Wait::Trashed(_)) || facts.writes_self_contained_file(entry)?
+            paused_files.extend(files);
+            facts.writes_self_contained_file(entry)?
         } else if depends_on(facts, entry, &earlier) || (drops_content && follows_copy) {
             only_sets_attributes(entry) || only_changes(entry, &paused_files)
         } else if areas.iter().any(|area| closed_areas.contains(area))
@@ -215,16 +182,13 @@ fn depends_on(facts: &EntryFacts<'_>, entry: &QueuedEntry, earlier: &DeferredEnt
 }
 
 /// Returns true if `entry` does nothing but write, rename or delete one of the paused `files`.
-fn only_changes(entry: &QueuedEntry, files: &BTreeMap<NodeId, Wait>) -> bool {
+fn only_changes(entry: &QueuedEntry, files: &HashSet<NodeId>) -> bool {
     match &entry.steps[..] {
-        [OutboxStep::Rename { node, over, .. }] => match files.get(node) {
-            // Others would keep seeing the file that the trashed file has replaced.
-            Some(Wait::Trashed(_)) => over.is_none(),
-            wait => wait.is_some(),
-        },
-        [OutboxStep::Unlink { node, .. } | OutboxStep::Content { node, .. }] => {
-            files.contains_key(node)
-        }
+        [
+            OutboxStep::Rename { node, .. }
+            | OutboxStep::Unlink { node, .. }
+            | OutboxStep::Content { node, .. },
+        ] => files.contains(node),
         _ => false,
     }
 }

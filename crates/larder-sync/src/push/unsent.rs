@@ -23,7 +23,7 @@ pub struct UnsentFiles {
     pub files: u64,
     /// The total size of these files, in bytes. The server may have parts of them.
     pub bytes: u64,
-    /// True if some of the files wait for a paused or trashed file, even after the next mount.
+    /// True if some of the files wait for a paused file, even after the next mount.
     pub has_paused: bool,
 }
 

@@ -281,7 +281,6 @@ impl Uploader {
 
     pub(super) fn next_batch(&mut self) -> Result<Batch> {
         self.paused = PausedEntries::read(self.uploads.facts())?;
-        self.uploads.prune_trashed(&mut self.paused)?;
         self.chunk_upload
             .set_known_pauses(self.paused.paths.clone());
 

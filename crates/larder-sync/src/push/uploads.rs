@@ -45,7 +45,7 @@ pub enum UploadState {
     Active,
     /// Other files go first.
     Queued,
-    /// The file, or a folder above it, is paused or in the trash.
+    /// The file, or a folder above it, is paused.
     Paused,
     /// The file must not arrive ahead of a paused file.
     BehindPaused,
@@ -146,7 +146,7 @@ impl Uploads {
         for entry in self.mirror.store.entries() {
             let entry = entry?;
             let state = match paused.waiting.get(&entry.number) {
-                Some(Wait::Paused(_) | Wait::Trashed(_)) => UploadState::Paused,
+                Some(Wait::Paused(_)) => UploadState::Paused,
                 Some(Wait::Behind) => UploadState::BehindPaused,
                 None => UploadState::Queued,
             };
@@ -275,15 +275,6 @@ impl Uploads {
         self.end_pauses(&resumed)
     }
 
-    /// Forgets the trashed nodes that have no upload to hold.
-    pub(super) fn prune_trashed(&self, paused: &mut PausedEntries) -> Result<()> {
-        let is_needless = |id: &NodeId, pause: &mut Pause| {
-            *pause == Pause::Trashed && !paused.unsent_in_trash.contains(id)
-        };
-        let needless = paused.paths.0.extract_if(.., is_needless);
-        self.end_pauses(&needless.map(|(id, _)| id).collect::<Vec<NodeId>>())
-    }
-
     fn end_pauses(&self, nodes: &[NodeId]) -> Result<()> {
         if nodes.is_empty() {
             return Ok(());
@@ -322,10 +313,6 @@ impl Uploads {
         };
         let reason = paused.waiting.values().find_map(|wait| match *wait {
             Wait::Paused(id) => Some(format!("{} is paused: run `larder resume`", path(id))),
-            Wait::Trashed(id) => Some(format!(
-                "{} was trashed before its upload ended, and waits until it leaves the trash",
-                path(id).rsplit('/').next().unwrap_or_default()
-            )),
             Wait::Behind => None,
         });
 
@@ -341,7 +328,7 @@ impl Uploads {
         Ok(())
     }
 
-    /// Returns the reason if all unsent changes wait for paused or trashed files.
+    /// Returns the reason if all unsent changes wait for paused files.
     pub fn pause_reason(&self) -> Result<Option<String>> {
         let Some((state, reason)) = self.all_paused.lock().clone() else {
             return Ok(None);

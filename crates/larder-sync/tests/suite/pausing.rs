@@ -2,7 +2,9 @@
 
 use super::overtaking::{LARGE_BYTES, SlowDevice};
 use larder_core::{ErrorKind, MINUTE_NS, Manifest, NodeId, NodeKind, Result};
+use larder_drive::desktop_trash::{Trash, TrashItem};
 use larder_store::Op;
+use larder_sync::SyncDeps;
 use larder_sync::UploadState::{self, BehindPaused, Paused};
 use larder_testkit::Request;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,6 +30,31 @@ impl SlowDevice {
         Ok(files.iter().map(|file| file.state).collect())
     }
 
+    fn trash(&self, path: &str) -> TrashItem {
+        let deps = &self.device.deps;
+        let entry = deps.drive.mount().trash(&deps.actor, self.locate(path));
+        entry.expect("it is trashed")
+    }
+
+    /// Trashes `path` during the next upload request.
+    fn trash_during_upload(&self, path: &str) {
+        let at = self.locate(path);
+        self.run_during_upload(move |deps| {
+            deps.drive.mount().trash(&deps.actor, at.clone()).map(drop)
+        });
+    }
+
+    fn restore_trash(&self) -> Result<()> {
+        let SyncDeps { drive, actor, .. } = &self.device.deps;
+        for entry in Trash::of(drive).entries(actor.uid)? {
+            let to = entry.location.clone();
+            drive
+                .mount()
+                .restore_trashed(actor, &entry, to, false, &mut Vec::new())?;
+        }
+        Ok(())
+    }
+
     /// Starts a new uploader, for which all entries count as claimed.
     fn restart(&mut self) -> Result<()> {
         self.device.deps.mirror.claim_from(0, 1000)?;
@@ -37,14 +64,21 @@ impl SlowDevice {
 
     /// Commits `op` during the next upload request, which lasts long enough for a version.
     fn during_upload(&self, op: Op) {
+        self.run_during_upload(move |deps| {
+            let durability = larder_store::Durability::Process;
+            deps.drive
+                .commit(&deps.actor, Vec::new(), vec![op.clone()], durability)
+                .map(drop)
+        });
+    }
+
+    fn run_during_upload(&self, change: impl Fn(&SyncDeps) -> Result<()> + Send + Sync + 'static) {
         let (deps, clock) = (self.device.deps.clone(), self.device.clock.clone());
         let is_done = AtomicBool::new(false);
         *self.server.fault.lock() = Some(Box::new(move |request| {
             if matches!(request, Request::Chunks) && !is_done.swap(true, Ordering::Relaxed) {
                 clock.advance(2 * MINUTE_NS);
-                let durability = larder_store::Durability::Process;
-                deps.drive
-                    .commit(&deps.actor, Vec::new(), vec![op.clone()], durability)?;
+                change(&deps)?;
             }
             Ok(())
         }));
@@ -233,7 +267,7 @@ fn a_new_file_that_is_deleted_or_trashed_offline_is_never_sent() {
         device.rename("import", "video.mp4");
         device.device.clock.advance(2 * MINUTE_NS);
         if is_trashed {
-            device.rename("video.mp4", ".Trash-1000/files/video.mp4");
+            device.trash("video.mp4");
         } else {
             device.remove("video.mp4");
         }
@@ -245,7 +279,7 @@ fn a_new_file_that_is_deleted_or_trashed_offline_is_never_sent() {
 
 #[test]
 fn an_edit_that_is_deleted_offline_stays_restorable() -> Result<()> {
-    for last_name in ["text", ".Trash-1000/files/text"] {
+    for last_name in ["text", "moved/text"] {
         for first_step in ["none", "delete", "truncate"] {
             for saved_as in ["text", "new"] {
                 let mut device = SlowDevice::new(&["text"]);
@@ -307,29 +341,46 @@ fn another_name_or_a_copy_keeps_the_upload_going() -> Result<()> {
 
 #[test]
 fn a_trashed_file_is_sent_only_if_it_is_restored() -> Result<()> {
-    let in_trash = ".Trash-1000/files/entry";
-    for (trashed, file) in [("a/file", ""), ("a", "/file")] {
-        for is_restored in [true, false] {
-            let mut device = SlowDevice::new(&[]);
+    for trashed in ["a/file", "a"] {
+        for on_server in [&[][..], &["a/file"]] {
+            let mut device = SlowDevice::new(on_server);
+            let before = device.uploader.sent_bytes();
             device.save("a/file", LARGE_BYTES);
-            device.rename_during_upload(trashed, in_trash);
-            device.finish();
-            device.uploader.uploads.resume(NodeId::ROOT)?;
-            device.finish();
-            assert_eq!(device.states()?, [Paused]);
-
-            let expected_bytes = if is_restored {
-                device.rename(in_trash, trashed);
-                LARGE_BYTES as u64
-            } else {
-                device.remove(&format!("{in_trash}{file}"));
-                REQUEST_BYTES
-            };
+            let id = device.id("a/file");
+            device.trash_during_upload(trashed);
             device.finish();
             assert_eq!(device.states()?, []);
-            assert_eq!(device.uploader.sent_bytes(), expected_bytes);
+            assert_eq!(device.uploader.sent_bytes() - before, REQUEST_BYTES);
+
+            device.restore_trash()?;
+            device.finish();
+            assert_eq!(device.id("a/file"), id);
+            assert_eq!(device.sizes_on_server(["a/file"]), [Some(LARGE_BYTES)]);
+            assert_eq!(device.uploader.sent_bytes() - before, LARGE_BYTES as u64);
         }
     }
+    Ok(())
+}
+
+#[test]
+fn an_unsent_file_stays_in_the_trash_beyond_the_history() -> Result<()> {
+    let mut device = SlowDevice::new(&["a/sent"]);
+    device.save("a/unsent", LARGE_BYTES);
+    device.trash("a");
+    device.finish();
+
+    device.device.clock.advance(100 * larder_core::DAY_NS);
+    let drive = &device.device.deps.drive;
+    drive.retention().accept_clock()?;
+    drive.retention().purge_history()?;
+    Trash::of(drive).prune()?;
+
+    device.restore_trash()?;
+    device.finish();
+    assert_eq!(
+        device.sizes_on_server(["a/sent", "a/unsent"]),
+        [None, Some(LARGE_BYTES)]
+    );
     Ok(())
 }
 
@@ -339,12 +390,9 @@ fn a_trashed_file_that_the_server_has_as_empty_counts_as_new() -> Result<()> {
     device.save("file", 0);
     device.finish();
     device.save("file", LARGE_BYTES);
-    device.rename_during_upload("file", ".Trash-1000/files/file");
+    device.trash_during_upload("file");
     device.finish();
-    assert_eq!(device.states()?, [Paused]);
-
-    device.remove(".Trash-1000/files/file");
-    device.finish();
+    assert_eq!(device.states()?, []);
     assert_eq!(device.sizes_on_server(["file"]), [None]);
     assert_eq!(device.uploader.sent_bytes(), REQUEST_BYTES);
     Ok(())
@@ -354,7 +402,7 @@ fn a_trashed_file_that_the_server_has_as_empty_counts_as_new() -> Result<()> {
 fn a_trashed_file_holds_up_no_other_change() {
     let mut device = SlowDevice::new(&[]);
     device.save("file", LARGE_BYTES);
-    device.rename_during_upload("file", ".Trash-1000/files/file");
+    device.trash_during_upload("file");
     device.finish();
     device.save("file", 3);
     device.finish();
@@ -377,17 +425,14 @@ fn deleting_a_paused_file_keeps_a_version_from_before_a_restart() -> Result<()> 
 }
 
 #[test]
-fn emptying_the_trash_keeps_a_small_edit_beside_a_large_file() {
+fn trashing_a_folder_sends_a_small_edit_but_no_large_file() {
     let mut device = SlowDevice::new(&["a/text"]);
-    device.save("a/film.mp4", LARGE_BYTES);
-    device.rename_during_upload("a", ".Trash-1000/files/a");
-    device.finish();
     let before = device.uploader.sent_bytes();
-    device.save(".Trash-1000/files/a/text", 17);
+    device.save("a/film.mp4", LARGE_BYTES);
+    device.save("a/text", 17);
     device.device.clock.advance(2 * MINUTE_NS);
 
-    device.remove(".Trash-1000/files/a/text");
-    device.remove(".Trash-1000/files/a/film.mp4");
+    device.trash("a");
     device.finish();
     assert_eq!(device.uploader.sent_bytes() - before, 17);
 }

@@ -261,9 +261,8 @@ fn canceling_ends_a_fetch_but_not_a_pin() -> Result<()> {
 }
 
 #[test]
-fn a_fetch_survives_a_rename_and_ends_when_its_file_is_deleted_or_trashed() -> Result<()> {
+fn a_fetch_survives_a_rename_and_ends_when_its_file_is_deleted() -> Result<()> {
     let server = Server::new();
-    let trash = server.create(ROOT, ".Trash-1000", NodeKind::Folder);
     let folder = server.create(ROOT, "folder", NodeKind::Folder);
     create(&server, folder, "inside")?;
     create(&server, ROOT, "deleted")?;
@@ -289,7 +288,7 @@ fn a_fetch_survives_a_rename_and_ends_when_its_file_is_deleted_or_trashed() -> R
     wait_for_fetches(2)?;
     server.remove(ROOT, "folder");
     wait_for_fetches(1)?;
-    rename("renamed", trash)?;
+    server.remove(ROOT, "renamed");
     wait_for_fetches(0)?;
     assert!(device.fetcher().failures().is_empty());
     Ok(())

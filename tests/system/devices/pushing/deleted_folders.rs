@@ -48,7 +48,7 @@ fn write_below_deleted_folders(mut world: World, purge: bool, state: OfflineStat
         .client()
         .ok("DELETE", "/dav/home/D1", &[], b"");
     if purge {
-        world.server_env.run(&["admin", "gc"], 60).ok();
+        world.server_env.run(&["deleted", "--purge"], 60).ok();
     }
     world.crash_and_restart_server();
     if state == OfflineState::Killed {
@@ -89,7 +89,7 @@ fn writes_below_deleted_folders_restore_them() {
 
 #[test]
 fn writes_below_purged_folders_are_sent() {
-    let Some(world) = World::with_config("history-days = 0\n") else {
+    let Some(world) = World::new() else {
         return;
     };
     write_below_deleted_folders(world, true, OfflineState::Mounted);
@@ -97,7 +97,7 @@ fn writes_below_purged_folders_are_sent() {
 
 #[test]
 fn device_offline_longer_than_the_history_sends_everything() {
-    let Some(world) = World::with_config("history-days = 0\n") else {
+    let Some(world) = World::new() else {
         return;
     };
     write_below_deleted_folders(world, true, OfflineState::Killed);

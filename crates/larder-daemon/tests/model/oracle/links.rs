@@ -320,12 +320,6 @@ impl Links {
         comeback: Comeback<'_>,
     ) -> Checked {
         let link = &self.links[secret];
-        if !server.trash.is_empty() {
-            Invariant::TrashedFilesHaveNoLinks.check(served.trash.is_empty(), || {
-                format!("the link to {} serves {:?}", link.path, served.trash)
-            })?;
-        }
-
         let mut shared = self.returning(link, comeback);
         shared.extend(&link.contents);
         for (path, content) in &served.files {

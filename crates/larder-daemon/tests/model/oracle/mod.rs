@@ -44,7 +44,6 @@ invariants! {
     /// A file that an undo or a restore brings back has its link.
     LinksComeBack,
     FolderLinksComeBack,
-    TrashedFilesHaveNoLinks,
     ExcludedFilesStayLocal,
     UndoKeepsOthersWork,
     RestoreReturnsThePast,
@@ -126,7 +125,6 @@ pub fn check_agreement(name: &str, replica: &Tree, server: &Tree) -> Checked {
         let files = tree
             .files
             .iter()
-            .chain(&tree.trash)
             .map(|(path, content)| (path, Some(content)));
         files
             .chain(tree.folders.keys().map(|path| (path, None)))

@@ -38,8 +38,6 @@ pub enum Excuse {
     Crashed,
     /// The server already had the same content under the name of a copy.
     SameCopy,
-    /// The client has worked in this entry of a trash, which brings back the whole entry.
-    WorkInTrash,
     /// The client has moved or deleted the file's folder, and a move wins over a deletion.
     ContestedFolder,
     /// The folder was deleted, and came back as the path to a late change, which ends its links.

@@ -8,7 +8,7 @@
 use super::{Checked, Excuse, Invariant, Links};
 use crate::clock;
 use crate::operation::{Client, Edit, User};
-use crate::tree::{Content, FolderId, LARGE, Tree, file_name, is_within, project, trash_entry};
+use crate::tree::{Content, FolderId, LARGE, Tree, file_name, is_within, project};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -93,8 +93,6 @@ pub struct Work {
     /// The folders that each client has moved or deleted since then. If one side moves a folder and
     /// the other side deletes it, the whole folder survives.
     contested: BTreeSet<(Client, FolderId)>,
-    /// The folders into or below which each client has put something since then.
-    worked_in: BTreeSet<(Client, FolderId)>,
     /// Contents for which the server may have had no space, which are not kept as versions.
     over_quota: BTreeSet<Stored>,
     /// The replaced states that a laptop has yet to send.
@@ -166,15 +164,7 @@ impl Work {
         self.may_send(client, content);
     }
 
-    /// Records that `client`, which shows `view`, has put something at `path`.
-    pub fn worked_at(&mut self, client: Client, view: &Tree, path: &str) {
-        let folders = view.folders_above(path);
-        self.worked_in
-            .extend(folders.map(|id| (client, id.clone())));
-    }
-
-    pub fn wrote(&mut self, client: Client, view: &Tree, path: &str, content: Content) {
-        self.worked_at(client, view, path);
+    pub fn wrote(&mut self, client: Client, path: &str, content: Content) {
         self.claim(Claim::new(client, path, content, Reason::Wrote));
     }
 
@@ -185,7 +175,6 @@ impl Work {
     /// Records that `client` has moved `entry` from its trash to `path`, and shows `view` now.
     pub fn put_back(&mut self, client: Client, view: &Tree, entry: &str, path: &str) {
         self.contest(client, view, path);
-        self.worked_at(client, view, path);
         for (_, content) in view.files_in(path) {
             // This takes back one removal. Any other removal of the content still counts.
             let is_undone = |(old, root): &(Content, String)| *old == content && root == path;
@@ -229,13 +218,11 @@ impl Work {
         }
 
         match edit {
-            Edit::Save(..) => self.wrote(client, view, target, new),
+            Edit::Save(..) => self.wrote(client, target, new),
             Edit::Copy(from, to) => {
-                self.worked_at(client, view, to);
                 self.claim(Claim::new(client, to, view.files[from], Reason::Copied));
             }
             Edit::Move(from, to) => {
-                self.worked_at(client, view, to);
                 for (_, content) in view.files_in(from) {
                     self.moved(client, content, from, to);
                 }
@@ -282,7 +269,7 @@ impl Work {
     }
 
     pub fn observe_server(&mut self, server: &Tree) {
-        for (path, content) in server.files.iter().chain(&server.trash) {
+        for (path, content) in &server.files {
             self.arrived.insert((project(path).to_owned(), *content));
         }
     }
@@ -408,24 +395,6 @@ impl Work {
         let changed: BTreeSet<Content> = unsent.map(|content| links.document(*content)).collect();
         let is_contested = |id: &FolderId| self.contested.contains(&(client, id.clone()));
 
-        // A late change takes its whole entry out of the trash.
-        let mut changed_entries = BTreeSet::new();
-        for (path, content) in &before.trash {
-            if changed.contains(&links.document(*content)) {
-                changed_entries.insert(trash_entry(path));
-            }
-        }
-        for (path, id) in &before.trashed_folders {
-            if id
-                .clone()
-                .is_some_and(|id| self.worked_in.contains(&(client, id)))
-            {
-                changed_entries.insert(trash_entry(path));
-            }
-        }
-        let mut untrashed = before.trash.clone();
-        untrashed.retain(|path, _| changed_entries.contains(trash_entry(path)));
-
         let invariant = Invariant::NothingReappears;
         for (path, content) in &after.files {
             let is_new = before.files.get(path) != Some(content)
@@ -438,8 +407,6 @@ impl Work {
                 || (*content == Content::Garbage && path.contains("incomplete"));
             if !is_own && after.folders_above(path).any(is_contested) {
                 invariant.excuse(Excuse::ContestedFolder, path, *content);
-            } else if !is_own && untrashed.values().any(|own| own == content) {
-                invariant.excuse(Excuse::WorkInTrash, path, *content);
             } else {
                 invariant.check(is_own, || {
                     format!("{client} added {path} with {content:?}, which it had not changed")
@@ -504,8 +471,6 @@ impl Work {
         if open.is_some() {
             // A crash may leave the file empty.
             self.may_send(client, Content::Empty);
-        } else {
-            self.worked_in.retain(|(owner, _)| *owner != client);
         }
         Ok(())
     }

@@ -46,7 +46,7 @@ impl World {
         for (_, (_, tree)) in self.past.range_mut(backup.step..) {
             tree.files
                 .retain(|path, own| self.tree.files.get(path) != Some(own));
-            lost.extend(tree.files.values().chain(tree.trash.values()).copied());
+            lost.extend(tree.files.values().copied());
             tree.clone_from(&self.tree);
         }
         self.reconnect_clients()?;

@@ -55,7 +55,7 @@ impl World {
                 let had_effect = self.administer(command, number)?;
                 self.look_at(ADMIN)?;
                 check_files(&self.tree, &before.files)?;
-                had_effect || before.trash != self.tree.trash
+                had_effect
             }
         };
 
@@ -116,13 +116,11 @@ impl World {
         for (path, content) in tree.files_in(folder) {
             versions.insert(content);
 
-            // A single sync may have trashed one file and given its path to another.
             let earlier = self
                 .past
                 .values()
                 .rev()
-                .map_while(|(_, past)| past.files.get(path))
-                .take_while(|old| !tree.trash.values().any(|trashed| trashed == *old));
+                .map_while(|(_, past)| past.files.get(path));
             versions.extend(earlier);
         }
         versions

@@ -1,7 +1,6 @@
 //! Runs what only a mount of all projects offers: moves between projects, and the trash.
 //!
-//! To the oracle, trashing is deleting, and emptying the trash is nothing at all. Work that the
-//! deleter has not seen therefore has to end up outside the trash.
+//! To the oracle, trashing is deleting, and emptying the trash is nothing at all.
 
 use super::World;
 use super::errors::Attempt;
@@ -35,10 +34,9 @@ impl World {
                 self.put_back(user, path, &before)?
             }
             DesktopAction::EmptyTrash => {
+                let had_entries = !self.laptops[&user].trashed()?.is_empty();
                 self.laptop_mut(user).empty_trash()?;
-                self.note_change(client);
-                self.look_at(client)?;
-                before != self.views[&client]
+                had_entries
             }
             _ => false,
         };
@@ -62,7 +60,6 @@ impl World {
             contents: before.files_in(from).map(|(_, own)| own).collect(),
         };
         let is_copied = self.check_change(client, &attempt, outcome)?;
-        self.work.worked_at(client, before, to);
         let copied = self.views[&client].clone();
         if is_copied {
             self.edit(client, &Edit::Delete(from.to_owned()), Content::Empty)?;
@@ -113,30 +110,31 @@ impl World {
         let Some(entry) = self.laptops[&user].trashed()?.remove(path) else {
             return Ok(false);
         };
-        let edit = Edit::Move(entry.clone(), path.to_owned());
-        let outcome = edit.apply(self.laptop_mut(user).replica(path), before, Content::Empty);
+        let replica = self.laptop_mut(user).replica(path);
+        let files = replica.trashed_files(&entry, path)?;
+        let outcome = make_folders(replica, before, parent(path))
+            .and_then(|()| replica.put_back(&entry, path));
         if !self.check_change(client, &Attempt::at(path, &[]), outcome)? {
             return Ok(false);
         }
 
         let after = &self.views[&client];
-        for (file, content) in before
-            .trash
-            .iter()
-            .filter(|(file, _)| is_within(file, &entry))
-        {
-            let target = moved(file, &entry, path);
-            if self.laptops[&user].hides_part_of(&target) {
-                Invariant::NothingVanishes.excuse(Excuse::Hidden, &target, *content);
+        for (target, content) in &files {
+            if self.laptops[&user].hides_part_of(target) {
+                Invariant::NothingVanishes.excuse(Excuse::Hidden, target, *content);
             } else {
-                let is_back = after.files.get(&target) == Some(content);
+                let is_back = after.files.get(target) == Some(content);
                 Invariant::NothingVanishes.check(is_back, || {
                     format!("{target} did not come back from the trash")
                 })?;
             }
             self.work.may_send(client, *content);
         }
-        self.work.put_back(client, after, &entry, path);
+
+        // To the oracle, the entry moves in from a path that no tree has.
+        let source = format!("trash/{path}");
+        self.work.put_back(client, after, &source, path);
+        let edit = Edit::Move(source, path.to_owned());
         self.links.edited(client, &edit, before, after);
         Ok(true)
     }

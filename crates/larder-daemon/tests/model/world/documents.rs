@@ -4,7 +4,7 @@ use super::World;
 use super::errors::Attempt;
 use crate::operation::{Client, Edit, SaveStyle};
 use crate::oracle::{Checked, Invariant};
-use crate::tree::{Content, FILE_BYTES, Tree, moved};
+use crate::tree::{Content, FILE_BYTES, moved};
 use larder_drive::Handle;
 use std::fs::File;
 
@@ -13,8 +13,6 @@ pub struct Document {
     /// The path that the client's user knows the file by.
     pub path: String,
     content: Content,
-    /// What the client showed when the file was opened.
-    view: Tree,
     descriptor: Descriptor,
 }
 
@@ -58,7 +56,6 @@ impl World {
             Document {
                 path,
                 content,
-                view,
                 descriptor,
             },
         );
@@ -73,7 +70,6 @@ impl World {
         let Document {
             path,
             content,
-            view,
             descriptor,
         } = document;
         let before = self.views[&client].clone();
@@ -96,7 +92,7 @@ impl World {
         }
 
         self.work.removed(client, content, &path);
-        self.work.wrote(client, &view, &path, new);
+        self.work.wrote(client, &path, new);
         self.links.replaced(content, new);
         let edit = Edit::Save(path, SaveStyle::InPlace);
         self.links

@@ -111,13 +111,12 @@ impl World {
             {
                 let recorded = laptop.record(path, content);
                 self.work.may_send(client, Content::Empty);
-                self.work.worked_at(client, &before, path);
                 if !self.check_change(client, &Attempt::at(path, &[content]), recorded)? {
                     return Ok(false);
                 }
 
                 let edit = Edit::Save(path.clone(), SaveStyle::InPlace);
-                self.work.wrote(client, &before, path, content);
+                self.work.wrote(client, path, content);
                 self.links
                     .edited(client, &edit, &before, &self.views[&client]);
             }

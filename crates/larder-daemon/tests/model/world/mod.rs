@@ -108,12 +108,7 @@ impl World {
         for ((user, path), number) in FIRST_FILES.into_iter().zip(1..) {
             clock::tick();
             server.add_file(user, path, Content::Written(number))?;
-            work.wrote(
-                Client::Phone(user),
-                &Tree::default(),
-                path,
-                Content::Written(number),
-            );
+            work.wrote(Client::Phone(user), path, Content::Written(number));
         }
         let tree = server.tree()?;
         work.observe_server(&tree);
@@ -357,9 +352,6 @@ impl World {
         // A deletion that fails may have removed a part of the folder.
         if is_done || matches!(edit, Edit::Delete(_)) {
             self.work.edited(client, &before, edit, content);
-        } else {
-            // The edit may have left new folders or an empty file.
-            self.work.worked_at(client, &before, edit.target());
         }
         if !is_done && let Edit::Save(_, SaveStyle::Backup) = edit {
             // The editor has moved the file aside and back, and a move wins over a deletion.
@@ -648,7 +640,6 @@ impl World {
         for (client, view) in &self.views {
             let (mut view, mut expected) = (view.clone(), self.tree.clone());
             if let Client::Folder(user) = client {
-                expected.trash.clear();
                 expected.files.retain(|path, _| project(path) == "home");
                 expected.folders.retain(|path, _| project(path) == "home");
 

@@ -58,19 +58,16 @@ fn only_the_first_run_after_a_rename_costs_more_requests() {
 }
 
 #[test]
-fn sync_does_not_follow_into_the_trash_or_a_deleted_folder() {
-    for parent in [".Trash-1000", "deleted"] {
-        let (server, [one, _]) = devices(["a"]);
-        let id = server.create(ROOT, parent, NodeKind::Folder);
-        move_folder(&server, REMOTE, id, REMOTE);
-        if parent == "deleted" {
-            server.remove(ROOT, parent);
-        }
+fn sync_does_not_follow_into_a_deleted_folder() {
+    let (server, [one, _]) = devices(["a"]);
+    let id = server.create(ROOT, "deleted", NodeKind::Folder);
+    move_folder(&server, REMOTE, id, REMOTE);
 
-        let error = one.try_sync().expect_err("the folder is gone");
-        assert_eq!(error.kind(), ErrorKind::NotFound, "{parent}");
-        assert_eq!(one.read("a"), "a");
-    }
+    server.remove(ROOT, "deleted");
+
+    let error = one.try_sync().expect_err("the folder is gone");
+    assert_eq!(error.kind(), ErrorKind::NotFound);
+    assert_eq!(one.read("a"), "a");
 }
 
 #[test]

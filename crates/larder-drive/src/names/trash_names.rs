@@ -8,6 +8,6 @@ pub fn is_trash_name(name: &[u8]) -> bool {
 }
 
 /// Returns true if `name` is a decimal user id.
-pub fn is_uid(name: &[u8]) -> bool {
+fn is_uid(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(u8::is_ascii_digit)
 }
