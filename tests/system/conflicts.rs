@@ -1,5 +1,5 @@
-//! Runs one table of two-sided scenarios against a mount and a synced folder. Both must end with the
-//! same files, and every device must list the same conflicts, with the same names and authors.
+//! Runs one table of two-sided scenarios against a mount and a synced folder. Both must end with
+//! the same files, and every device must list the same conflicts, with the same names and authors.
 
 use crate::support::disk::text;
 use crate::support::eventually;

@@ -200,8 +200,8 @@ pub trait Origin: Send + Sync {
     /// `NotFound` or `NotADirectory` if `folder` is missing or is not a folder.
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>>;
 
-    /// Returns the current state of `names` and then of `nodes`, as far as they fit in one response.
-    /// Takes 1 to [`MAX_QUERY_NODES`](crate::MAX_QUERY_NODES) of both together.
+    /// Returns the current state of `names` and then of `nodes`, as far as they fit in one
+    /// response. Takes 1 to [`MAX_QUERY_NODES`](crate::MAX_QUERY_NODES) of both together.
     ///
     /// # Errors
     /// `NotFound` if the project does not exist.

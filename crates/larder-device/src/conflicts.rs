@@ -1,5 +1,5 @@
-//! The list of conflicts, for mounts and synced folders alike. `larder conflicts`, the problems, the
-//! desktop and the web app all show its entries.
+//! The list of conflicts, for mounts and synced folders alike. `larder conflicts`, the problems,
+//! the desktop and the web app all show its entries.
 
 use crate::device::Device;
 use crate::folders::Folder;
@@ -171,8 +171,8 @@ pub(crate) fn resolve_node(device: &Device, project: &str, node: NodeId, keep: K
     resolve_in_project(&session, &session.drive.path_of(node)?, keep).map(drop)
 }
 
-/// Returns the conflicts of the device's synced folders as of their last runs, except for those that
-/// a mirror lists too. Touches none of the folders.
+/// Returns the conflicts of the device's synced folders as of their last runs, except for those
+/// that a mirror lists too. Touches none of the folders.
 pub(crate) fn only_in_folders(device: &Device) -> Vec<(Folder, Vec<ListedConflict>)> {
     let mut folders = Vec::new();
     for (folder, pair, records) in folder_records(device) {

@@ -63,8 +63,8 @@ fn is_dot(name: &OsStr) -> bool {
 }
 
 impl View {
-    /// Returns true for a name in a project that a desktop would take for the mount's trash. Another
-    /// member can create such a folder, so the mount neither shows nor creates it.
+    /// Returns true for a name in a project that a desktop would take for the mount's trash.
+    /// Another member can create such a folder, so the mount neither shows nor creates it.
     pub(crate) fn is_reserved(&self, parent: NodeId, name: &Name) -> bool {
         parent == NodeId::ROOT
             && matches!(self.place, Place::Alone(_))

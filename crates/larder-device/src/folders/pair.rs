@@ -88,7 +88,8 @@ impl SyncPair {
         Ok(found)
     }
 
-    /// Returns the pair of a folder that has been synced. Does not touch the folder, which may hang.
+    /// Returns the pair of a folder that has been synced. Does not touch the folder, which may
+    /// hang.
     pub(crate) fn of(folder: &Folder, login: &str) -> Option<Self> {
         let FolderMode::Sync(options) = &folder.mode else {
             return None;

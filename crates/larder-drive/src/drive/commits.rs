@@ -12,7 +12,8 @@ use crate::{
     Actor, Clock, CommitEvent, DriveDeps, Frontend, HostedContents, KeyedLock, KeyedLocks, Locks,
     Quota, SnapshotPin, Subscribers, is_in_tree,
 };
-use larder_core::{Error, ErrorKind, Node, NodeId, OpId, Result, Timestamp};
+use bytes::Bytes;
+use larder_core::{ChunkId, Error, ErrorKind, Node, NodeId, OpId, Result, Timestamp};
 use larder_store::{Catalog, CatalogChange, ChunkStore, Commit, Committed, Durability, Expect, Op};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -129,7 +130,7 @@ impl Commits {
     }
 
     /// Returns a chunk, unless this machine cannot read it from its own store.
-    pub(crate) fn stored_chunk(&self, id: &larder_core::ChunkId) -> Option<bytes::Bytes> {
+    pub(crate) fn stored_chunk(&self, id: &ChunkId) -> Option<Bytes> {
         self.chunks.get(id).ok()
     }
 

@@ -199,7 +199,8 @@ impl FileUpload {
 
     /// Appends `range` from a committed version, doing a bounded amount of work. Returns the offset
     /// reached, from which the caller should continue. Chunks and holes are reused by reference, so
-    /// only chunks near the ends of the range are read. Device-hosted chunks are fetched and stored.
+    /// only chunks near the ends of the range are read. Device-hosted chunks are fetched and
+    /// stored.
     ///
     /// # Errors
     /// `Invalid` if the range extends past the end of the file; read and store errors.

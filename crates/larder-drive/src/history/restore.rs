@@ -8,6 +8,7 @@ use super::problems::Problems;
 use super::rollback::{FolderPair, Origin};
 use super::states::RestorePoint;
 use super::tree::{Outcome, TreeRestore};
+use crate::database;
 use crate::{Actor, History};
 use larder_core::{
     DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing,
@@ -366,7 +367,7 @@ impl History<'_> {
         }
 
         self.check_content_is_available(&state.node)?;
-        if let Some([_, journals @ ..]) = crate::database::locations(&target) {
+        if let Some([_, journals @ ..]) = database::locations(&target) {
             for journal in journals {
                 tree.remove_journal(journal)?;
             }

@@ -17,8 +17,8 @@ use super::{equivalent, local, moved_folder};
 use crate::mirror::Mirror;
 use crate::outbox::{self, MirrorStore, Redirect, Rewrite};
 use larder_core::{
-    FailedStep, ManifestRoot, Node, NodeContent, NodeId, NodeWithXattrs, QueuedEntry, Result,
-    StepFailure, Timestamp,
+    FailedStep, MAX_STEPS, ManifestRoot, Node, NodeContent, NodeId, NodeWithXattrs, QueuedEntry,
+    Result, StepFailure, Timestamp,
 };
 use larder_device_proto::{LaterConflict, MAX_PUSH_ENTRIES, Origin, RemoteChange};
 use larder_drive::conflict::{Conflict, ConflictKind};
@@ -262,8 +262,8 @@ impl Mirror {
         Ok(local::local_node(self.local(), node)?.is_some_and(|node| node.is_file()))
     }
 
-    /// Like [`Mirror::resolve`], for an entry that was `sent` behind the rejected one. Returns `None`
-    /// unless the conflict is certain to remain after the earlier entries have been applied.
+    /// Like [`Mirror::resolve`], for an entry that was `sent` behind the rejected one. Returns
+    /// `None` unless the conflict is certain to remain after the earlier entries have been applied.
     pub fn resolve_later(
         &self,
         sent: &QueuedEntry,
@@ -330,7 +330,7 @@ impl Mirror {
                     }
                     Some(node) => {
                         // The server marks only the folders that it undeletes.
-                        if comes_back_empty && steps.len() < larder_core::MAX_STEPS {
+                        if comes_back_empty && steps.len() < MAX_STEPS {
                             let mark = outbox::mark_revived_step(node.id, (self.now)());
                             steps.insert(index + 1, mark);
                         }

@@ -363,7 +363,8 @@ impl Round<'_> {
     /// Returns the paths and former nodes of the items that outlive their deletion.
     ///
     /// For example, the phone deletes `a` while this device edits `a/b/x` and moves `a/c` to `c`.
-    /// The survivors are the file `a/b/x`, its folder `a/b`, and `c`, which stands for its contents.
+    /// The survivors are the file `a/b/x`, its folder `a/b`, and `c`, which stands for its
+    /// contents.
     fn survivors<'p>(&self, actions: &'p [SyncAction]) -> BTreeMap<&'p [u8], NodeId> {
         let deleted_node = |path: &[u8]| {
             let row = self.rows.get(path)?;

@@ -34,7 +34,10 @@ impl Round<'_> {
                 .collect();
             let synced_count = already_synced
                 .iter()
-                .filter(|record| matches!(record, JournalRecord::Synced(path, _) if copies.contains(path)))
+                .filter(|record| match record {
+                    JournalRecord::Synced(path, _) => copies.contains(path),
+                    _ => false,
+                })
                 .count();
             if parts.len() + synced_count < copies.len() {
                 continue;

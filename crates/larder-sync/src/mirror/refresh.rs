@@ -1,4 +1,5 @@
-//! Fetches the [`outdated`] items again, so that the cost of a conflict follows what it has touched.
+//! Fetches the [`outdated`] items again, so that the cost of a conflict follows what it has
+//! touched.
 //!
 //! See `docs/decisions/0850-refresh-what-a-conflict-touched.md`.
 

@@ -204,8 +204,8 @@ fn remote_content(server: &Server, file: NodeId) -> Option<ManifestRoot> {
         .cloned()
 }
 
-/// Makes `file` device-hosted, so that the server lacks the `shared` chunks, and can serve them only
-/// as part of that file.
+/// Makes `file` device-hosted, so that the server lacks the `shared` chunks, and can serve them
+/// only as part of that file.
 fn make_hosted(server: &Server, file: NodeId, shared: &[ChunkId]) {
     server.missing_chunks.lock().extend(shared);
     server
