@@ -18,6 +18,8 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 pub const IGNORE_FILE: &str = "home/.larderignore";
+/// The content of [`IGNORE_FILE`], unless it is empty.
+pub const IGNORE_PATTERN: &str = "*.env\n";
 
 pub struct Folder {
     user: User,

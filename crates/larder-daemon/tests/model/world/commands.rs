@@ -2,6 +2,7 @@
 
 use super::errors::Attempt;
 use super::{ADMIN, World};
+use crate::folder::IGNORE_PATTERN;
 use crate::operation::{Client, Command, User};
 use crate::oracle::{Checked, Comeback, Excuse, Invariant, check_files};
 use crate::server::{actor, listen};
@@ -98,7 +99,10 @@ impl World {
             Command::Limit(project, files) if tree.has_path(project) => {
                 let limit = tree.used_bytes(project) + files * FILE_BYTES + 1;
                 self.quotas.limits.insert(project.clone(), limit);
-                Ok(self.server.set_quota(project, Some(limit))?)
+
+                // A tree omits the ignore file, which is smaller than any other file.
+                let quota = limit + IGNORE_PATTERN.len() as u64;
+                Ok(self.server.set_quota(project, Some(quota))?)
             }
             Command::Unlimit(project) if tree.has_path(project) => {
                 self.quotas.limits.remove(project);

@@ -11,7 +11,7 @@ mod uncontested;
 
 use crate::clock;
 use crate::files::Files;
-use crate::folder::{Folder, IGNORE_FILE, is_secret};
+use crate::folder::{Folder, IGNORE_FILE, IGNORE_PATTERN, is_secret};
 use crate::laptop::Laptop;
 use crate::operation::{Client, Edit, LaptopEvent, Operation, SaveStyle, Step, User};
 use crate::oracle::{
@@ -389,7 +389,7 @@ impl World {
             }
         }
 
-        let text = if is_listed { "*.env\n" } else { "\n" };
+        let text = if is_listed { IGNORE_PATTERN } else { "\n" };
         self.change_files(
             client,
             &Attempt::at(IGNORE_FILE, &[Content::Garbage]),
