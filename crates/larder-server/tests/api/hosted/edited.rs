@@ -88,7 +88,8 @@ fn edit_from_a_device_needs_the_unchanged_chunks() {
 #[test]
 fn mount_on_the_server_fetches_the_file_before_any_change() -> Result<()> {
     const BEYOND_END: u64 = 10 << 20;
-    let changes: [fn(&Mount, NodeId, Handle) -> Result<()>; 3] = [
+    type Change = fn(&Mount, NodeId, Handle) -> Result<()>;
+    let changes: [Change; 3] = [
         |mount, _, handle| mount.write(handle, BEYOND_END, b"edit").map(drop),
         |mount, _, handle| mount.allocate(handle, 0, BEYOND_END, Allocate::Extend),
         |mount, file, handle| mount.set_size(&actor(), file, BEYOND_END, Some(handle)),
