@@ -70,7 +70,7 @@ pub struct TrashItem {
     pub location: Location,
     /// The node as it was before the deletion. Its mode grants no more than its ACL did.
     pub node: Node,
-    /// True if the file had unsent changes, so that the trash may have their only copy.
+    /// True if the file or its journal had unsent changes, so the trash may have their only copy.
     pub is_unsent: bool,
 }
 

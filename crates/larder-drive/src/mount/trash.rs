@@ -7,7 +7,7 @@ use super::Mount;
 use crate::acl::{self, Acl};
 use crate::desktop_trash::{ItemId, Trash, TrashItem};
 use crate::drive::tree::is_concurrent_change;
-use crate::{Actor, retry_on_conflict};
+use crate::{Actor, database, retry_on_conflict};
 use larder_core::{Error, ErrorKind, Location, Node, NodeId, Result, existing};
 use larder_store::catalog::{Attrs, Unlink, entries};
 use larder_store::{CatalogChange, DirEntry, Durability, Expect, Op};
@@ -104,10 +104,32 @@ impl Mount {
         }
         Ok(TrashItem {
             id,
+            is_unsent: node.is_file() && self.has_unsent_journal(&location)?,
             location,
             node,
-            is_unsent: false,
         })
+    }
+
+    /// Returns true for a database with an unsent journal. The journal would damage any other
+    /// version of the database, so the trash has to keep both.
+    fn has_unsent_journal(&self, location: &Location) -> Result<bool> {
+        let catalog = self.drive.catalog();
+        let (Some(outbox), Some([_, journals @ ..])) =
+            (catalog.outbox(), database::locations(location))
+        else {
+            return Ok(false);
+        };
+
+        for (parent, name) in journals {
+            let Some(journal) = existing(catalog.lookup_local(parent, &name))? else {
+                continue;
+            };
+            let is_open = self.table.find(journal.id).is_some();
+            if is_open || outbox.is_queued(journal.id)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Deletes anything but a folder, and records it with all that has been written to it so far.
@@ -130,7 +152,7 @@ impl Mount {
             item.node.content = node.content.clone();
             item.node.mtime = node.mtime;
             if let Some(outbox) = catalog.outbox() {
-                item.is_unsent = outbox.is_queued(id)?;
+                item.is_unsent |= outbox.is_queued(id)?;
             }
 
             let mut expect = vec![Expect::Name(*parent, name.clone(), Some(id))];

@@ -1,7 +1,7 @@
 //! Tests listing and pausing single uploads, and ending them by deleting the file.
 
 use super::overtaking::{LARGE_BYTES, SlowDevice};
-use larder_core::{ErrorKind, MINUTE_NS, Manifest, NodeId, NodeKind, Result};
+use larder_core::{DAY_NS, ErrorKind, MINUTE_NS, Manifest, NodeId, NodeKind, Result};
 use larder_drive::desktop_trash::{Trash, TrashItem};
 use larder_store::Op;
 use larder_sync::SyncDeps;
@@ -365,11 +365,14 @@ fn a_trashed_file_is_sent_only_if_it_is_restored() -> Result<()> {
 #[test]
 fn an_unsent_file_stays_in_the_trash_beyond_the_history() -> Result<()> {
     let mut device = SlowDevice::new(&["a/sent"]);
+    device.save("a/database", 7);
+    device.finish();
+    device.save("a/database-wal", 9);
     device.save("a/unsent", LARGE_BYTES);
     device.trash("a");
     device.finish();
 
-    device.device.clock.advance(100 * larder_core::DAY_NS);
+    device.device.clock.advance(100 * DAY_NS);
     let drive = &device.device.deps.drive;
     drive.retention().accept_clock()?;
     drive.retention().purge_history()?;
@@ -380,6 +383,11 @@ fn an_unsent_file_stays_in_the_trash_beyond_the_history() -> Result<()> {
     assert_eq!(
         device.sizes_on_server(["a/sent", "a/unsent"]),
         [None, Some(LARGE_BYTES)]
+    );
+    assert_eq!(
+        device.sizes_on_server(["a/database", "a/database-wal"]),
+        [Some(7), Some(9)],
+        "a log is useless without its database"
     );
     Ok(())
 }
