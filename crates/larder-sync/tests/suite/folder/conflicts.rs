@@ -73,6 +73,20 @@ fn a_second_conflict_on_the_same_day_gets_a_numbered_copy() {
 }
 
 #[test]
+fn a_new_file_with_the_name_of_a_conflict_copy_survives() {
+    let (_, [one, other]) = devices(["a.txt"]);
+    one.write("a.txt", "theirs");
+    one.sync();
+    other.write("a.txt", "ours");
+    other.write("a (conflict from laptop).txt", "unrelated");
+    other.sync();
+
+    one.sync();
+    assert_eq!(one.read("a (conflict from laptop).txt"), "unrelated");
+    assert_eq!(one.read("a (conflict from laptop 2).txt"), "ours");
+}
+
+#[test]
 fn a_database_joins_the_log_that_an_interrupted_run_has_set_aside() {
     let (_, [one, other]) = devices(["db"]);
     one.write("db", "SQLite format 3\0theirs");
