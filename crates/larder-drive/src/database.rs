@@ -5,7 +5,7 @@
 //! database, so mounts and synced folders treat all these files as one unit.
 
 use bytes::Bytes;
-use larder_core::{ChunkId, LazyManifest, Location, Name, Node};
+use larder_core::{ChunkId, LazyManifest, Location, Name, Node, Timestamp};
 
 /// What each file adds to the name of the database: the database itself, its write-ahead log, its
 /// rollback journal, and the index of the log.
@@ -25,6 +25,17 @@ const LOG_MAGIC: [u8; 3] = [0x37, 0x7f, 0x06];
 /// Returns true if SQLite may apply a journal that begins with `start` to its database.
 pub fn is_live_journal(start: &[u8]) -> bool {
     start.starts_with(&JOURNAL_MAGIC) || start.starts_with(&LOG_MAGIC)
+}
+
+/// Returns true if a database with `mtime` was written after its live journal, which begins with
+/// `start`. If the times are equal, SQLite's usual order decides: a rollback journal is written
+/// before its database, and a log after it.
+pub(crate) fn was_written_after(mtime: Timestamp, start: &[u8], journal_mtime: Timestamp) -> bool {
+    if start.starts_with(&JOURNAL_MAGIC) {
+        mtime >= journal_mtime
+    } else {
+        start.starts_with(&LOG_MAGIC) && mtime > journal_mtime
+    }
 }
 
 /// Returns true if a file that begins with `start` cannot be a rollback journal. For example,

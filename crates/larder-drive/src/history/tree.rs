@@ -3,10 +3,13 @@
 
 use super::batches::{RestoreBatches, set_content_op, unfinished_restore};
 use super::problems::Problems;
-use crate::{Actor, History};
-use larder_core::{Error, Location, MINUTE_NS, Node, NodeId, OpId, Result, Timestamp, existing};
+use crate::{Actor, History, database};
+use larder_core::{
+    ChunkId, Error, Location, MINUTE_NS, Node, NodeId, OpId, Result, Timestamp, existing,
+};
 use larder_store::Op;
 use larder_store::catalog::{Deleted, NewNode, PAGE_SIZE, XattrMode, paginate, splits};
+use std::collections::{HashMap, HashSet};
 
 /// Deletions at most this many nanoseconds apart count as one operation. `rm -r` deletes children
 /// first, and a busy disk may slow it down. Restoring too much does less harm than restoring too
@@ -232,8 +235,10 @@ impl<'a> TreeRestore<'a> {
             Ok(())
         })?;
 
+        let finished_journals = self.finished_journals(&to_restore);
         for (deletion, node) in to_restore {
-            if splits::project_of(self.history.catalog(), node.id)?.is_some() {
+            let is_split = splits::project_of(self.history.catalog(), node.id)?.is_some();
+            if is_split || finished_journals.contains(&node.id) {
                 continue;
             }
             if self.restore_name(deletion, node, folders)? {
@@ -242,6 +247,29 @@ impl<'a> TreeRestore<'a> {
         }
         self.outcome.skipped += skipped;
         Ok(())
+    }
+
+    /// Returns the journals among `deleted` that SQLite itself had removed, after it had written
+    /// their database. If such a journal came back, SQLite would undo committed transactions.
+    fn finished_journals(&self, deleted: &[(Deleted, Node)]) -> HashSet<NodeId> {
+        let by_name: HashMap<_, _> = deleted
+            .iter()
+            .map(|(deletion, node)| (deletion.name.as_bytes(), (deletion.at, node.mtime)))
+            .collect();
+        let read = |id: &ChunkId| self.history.commits.stored_chunk(id);
+
+        let mut finished = HashSet::new();
+        for (deletion, journal) in deleted {
+            if let Some(name) = database::of_journal(deletion.name.as_bytes())
+                && let Some((deleted_at, mtime)) = by_name.get(name)
+                && deletion.at <= *deleted_at
+                && let Some(start) = database::first_chunk(journal, read)
+                && database::was_written_after(*mtime, &start, journal.mtime)
+            {
+                finished.insert(journal.id);
+            }
+        }
+        finished
     }
 
     /// Restores a deleted name with the content of `state`. Returns false if the name is taken.

@@ -76,6 +76,7 @@ impl Mount {
                 && folder.node.is_folder()
             {
                 pending.push(Visit::Leave(folder.clone()));
+                let first_child = pending.len();
                 for child in entries(self.drive.catalog(), folder.node.id) {
                     let DirEntry { name, node } = child?;
                     number += 1;
@@ -92,6 +93,9 @@ impl Mount {
                     let item = self.new_item(id, (folder.node.id, name), node)?;
                     pending.push(Visit::Enter(item));
                 }
+                // Delete in the order of names. A journal that goes before its database would look
+                // as if SQLite had finished with it.
+                pending[first_child..].reverse();
             }
             plan.push(visit);
         }

@@ -389,6 +389,25 @@ fn a_restored_database_does_not_keep_a_newer_log() {
 }
 
 #[test]
+fn a_restored_folder_omits_a_log_that_its_database_has_absorbed() {
+    for (script, is_restored) in [
+        ("put /d/a 2; rm /d/a-wal; rm /d/a", false),
+        ("put /d/a 2; rm /d/a; rm /d/a-wal", true),
+        ("rm /d/a-wal; rm /d/a", true),
+        ("put /d/a-wal text; put /d/a 2; rm /d/a-wal; rm /d/a", true),
+    ] {
+        let mut f = Fixture::new();
+        f.run_script("mkdir /d; put /d/a 1; put /d/a-wal \x37\x7f\x06rows");
+        f.run_script(script);
+        f.run_script("rm /d");
+
+        f.restore("/d", RestorePoint::Latest, None)
+            .expect("the folder is restored");
+        assert_eq!(f.tree().contains_key("/d/a-wal"), is_restored, "{script}");
+    }
+}
+
+#[test]
 fn a_document_follows_an_undo_and_its_reversal() {
     for (script, undone, redone) in [
         (
