@@ -1,7 +1,7 @@
 //! Adapts a plan to the files that applications are using.
 //!
 //! A file that is open for writing is neither replaced nor deleted, because the application would
-//! go on writing to the old file in the trash. A [database](larder_drive::database) and its
+//! go on writing to the old file in the trash. A [database] and its
 //! journals wait together, are copied together, and become a conflict copy together. This module
 //! decides which of these applies, and `databases` executes the decision.
 

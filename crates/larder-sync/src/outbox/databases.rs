@@ -1,4 +1,4 @@
-//! Keeps the files of a [database](larder_drive::database) together while this device uses it.
+//! Keeps the files of a [database] together while this device uses it.
 //!
 //! A database is *tracked* while one of its files is open for writing or has unsent changes. Its
 //! record holds the server's state of all its files, as the local version is based on it:
