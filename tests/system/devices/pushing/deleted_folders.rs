@@ -76,7 +76,7 @@ fn write_below_deleted_folders(mut world: World, purge: bool, state: OfflineStat
     let conflicts = device.env.json(&["conflicts", &mount], 30);
     let conflicts = conflicts.as_array().expect("the output is a list");
     let listed = conflicts.iter().map(|c| json!([c["over"], c["path"]]));
-    let expected = ["/D1/s1", "/D1/s1/t", "/D1/s1/old"].map(|path| json!(["deleted", path]));
+    let expected = ["/D1/s1", "/D1/s1/old", "/D1/s1/t"].map(|path| json!(["deleted", path]));
     assert_eq!(Vec::from_iter(listed), expected);
     world.shut_down(vec![device]);
 }
