@@ -375,11 +375,27 @@ impl RequestedFiles {
         file.failing_since.get_or_insert(now);
         if failure.kind.is_full() {
             self.obstacles.record_full_disk(failure, now);
+            self.set_phase(id, Phase::Backoff, now);
         } else {
             file.failure = Some(failure);
-            file.rescans = file.rescans.saturating_add(1);
+            self.retry(id, now);
         }
-        self.set_phase(id, Phase::Backoff, now);
+    }
+
+    /// Schedules the next attempt after a failure. A file that has changed during the attempt is
+    /// retried at once, because the failure says nothing about its new content.
+    fn retry(&mut self, id: NodeId, now: Tick) {
+        let Some(file) = self.files.get_mut(&id) else {
+            return;
+        };
+        file.rescans = file.rescans.saturating_add(1);
+
+        let phase = if file.is_requested_again {
+            Phase::Waiting
+        } else {
+            Phase::Backoff
+        };
+        self.set_phase(id, phase, now);
     }
 
     /// Takes all files out of the planner while the disk is full. Returns the jobs to cancel.
@@ -453,8 +469,7 @@ impl RequestedFiles {
             JobOutcome::Rejected(ErrorKind::Conflict | ErrorKind::NotFound)
                 if file.rescans < MAX_RESCANS =>
             {
-                file.rescans += 1;
-                self.set_phase(id, Phase::Backoff, now);
+                self.retry(id, now);
             }
             JobOutcome::Expired | JobOutcome::TimedOut => {
                 let expired = Phase::failed(timeout_message(&file.request));
@@ -676,6 +691,23 @@ mod tests {
             assert_eq!(is_waiting, is_requested_again);
         }
         assert_eq!(requested.unfinished_count(), 0);
+    }
+
+    #[test]
+    fn a_file_that_changes_during_a_failing_attempt_does_not_back_off() {
+        for kind in [ErrorKind::Denied, ErrorKind::NotFound] {
+            let id = NodeId(1);
+            let mut requested = RequestedFiles::new(vec![(id, request(5, 1))], true);
+            assert!(requested.next(Tick(0)).is_some());
+            start_transfer(&mut requested, id, 1);
+
+            requested.rescan(id, Tick(0));
+            requested.finish_job(JobId(1), JobOutcome::Rejected(kind), None, Tick(0));
+            assert_eq!(requested.files[&id].phase, Phase::Waiting);
+
+            reject_next(&mut requested, kind, Tick(0));
+            assert_eq!(requested.files[&id].phase, Phase::Backoff);
+        }
     }
 
     #[test]
