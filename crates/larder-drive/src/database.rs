@@ -21,10 +21,18 @@ pub const HEADER: &[u8; 16] = b"SQLite format 3\0";
 pub const JOURNAL_MAGIC: [u8; 8] = [0xd9, 0xd5, 0x05, 0xf9, 0x20, 0xa1, 0x63, 0xd7];
 /// The bytes that both magic numbers of a write-ahead log begin with. Source: section 4.1.
 const LOG_MAGIC: [u8; 3] = [0x37, 0x7f, 0x06];
+/// The size of a write-ahead log's header, which SQLite rewrites whenever it starts the log over.
+/// Source: section 4.1.
+pub(crate) const LOG_HEADER_BYTES: u64 = 32;
+
+/// Returns true if a file that begins with `start` is a write-ahead log.
+pub(crate) fn is_log(start: &[u8]) -> bool {
+    start.starts_with(&LOG_MAGIC)
+}
 
 /// Returns true if SQLite may apply a journal that begins with `start` to its database.
 pub fn is_live_journal(start: &[u8]) -> bool {
-    start.starts_with(&JOURNAL_MAGIC) || start.starts_with(&LOG_MAGIC)
+    start.starts_with(&JOURNAL_MAGIC) || is_log(start)
 }
 
 /// Returns true if a database with `mtime` was written after its live journal, which begins with
@@ -34,7 +42,7 @@ pub(crate) fn was_written_after(mtime: Timestamp, start: &[u8], journal_mtime: T
     if start.starts_with(&JOURNAL_MAGIC) {
         mtime >= journal_mtime
     } else {
-        start.starts_with(&LOG_MAGIC) && mtime > journal_mtime
+        is_log(start) && mtime > journal_mtime
     }
 }
 

@@ -10,7 +10,7 @@
 use super::Mount;
 use super::table::OpenFileTable;
 use super::working_file::{BlockedWrite, WorkingFile};
-use crate::{Drive, Worker};
+use crate::{Drive, Worker, database};
 use larder_core::{
     Error, LazyManifest, ManifestRoot, Node, NodeContent, NodeId, Result, SECOND_NS, Stop,
     Timestamp, existing,
@@ -56,7 +56,7 @@ struct Autosave {
     /// See [`WorkingFile::replaced`].
     is_replaced: bool,
     separate_file: Option<NodeId>,
-    /// True if the committed content is unchanged, and the writer has only added to it.
+    /// True if the writer has only added to the committed content.
     is_append: bool,
 }
 
@@ -157,7 +157,7 @@ impl Mount {
         // A device purges its history by itself. On a server, a user deleted the missing file.
         let current = existing(self.drive.catalog().node(id))?;
         let is_deleted = file.is_removed()? || (current.is_none() && !self.shared.is_mirror);
-        // Unfinished work may extend the current version, but never changes any of its bytes.
+        // Unfinished work may extend the current version, but never changes any of its data.
         let has_newer_version = current.is_some_and(|node| node.content != saved.node.content);
         let is_separate = !saved.is_append || has_newer_version || self.table.find(id).is_some();
         if is_deleted || (is_separate && content.size_bytes == 0) {
@@ -288,8 +288,17 @@ impl WorkingFile {
 
     /// Creates or replaces this file's record.
     fn put_autosave(&self, content: ManifestRoot) -> Result<()> {
+        let is_sqlite_log = self.is_sqlite_log();
         let separate_file = *self.separate_file.lock();
         let data = self.data.lock();
+        // SQLite appends to a log by overwriting the frames from before its last checkpoint. Only a
+        // new header would invalidate the frames that count.
+        let committed_bytes = if is_sqlite_log {
+            database::LOG_HEADER_BYTES
+        } else {
+            data.root.size_bytes
+        };
+
         let live = self.live.lock();
         let saved = Autosave {
             node: Node {
@@ -300,7 +309,7 @@ impl WorkingFile {
             writer_uid: self.writer_uid.load(Ordering::Relaxed),
             is_replaced: self.replaced.load(Ordering::Acquire),
             separate_file,
-            is_append: data.changed_from >= data.root.size_bytes,
+            is_append: data.changed_from >= committed_bytes,
         };
         drop(live);
         drop(data);
@@ -323,6 +332,18 @@ impl WorkingFile {
             manifest_root: Some(content),
             feed_project: None,
         })))
+    }
+
+    /// Returns true if the committed content is a write-ahead log of SQLite.
+    fn is_sqlite_log(&self) -> bool {
+        let drive = &self.shared.drive;
+        let Ok(node) = drive.catalog().node(self.id) else {
+            return false;
+        };
+        let name = node.name.as_ref();
+        name.is_some_and(|name| database::of_journal(name.as_bytes()).is_some())
+            && database::first_chunk(&node, |id| drive.chunks().get(id).ok())
+                .is_some_and(|start| database::is_log(&start))
     }
 
     /// Turns an autosave into unpublished changes of this newly opened file.

@@ -141,6 +141,27 @@ fn the_shared_memory_of_sqlite_is_not_unsaved_work() -> Result<()> {
 }
 
 #[test]
+fn a_reused_log_of_sqlite_is_recovered_in_place_unless_its_header_changed() -> Result<()> {
+    let log = [&b"\x37\x7f\x06\x82"[..], &[1; 100]].concat();
+    for (offset, is_in_place) in [(32, true), (31, false)] {
+        let disk = Disk::default();
+        let world = disk.start()?;
+        let handle = world.open(world.put("db-wal", &log)?, RDWR);
+        world.mount.write(handle, offset, b"row")?;
+        wait(&world)?;
+
+        let world = disk.crash(world)?;
+        let recovered = world.committed("db-wal")?;
+        assert_eq!(
+            recovered[offset as usize..].starts_with(b"row"),
+            is_in_place
+        );
+        assert_eq!(names(&world)?.len(), if is_in_place { 1 } else { 2 });
+    }
+    Ok(())
+}
+
+#[test]
 fn an_unfinished_rewrite_does_not_replace_the_complete_version() -> Result<()> {
     let disk = Disk::default();
     let world = disk.start()?;
