@@ -2,11 +2,14 @@
 //!
 //! `rm -r` deletes a folder's contents one by one. The device that arrives second cancels its
 //! unsent deletions, if any, and restores the contents that are already deleted.
+//!
+//! A deletion that the server had confirmed before the folder was removed is final. Others have
+//! seen the folder without that file, and may have shared the folder since.
 
 use super::local;
 use super::server_state::ServerState;
 use crate::mirror::Mirror;
-use crate::outbox::{FollowUp, MirrorStore};
+use crate::outbox::{FollowUp, Mark, MirrorStore};
 use larder_core::{
     FailedStep, MINUTE_NS, Node, NodeId, OutboxEntry, QueuedEntry, Result, Timestamp,
 };
@@ -228,7 +231,7 @@ fn descendants(store: &MirrorStore, top: NodeId, deleter: Side) -> Result<Vec<De
             let is_wanted = match (deleted_at, deleter) {
                 (None, _) => !node.draft,
                 (Some(_), Side::Remote) => store.is_removed_on_server(id)?,
-                (Some(_), Side::Local) => node.nlink == 0 && !store.is_removed_on_server(id)?,
+                (Some(_), Side::Local) => is_removed_with_folder(store, &node)?,
             };
             if !is_wanted || seen.contains(&id) {
                 continue;
@@ -246,4 +249,14 @@ fn descendants(store: &MirrorStore, top: NodeId, deleter: Side) -> Result<Vec<De
         }
     }
     Ok(found)
+}
+
+/// Returns true if this device has deleted `node`, and the server had not confirmed that yet when
+/// this device removed the node's folder.
+fn is_removed_with_folder(store: &MirrorStore, node: &Node) -> Result<bool> {
+    if node.nlink > 0 || store.is_removed_on_server(node.id)? {
+        return Ok(false);
+    }
+    Ok(store.pending_step_count(node.id)? > 0
+        || Mark::RemovedWithFolder.is_set(store.catalog(), node.id)?)
 }

@@ -1,7 +1,7 @@
 //! Hooks that let a device react to changes that the catalog makes internally, in the middle of an
 //! operation.
 
-use super::{conflicts, dirty, file_removal, keys, link_counts, queue, times};
+use super::{conflicts, dirty, file_removal, keys, link_counts, marks, queue, times};
 use larder_core::{Location, Node, NodeId, Result};
 use larder_store::catalog::RawTable;
 use larder_store::kv_catalog::{Txn, TxnHooks};
@@ -57,6 +57,7 @@ impl TxnHooks for DeviceHooks {
         dirty::take_stale_mark(txn, node.id)?;
         conflicts::forget(txn, node.id)?;
         file_removal::forget_removal(txn, node.id)?;
+        marks::forget(txn, node.id)?;
         let not_a_save = keys::not_a_save(node.id);
         if txn.record(RawTable::Removals, &not_a_save)?.is_some() {
             txn.set_record(RawTable::Removals, &not_a_save, None)?;

@@ -14,6 +14,7 @@
 //! - `rewrite` replaces an entry after a rejection, and `conflicts` shares conflict records.
 //! - `databases` keeps a database and its journals together, and `database_conflict` copies them.
 //! - `queued_removals` ties the deletions of an `rm -r` to the places of their folders.
+//! - `marks` stores facts about nodes that the server's state does not include.
 //! - `hooks` reacts to the catalog's internal changes, and `keys` defines the storage layout.
 //!
 //! See `docs/design/sync.md`.
@@ -28,6 +29,7 @@ pub(crate) mod keys;
 mod known_entries;
 mod link_counts;
 mod local;
+mod marks;
 pub(crate) mod outdated;
 pub(crate) mod pauses;
 mod queue;
@@ -42,6 +44,7 @@ pub(crate) use database_conflict::{LocalVersion, copy_of};
 pub(crate) use dirty::{mark_stale, request_refresh};
 pub(crate) use known_entries::KnownEntries;
 pub(crate) use local::{apply as apply_local, start_session};
+pub(crate) use marks::Mark;
 pub use queue::QueueState;
 pub(crate) use queue::acknowledge;
 pub(crate) use queued_removals::QueuedRemovals;

@@ -5,7 +5,7 @@
 
 use super::outdated::{self, Item};
 use super::versions::{self, EntryTrailer, Fate};
-use super::{dirty, keys};
+use super::{Mark, dirty, keys};
 use larder_core::{OpId, OutboxStep, QueuedEntry, Result};
 use larder_store::catalog::RawTable;
 use larder_store::kv::KeyValue;
@@ -135,6 +135,13 @@ pub(crate) fn acknowledge(txn: &mut Txn<'_>, number: u64) -> Result<()> {
         return Ok(());
     };
     let described: Vec<Item> = Item::touched_by(&entry.steps).collect();
+
+    for step in &entry.steps {
+        if let OutboxStep::Unlink { at, node, .. } = step {
+            let is_folder_removed = txn.find_node(at.0)?.is_some_and(|folder| folder.nlink == 0);
+            Mark::RemovedWithFolder.set(txn, *node, is_folder_removed)?;
+        }
+    }
 
     dequeue(txn, entry)?;
     for item in &described {

@@ -215,6 +215,30 @@ fn late_rm_r_spares_a_folder_that_was_moved_out() {
 }
 
 #[test]
+fn late_rm_r_takes_back_only_the_deletions_that_were_unsent_when_it_ended()
+-> larder_core::Result<()> {
+    let world = World::new();
+    world.server.create(world.taxes, "3", NodeKind::File);
+    world.device.follow();
+    world.device.remove(world.taxes, "3")?;
+    world.device.settle();
+
+    for op in world.rm_r() {
+        world.device.run(op)?;
+    }
+    world.device.push(1);
+    assert!(!tree(&world.server.catalog).contains_key("/Old/Taxes/1"));
+
+    world.server.run(Op::Rename {
+        from: (world.old, name("Taxes")),
+        to: (ROOT, name("Taxes")),
+        replace: Replace::Nothing,
+    })?;
+    world.expect(&["/Taxes", "/Taxes/1", "/Taxes/2"], None);
+    Ok(())
+}
+
+#[test]
 fn other_files_keep_the_time_of_their_deletion() {
     let world = World::new();
     world.edit(world.old, "photo");

@@ -1,0 +1,50 @@
+//! Facts about a node that only this device keeps. A mark is forgotten together with its node.
+
+use super::keys;
+use larder_core::{NodeId, Result};
+use larder_store::Catalog;
+use larder_store::catalog::RawTable;
+use larder_store::kv_catalog::Txn;
+
+/// A fact about a node. The value is the last byte of the mark's key.
+#[derive(Clone, Copy)]
+#[repr(u8)]
+pub(crate) enum Mark {
+    /// This device had also removed the node's folder by the time the server confirmed the node's
+    /// deletion, so both deletions may belong to one `rm -r`.
+    RemovedWithFolder = b'f',
+}
+
+impl Mark {
+    const ALL: [Self; 1] = [Self::RemovedWithFolder];
+
+    /// Returns true if `node` has this mark.
+    pub(crate) fn is_set(self, catalog: &dyn Catalog, node: NodeId) -> Result<bool> {
+        let record = catalog.record(RawTable::Removals, &self.key(node))?;
+        Ok(record.is_some())
+    }
+
+    /// Sets or clears this mark on `node`.
+    pub(crate) fn set(self, txn: &mut Txn<'_>, node: NodeId, is_set: bool) -> Result<()> {
+        let key = self.key(node);
+        if is_set {
+            txn.set_record(RawTable::Removals, &key, Some(Vec::new()))
+        } else if txn.record(RawTable::Removals, &key)?.is_some() {
+            txn.set_record(RawTable::Removals, &key, None)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn key(self, node: NodeId) -> Vec<u8> {
+        [&keys::node_record(node)[..], &[self as u8]].concat()
+    }
+}
+
+/// Clears all marks of `node`.
+pub(super) fn forget(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
+    for mark in Mark::ALL {
+        mark.set(txn, node, false)?;
+    }
+    Ok(())
+}
