@@ -31,6 +31,7 @@ const SCENARIOS: &[(&str, &str, &[&str])] = &[
     (EDIT, EDIT, TWO_VERSIONS),
     (EDIT, SAVE, TWO_VERSIONS),
     (EDIT, VIM, TWO_VERSIONS),
+    (EDIT, EMACS, TWO_VERSIONS),
     (EDIT, RENAME, &[]),
     (EDIT, DELETE, &[]),
     (SAVE, EDIT, TWO_VERSIONS),
@@ -183,16 +184,17 @@ fn a_mount_and_a_synced_folder_list_the_same_conflicts() {
         let mut differences = Vec::new();
         for (number, (first, second, expected)) in SCENARIOS.iter().enumerate() {
             let listed = ["mount", "folder"].map(|device| describe(&conflicts, device, number));
+            // In a mount, the backup is the old file itself, which has received the other edit.
+            let list_files = if [*first, *second].contains(&EMACS) {
+                "(find . -type d; grep -r --exclude a.txt~ .) | sort"
+            } else {
+                "(find . -type d; grep -r .) | sort"
+            };
             let files = ["mount", "folder"].map(|device| {
                 let dir = root.join(format!("{device}/{number}"));
-                without_labels(
-                    &shell(&dir, "", "(find . -type d; grep -r .) | sort"),
-                    device,
-                )
+                without_labels(&shell(&dir, "", list_files), device)
             });
-            // A mount turns the backup itself into the conflict copy.
-            let has_same_files = files[0] == files[1] || *first == EMACS;
-            if listed != [*expected; 2] || !has_same_files {
+            if listed != [*expected; 2] || files[0] != files[1] {
                 differences.push(format!("`{first}`, then `{second}`: {listed:?} {files:?}"));
             }
         }

@@ -22,7 +22,7 @@ use larder_device_proto::{
 };
 use larder_drive::{Actor, Drive, Frontend, is_in_tree};
 use larder_services::{Caller, ServerRole};
-use larder_store::catalog::{HostedContent, Op, OutboxEntry, OutboxStep, backup_preconditions};
+use larder_store::catalog::{HostedContent, Op, OutboxEntry, OutboxStep};
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
@@ -167,7 +167,7 @@ fn apply_entries(
             continue;
         }
 
-        let outcome = commit(service, actor, allowed, batch, remaining);
+        let outcome = commit(service, actor, allowed, batch);
         if count > 1 && outcome.is_err() {
             // Smaller batches will find the rejected entry, and apply the ones before it.
             max_count = count / 2;
@@ -334,13 +334,12 @@ impl Rejection {
 }
 
 /// Validates `entries` and applies them in one commit. A batch that was already applied in part is
-/// rejected, which makes the caller split it. `later` holds the remaining entries of the request.
+/// rejected, which makes the caller split it.
 fn commit(
     service: &Service,
     actor: &Actor,
     allowed: &AllowedReferences,
     entries: &[OutboxEntry],
-    later: &[OutboxEntry],
 ) -> Result<(), Rejection> {
     let drive = &service.drive;
     let mut applied = 0;
@@ -385,10 +384,9 @@ fn commit(
             .iter()
             .map(|entry| Op::MarkApplied(entry.op_id)),
     );
-    let preconditions = backup_preconditions(entries, later);
     let committed = drive
         .commits()
-        .commit_once(actor, entries[0].op_id, preconditions, ops)?;
+        .commit_once(actor, entries[0].op_id, Vec::new(), ops)?;
 
     // A device that gets no response retries while its original request may still be running. If
     // the other request has applied the first entry in the meantime, this commit was a no-op, and

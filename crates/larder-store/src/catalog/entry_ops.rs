@@ -3,10 +3,10 @@
 
 use super::{
     Attrs, Expect, Location, NewNode, NodeWithXattrs, Op, OutboxEntry, OutboxStep, Removal,
-    Replace, Unlink, XattrMode, is_backup_name,
+    Replace, Unlink, XattrMode,
 };
 use larder_core::NodeId;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 /// Returns the operations that apply `entries` atomically on the server. Each entry's preconditions
 /// are checked before its first operation.
@@ -86,55 +86,6 @@ pub(crate) fn steps_to_ops(
         converted.push((needed, ops));
     }
     converted
-}
-
-/// Returns the preconditions for committing `entries` without the `later` entries of their request.
-///
-/// An editor may save a file by moving it to a backup name, and deleting the backup afterward. Only
-/// the deletion says which content the editor has seen, so the move has to expect that content too.
-/// Otherwise, a concurrent edit would end up under a name that any editor's next save overwrites.
-pub fn backup_preconditions(entries: &[OutboxEntry], later: &[OutboxEntry]) -> Vec<Expect> {
-    // The content that each backup has when it is deleted, unless a step in between writes it.
-    let mut deleted = HashMap::new();
-    for step in later.iter().flat_map(|entry| &entry.steps).rev() {
-        match step {
-            OutboxStep::Unlink {
-                at,
-                node,
-                was: Some(was),
-                ..
-            } => {
-                deleted.insert(*node, (at, was));
-            }
-            OutboxStep::Content { node, .. } => {
-                deleted.remove(node);
-            }
-            _ => {}
-        }
-    }
-
-    // Preconditions are checked before the commit, so they cannot cover the files that it writes.
-    let steps = || entries.iter().flat_map(|entry| &entry.steps);
-    for node in steps().filter_map(written_file) {
-        deleted.remove(&node);
-    }
-
-    let mut preconditions = Vec::new();
-    for step in steps() {
-        if let OutboxStep::Rename { node, from, to, .. } = step
-            && let Some(&(at, was)) = deleted.get(node)
-            && at == to
-            && is_backup_name(&to.1, &from.1)
-        {
-            preconditions.push(Expect::Content(*node, was.clone()));
-        }
-    }
-    preconditions
-}
-
-/// Returns the file whose content a step sets, if any.
-fn written_file(step: &OutboxStep) -> Option<NodeId> {
-    step.manifest_root().and(step.subject())
 }
 
 /// Returns the preconditions and operations that the server commits for one step.

@@ -26,7 +26,7 @@ pub use backup_names::is_backup_name;
 pub use change::{CatalogChange, CatalogFeed, Committed};
 pub use commit::{Commit, Durability, Expect, MAX_OPS, NewNode, Op};
 pub(crate) use entry_ops::steps_to_ops;
-pub use entry_ops::{backup_preconditions, entries_to_ops, step_to_ops};
+pub use entry_ops::{entries_to_ops, step_to_ops};
 pub use history::{
     Arrival, Author, CatalogHistory, Deleted, FormerName, OldVersion, PastChange, PastChangeKind,
     PastChangeVisitor, RemovedNamesPage,

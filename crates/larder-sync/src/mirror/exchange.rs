@@ -449,6 +449,7 @@ impl Mirror {
         self.queued_removals
             .lock()
             .add_expectations(&self.store, &mut sent)?;
+        outbox::expect_saved_contents(&self.store, &mut sent)?;
 
         let pushed = if may_be_hosted {
             self.origin.push_hosted(&sent)

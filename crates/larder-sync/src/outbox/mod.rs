@@ -13,12 +13,14 @@
 //!   each folder is known. `outdated` lists the updates that could not be applied.
 //! - `rewrite` replaces an entry after a rejection, and `conflicts` shares conflict records.
 //! - `databases` keeps a database and its journals together, and `database_conflict` copies them.
-//! - `queued_removals` ties the deletions of an `rm -r` to the places of their folders.
+//! - `queued_removals` ties the deletions of an `rm -r` to the places of their folders, and
+//!   `backups` ties a save to the content that it moves aside.
 //! - `marks` stores facts about nodes that the server's state does not include.
 //! - `hooks` reacts to the catalog's internal changes, and `keys` defines the storage layout.
 //!
 //! See `docs/design/sync.md`.
 
+mod backups;
 mod conflicts;
 mod database_conflict;
 pub(crate) mod databases;
@@ -39,6 +41,7 @@ mod server_state;
 mod times;
 mod versions;
 
+pub(crate) use backups::expect_saved_contents;
 pub(crate) use conflicts::{mark_revived_step, received_record, redacted};
 pub(crate) use database_conflict::{LocalVersion, copy_of};
 pub(crate) use dirty::{mark_stale, request_refresh};

@@ -4,7 +4,7 @@
 use super::{ROOT, Request, Server};
 use larder_core::{Error, FailedStep, NodeId, Result, StepFailure, Timestamp};
 use larder_device_proto::{LaterConflict, RemoteChange};
-use larder_store::catalog::{OutboxEntry, OutboxStep, backup_preconditions, entries_to_ops};
+use larder_store::catalog::{OutboxEntry, OutboxStep, entries_to_ops};
 use larder_store::{Catalog, Commit, Durability, Op};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -30,12 +30,12 @@ impl Server {
             .find_map(|(index, entry)| Some((index, fault(entry)?)));
         let (count, error) =
             failed.map_or((entries.len(), None), |(index, error)| (index, Some(error)));
-        if count > 0 && self.apply(&entries[..count], &entries[count..]).is_ok() {
+        if count > 0 && self.apply(&entries[..count]).is_ok() {
             return (count, error);
         }
         // Apply the entries one by one, so that those before the rejected one take effect.
         for (applied, entry) in entries[..count].iter().enumerate() {
-            if let Err(error) = self.apply(std::slice::from_ref(entry), &entries[applied + 1..]) {
+            if let Err(error) = self.apply(std::slice::from_ref(entry)) {
                 return (applied, Some(error));
             }
         }
@@ -88,8 +88,8 @@ impl Server {
         Ok(conflicts)
     }
 
-    /// Applies entries in one commit. `later` holds the remaining entries of the request.
-    fn apply(&self, entries: &[OutboxEntry], later: &[OutboxEntry]) -> Result<()> {
+    /// Applies entries in one commit.
+    fn apply(&self, entries: &[OutboxEntry]) -> Result<()> {
         let mut applied = 0;
         for entry in entries {
             applied += usize::from(self.catalog.is_applied(entry.op_id)?);
@@ -122,7 +122,7 @@ impl Server {
         self.catalog.commit(Commit {
             at,
             op_id,
-            preconditions: backup_preconditions(entries, later),
+            preconditions: Vec::new(),
             ops,
             durability,
         })?;

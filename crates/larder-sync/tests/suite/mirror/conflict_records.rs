@@ -251,7 +251,7 @@ fn new_device_finds_conflicts_before_its_first_crawl() -> larder_core::Result<()
 }
 
 #[test]
-fn edit_in_a_backup_that_the_editor_keeps_becomes_a_conflict_copy() -> larder_core::Result<()> {
+fn first_version_keeps_the_name_if_an_editor_keeps_its_backup() -> larder_core::Result<()> {
     for (first, follows) in [(0, false), (0, true), (1, false), (1, true)] {
         let server = Server::new();
         let devices = [Device::new(&server), Device::new(&server)];
@@ -271,12 +271,17 @@ fn edit_in_a_backup_that_the_editor_keeps_becomes_a_conflict_copy() -> larder_co
         for device in [&devices[1 - first], &devices[first]] {
             let conflicts = listed(device);
             let sides = conflicts.iter().map(|found| (found.ours, found.theirs()));
+            let (winner, loser) = if first == 0 {
+                (saved, file)
+            } else {
+                (file, saved)
+            };
             assert_eq!(
                 Vec::from_iter(sides),
-                [(file, Some(saved))],
+                [(loser, Some(winner))],
                 "{first} {follows}"
             );
-            assert_eq!(device.lookup(ROOT, "f (conflicting edit)"), file);
+            assert_eq!(device.lookup(ROOT, "f"), winner);
             assert_eq!(device.contents(), BTreeSet::from([2, 3]));
             assert_eq!(tree(&device.mirror), tree(&server.catalog));
         }
