@@ -140,6 +140,10 @@ pub struct NodeWithXattrs {
     /// keeps its own values for these. This field is never persisted.
     #[serde(skip)]
     pub damaged: Vec<Vec<u8>>,
+    /// True if the server may lack some of the content, because a device hosts it. This field is
+    /// never persisted.
+    #[serde(skip)]
+    pub is_hosted: bool,
 }
 
 impl NodeWithXattrs {
@@ -149,6 +153,7 @@ impl NodeWithXattrs {
             node,
             xattrs,
             damaged: Vec::new(),
+            is_hosted: false,
         }
     }
 

@@ -92,6 +92,7 @@ pub(crate) fn describe(drive: &Drive, node: &Node) -> Result<WireNode> {
 
     Ok(WireNode {
         damaged_xattrs,
+        hosted: drive.hosted().record(node)?.is_some(),
         ..WireNode::new(node, &xattrs)
     })
 }

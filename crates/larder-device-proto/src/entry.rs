@@ -161,8 +161,9 @@ pub(crate) fn fuzz_check(json: &[u8]) {
     let Ok(mut entry) = wire.decode() else { return };
     for step in &mut entry.steps {
         if let larder_core::OutboxStep::Create { node, .. } = step {
-            // An encoded step never lists damaged attributes.
+            // Only the server sets these fields.
             node.damaged.clear();
+            node.is_hosted = false;
         }
     }
 

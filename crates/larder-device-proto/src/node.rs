@@ -63,6 +63,9 @@ pub struct WireNode {
     /// The names of extended attributes whose values are corrupt on the server.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged_xattrs: Vec<String>,
+    /// Whether the server may lack some of the content, because a device hosts it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hosted: bool,
 }
 
 /// The JSON form of a manifest root.
@@ -122,6 +125,7 @@ impl WireNode {
                 .map(|(name, value)| (escape_bytes(name), STANDARD.encode(value)))
                 .collect(),
             damaged_xattrs: Vec::new(),
+            hosted: false,
         }
     }
 
@@ -168,6 +172,7 @@ impl WireNode {
             .collect::<Result<_>>()?;
         Ok(NodeWithXattrs {
             damaged,
+            is_hosted: self.hosted,
             ..NodeWithXattrs::new(node, self.decode_xattrs()?)
         })
     }

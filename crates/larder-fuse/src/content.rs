@@ -221,6 +221,16 @@ impl View {
             self.clear_privileges(caller, request.ino)?;
         }
 
+        if self.may_fetch() {
+            let context = ReadContext::new(caller.thread, &PROCFS);
+            let is_writeback = request.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+            match self.mount.prepare_write(handle, context) {
+                // The kernel would drop the page of a memory-mapped file.
+                Err(_) if is_writeback => self.mount.write_without_fetching(handle)?,
+                prepared => prepared?,
+            }
+        }
+
         self.writers.on_write(handle, caller.thread);
         let written = if request.appends() {
             self.mount.append(handle, data)?

@@ -11,7 +11,7 @@ mod recent_writers;
 mod tests;
 
 use crate::worker::{Stoppable, Worker};
-use larder_core::Result;
+use larder_core::{Error, ErrorKind, Result};
 use larder_store::log::{Headroom, SpaceReservation};
 use larder_store::workers::{Pool, Task};
 use parking_lot::Mutex;
@@ -255,6 +255,29 @@ impl Backpressure {
             on_end: Box::new(on_end),
         });
         self.task.wake();
+    }
+
+    /// Blocks until the disk has room for `bytes` that Larder itself has to store for a writer.
+    ///
+    /// # Errors
+    /// `NoSpace` if no upload or eviction is going to make room.
+    pub(crate) fn admit(&self, bytes: u64) -> Result<()> {
+        let request = SpaceRequest {
+            need: SpaceNeed::Write(bytes),
+            pid: 0,
+            program: "a program".to_owned(),
+            is_interrupted: |_| false,
+        };
+        if bytes == 0 || self.try_admit(&request) {
+            return Ok(());
+        }
+
+        let (sender, receiver) = std::sync::mpsc::channel();
+        self.wait(request, move |admission| _ = sender.send(admission));
+        match receiver.recv() {
+            Ok(Admission::Granted) => Ok(()),
+            _ => Err(Error::new(ErrorKind::NoSpace, "the disk is full")),
+        }
     }
 
     /// Returns the names of the programs that are waiting for space.

@@ -1,5 +1,6 @@
 //! Reads verified chunks and manifest pages from the cache, the local store or a remote source.
 
+use super::hosted::ASSUMED_CHUNK_BYTES;
 use crate::cache::{CacheCounts, Caches};
 use crate::fetch::{self, Chunks, Fetcher, FileResidency, MissingChunks, PAGE_BYTES, ReadContext};
 use crate::{HostedContents, Tree};
@@ -9,13 +10,15 @@ use larder_core::{
     ChunkId, Error, ErrorKind, Extent, LazyManifest, ManifestCursor, ManifestEntry, ManifestRoot,
     Node, NodeId, PageWalk, Result, chunker,
 };
-use larder_store::ChunkStore;
-use std::collections::HashMap;
+use larder_store::{ChunkStore, Lease};
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 
 /// Maximum number of manifest pages per request (2.5 MiB).
 const MAX_PAGES_PER_REQUEST: usize = 64;
+/// Number of chunks that are requested at once for a file that is being changed, about 8 MiB.
+const STORE_BATCH_CHUNKS: usize = 32;
 /// The errno of a failed disk read. See errno(3).
 const EIO: i32 = 5;
 /// A read length that covers a whole chunk of any size.
@@ -300,6 +303,44 @@ impl Contents {
             pages.extend(fetched);
         }
         Ok(pages)
+    }
+
+    /// Fetches and stores the chunks `ids` of the published `file`, so that other content may
+    /// reference them while `lease` lasts. The hosts know nothing of such content, and may change or
+    /// delete their file at any time.
+    ///
+    /// # Errors
+    /// `Unavailable` if the chunks do not arrive in time; store errors.
+    pub(crate) fn store_chunks(
+        &self,
+        file: NodeId,
+        ids: &[ChunkId],
+        lease: &Lease,
+        context: ReadContext,
+    ) -> Result<()> {
+        let Some(fetcher) = self.fetcher() else {
+            return Ok(());
+        };
+        // Lease before the lookup, so that cached chunks stay present.
+        for id in ids {
+            lease.protect(id);
+        }
+
+        let mut missing = self.chunks.missing(ids)?;
+        let mut seen = HashSet::new();
+        missing.retain(|id| seen.insert(*id));
+        for batch in missing.chunks(STORE_BATCH_CHUNKS) {
+            self.hosted.check_chunks(file, batch)?;
+            let chunks = batch.iter().map(|id| (*id, ASSUMED_CHUNK_BYTES)).collect();
+            let wanted = MissingChunks {
+                context,
+                ..MissingChunks::new(file, chunks)
+            };
+            for (id, body) in fetcher.wait_for(wanted)? {
+                self.chunks.put(lease, &id, &body)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns how much of `node` is stored locally. Fetches nothing.

@@ -7,6 +7,7 @@
 
 use super::content::read_next_block;
 use super::read::append_fragment;
+use crate::fetch::ReadContext;
 use crate::fragment::Fragment;
 use crate::rechunk::{ChunkIo, Rechunker};
 use crate::runs::RunWriter;
@@ -67,8 +68,8 @@ impl UploadIo {
             end = extent.end().min(range.end);
         }
 
-        let hosted = self.drive.hosted();
-        hosted.store_chunks(reader.node().id, &ids, &self.lease)?;
+        let contents = self.drive.contents();
+        contents.store_chunks(reader.node().id, &ids, &self.lease, ReadContext::default())?;
         Ok(end)
     }
 }

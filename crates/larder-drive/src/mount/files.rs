@@ -3,6 +3,7 @@
 use super::table::OpenHandle;
 use super::working_file::WorkingFile;
 use super::{Handle, Mount, NewMode, OpenFlags};
+use crate::fetch::ReadContext;
 use crate::{Actor, acl, is_in_tree};
 use larder_core::{Error, ErrorKind, Location, Node, NodeContent, NodeId, NodeKind, Result};
 use larder_store::catalog::NewNode;
@@ -163,6 +164,13 @@ impl Mount {
                 return Err(Error::conflict(format!("node {} was removed", file.id)));
             }
 
+            // Ask now, because the handle keeps its content even if the file is replaced.
+            if let Some(outbox) = self.drive.catalog().outbox()
+                && outbox.is_hosted(file.id)?
+            {
+                file.must_fetch.store(true, Ordering::Release);
+            }
+
             // Make the next access pick up the latest version from the catalog.
             file.stale.store(true, Ordering::Release);
             file.writer_uid.store(actor.uid, Ordering::Relaxed);
@@ -207,6 +215,29 @@ impl Mount {
         self.table
             .handle(handle)
             .is_ok_and(|open| open.file.may_wait(offset))
+    }
+
+    /// Fetches a published file whole, as the first write through `handle` would. With the writer's
+    /// `context`, the download is listed with its program, and ends when that is killed.
+    ///
+    /// # Errors
+    /// `Invalid` for an invalid handle; `Unavailable` if the file's host is away; `NoSpace`.
+    pub fn prepare_write(&self, handle: Handle, context: ReadContext) -> Result<()> {
+        let open = self.table.writer(handle)?;
+        if !open.file.is_hosted(&open.file.data.lock())? {
+            return Ok(());
+        }
+        let mut data = open.file.lock_all()?;
+        open.file
+            .fetch_hosted(&mut data, context.open_since(open.opened_at))
+    }
+
+    /// Lets a device change a published file that [`Mount::prepare_write`] could not fetch, for
+    /// data that the application has already handed over. The upload then waits for the host.
+    pub fn write_without_fetching(&self, handle: Handle) -> Result<()> {
+        let open = self.table.writer(handle)?;
+        open.file.must_fetch.store(false, Ordering::Release);
+        Ok(())
     }
 
     /// Writes `data` at `offset`. Returns the number of bytes written, which is less than the

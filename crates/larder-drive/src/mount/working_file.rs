@@ -12,9 +12,11 @@ use super::stream::{self, AppendStream, Block, MAX_WRITE_BYTES};
 use super::worker::Queue;
 use crate::drive::quota::OpenFileGrowth;
 use crate::drive::temp_file::StagingDir;
-use crate::fetch::{FileReads, FileUse};
+use crate::fetch::{FileReads, FileUse, ReadContext};
 use crate::{Actor, Drive, SnapshotPin, WriteGuard};
-use larder_core::{Error, ErrorKind, MemoryBudget, Node, NodeId, Result, existing};
+use larder_core::{
+    ChunkId, Error, ErrorKind, ManifestEntry, MemoryBudget, Node, NodeId, Result, chunker, existing,
+};
 use larder_policy::ReadAhead;
 use larder_policy::slicing::Slicing;
 use larder_store::Lease;
@@ -101,6 +103,8 @@ pub(super) struct WorkingFile {
     /// Set when this mount removes the last name. As POSIX specifies, processes can then still open
     /// the file through their descriptors, also for writing.
     pub unlinked_locally: AtomicBool,
+    /// On a device, set while the content has to be fetched whole before it may be changed.
+    pub must_fetch: AtomicBool,
     /// The separate file that receives the changes after the content was replaced, once that file
     /// exists.
     pub separate_file: Mutex<Option<NodeId>>,
@@ -166,6 +170,7 @@ impl WorkingFile {
             stale: AtomicBool::new(false),
             replaced: AtomicBool::new(false),
             unlinked_locally: AtomicBool::new(false),
+            must_fetch: AtomicBool::new(false),
             separate_file: Mutex::default(),
             separate_file_guard: Mutex::default(),
             growth: OpenFileGrowth::new(shared.drive.quota().clone()),
@@ -223,30 +228,44 @@ impl WorkingFile {
             data.stream.is_none() && data.size > 0 && at.is_none_or(|at| at == data.size);
         let staged_bytes = data.staged_since_recount.max(data.obsolete_staged_bytes);
         let consolidates = data.live.len() > MAX_CHANGED_RANGES || staged_bytes > MAX_STAGED_BYTES;
-        lacks_pages || starts_stream || consolidates || self.may_be_hosted(&data)
+        lacks_pages || starts_stream || consolidates || self.is_hosted(&data).unwrap_or(true)
     }
 
-    /// Returns true if a server may lack some of the content, because a device hosts it.
-    fn may_be_hosted(&self, data: &OpenFileData) -> bool {
-        self.shared.drive.hosted().is_enabled() && data.is_clean() && data.size > 0
-    }
-
-    /// On a server, fetches all of a device-hosted file. Must precede the first change that keeps
-    /// any of the content.
-    fn fetch_hosted(&self, data: &mut OpenFileGuard<'_>) -> Result<()> {
+    /// Returns true if the file is unchanged, and only its host may have some of the content.
+    pub fn is_hosted(&self, data: &OpenFileData) -> Result<bool> {
         let drive = &self.shared.drive;
-        if !self.may_be_hosted(data) || HostedContent::read(drive.catalog(), &data.root)?.is_none()
-        {
+        if !data.is_clean() || data.size == 0 {
+            return Ok(false);
+        }
+        if self.shared.is_mirror {
+            return Ok(self.must_fetch.load(Ordering::Acquire));
+        }
+        Ok(drive.hosted().is_enabled()
+            && HostedContent::read(drive.catalog(), &data.root)?.is_some())
+    }
+
+    /// Fetches all of a device-hosted file. Must precede the first change that keeps any of the
+    /// content, and follow [`WorkingFile::lock_all`].
+    pub fn fetch_hosted(&self, data: &mut OpenFileGuard<'_>, context: ReadContext) -> Result<()> {
+        if !self.is_hosted(data)? {
             return Ok(());
         }
 
-        let root = data.root.clone();
+        let drive = &self.shared.drive;
+        let extents = data.manifest.iter().flat_map(|manifest| manifest.locate(0));
+        let ids: Vec<ChunkId> = extents.filter_map(ManifestEntry::chunk).collect();
         let lease = self.lease(data);
-        unlocked(data, || {
-            drive.contents().for_each_chunk(&root, |ids| {
-                drive.hosted().store_chunks(self.id, ids, &lease)
-            })
-        })
+        let size_bytes = data.size;
+        let outcome = unlocked(data, || {
+            if let Some(backpressure) = drive.quota().backpressure() {
+                let missing_count = drive.chunks().missing(&ids)?.len() as u64;
+                backpressure.admit(size_bytes.min(missing_count * chunker::AVG_BYTES as u64))?;
+            }
+            drive
+                .contents()
+                .store_chunks(self.id, &ids, &lease, context)
+        });
+        outcome.map_err(|error| error.context("a published file is fetched before it is changed"))
     }
 
     /// Records whether saving this file succeeded, so that tools can report it.
@@ -289,7 +308,7 @@ impl WorkingFile {
             self.consolidate()?;
             data = self.lock_all()?;
         }
-        self.fetch_hosted(&mut data)?;
+        self.fetch_hosted(&mut data, ReadContext::default())?;
         Ok(data)
     }
 
@@ -552,8 +571,8 @@ impl WorkingFile {
         } else {
             self.lock_all()?
         };
-        if size > 0 {
-            self.fetch_hosted(&mut data)?;
+        if size > 0 && size != data.size {
+            self.fetch_hosted(&mut data, ReadContext::default())?;
         }
         if size != data.size {
             // Truncating needs no space, so a block that could not be stored is not retried.

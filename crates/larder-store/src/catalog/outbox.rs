@@ -41,4 +41,7 @@ pub trait Outbox {
     /// that case, unsent content must be preserved. A node that this device removed stays removed,
     /// even if a process has it open.
     fn was_removed_on_server(&self, node: NodeId) -> Result<bool>;
+
+    /// Returns true if the server may lack some of a file's content, because a device hosts it.
+    fn is_hosted(&self, file: NodeId) -> Result<bool>;
 }

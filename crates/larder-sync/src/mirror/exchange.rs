@@ -7,7 +7,7 @@ use super::ids::{IdAllocator, UsedBlocks, ids_exhausted_error, no_ids_yet_error}
 use super::sent_times::SentTimes;
 use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::outdated::Item;
-use crate::outbox::{self, QueueState, Rewrite, databases, keys};
+use crate::outbox::{self, Mark, QueueState, Rewrite, databases, keys};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, QueuedEntry, Result, existing};
 use larder_device_proto::{
     FeedPage, LaterConflict, PushOutcome, PushRejection, QuotaSpace, RemoteChange,
@@ -640,5 +640,9 @@ impl Outbox for Mirror {
 
     fn was_removed_on_server(&self, node: NodeId) -> Result<bool> {
         self.store.is_removed_on_server(node)
+    }
+
+    fn is_hosted(&self, file: NodeId) -> Result<bool> {
+        Mark::Hosted.is_set(self.local(), file)
     }
 }

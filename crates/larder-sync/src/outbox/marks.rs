@@ -1,4 +1,4 @@
-//! Facts about a node that only this device keeps. A mark is forgotten together with its node.
+//! Facts about a node that a mirror keeps beside the node. A mark is forgotten together with its node.
 
 use super::keys;
 use larder_core::{NodeId, Result};
@@ -13,10 +13,12 @@ pub(crate) enum Mark {
     /// This device had also removed the node's folder by the time the server confirmed the node's
     /// deletion, so both deletions may belong to one `rm -r`.
     RemovedWithFolder = b'f',
+    /// The server may lack some of the file's content, because a device hosts it.
+    Hosted = b'h',
 }
 
 impl Mark {
-    const ALL: [Self; 1] = [Self::RemovedWithFolder];
+    const ALL: [Self; 2] = [Self::RemovedWithFolder, Self::Hosted];
 
     /// Returns true if `node` has this mark.
     pub(crate) fn is_set(self, catalog: &dyn Catalog, node: NodeId) -> Result<bool> {

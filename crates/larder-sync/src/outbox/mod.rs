@@ -15,7 +15,7 @@
 //! - `databases` keeps a database and its journals together, and `database_conflict` copies them.
 //! - `queued_removals` ties the deletions of an `rm -r` to the places of their folders, and
 //!   `backups` ties a save to the content that it moves aside.
-//! - `marks` stores facts about nodes that the server's state does not include.
+//! - `marks` stores facts that a node has no field for.
 //! - `hooks` reacts to the catalog's internal changes, and `keys` defines the storage layout.
 //!
 //! See `docs/design/sync.md`.

@@ -5,7 +5,7 @@
 //! has removed it, and the name is then fetched again later.
 
 use super::outdated::Item;
-use super::{conflicts, dirty, file_removal, keys, known_entries, link_counts, times};
+use super::{Mark, conflicts, dirty, file_removal, keys, known_entries, link_counts, times};
 use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeWithXattrs, Result};
 use larder_device_proto::RemoteChange;
 use larder_drive::conflict::CONFLICT_XATTR;
@@ -45,6 +45,9 @@ pub(super) fn apply_node(txn: &mut Txn<'_>, remote: NodeWithXattrs) -> Result<bo
 
     let node = remote.node.clone();
     txn.update_totals(None, &node);
+    if remote.is_hosted {
+        Mark::Hosted.set(txn, node.id, true)?;
+    }
     apply_xattrs(txn, remote, Vec::new())?;
     txn.save(&node);
     Ok(true)
@@ -83,6 +86,9 @@ fn update_node(txn: &mut Txn<'_>, before: &Node, remote: NodeWithXattrs) -> Resu
     }
     if attributes_changed {
         txn.report(CatalogChange::Attrs(node.id));
+    }
+    if node.is_file() {
+        Mark::Hosted.set(txn, node.id, remote.is_hosted)?;
     }
     drop_old_name(txn, before, &node)?;
     let old_xattr_names = txn.xattr_names(node.id)?;
@@ -183,6 +189,7 @@ fn apply_xattrs(
         node: Node { id, .. },
         xattrs,
         damaged,
+        ..
     } = remote;
     let mut is_changed = false;
 

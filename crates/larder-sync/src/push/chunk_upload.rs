@@ -1,8 +1,5 @@
 //! Uploads the chunks that the server is missing. This happens before the entries that refer to
 //! them are pushed, because the server rejects an entry with missing chunks.
-//!
-//! After an edit of a published file, only its host may have the unchanged chunks. They are fetched
-//! and uploaded one request at a time, so that they need no space on this device.
 
 use super::entry_facts::contents;
 use super::uploads::Uploads;
@@ -19,7 +16,7 @@ use larder_drive::{Drive, Fetcher};
 use larder_policy::{Direction, Hold};
 use larder_store::catalog::HostedContent;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,11 +30,6 @@ const FIRST_REQUEST_BYTES: usize = 1 << 20;
 /// How often deletions may interrupt claimed entries before any entry is acknowledged. A database
 /// that keeps deleting its segments would otherwise never be sent.
 const MAX_RESTARTS: u32 = 8;
-/// After a failed fetch from a host, the entry waits this many times as long as the fetch took. A
-/// host that stalls would otherwise keep other files from being sent.
-const HOST_RETRY_FACTOR: u32 = 10;
-/// The limit of that wait, because the machine may have been asleep during the fetch.
-const MAX_HOST_RETRY_DELAY: Duration = Duration::from_secs(300);
 
 /// A chunk or manifest page that the server may lack.
 #[derive(Clone, Copy)]
@@ -62,10 +54,6 @@ struct Upload<'a> {
     should_yield: Option<YieldCheck<'a>>,
     /// The time that requests have taken since `should_yield` was last called.
     unchecked_time: Duration,
-    /// Chunks of a published file that have arrived from its host.
-    fetched: HashMap<ChunkId, Bytes>,
-    /// The time spent fetching such chunks since the last request.
-    fetch_time: Duration,
     has_yielded: bool,
     has_sent: bool,
 }
@@ -78,8 +66,6 @@ impl<'a> Upload<'a> {
             round_trip: origin.min_round_trip(),
             should_yield,
             unchecked_time: Duration::ZERO,
-            fetched: HashMap::new(),
-            fetch_time: Duration::ZERO,
             has_yielded: false,
             has_sent: false,
         }
@@ -87,7 +73,6 @@ impl<'a> Upload<'a> {
 
     /// Records a request that is not the last one, and decides whether to go on.
     fn record_request(&mut self, bytes: usize, elapsed: Duration) -> Result<()> {
-        let elapsed = elapsed + std::mem::take(&mut self.fetch_time);
         self.request_bytes = fitting_request_bytes(bytes, elapsed, self.round_trip);
 
         self.unchecked_time += elapsed;
@@ -212,8 +197,8 @@ impl ChunkUploader {
     ///
     /// # Errors
     /// `Corrupt` if a chunk is neither local nor on the server, returned after all other chunks
-    /// have been sent. `Unavailable` if uploads are paused or stopped, or a chunk's host is away.
-    /// `NoSpace` if one of the entries would exceed a quota. Any error from the server.
+    /// have been sent. `Unavailable` if uploads are paused or stopped. `NoSpace` if one of the
+    /// entries would exceed a quota. Any error from the server.
     pub(super) fn upload_missing(&self, entries: &[QueuedEntry]) -> Result<()> {
         self.upload_until(entries, &mut || Ok(false)).map(drop)
     }
@@ -400,22 +385,16 @@ impl ChunkUploader {
         let mut chunks = Vec::new();
         let mut bodies: Vec<Bytes> = Vec::new();
         let mut bytes = 0;
-        for (index, chunk) in wanted.iter().enumerate() {
+        for chunk in wanted {
             let id = &chunk.id;
             let body = match self.drive.chunks().get(id) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    if upload.read_error.is_none() && !upload.fetched.contains_key(id) {
-                        self.fetch_hosted(&wanted[index..], upload)?;
-                    }
-                    let Some(body) = upload.fetched.remove(id) else {
-                        let description =
-                            format!("chunk {id} is neither on this device nor on the server");
-                        upload
-                            .read_error
-                            .get_or_insert_with(|| Error::corrupt(description));
-                        continue;
-                    };
-                    body
+                    let description =
+                        format!("chunk {id} is neither on this device nor on the server");
+                    upload
+                        .read_error
+                        .get_or_insert_with(|| Error::corrupt(description));
+                    continue;
                 }
                 Err(error) if error.kind() == ErrorKind::Corrupt => {
                     upload.read_error.get_or_insert(error);
@@ -441,45 +420,6 @@ impl ChunkUploader {
         }
         if !bodies.is_empty() {
             self.send_request(&chunks, &bodies, upload)?;
-        }
-        Ok(())
-    }
-
-    /// Fetches about one request's worth of the leading `wanted` chunks from their file's host, if
-    /// the file has one.
-    fn fetch_hosted(&self, wanted: &[WantedChunk<'_>], upload: &mut Upload<'_>) -> Result<()> {
-        self.check_stopped()?;
-        self.check_pause()?;
-
-        let file = wanted[0].file;
-        let ids: Vec<ChunkId> = wanted
-            .iter()
-            .take_while(|chunk| chunk.file == file)
-            .take(upload.request_bytes.div_ceil(chunker::AVG_BYTES))
-            .map(|chunk| chunk.id)
-            .collect();
-        let ids = self.drive.chunks().missing(&ids)?;
-
-        upload.fetched.clear();
-        let started_at = self.drive.clock().monotonic();
-        let outcome = self.fetch_from_files(&[file], ids, &mut |id, body| {
-            upload.fetched.insert(*id, body);
-            Ok(())
-        });
-        upload.fetch_time += self.drive.clock().monotonic() - started_at;
-
-        match outcome {
-            Err(error) if error.is_held() => return Err(error),
-            // Even a timeout may be due to the host, which must not hold up other files.
-            Err(error) if error.is_transient() => {
-                let delay = MAX_HOST_RETRY_DELAY.min(HOST_RETRY_FACTOR * upload.fetch_time);
-                let error = error
-                    .context("the rest of the file has to be fetched first")
-                    .with_retry_after(Some(delay));
-                upload.read_error = Some(error.hosted_elsewhere());
-            }
-            // A salvage decides whether the chunks that have not arrived are lost.
-            _ => {}
         }
         Ok(())
     }

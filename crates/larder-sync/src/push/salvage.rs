@@ -315,7 +315,7 @@ impl ChunkUploader {
     /// # Errors
     /// Any error from the server or from `on_chunk`. A single corrupt page on the server causes
     /// `Corrupt`, which says nothing about the other chunks in the request.
-    pub(super) fn fetch_from_files(
+    fn fetch_from_files(
         &self,
         files: &[NodeId],
         mut ids: Vec<ChunkId>,

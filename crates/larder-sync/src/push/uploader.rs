@@ -623,7 +623,7 @@ impl Uploader {
         error: Error,
         attempted_bytes: u64,
     ) -> Result<StepOutcome> {
-        if !is_specific_to_entry(&error) {
+        if !is_specific_to_entry(error.kind()) {
             return Err(error);
         }
 
@@ -642,7 +642,7 @@ impl Uploader {
             }
             let attempted_bytes = self.chunk_upload.attempted_bytes();
             match self.chunk_upload.upload_missing(slice::from_ref(entry)) {
-                Err(error) if is_specific_to_entry(&error) => {
+                Err(error) if is_specific_to_entry(error.kind()) => {
                     self.defer_content(entry, &error, attempted_bytes)?;
                     found_culprit = true;
                 }
@@ -691,20 +691,13 @@ impl Uploader {
     /// Tries to send an entry without the chunks that cannot be uploaded, and otherwise defers it.
     fn salvage_or_defer(&mut self, entry: &QueuedEntry, error: &Error) -> Result<()> {
         let is_corrupt = error.kind() == ErrorKind::Corrupt;
-        if is_corrupt || error.is_hosted_elsewhere() {
+        if is_corrupt {
             let may_be_hosted = true;
             let is_handled = self.push_without_chunks(entry, may_be_hosted)?;
             if is_handled {
                 return Ok(());
             }
             self.mirror.give_up_version(entry)?;
-        }
-        if error.is_hosted_elsewhere() {
-            let error = self
-                .with_path(entry, error)
-                .with_retry_after(error.retry_after());
-            self.report(PushEvent::Deferred(entry, error));
-            return Ok(());
         }
         if let Some(rewrite) = self.mirror.without_server_content(entry) {
             return self.mirror.rewrite(rewrite, Vec::new());
@@ -744,11 +737,8 @@ impl Uploader {
 }
 
 /// Returns true for upload errors that concern only the entry whose chunks were being sent.
-fn is_specific_to_entry(error: &Error) -> bool {
-    let kind = error.kind();
-    kind.is_full()
-        || error.is_hosted_elsewhere()
-        || matches!(kind, ErrorKind::Corrupt | ErrorKind::Internal)
+fn is_specific_to_entry(kind: ErrorKind) -> bool {
+    kind.is_full() || matches!(kind, ErrorKind::Corrupt | ErrorKind::Internal)
 }
 
 /// Returns true for errors that affect all entries alike.

@@ -274,20 +274,6 @@ fn failed_batch_request_does_not_count_as_chunk_loss() {
 }
 
 #[test]
-fn edit_of_a_hosted_file_is_sent_whole_without_filling_the_cache() {
-    let server = Server::new();
-    let chunks = Arc::<MemoryChunks>::default();
-    let (file, longer, shared) = create_remote_file(&server, &chunks);
-    make_hosted(&server, file, &shared);
-    let device = Device::new(&server, &chunks);
-    device.write(file, &longer);
-    assert_eq!(device.push(), Duration::ZERO, "the upload needs no retry");
-    assert_eq!(*server.missing_chunks.lock(), []);
-    assert_eq!(chunks.missing(&shared).expect("the store works"), shared);
-    assert_eq!(remote_content(&server, file), Some(longer));
-}
-
-#[test]
 fn edit_of_a_hosted_file_waits_for_its_host_and_holds_up_nothing_else() {
     const STALL_SECS: u32 = 20;
     let server = Server::new();
@@ -307,7 +293,7 @@ fn edit_of_a_hosted_file_waits_for_its_host_and_holds_up_nothing_else() {
     let started = Instant::now();
     let mut uploader = device.uploader(started);
     for step in 0..400 {
-        uploader.step(started + Duration::from_secs(u64::from(step * STALL_SECS)));
+        uploader.step(started + Duration::from_secs(u64::from(step / 2 * STALL_SECS)));
     }
     drop(uploader);
     assert_eq!(remote_content(&server, file), original);

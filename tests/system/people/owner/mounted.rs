@@ -30,20 +30,6 @@ const VIDEO_BYTES: usize = 32 << 20;
 /// The bytes that the member writes into the video.
 const EDIT: &[u8] = b"changed by a member";
 
-/// Returns the names in a folder.
-fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).expect("the folder is listed");
-    entries
-        .map(|entry| {
-            entry
-                .expect("it is readable")
-                .file_name()
-                .to_string_lossy()
-                .into_owned()
-        })
-        .collect()
-}
-
 /// A server, an owner behind a proxy, and a member with another account who has mounted the
 /// project.
 struct World {
@@ -382,8 +368,41 @@ fn read_times_out_if_the_owner_stays_offline() {
 }
 
 #[test]
-fn member_can_edit_a_video_while_its_owner_is_offline() {
-    let Some(world) = World::new(&[]) else { return };
+fn a_memory_mapped_edit_is_kept_while_the_owner_is_offline() {
+    const EDIT_MAPPED: &str = "import mmap, sys
+file = open(sys.argv[1], 'r+b')
+memory = mmap.mmap(file.fileno(), 4)
+memory[:] = b'edit'
+memory.flush()";
+    let Some(world) = World::with_deadline("5", &[]) else {
+        return;
+    };
+    let folder = world.owner.path("footage");
+    fs::create_dir(&folder).expect("the folder is created");
+    let video = Random::seeded().bytes(VIDEO_BYTES);
+    fs::write(folder.join("film"), video).expect("the file is written");
+    let publisher = world.publish(&folder);
+    let film = world.file("film");
+    let read_start = || {
+        let mut start = vec![0; VIDEO_BYTES / 4];
+        let file = File::open(&film).expect("the video opens");
+        file.read_exact_at(&mut start, 0).expect("it is read");
+        start
+    };
+    read_start();
+    drop(publisher);
+    assert!(eventually(|| !world.is_online()));
+
+    let path = film.to_str().expect("the path is UTF-8");
+    ok("python3", &["-c", EDIT_MAPPED, path], TIMEOUT_SECS);
+    assert!(read_start().starts_with(b"edit"));
+}
+
+#[test]
+fn a_published_video_is_fetched_whole_before_it_is_edited() {
+    let Some(world) = World::with_deadline("5", &[]) else {
+        return;
+    };
     let folder = world.owner.path("footage");
     fs::create_dir(&folder).expect("the folder is created");
     let video = Random::seeded().bytes(VIDEO_BYTES);
@@ -404,41 +423,19 @@ fn member_can_edit_a_video_while_its_owner_is_offline() {
         eventually(|| !world.is_online()),
         "the server does not learn that the owner is gone"
     );
-    opened
-        .write_all_at(EDIT, MIB)
-        .expect("the video is writable");
-    drop(opened);
-    let status = || world.member.json(&["status"], 60).to_string();
-    assert!(
-        eventually(|| status().contains("has to be fetched first")),
-        "{}",
-        status()
-    );
-    assert_eq!(world.video_meta()["hash"], original_hash);
-    let rejected = world
-        .server
-        .client()
-        .send("GET", "/dav/home/shared/film", &[], b"")
-        .expect("the server responds");
-    assert_eq!(
-        rejected.status, 503,
-        "hosted chunks must not be replaced with zeros"
-    );
-    let recovered = names(&world.member.project_root())
-        .into_iter()
-        .find(|name| name.starts_with("Recovered"));
-    assert_eq!(recovered, None);
-
-    // Once the owner is back, the server gets the whole file. The owner keeps the old version.
-    let publisher = world.publish(&folder);
-    assert!(
-        eventually(|| world.video_meta()["hash"] != original_hash),
-        "{}",
-        status()
-    );
-    assert_eq!(world.video_meta()["residency"], "available");
+    assert!(opened.write_all_at(EDIT, MIB).is_err());
     push(&world.member);
+    assert_eq!(world.video_meta()["hash"], original_hash);
+
+    // Once the write has returned, the edit no longer depends on the owner, who keeps the old
+    // version.
+    let publisher = world.publish(&folder);
+    assert!(eventually(|| opened.write_all_at(EDIT, MIB).is_ok()));
     drop(publisher);
+    assert!(eventually(|| !world.is_online()));
+    drop(opened);
+    push(&world.member);
+    assert_eq!(world.video_meta()["residency"], "available");
     assert!(fs::read(folder.join("film")).expect("the file is read") == video);
     let mut changed = video;
     changed[MIB as usize..][..EDIT.len()].copy_from_slice(EDIT);

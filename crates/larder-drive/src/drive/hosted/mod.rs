@@ -19,8 +19,8 @@ use crate::DriveDeps;
 use crate::fetch::{self, ChunkSource, Chunks, Fetcher, MissingChunks};
 use bytes::Bytes;
 use larder_core::{ChunkId, KeepHosted, ManifestRoot, Node, NodeId, PageWalk, Result, chunker};
+use larder_store::HostedCache;
 use larder_store::catalog::HostedContent;
-use larder_store::{HostedCache, Lease};
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,10 +29,8 @@ use std::time::Duration;
 
 /// Deadline for a read that waits for a device, allowing time for the device's client to restart.
 const READ_DEADLINE: Duration = Duration::from_secs(30);
-/// Number of chunks that are requested at once for a file that is being changed, about 8 MiB.
-const STORE_BATCH_CHUNKS: usize = 32;
 /// The length in bytes to assume when requesting a chunk of which only the id is known.
-const ASSUMED_CHUNK_BYTES: u32 = chunker::AVG_BYTES as u32;
+pub(super) const ASSUMED_CHUNK_BYTES: u32 = chunker::AVG_BYTES as u32;
 /// Number of chunks to read ahead in a folder that is shown in place, about 2 MiB. A local disk
 /// outruns most clients, so a longer read-ahead would overflow the fetch buffer and be read
 /// twice.
@@ -338,33 +336,5 @@ impl HostedContents {
         };
         fetcher.request(wanted, Box::new(move |bodies| on_done(bodies.map(drop))));
         true
-    }
-
-    /// Fetches and stores the chunks `ids` of the published `file`, so that other content may
-    /// reference them while `lease` lasts. The hosts know nothing of such content, and garbage
-    /// collection assumes that the project possesses all of its chunks.
-    ///
-    /// # Errors
-    /// `Unavailable` if no host sends the chunks in time; store errors.
-    pub(crate) fn store_chunks(&self, file: NodeId, ids: &[ChunkId], lease: &Lease) -> Result<()> {
-        let Some(fetcher) = self.fetcher() else {
-            return Ok(());
-        };
-        // Lease before the lookup, so that cached chunks stay present.
-        for id in ids {
-            lease.protect(id);
-        }
-
-        let mut missing = self.deps.chunks.missing(ids)?;
-        let mut seen = HashSet::new();
-        missing.retain(|id| seen.insert(*id));
-        for batch in missing.chunks(STORE_BATCH_CHUNKS) {
-            self.check_chunks(file, batch)?;
-            let chunks = batch.iter().map(|id| (*id, ASSUMED_CHUNK_BYTES)).collect();
-            for (id, body) in fetcher.wait_for(MissingChunks::new(file, chunks))? {
-                self.deps.chunks.put(lease, &id, &body)?;
-            }
-        }
-        Ok(())
     }
 }
