@@ -348,8 +348,10 @@ impl Origin for HttpOrigin {
             return Err(self.invalid_response("a wrong number of names and nodes"));
         }
 
+        let purged = page.purged.iter().map(|id| parse_number(id).map(NodeId));
         Ok(StatePage {
             done: page.done,
+            purged: purged.collect::<Result<_>>()?,
             changes: page
                 .changes
                 .iter()
@@ -504,6 +506,7 @@ impl Origin for HttpOrigin {
             changes: decoded,
             cursor,
             more: changes.more,
+            has_purged: changes.purged,
             space,
             free_mib: changes.free_mib,
             locks: changes

@@ -56,6 +56,7 @@ fn changes_after(
             .map_err(feed_failure)?;
         let count = changes.len();
         let more = count >= limit;
+        let purged = changes.contains(&CatalogChange::Purged);
 
         // A single entry is returned regardless of its size, so that the client makes progress.
         let budget = if limit == 1 {
@@ -69,6 +70,7 @@ fn changes_after(
                 changes,
                 cursor,
                 more,
+                purged,
                 space: space(drive, service.usage_scope)?,
                 free_mib: free_mib(drive),
                 locks: Vec::new(),
@@ -166,6 +168,7 @@ fn merge_changes(changes: Vec<CatalogChange>) -> Vec<MergedChange> {
             }
             // Devices do not mirror server records, and the last page lists all current locks.
             CatalogChange::Record { .. } | CatalogChange::Lock(_) => {}
+            CatalogChange::Purged => {}
         }
     }
 

@@ -27,9 +27,16 @@ pub(crate) async fn states(
     let describe_all = move || {
         let drive = &shared.drive;
         let mut changes = Vec::new();
+        let mut purged = Vec::new();
         let mut bytes = 0;
         for subject in parse_request(&body)? {
             stop::check()?;
+            if let Subject::Node(id) = subject
+                && is_lost(drive, id)?
+            {
+                purged.push(id.to_string());
+            }
+
             let change = state(drive, subject)?;
             bytes += change.node().map_or(0, json_bytes);
             changes.push(change);
@@ -41,6 +48,7 @@ pub(crate) async fn states(
         let page = WireStatePage {
             done: changes.len(),
             changes,
+            purged,
             cursor: shared.encode_cursor(&drive.catalog().latest_cursor()?)?,
         };
         Ok::<_, Failure>(response::json(StatusCode::OK, &page))
@@ -68,6 +76,14 @@ fn parse_request(body: &[u8]) -> Result<Vec<Subject>, Failure> {
         subjects.push(Subject::Node(NodeId(id)));
     }
     Ok(subjects)
+}
+
+/// Returns true if a node is neither in the tree nor restorable from the history.
+fn is_lost(drive: &Drive, id: NodeId) -> Result<bool> {
+    match existing(drive.catalog().node(id))? {
+        Some(node) => is_purged(drive.catalog(), &node),
+        None => Ok(true),
+    }
 }
 
 /// Describes a subject. Drafts and the contents of permanently deleted folders count as missing.

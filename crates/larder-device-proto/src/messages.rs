@@ -99,6 +99,9 @@ pub struct WireChanges {
     pub cursor: String,
     /// Whether more changes follow this page.
     pub more: bool,
+    /// Whether deleted nodes were purged in this part of the feed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub purged: bool,
     /// The project's quota usage, or `None` if it has no quota.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub space: Option<WireSpace>,
@@ -222,6 +225,9 @@ pub struct WireStatePage {
     pub done: usize,
     /// Their state.
     pub changes: Vec<WireChange>,
+    /// The described nodes that are gone and cannot be restored, as decimal strings.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub purged: Vec<String>,
     /// The current position of the change feed.
     pub cursor: String,
 }

@@ -110,6 +110,8 @@ pub struct FeedPage {
     pub cursor: Cursor,
     /// Whether more changes follow this page.
     pub more: bool,
+    /// Whether deleted nodes were purged in this part of the feed.
+    pub has_purged: bool,
     /// The project's quota usage, or `None` if it has no quota.
     pub space: Option<QuotaSpace>,
     /// The free space of the server in whole MiB, if it is known.
@@ -126,6 +128,8 @@ pub struct StatePage {
     pub done: usize,
     /// Their state.
     pub changes: Vec<RemoteChange>,
+    /// The described nodes that are gone and cannot be restored.
+    pub purged: Vec<NodeId>,
     /// The current position of the change feed, which shows whether the server has restarted.
     pub cursor: Cursor,
 }

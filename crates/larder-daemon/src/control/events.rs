@@ -357,7 +357,9 @@ fn change_to_event(
         }
         CatalogChange::Content(node) => (DriveEvent::Content, node, drive.path_of(*node).ok()?),
         CatalogChange::Attrs(node) => (DriveEvent::Attributes, node, drive.path_of(*node).ok()?),
-        CatalogChange::Record { .. } | CatalogChange::Lock(_) => return None,
+        CatalogChange::Record { .. } | CatalogChange::Lock(_) | CatalogChange::Purged => {
+            return None;
+        }
     };
     if !path.names().starts_with(root.names()) {
         return None;

@@ -3,10 +3,9 @@
 //! delete its signature.
 
 use crate::History;
-use crate::operation::User::Ben;
-use crate::operation::{Command, DesktopAction, LaptopEvent, Operation, Step};
-use crate::oracle::Invariant::{self, *};
-use crate::stories::{sync, tell, trash};
+use crate::operation::{LaptopEvent, Operation, Step};
+use crate::oracle::Invariant;
+use crate::stories::sync;
 
 /// How to tell a known fault from a new fault in a random history.
 struct Signature {
@@ -17,11 +16,7 @@ struct Signature {
     kinds: &'static [&'static str],
 }
 
-const SIGNATURES: &[Signature] = &[Signature {
-    name: "purged while in the trash",
-    invariants: &[UncontestedChangesArrive],
-    kinds: &["Trash", "Purge"],
-}];
+const SIGNATURES: &[Signature] = &[];
 
 /// Returns the name of the known fault that a shrunk history shows.
 pub fn recognize(story: &History) -> Option<&'static str> {
@@ -51,27 +46,4 @@ fn passes_with_whole_syncs(story: &History) -> bool {
         _ => step.clone(),
     });
     History::run(|_| steps.next()).outcome.is_ok()
-}
-
-/// Runs a story, and panics with the name of its fault and the violated invariant.
-fn play(operations: impl IntoIterator<Item = Operation>) {
-    let story = tell(operations);
-    if let Some(invariant) = story.violated_invariant() {
-        panic!(
-            "{}: {invariant:?}",
-            recognize(&story).unwrap_or("no signature")
-        );
-    }
-}
-
-#[test]
-#[should_panic(expected = "purged while in the trash: UncontestedChangesArrive")]
-fn known_fault_the_trash_does_not_offer_a_purged_file() {
-    play([
-        trash(Ben, "home/x.txt"),
-        sync(Ben),
-        Operation::Server(Command::Purge("home".into())),
-        sync(Ben),
-        Operation::Desktop(Ben, DesktopAction::PutBack("home/x.txt".into())),
-    ]);
 }

@@ -628,3 +628,29 @@ fn a_moved_folder_gets_its_purged_files_from_the_cache() {
         Operation::Server(Command::Purge("home".into())),
     ]);
 }
+
+#[test]
+fn the_trash_offers_a_purged_file_only_if_it_is_cached() {
+    // Only Anna's laptop downloads files.
+    for (user, is_offered) in [(Ben, false), (Anna, true)] {
+        for (path, has_gap) in [("home/x.txt", false), ("home/a", false), ("home/a", true)] {
+            let mut operations = vec![
+                trash(user, path),
+                sync(user),
+                Operation::Server(Command::Purge("home".into())),
+            ];
+            if has_gap {
+                operations.push(Operation::Server(Command::Compact));
+            }
+            operations.extend([
+                sync(user),
+                Operation::Laptop(user, LaptopEvent::GoOffline),
+                Operation::Desktop(user, DesktopAction::PutBack(path.into())),
+            ]);
+
+            let history = play(operations);
+            let (_, is_restored) = history.steps.last().expect("there are steps");
+            assert_eq!(*is_restored, is_offered, "{user:?} {path} {has_gap}");
+        }
+    }
+}

@@ -266,6 +266,14 @@ impl<'a> Trash<'a> {
             return Ok(false);
         }
 
+        if let Some(outbox) = catalog.outbox()
+            && outbox.was_purged_on_server(item.node.id)?
+            && !item.is_unsent
+            && !self.is_cached(item)?
+        {
+            return Ok(false);
+        }
+
         // A device's own history says nothing about what its server still has.
         let Some(node) = existing(catalog.node(item.node.id))? else {
             return Ok(self.drive.commits().is_device());
@@ -281,6 +289,16 @@ impl<'a> Trash<'a> {
         };
         let occupant = existing(catalog.lookup_local(parent, &name))?;
         Ok(occupant.is_none_or(|occupant| occupant.id != node.id))
+    }
+
+    /// Returns true if this device can create `item` again. A folder that had contents is only
+    /// worth as much as they are.
+    fn is_cached(&self, item: &TrashItem) -> Result<bool> {
+        if item.node.is_folder() {
+            return Ok(self.stored_in(item.id).next().is_none());
+        }
+        let local_bytes = self.drive.contents().residency(&item.node)?.bytes;
+        Ok(local_bytes == item.node.size_bytes())
     }
 
     fn present(&self, stored: impl Iterator<Item = Result<TrashItem>>) -> Result<Vec<TrashItem>> {
@@ -301,6 +319,11 @@ impl<'a> Trash<'a> {
     fn stored(&self, prefix: Vec<u8>) -> impl Iterator<Item = Result<TrashItem>> {
         scan(self.drive.catalog(), None, RecordRange::StartsWith(prefix))
     }
+}
+
+/// Iterates over the items of all users, including those that can no longer be restored.
+pub fn all_items(catalog: &dyn Catalog) -> impl Iterator<Item = Result<TrashItem>> {
+    scan(catalog, None, RecordRange::All)
 }
 
 /// Iterates over the items of all users that hold unsent content.

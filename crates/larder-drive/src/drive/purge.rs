@@ -252,6 +252,8 @@ impl Retention {
             ops,
             durability: Durability::Process,
         };
-        Ok(self.catalog.commit(commit)?.purged)
+        let committed = self.catalog.commit(commit)?;
+        self.commits.subscribers().notify(&committed.changes);
+        Ok(committed.purged)
     }
 }

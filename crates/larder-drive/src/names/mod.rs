@@ -208,7 +208,8 @@ impl NameIndex {
             CatalogChange::Content(_)
             | CatalogChange::Attrs(_)
             | CatalogChange::Record { .. }
-            | CatalogChange::Lock(_) => {}
+            | CatalogChange::Lock(_)
+            | CatalogChange::Purged => {}
         }
     }
 }

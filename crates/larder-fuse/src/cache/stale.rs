@@ -67,7 +67,7 @@ impl StaleQueue {
                 (Some(entry), vec![*parent, *node])
             }
             CatalogChange::Content(node) | CatalogChange::Attrs(node) => (None, vec![*node]),
-            CatalogChange::Record { .. } | CatalogChange::Lock(_) => return,
+            CatalogChange::Record { .. } | CatalogChange::Lock(_) | CatalogChange::Purged => return,
         };
 
         if self.all_stale {

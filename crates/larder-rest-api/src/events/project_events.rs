@@ -125,7 +125,7 @@ fn node_of(change: &CatalogChange) -> Option<NodeId> {
     match change {
         CatalogChange::Linked { node, .. } | CatalogChange::Unlinked { node, .. } => Some(*node),
         CatalogChange::Content(node) | CatalogChange::Attrs(node) => Some(*node),
-        CatalogChange::Record { .. } | CatalogChange::Lock(_) => None,
+        CatalogChange::Record { .. } | CatalogChange::Lock(_) | CatalogChange::Purged => None,
     }
 }
 
@@ -226,7 +226,7 @@ impl ChangeDescriber<'_> {
                     .members()
                     .changed_member(change)?
                     .map(|member| self.member_event(member)),
-                CatalogChange::Lock(_) => None,
+                CatalogChange::Lock(_) | CatalogChange::Purged => None,
             };
             let Some(mut event) = event else { continue };
 

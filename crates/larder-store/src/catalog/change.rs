@@ -51,6 +51,8 @@ pub enum CatalogChange {
     },
     /// A lock on `node` was acquired, or released before it expired.
     Lock(NodeId),
+    /// Some deleted nodes can no longer be restored.
+    Purged,
 }
 
 /// The change feed of a [`Catalog`](super::Catalog), and the folder change tokens derived from it.

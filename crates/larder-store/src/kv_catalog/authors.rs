@@ -37,7 +37,7 @@ pub(super) fn record_author(txn: &mut Txn<'_>, mut times: Vec<Timestamp>) -> Res
     let changes_tree = txn.committed.changes.iter().any(|change| {
         !matches!(
             change,
-            CatalogChange::Record { .. } | CatalogChange::Lock(_)
+            CatalogChange::Record { .. } | CatalogChange::Lock(_) | CatalogChange::Purged
         )
     });
     if !changes_tree {

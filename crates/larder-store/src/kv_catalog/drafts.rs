@@ -171,6 +171,7 @@ impl Txn<'_> {
             self.write(key, None);
         }
         saves::forget(self, &node)?;
+        self.report_purge();
         self.mark_for_purge(node, name)
     }
 

@@ -410,7 +410,8 @@ impl ProjectSnapshot {
             CatalogChange::Unlinked { .. }
             | CatalogChange::Attrs(_)
             | CatalogChange::Record { .. }
-            | CatalogChange::Lock(_) => None,
+            | CatalogChange::Lock(_)
+            | CatalogChange::Purged => None,
         };
         Ok(Some(changes.into_iter().filter_map(node).collect()))
     }

@@ -94,6 +94,7 @@ impl Mirror {
             changes: remote_changes,
             cursor,
             more,
+            has_purged,
             space,
             free_mib,
             locks,
@@ -116,6 +117,9 @@ impl Mirror {
         if cursor != self.cursor()? {
             records.push(cursor_record(cursor));
         }
+        if has_purged {
+            records.extend(self.trash_check_record());
+        }
         if acknowledged.is_some() && !more {
             records.push(acknowledged_record(None));
         }
@@ -134,6 +138,10 @@ impl Mirror {
         {
             tracing::debug!(%error, "cannot renew the id range");
         }
+        // The check stays due, so the next read of the feed repeats it.
+        if !more && let Err(error) = self.check_trash() {
+            tracing::debug!(%error, "cannot check the trash against the server's history");
+        }
         Ok((changes, more))
     }
 
@@ -147,7 +155,10 @@ impl Mirror {
         space: Option<QuotaSpace>,
     ) -> Result<bool> {
         let _request_guard = self.server_request_lock.lock();
-        if self.is_recovering() || self.cursor()? != *after || self.acknowledged_cursor()?.is_some()
+        if self.is_recovering()
+            || self.cursor()? != *after
+            || self.acknowledged_cursor()?.is_some()
+            || self.is_trash_unchecked()?
         {
             return Ok(false);
         }
@@ -640,6 +651,11 @@ impl Outbox for Mirror {
 
     fn was_removed_on_server(&self, node: NodeId) -> Result<bool> {
         self.store.is_removed_on_server(node)
+    }
+
+    fn was_purged_on_server(&self, node: NodeId) -> Result<bool> {
+        // A queued deletion follows the node's new creation.
+        Ok(Mark::Purged.is_set(self.local(), node)? && !self.is_queued(node)?)
     }
 
     fn is_hosted(&self, file: NodeId) -> Result<bool> {

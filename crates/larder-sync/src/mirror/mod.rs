@@ -11,6 +11,7 @@
 //! - `reconcile` compares the entire mirror with the server, and `reconcile_progress` tracks its
 //!   progress. `acknowledged` detects when a restored server makes that necessary.
 //! - `databases` updates a database and its journals together, once they are no longer in use.
+//! - `trash` finds out which items of the desktop's trash the server has purged.
 //!
 //! [`crate::outbox`] implements what happens inside a commit. [`crate::Pusher`] decides when
 //! changes are sent, and [`crate::conflict`] handles rejections.
@@ -30,6 +31,7 @@ mod refresh;
 mod sent_times;
 mod single_flight;
 mod subtrees;
+mod trash;
 mod update;
 
 pub(crate) use acknowledged::is_same_session;

@@ -12,7 +12,7 @@ use super::catalog::{Mirror, PAGE_SIZE, PageDiff};
 use super::reconcile_progress::{PendingFolders, ReconcileProgress};
 use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::{KnownEntries, keys, mark_stale};
-use larder_core::{Cursor, ErrorKind, Name, NodeId, Result};
+use larder_core::{Cursor, ErrorKind, Name, NodeId, Result, existing};
 use larder_device_proto::{FolderPage, MAX_TREE_FOLDERS, RemoteChange};
 use larder_store::catalog::{CatalogChange, Durability, Op, RawTable, records};
 use larder_store::kv_catalog::Txn;
@@ -229,9 +229,13 @@ impl Mirror {
                 };
             }
             // The folder is gone, and comparing its parent will remove its name. Any pending local
-            // changes are resolved when they are pushed.
+            // changes are resolved when they are pushed. A folder in the trash stays known, so that
+            // it can be restored while offline.
             None => {
-                if self.store.pending_step_count(folder)? == 0 {
+                let stored = existing(self.local().node(folder))?;
+                let is_deleted_here = stored.is_some_and(|folder| folder.nlink == 0)
+                    && !self.store.is_removed_on_server(folder)?;
+                if !is_deleted_here && self.store.pending_step_count(folder)? == 0 {
                     update.records.push(Op::SetRecord {
                         table: RawTable::Mirror,
                         key: keys::node_record(folder),
@@ -261,6 +265,7 @@ impl Mirror {
 
         let _store_guard = self.store_lock.lock();
         let mut records = vec![ReconcileProgress::record(None)];
+        records.extend(self.trash_check_record());
         if let Some(cursor) = &progress.cursor {
             records.push(cursor_record(Cursor(cursor.clone())));
         }

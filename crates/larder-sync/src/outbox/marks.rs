@@ -15,10 +15,12 @@ pub(crate) enum Mark {
     RemovedWithFolder = b'f',
     /// The server may lack some of the file's content, because a device hosts it.
     Hosted = b'h',
+    /// The server cannot restore this deleted node.
+    Purged = b'p',
 }
 
 impl Mark {
-    const ALL: [Self; 2] = [Self::RemovedWithFolder, Self::Hosted];
+    const ALL: [Self; 3] = [Self::RemovedWithFolder, Self::Hosted, Self::Purged];
 
     /// Returns true if `node` has this mark.
     pub(crate) fn is_set(self, catalog: &dyn Catalog, node: NodeId) -> Result<bool> {

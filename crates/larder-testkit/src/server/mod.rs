@@ -328,7 +328,10 @@ impl Origin for Server {
             Ok(found) if found.node.nlink > 0 => RemoteChange::Node(Box::new(found)),
             _ => RemoteChange::Gone(id),
         }));
+        let mut purged = nodes.to_vec();
+        purged.retain(|id| self.catalog.node(*id).is_err());
         Ok(StatePage {
+            purged,
             done: names.len() + nodes.len(),
             changes,
             cursor: self.catalog.latest_cursor()?,
@@ -433,6 +436,7 @@ impl Origin for Server {
         }
         let (changes, cursor) = self.catalog.changes(after, limit)?;
         let more = changes.len() == limit;
+        let has_purged = changes.contains(&CatalogChange::Purged);
         let mut names = BTreeSet::new();
         let mut nodes = BTreeSet::new();
         for change in changes {
@@ -444,13 +448,14 @@ impl Origin for Server {
                     names.insert((parent, name));
                 }
                 CatalogChange::Content(id) | CatalogChange::Attrs(id) => drop(nodes.insert(id)),
-                CatalogChange::Record { .. } | CatalogChange::Lock(_) => {}
+                CatalogChange::Record { .. } | CatalogChange::Lock(_) | CatalogChange::Purged => {}
             }
         }
         Ok(FeedPage {
             changes: self.current_state(names, nodes)?,
             cursor,
             more,
+            has_purged,
             space: *self.space.lock(),
             free_mib: None,
             locks: Vec::new(),

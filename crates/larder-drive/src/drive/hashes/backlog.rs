@@ -185,7 +185,8 @@ fn changed_node(change: &CatalogChange) -> Option<NodeId> {
         CatalogChange::Unlinked { .. }
         | CatalogChange::Attrs(_)
         | CatalogChange::Record { .. }
-        | CatalogChange::Lock(_) => None,
+        | CatalogChange::Lock(_)
+        | CatalogChange::Purged => None,
     }
 }
 

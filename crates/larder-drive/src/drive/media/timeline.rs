@@ -138,7 +138,7 @@ impl Timeline {
                 CatalogChange::Content(node) | CatalogChange::Attrs(node) => {
                     ids.insert(*node);
                 }
-                CatalogChange::Record { .. } | CatalogChange::Lock(_) => {}
+                CatalogChange::Record { .. } | CatalogChange::Lock(_) | CatalogChange::Purged => {}
             }
         }
         self.track(state, &ids)?;

@@ -303,7 +303,7 @@ impl FolderIndex {
                 CatalogChange::Content(node) | CatalogChange::Attrs(node) => {
                     nodes.insert(node);
                 }
-                CatalogChange::Record { .. } | CatalogChange::Lock(_) => {}
+                CatalogChange::Record { .. } | CatalogChange::Lock(_) | CatalogChange::Purged => {}
             }
         }
 

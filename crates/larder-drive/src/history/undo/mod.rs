@@ -204,7 +204,8 @@ impl History<'_> {
                     }
                     CatalogChange::Attrs(_)
                     | CatalogChange::Record { .. }
-                    | CatalogChange::Lock(_) => false,
+                    | CatalogChange::Lock(_)
+                    | CatalogChange::Purged => false,
                 };
                 if is_affected {
                     return Err(Error::conflict(

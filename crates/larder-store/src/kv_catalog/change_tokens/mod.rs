@@ -235,7 +235,7 @@ impl KvCatalog {
             CatalogChange::Content(node)
             | CatalogChange::Attrs(node)
             | CatalogChange::Lock(node) => *node,
-            CatalogChange::Record { .. } => return Ok(()),
+            CatalogChange::Record { .. } | CatalogChange::Purged => return Ok(()),
         };
 
         let node = match self.node(changed) {

@@ -9,7 +9,7 @@ pub(super) use names::RetireAs;
 
 use super::txn::Txn;
 use super::{documents, keys, saves};
-use crate::catalog::{Deleted, RawTable};
+use crate::catalog::{CatalogChange, Deleted, RawTable};
 use larder_core::{Error, Location, Node, NodeId, Result, Timestamp};
 use revive_empty::split_key;
 use std::collections::HashSet;
@@ -175,6 +175,9 @@ impl Txn<'_> {
                     } else {
                         before
                     };
+                    if deletion.parent != NodeId::NOWHERE {
+                        self.report_purge();
+                    }
                     let is_complete = self.purge_tree(node, before, limit)?;
                     if !is_complete {
                         return Ok(());
@@ -189,6 +192,14 @@ impl Txn<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Tells the devices of a server, once per commit, that the history has lost deleted nodes.
+    pub(super) fn report_purge(&mut self) {
+        let is_device = self.hooks.is_some();
+        if !is_device && !self.committed.changes.contains(&CatalogChange::Purged) {
+            self.report(CatalogChange::Purged);
+        }
     }
 
     /// Forgets that a name is vacant, if `key` is the history's record of how a file left it.
