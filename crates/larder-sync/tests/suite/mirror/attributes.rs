@@ -3,7 +3,7 @@
 
 use super::device::Device;
 use super::{ROOT, name, reconcile, tree};
-use larder_core::{MAX_XATTR_BYTES, NodeId, Timestamp};
+use larder_core::{GENERATION_XATTR, MAX_XATTR_BYTES, NodeId, Timestamp};
 use larder_drive::conflict::CONFLICT_XATTR;
 use larder_store::catalog::{MAX_CREATE_XATTRS_BYTES, Unlink, XattrMode};
 use larder_store::{Catalog, Op};
@@ -44,7 +44,7 @@ fn assert_converged(device: &Device, server: &Arc<Server>, files: &[&str]) {
         let values: Vec<_> = file
             .xattrs
             .iter()
-            .filter(|(name, _)| name != CONFLICT_XATTR)
+            .filter(|(name, _)| name != CONFLICT_XATTR && name != GENERATION_XATTR)
             .map(|(_, value)| (value[0] as usize, value.len()))
             .collect();
         assert!(
