@@ -332,18 +332,24 @@ impl Filter {
     }
 
     /// Drops the common state of newly excluded items, so that they do not look deleted if they are
-    /// included again later.
+    /// included again later. Both a new pattern and the move of a folder can exclude an item.
     pub(super) fn forget_excluded(&self, journal: &mut Journal) -> Result<()> {
+        let moved = journal.take_moved();
+        let mut candidates: Vec<&TreePath> = Vec::new();
         if journal.pair().patterns_hash == self.hash {
-            return Ok(());
+            candidates.extend(moved.iter().flat_map(|folder| journal.below(folder)));
+        } else {
+            candidates.extend(journal.all().map(|(path, _)| path));
         }
 
-        let excluded = journal.all().filter(|(path, common_state)| {
-            self.excludes_with_ancestors(path, common_state.remote.content.is_folder())
-        });
-        let records: Vec<_> = excluded
-            .map(|(path, _)| JournalRecord::Forgotten(path.clone()))
-            .collect();
+        let mut records = Vec::new();
+        for path in candidates {
+            let base = journal.synced(path);
+            let is_folder = base.is_some_and(|base| base.remote.content.is_folder());
+            if self.excludes_with_ancestors(path, is_folder) {
+                records.push(JournalRecord::Forgotten(path.clone()));
+            }
+        }
         journal.commit(records)
     }
 }

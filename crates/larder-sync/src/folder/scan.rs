@@ -228,7 +228,7 @@ impl SyncScanner<'_> {
 
         let mut folders = Vec::new();
         let baseline = self.journal.entries(folder);
-        // The journal has already forgotten the items that new patterns exclude.
+        // The journal has already forgotten the items that have become excluded.
         let is_included = |base: &&CommonState, stat: &EntryStat| is_same_item(base, stat);
         scanner.compare(listing, baseline, is_included, |name, finding| {
             let path = || join(folder, name);

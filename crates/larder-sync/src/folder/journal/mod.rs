@@ -58,6 +58,8 @@ pub(super) struct Journal {
     /// steps.
     commit_count: u64,
     synced: BTreeMap<TreePath, CommonState>,
+    /// See [`Journal::take_moved`].
+    moved: Vec<TreePath>,
     pair: Pair,
     /// The oldest generation of the local folder that the common state applies to.
     generation: u64,
@@ -146,6 +148,7 @@ impl Journal {
             pending_steps: BTreeMap::new(),
             aliases: Arc::default(),
             by_id: None,
+            moved: Vec::new(),
             lock,
         };
 
@@ -251,6 +254,7 @@ impl Journal {
                 rename(&mut self.synced, &from, &to);
                 self.rename_unsynced_changes(&from, &to, moved);
                 self.aliases.write().rename(&from, &to);
+                self.moved.push(to);
                 self.by_id = None;
             }
             JournalRecord::Pair(pair) => self.pair = pair,
@@ -412,6 +416,11 @@ impl Journal {
     /// Returns the paths below `folder` with a common state.
     pub(super) fn below(&self, folder: &[u8]) -> impl Iterator<Item = &TreePath> {
         self.synced.range(below(folder)).map(|(path, _)| path)
+    }
+
+    /// Returns the new paths of the items that have moved since the last call.
+    pub(super) fn take_moved(&mut self) -> Vec<TreePath> {
+        std::mem::take(&mut self.moved)
     }
 
     /// Returns the number of items and of files with a common state.

@@ -56,6 +56,22 @@ fn remote_rename_leaves_excluded_files_behind() {
 }
 
 #[test]
+fn items_that_a_local_move_excludes_are_no_longer_sent() {
+    let (_, [one, other]) = devices(["inbox/p/private/a", "inbox/p/b", "work/c"]);
+    one.write(IGNORE_FILE, "/work/*/private\n");
+    one.sync();
+    one.rename("inbox/p", "work/p");
+    one.sync();
+
+    one.write("work/p/private/a", "secret");
+    one.write("work/p/private/new", "secret");
+    assert_eq!(one.sync().sent, 0);
+    other.sync();
+    assert_eq!(other.read("work/p/b"), "inbox/p/b");
+    assert!(!other.path("work/p/private/new").exists());
+}
+
+#[test]
 fn conflict_copy_of_a_folder_exposes_nothing() {
     let (_, [one, other]) = devices(["a"]);
     one.write(IGNORE_FILE, "site/secret\n");
