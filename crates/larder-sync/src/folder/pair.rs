@@ -76,8 +76,8 @@ pub(super) const START_OVER_HINT: &str = "to merge the two folders, sync once wi
     deleted on only one side come back";
 
 impl FolderDeps {
-    /// Returns the paths of the server's folder, and the folder itself unless this is the first run
-    /// or `start_over` is set. [`FolderDeps::check_pair`] still has to accept that folder.
+    /// Returns the paths of the server's folder, and the folder itself unless a new pair has yet to
+    /// find or create it. [`FolderDeps::check_pair`] still has to accept that folder.
     ///
     /// # Errors
     /// `NotFound` if the folder is gone, `Conflict` if [`FolderDeps::remote`] has never been its
@@ -91,16 +91,23 @@ impl FolderDeps {
         let is_known_path = location.has_had(&self.remote);
         let mut paths = location.paths;
         let has_paths = !paths.0.is_empty();
-        if start_over || journal.pair().marker.is_empty() {
+        let id = journal.pair().folder;
+        let has_synced = !journal.pair().marker.is_empty();
+        if start_over || !has_synced {
+            // A former path still means the same folder, even if another one has taken the path.
+            if has_synced
+                && is_known_path
+                && let Some((path, folder)) = self.find_by_id(id)?
+            {
+                return Ok((paths.with_current(path), Some(folder)));
+            }
             return Ok((paths.with_current(self.remote.clone()), None));
         }
         if !is_known_path {
             paths = paths.with_current(self.remote.clone());
         }
 
-        let id = journal.pair().folder;
-        let find = |path: &DrivePath| self.remote_folder(path, |_, _| Ok(None));
-        let occupant = match find(&paths.current()) {
+        let occupant = match self.remote_folder(&paths.current(), |_, _| Ok(None)) {
             Ok(Some(folder)) if folder_id(&folder) == id => return Ok((paths, Some(folder))),
             Err(error) if error.kind() != ErrorKind::NotADirectory => return Err(error),
             occupant => occupant,
@@ -109,16 +116,23 @@ impl FolderDeps {
             return self.already_synced_error();
         }
 
-        if let Some(path) = path_on_server(&*self.origin, NodeId(id.number))?
-            && let Some(folder) = find(&path)?
-            && folder_id(&folder) == id
-        {
+        if let Some((path, folder)) = self.find_by_id(id)? {
             return Ok((paths.with_current(path), Some(folder)));
         }
         match occupant? {
             Some(folder) => Ok((paths, Some(folder))),
             None => Err(self.remote_missing_error(journal)),
         }
+    }
+
+    /// Returns a folder on the server with its path, unless it is gone.
+    fn find_by_id(&self, id: ItemId) -> Result<Option<(DrivePath, NodeWithXattrs)>> {
+        let Some(path) = path_on_server(&*self.origin, NodeId(id.number))? else {
+            return Ok(None);
+        };
+        let folder = self.remote_folder(&path, |_, _| Ok(None))?;
+        let folder = folder.filter(|folder| folder_id(folder) == id);
+        Ok(folder.map(|folder| (path, folder)))
     }
 
     /// Resolves `path` on the server, calling `create_folder` with the parent and name of each

@@ -43,6 +43,18 @@ fn sync_follows_its_folder_whatever_takes_the_old_path() {
 }
 
 #[test]
+fn starting_over_with_a_former_path_keeps_the_folder() {
+    let (server, [mut one, _]) = devices(["a"]);
+    move_folder(&server, REMOTE, ROOT, "papers");
+    let unrelated = server.create(ROOT, REMOTE, NodeKind::Folder);
+
+    one.settings.start_over = true;
+    assert_eq!(one.sync().sent, 0);
+    let listed = server.catalog.list(unrelated, None, 1);
+    assert!(listed.expect("the folder is listed").is_empty());
+}
+
+#[test]
 fn only_the_first_run_after_a_rename_costs_more_requests() {
     let (server, [one, _]) = devices(["a"]);
     let count_requests = || {
