@@ -4,7 +4,7 @@
 use super::{DAV, Device, TIMEOUT_SECS, wrap_command};
 use crate::support::disk::text;
 use crate::support::server::TestEnv;
-use crate::support::{is_root, missing_requirement, process, skip};
+use crate::support::{eventually, is_root, missing_requirement, process, skip};
 use std::fs;
 
 /// Mounts an overlay on the folder `$2`, with layers on two file systems in `$1`, and runs the
@@ -76,17 +76,31 @@ fn skipped_nested_mount_is_reported_with_exit_code_1() {
     fs::create_dir(&disk).expect("the folder is created");
     let script = r#"mount -t tmpfs none "$0" && touch "$0/file" && exec "$@""#;
     let options = ["--mount", "sh", "-c", script, text(&disk)];
-    let run = || {
+    let run = |arguments: &[&str]| {
         process::run(
-            &mut wrap_command("unshare", &options, &device.command(&[])),
+            &mut wrap_command("unshare", &options, &device.command(arguments)),
             TIMEOUT_SECS,
         )
     };
-    let output = run();
+    let output = run(&[]);
     assert!(
         output.code() == 1 && output.stdout.contains("Skipped: disk is a mount point"),
         "{output}"
     );
     device.write(".larderignore", "/disk\n");
-    run().ok();
+    run(&[]).ok();
+
+    // A change in another folder does not end the problem.
+    device.write(".larderignore", "");
+    fs::create_dir(device.path("other")).expect("the folder is created");
+    run(&["--keep"]);
+    let url = format!("{DAV}/other/a");
+    device.write("other/a", "a");
+    assert!(eventually(|| {
+        let response = server.client().send("GET", &url, &[], b"");
+        response.expect("the server responds").status == 200
+    }));
+    device.env.wait_until_idle();
+    let status = device.env.json(&["status"], TIMEOUT_SECS).to_string();
+    assert!(status.contains("disk is a mount point"), "{status}");
 }

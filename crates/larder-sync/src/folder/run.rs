@@ -631,16 +631,16 @@ impl FolderSync {
         changed.extend(ChangedFolders::Some(failed_folders));
 
         let mut scan = scanner.run(&changed)?;
-        if changed == ChangedFolders::All {
-            tracker.update(|summary| {
+        tracker.update(|summary| {
+            if changed == ChangedFolders::All {
                 summary.excluded = scan.excluded_count;
-                summary.mounted = scan
-                    .mount_points
-                    .iter()
-                    .map(|path| display_path(path))
-                    .collect();
-            });
-        }
+            }
+            summary.mounted = scan
+                .mount_points
+                .iter()
+                .map(|path| display_path(path))
+                .collect();
+        });
         if watcher.is_some() {
             *self.changed.lock() = ChangedFolders::Some(std::mem::take(&mut scan.rescan));
         }

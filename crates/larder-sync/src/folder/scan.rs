@@ -50,8 +50,8 @@ pub(super) struct Scan {
     busy_ids: HashSet<ItemId>,
     /// Paths that no longer need an alias.
     pub(super) freed_aliases: Vec<TreePath>,
-    /// The folders to scan again because their contents or mtime differ, or because they are busy
-    /// or unreadable.
+    /// The folders to scan again because their contents or mtime differ, or because they have
+    /// items that are busy, unreadable or mount points.
     pub(super) rescan: BTreeSet<PathBuf>,
 }
 
@@ -155,6 +155,7 @@ impl SyncScanner<'_> {
             if !folder_scan.changes.is_empty()
                 || !folder_scan.unreadable.is_empty()
                 || !folder_scan.busy_files.is_empty()
+                || !folder_scan.mount_points.is_empty()
             {
                 folder_scan.rescan.insert(self.root.absolute(&folder));
             }
