@@ -254,6 +254,57 @@ fn renaming_the_synced_folder_itself_exposes_nothing() {
 }
 
 #[test]
+fn excluding_a_former_path_keeps_the_patterns_for_that_path() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    set_rules(&server, &device, "exclude docs/*.key");
+    device.sync(&["--selective"]);
+    move_on_server(&server, DAV, "/dav/home/papers");
+    device.sync(&["--selective"]);
+
+    set_rules(&server, &device, "exclude docs/*.key\nexclude docs");
+    device.sync(&["--selective"]);
+    device.write("new.key", "secret");
+    device.write("letter", "public");
+    assert_eq!(device.sync(&["--selective"])["sent"], 1);
+    assert!(exists(&server, "/dav/home/papers/letter"));
+}
+
+#[test]
+fn an_included_folder_that_is_renamed_among_excluded_ones_is_reported() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    fs::create_dir_all(device.path("all/keep")).expect("the folders are created");
+    device.write("all/keep/a", "a");
+    device.sync(&["--selective"]);
+    set_rules(&server, &device, "exclude docs/all\npin docs/all/keep");
+    device.sync(&["--selective"]);
+
+    move_on_server(
+        &server,
+        "/dav/home/docs/all/keep",
+        "/dav/home/docs/all/kept",
+    );
+    for _ in 0..2 {
+        let output = device.run(&["--selective"]);
+        assert!(output.stdout.contains("is no longer synced"), "{output}");
+    }
+
+    // Follow the hint, and the one that comes next.
+    fs::rename(device.path("all/keep"), device.path("all/kept")).expect("the folder is renamed");
+    set_rules(&server, &device, "exclude docs/all");
+    set_rules(&server, &device, "exclude docs/all\npin docs/all/kept");
+    let output = device.run(&["--selective"]);
+    assert!(output.stdout.contains(".larderignore"), "{output}");
+    device.write(".larderignore", "");
+    device.write("all/kept/b", "b");
+    assert_eq!(device.sync(&["--selective"])["sent"], 1);
+    assert!(exists(&server, "/dav/home/docs/all/kept/a"));
+}
+
+#[test]
 fn excluded_items_of_a_published_folder_survive_renames() {
     let env = TestEnv::new();
     let server = env.start();

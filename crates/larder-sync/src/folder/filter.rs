@@ -25,6 +25,7 @@ use larder_drive::{is_trash_name, unmoved_rules};
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, is_below, join, name, rebase};
 use larder_policy::folder_sync::{ItemId, Rows, SyncAction, SyncPlan, TreePath};
+use larder_policy::selective_sync::Rule;
 use larder_store::log::Disk;
 use rustix::fs::{self, FileType, Mode, OFlags};
 use rustix::io::Errno;
@@ -60,6 +61,8 @@ pub(crate) struct Filter {
     /// The paths of Larder's own files, which the server must not create either.
     own_paths: Vec<TreePath>,
     rules_change: Option<RulesChange>,
+    /// See [`Selection::ineffective_rule`].
+    ineffective_rule: Option<Rule>,
     /// A hash of the patterns and rules, used to detect changes.
     pub(crate) hash: u64,
 }
@@ -125,6 +128,7 @@ impl Filter {
             let texts = unmoved_rules(&record) + &record.text + &folder.to_text();
             filter.hash ^= ChunkId::from_body(texts.as_bytes()).prefix();
         }
+        filter.ineffective_rule = filter.selection.ineffective_rule(&record, &folder);
         let named_items = filter.selection.named_items(root).into_iter();
         filter.named_items = named_items.map(|(_, id)| id).collect();
 
@@ -178,6 +182,7 @@ impl Filter {
             own_files: own_files.clone(),
             own_paths,
             rules_change: None,
+            ineffective_rule: None,
             hash: ChunkId::from_body(&hashed).prefix(),
         })
     }
@@ -195,12 +200,21 @@ impl Filter {
         Disk::new(deps.data_dir.clone(), None).replace(RULES_FILE, &json)
     }
 
-    /// Tells the user about the items that [`Filter::save_rules`] adds to the ignore file.
+    /// Tells the user about the items that [`Filter::save_rules`] adds to the ignore file, or else
+    /// about an item that is skipped although a rule includes it.
     pub(super) fn warning(&self) -> Option<String> {
-        self.rules_change.as_ref()?.exposed.first()?;
+        let change = self.rules_change.as_ref();
+        if change.is_some_and(|change| !change.exposed.is_empty()) {
+            return Some(format!(
+                "local items that this device's rules no longer exclude are added to \
+                 {IGNORE_FILE}; to sync them, remove their lines there"
+            ));
+        }
+
+        let rule = self.ineffective_rule.as_ref()?;
         Some(format!(
-            "local items that this device's rules no longer exclude are added to {IGNORE_FILE}; \
-             to sync them, remove their lines there"
+            "the item of the rule `{rule}` was moved on the server, and is no longer synced; to \
+             sync it again, move your copy likewise, remove the rule, and add it again"
         ))
     }
 

@@ -7,7 +7,7 @@ use larder_core::{DrivePath, Name, NodeKind, Result};
 use larder_device_proto::RulesRecord;
 use larder_drive::unmoved_rules;
 use larder_policy::folder_sync::{ItemId, TreePath};
-use larder_policy::selective_sync::{Placement, Rules};
+use larder_policy::selective_sync::{Placement, Rule, Rules};
 use rustix::fs::FileType;
 use std::collections::BTreeSet;
 
@@ -33,15 +33,15 @@ impl Selection {
         })
     }
 
-    /// Like [`Selection::new`], but also hides what the rules would hide at a former path. A former
-    /// path that is hidden as a whole does not count, so that a folder can leave an excluded one.
+    /// Like [`Selection::new`], but also hides what the rules would hide at a former path. Rules
+    /// that hide a former path as a whole do not count, so that a folder can leave an excluded one.
     pub(super) fn at_paths(record: &RulesRecord, paths: &RemotePaths) -> Result<Self> {
         let current = paths.current();
         let mut selection = Self::new(record, &current)?;
         for path in paths.0.iter().filter(|path| **path != current) {
-            let mut former = Self::new(record, path)?.rule_sets;
-            former.retain(|(rules, _)| rules.placement(path, NodeKind::Folder).is_shown());
-            selection.rule_sets.extend(former);
+            for (rules, path) in Self::new(record, path)?.rule_sets {
+                selection.rule_sets.push((showing(rules, &path)?, path));
+            }
         }
         Ok(selection)
     }
@@ -71,6 +71,30 @@ impl Selection {
         })
     }
 
+    /// Returns a rule of `record` that has followed its item to a path in `folder` that stays
+    /// hidden, because no move may widen what is uploaded.
+    pub(super) fn ineffective_rule(
+        &self,
+        record: &RulesRecord,
+        folder: &DrivePath,
+    ) -> Option<Rule> {
+        let rules = Rules::parse_stored(&record.text).ok()?;
+        for (index, line) in record.text.lines().enumerate() {
+            let anchor = record.anchors.get(&index);
+            if anchor.is_some_and(|anchor| anchor.original.is_some())
+                && let Ok(rule) = line.trim().parse::<Rule>()
+                && let Some(path) = rule.pattern.literal_path()
+                && rules.placement(&path, NodeKind::Folder).is_shown()
+                && rule.placement != Placement::Excluded
+                && let Some(relative) = relative_path(&path, folder)
+                && self.hides(&relative, true)
+            {
+                return Some(rule);
+            }
+        }
+        None
+    }
+
     /// Returns the paths in the folder that an exclusion without wildcards names.
     pub(crate) fn named_paths(&self) -> BTreeSet<TreePath> {
         let mut paths = BTreeSet::new();
@@ -78,11 +102,9 @@ impl Selection {
             for rule in rules.rules() {
                 if rule.placement == Placement::Excluded
                     && let Some(path) = rule.pattern.literal_path()
-                    && let Some(names) = path.names().strip_prefix(folder.names())
-                    && !names.is_empty()
+                    && let Some(relative) = relative_path(&path, folder)
                 {
-                    let names: Vec<&[u8]> = names.iter().map(Name::as_bytes).collect();
-                    paths.insert(names.join(&b'/'));
+                    paths.insert(relative);
                 }
             }
         }
@@ -106,4 +128,28 @@ impl Selection {
         }
         items
     }
+}
+
+/// Returns `path` relative to `folder`, if it is below that folder.
+fn relative_path(path: &DrivePath, folder: &DrivePath) -> Option<TreePath> {
+    let names = path.names().strip_prefix(folder.names())?;
+    let names: Vec<&[u8]> = names.iter().map(Name::as_bytes).collect();
+    (!names.is_empty()).then(|| names.join(&b'/'))
+}
+
+/// Returns `rules` without those that hide `folder` itself.
+fn showing(rules: Rules, folder: &DrivePath) -> Result<Rules> {
+    let shows_folder = |rules: &Rules| rules.placement(folder, NodeKind::Folder).is_shown();
+    if shows_folder(&rules) {
+        return Ok(rules);
+    }
+
+    let mut text = String::new();
+    for rule in rules.rules() {
+        let line = format!("{rule}\n");
+        if shows_folder(&Rules::parse_stored(&line)?) {
+            text += &line;
+        }
+    }
+    Rules::parse_stored(&text)
 }
