@@ -333,7 +333,7 @@ fn excluded_items_of_a_published_folder_survive_renames() {
     publish_file("a/3", "b/3");
     assert!(!has("b/new.key") && !has("renamed"));
 
-    // The folder is published anew, and without any rules.
+    // The publication follows its folder, also across a restart without any rules.
     move_on_server(&server, "/dav/home/shared", "/dav/home/taken");
     device.write("4", "4");
     assert!(eventually(|| exists(&server, "/dav/home/taken/4")));
@@ -341,8 +341,13 @@ fn excluded_items_of_a_published_folder_survive_renames() {
     make_folder("secret");
     set_rules(&server, &device, "");
     let _publisher = publish(&device.env, &device.path(""));
-    publish_file("a/5", "a/5");
-    for path in ["secret", "renamed", "a/new.key"] {
-        assert!(!has(path), "{path}");
+    device.write("a/5", "5");
+    assert!(eventually(|| exists(&server, "/dav/home/taken/b/5")));
+    assert!(!exists(&server, "/dav/home/shared"));
+    for path in ["secret", "renamed", "b/new.key"] {
+        assert!(
+            !exists(&server, &format!("/dav/home/taken/{path}")),
+            "{path}"
+        );
     }
 }

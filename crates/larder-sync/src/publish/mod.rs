@@ -31,7 +31,7 @@ use larder_core::{
     ChunkId, DrivePath, Error, ErrorKind, KeepHosted, Name, Node, NodeId, NodeKind, Result,
 };
 use larder_device_proto::{HostedFile, MAX_HOSTED_FILES, Origin, SendingPause, escape_bytes};
-use larder_drive::{Actor, Drive, Fetcher, Stoppable, Worker};
+use larder_drive::{Actor, Drive, Fetcher, Stoppable, Worker, is_in_tree};
 use larder_policy::Retry;
 use larder_policy::folder_sync::path::join;
 use larder_policy::folder_sync::{ChangeToken, MaxDelete, TreePath};
@@ -516,15 +516,24 @@ impl PublishState {
         self.deps.drive.fetcher().and_then(Fetcher::sending_pause)
     }
 
-    /// Returns the node of the published folder. Creates it if it does not exist.
+    /// Returns the node of the published folder, wherever it has been moved. Creates it if it does
+    /// not exist.
     fn root_node(&self) -> Result<NodeId> {
         if let Some(root_node) = self.root_node.get() {
             return Ok(*root_node);
         }
 
+        let catalog = self.deps.drive.catalog();
+        let path = &self.settings.folder;
+        if let Some(known) = records::target(catalog, path)?
+            && is_in_tree(catalog, known)?
+        {
+            return Ok(*self.root_node.get_or_init(|| known));
+        }
+
         let mut current = NodeId::ROOT;
-        for name in self.settings.folder.names() {
-            current = match self.deps.drive.catalog().lookup(current, name) {
+        for name in path.names() {
+            current = match catalog.lookup(current, name) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     self.make_folder(current, name)?
                 }
@@ -536,6 +545,9 @@ impl PublishState {
                 }
                 node => node?.id,
             };
+        }
+        if current != NodeId::ROOT {
+            self.commit(vec![records::set_target(path, current)])?;
         }
         Ok(*self.root_node.get_or_init(|| current))
     }

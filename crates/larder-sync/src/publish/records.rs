@@ -14,12 +14,13 @@
 //! | `r`, node id (8 bytes) | marks a file that still has to be reported |
 //! | `l` | [`PublishSettings::login_hash`](super::PublishSettings::login_hash) when all files were last reported |
 //! | `f` | the [`FolderId`] of the local folder |
+//! | `t` | the path and the node of the folder in the project |
 //! | `e` | marks a local folder that has had an ignore file |
 //! | `s` | the rules that the last scan applied |
 //! | `x` | the [`NamedItem`]s of the last scan |
 
 use crate::folder::scanner::FolderId;
-use larder_core::{ChunkId, Error, ManifestRoot, Name, Node, NodeId, Result};
+use larder_core::{ChunkId, DrivePath, Error, ManifestRoot, Name, Node, NodeId, Result};
 use larder_device_proto::RulesRecord;
 use larder_policy::folder_sync::{ChangeToken, ItemId};
 use larder_store::catalog::{PAGE_SIZE, RawRecord, RawTable, paginate, records};
@@ -34,6 +35,8 @@ const HASH_BYTES: usize = 16;
 const LOGIN_KEY: &[u8] = b"l";
 /// The key for the id of the local folder.
 const FOLDER_KEY: &[u8] = b"f";
+/// The key for the folder in the project.
+const TARGET_KEY: &[u8] = b"t";
 /// The key that marks a local folder that has had an ignore file.
 const IGNORE_FILE_KEY: &[u8] = b"e";
 /// The key prefix for files that have to be reported.
@@ -259,6 +262,20 @@ pub(super) fn last_folder(catalog: &dyn Catalog) -> Result<Option<FolderId>> {
 /// Returns the operation that records which local folder is published.
 pub(super) fn set_last_folder(folder: &FolderId) -> Op {
     set(FOLDER_KEY.to_vec(), Some(encode(folder)))
+}
+
+/// Returns the node that `path` referred to when the folder was first published there.
+pub(super) fn target(catalog: &dyn Catalog, path: &DrivePath) -> Result<Option<NodeId>> {
+    let Some(record) = catalog.record(RawTable::Published, TARGET_KEY)? else {
+        return Ok(None);
+    };
+    let (recorded_path, node): (String, NodeId) = decode(&record)?;
+    Ok((recorded_path == path.to_text()).then_some(node))
+}
+
+/// Returns the operation that records the result of [`target`].
+pub(super) fn set_target(path: &DrivePath, node: NodeId) -> Op {
+    set(TARGET_KEY.to_vec(), Some(encode(&(path.to_text(), node))))
 }
 
 /// Returns true once [`mark_ignore_file`] has been committed.
