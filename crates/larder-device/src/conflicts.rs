@@ -201,7 +201,10 @@ fn folder_records(device: &Device) -> Vec<(Folder, SyncPair, Vec<FolderConflict>
         {
             in_mirror.extend(listed.iter().map(|paths| paths.conflict.ours));
         }
-        records.retain(|record| record.node().is_some_and(|node| !in_mirror.contains(&node)));
+        // A conflict has no node while its copy is unsent, for example because it is ignored.
+        records.retain(|record| {
+            !record.is_resolved() && record.node().is_none_or(|node| !in_mirror.contains(&node))
+        });
         records.sort_by(|one, other| one.path.cmp(&other.path));
         found.push((folder, pair, records));
     }

@@ -206,6 +206,50 @@ fn a_conflict_is_a_problem_until_the_web_app_or_a_command_resolves_it() {
 }
 
 #[test]
+fn a_conflict_whose_copy_is_ignored_is_a_problem_until_the_copy_is_removed() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    device.write(".larderignore", "*conflict*\n");
+    device.sync(&[]);
+    server
+        .client()
+        .ok("PUT", &format!("{DAV}/a"), &[], b"server");
+    device.write("a", "device");
+
+    device.sync(&["--keep"]);
+    assert!(eventually(|| device.problem() == "conflict"));
+
+    let listed = device.env.json(&["conflicts"], TIMEOUT_SECS);
+    let copy = listed[0]["copy"].as_str().expect("there is a copy");
+    fs::remove_file(device.path(&copy[1..])).expect("the copy is removed");
+    assert!(eventually(|| device.problem() == Value::Null));
+}
+
+#[test]
+fn conflicts_are_found_after_a_folder_has_changed_its_pair() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = Device::new(server.address());
+    let folder = device.path("");
+    for number in 0..4 {
+        let remote = format!("home/earlier{number}");
+        device
+            .larder(&["sync", text(&folder), &remote, "--start-over"])
+            .ok();
+    }
+    device.sync(&["--start-over"]);
+    server
+        .client()
+        .ok("PUT", &format!("{DAV}/a"), &[], b"server");
+    device.write("a", "device");
+    device.sync(&[]);
+
+    let listed = device.env.json(&["conflicts", text(&folder)], TIMEOUT_SECS);
+    assert_eq!(listed[0]["path"], "/a");
+}
+
+#[test]
 fn a_folder_from_another_machine_waits_for_approval() {
     let env = TestEnv::new();
     let server = env.start();

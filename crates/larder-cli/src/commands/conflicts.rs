@@ -68,7 +68,8 @@ impl ConflictsArgs {
         let pairs = synced_pairs(context);
         let synced = self.path.as_ref().and_then(|path| {
             let path = std::fs::canonicalize(path).ok()?;
-            let pair = pairs.iter().find(|pair| path.starts_with(&pair.local))?;
+            let candidates = pairs.iter().filter(|pair| pair.syncs(&path));
+            let pair = candidates.max_by_key(|pair| pair.local.components().count())?;
             Some((pair, path))
         });
 

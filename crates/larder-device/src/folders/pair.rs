@@ -12,6 +12,7 @@ use larder_system::time;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The file that records a pair's two folders.
@@ -112,6 +113,20 @@ impl SyncPair {
                 && pair.remote.starts_with(&prefix)
                 && PairLocation::read(&pair.data).is_ok_and(|location| location.has_had(&remote))
         })
+    }
+
+    /// Returns true if this pair syncs the canonical `path` at present. A folder may have left the
+    /// pair, and sync skips whatever is mounted inside the folder.
+    pub fn syncs(&self, path: &Path) -> bool {
+        // In overlayfs, only folders have the device number of their mount.
+        let device = |path: &Path| {
+            let folder = path.ancestors().find(|path| path.is_dir())?;
+            Some(folder.metadata().ok()?.dev())
+        };
+        path.starts_with(&self.local)
+            && device(path) == device(&self.local)
+            && PairLocation::read(&self.data)
+                .is_ok_and(|location| location.is_marked_in(&self.local))
     }
 
     /// Returns true if the pair was last synced by another device than `device_id`.

@@ -97,6 +97,11 @@ impl FolderConflict {
         }
     }
 
+    /// Returns true if the user has decided, and only other devices have yet to learn of that.
+    pub fn is_resolved(&self) -> bool {
+        matches!(self.sharing, Sharing::Resolved(_))
+    }
+
     /// Applies the user's decision to the files in `folder`, whose data directory is `data`. The
     /// other version moves to the trash subfolder named `run`. The next run tells other devices.
     ///
@@ -240,35 +245,39 @@ fn is_file(root: &LocalRoot, path: &[u8]) -> bool {
 
 /// Returns the conflicts of the local `folder`, sorted by path. `data` is the data directory that
 /// holds the folder's sync state.
-///
-/// Records are deleted once the copy has been removed, except while the folder is unavailable.
 pub fn folder_conflicts(data: &Path, folder: &Path) -> Vec<FolderConflict> {
+    prune_records(data, folder);
+
+    let mut conflicts = conflict_records(data);
+    conflicts.retain(|conflict| {
+        !conflict.is_resolved() && conflict.paths().iter().all(|path| is_present(folder, path))
+    });
+    conflicts.sort_by(|one, other| one.path.cmp(&other.path));
+    conflicts
+}
+
+/// Deletes the unresolved records whose copy has been removed, unless `folder` is unavailable.
+pub(super) fn prune_records(data: &Path, folder: &Path) {
     // If the disk is not mounted, every file appears to be missing.
-    let has_marker = folder.join(MARKER_FILE).exists();
-    let is_present = |path: &TreePath| {
-        folder
-            .join(OsStr::from_bytes(path))
-            .symlink_metadata()
-            .is_ok()
-    };
+    if !folder.join(MARKER_FILE).exists() {
+        return;
+    }
 
-    let mut conflicts = Vec::new();
     for conflict in conflict_records(data) {
-        if matches!(conflict.sharing, Sharing::Resolved(_)) {
-            continue;
-        }
-
-        let [path, copy] = conflict.paths();
-        if is_present(&path) && is_present(&copy) {
-            conflicts.push(conflict);
-        } else if has_marker && !database::files(&copy).iter().any(is_present) {
+        let [_, copy] = conflict.paths();
+        let has_copy = database::files(&copy)
+            .iter()
+            .any(|file| is_present(folder, file));
+        if !has_copy && !conflict.is_resolved() {
             // If this fails, the next call tries again.
             let _ = conflict.delete_record(data);
         }
     }
+}
 
-    conflicts.sort_by(|one, other| one.path.cmp(&other.path));
-    conflicts
+fn is_present(folder: &Path, path: &[u8]) -> bool {
+    let path = folder.join(OsStr::from_bytes(path));
+    path.symlink_metadata().is_ok()
 }
 
 /// Returns the conflict in `folder` that the absolute `path` is a side of.

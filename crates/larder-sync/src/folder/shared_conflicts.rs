@@ -5,7 +5,9 @@
 //! saved attributes are translated into the records that `larder conflicts` lists, which have
 //! paths.
 
-use super::conflicts::{FolderConflict, FolderConflictKind, Sharing, conflict_records};
+use super::conflicts::{
+    FolderConflict, FolderConflictKind, Sharing, conflict_records, prune_records,
+};
 use super::in_use::exists;
 use super::round::Round;
 use super::writer::node_name;
@@ -57,6 +59,7 @@ impl Round<'_> {
     /// Sends this folder's new conflicts and decisions, and records those of other devices. `data`
     /// is the folder's data directory.
     pub(super) fn exchange_conflicts(&self, data: &Path) -> Result<()> {
+        prune_records(data, &self.root.absolute(b""));
         self.send_conflicts(data)?;
 
         let mut missing = self.server_conflicts(data)?;
