@@ -89,6 +89,15 @@ impl QueuedEntry {
         for step in &self.steps {
             let (new, old) = match step {
                 OutboxStep::Create { node, .. } => (node.node.manifest_root(), None),
+                // A deleted file may come back with any content.
+                OutboxStep::Content { node, .. }
+                    if self
+                        .steps
+                        .iter()
+                        .any(|step| step.added_node() == Some(*node)) =>
+                {
+                    return None;
+                }
                 OutboxStep::Content {
                     was: Some(was),
                     head: root,

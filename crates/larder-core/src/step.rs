@@ -182,6 +182,17 @@ impl OutboxStep {
         }
     }
 
+    /// Returns the node that the step creates or restores.
+    pub fn added_node(&self) -> Option<NodeId> {
+        match self {
+            OutboxStep::Create { node, .. } => Some(node.node.id),
+            OutboxStep::Undelete { node, .. } | OutboxStep::UndeleteEmpty { node, .. } => {
+                Some(*node)
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the file whose last name the step may remove. If the file has earlier steps in the
     /// outbox, the name is its last one on this device.
     pub fn removed_file(&self) -> Option<NodeId> {

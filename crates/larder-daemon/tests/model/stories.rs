@@ -9,7 +9,11 @@ use crate::operation::{
 
 /// Runs `operations` after both laptops have synced, and prints the story.
 pub fn tell(operations: impl IntoIterator<Item = Operation>) -> History {
-    let operations = [sync(Anna), sync(Ben)].into_iter().chain(operations);
+    tell_from_start([sync(Anna), sync(Ben)].into_iter().chain(operations))
+}
+
+/// Like [`tell`], but no client has synced yet, as in a random history.
+pub fn tell_from_start(operations: impl IntoIterator<Item = Operation>) -> History {
     let mut steps = (FIRST_STEP..)
         .zip(operations)
         .map(|(number, operation)| Step { number, operation });
@@ -24,6 +28,11 @@ fn play(operations: impl IntoIterator<Item = Operation>) -> History {
     let history = tell(operations);
     assert_eq!(history.violated_invariant(), None);
     history
+}
+
+/// Runs a shrunk random history, and checks the invariants.
+fn replay(operations: impl IntoIterator<Item = Operation>) {
+    assert_eq!(tell_from_start(operations).violated_invariant(), None);
 }
 
 fn every_step_had_effect(history: &History) -> bool {
@@ -653,4 +662,25 @@ fn the_trash_offers_a_purged_file_only_if_it_is_cached() {
             assert_eq!(*is_restored, is_offered, "{user:?} {path} {has_gap}");
         }
     }
+}
+
+#[test]
+fn a_late_edit_keeps_the_edit_of_someone_who_restored_the_file_first() {
+    replay([
+        sync(Ben),
+        Operation::Server(Command::Split("home/a/b".into())),
+        write(Ben, "home/a/b/a/w.pack"),
+        delete(Client::Laptop(Ben), "home/x.txt"),
+        rename(Ben, "home/a", "home/c"),
+        move_to(Client::Phone(Ben), "home/a", "home/c"),
+        sync(Ben),
+        delete(Client::Phone(Anna), "home/c/b/a"),
+        write(Ben, "home/c/b/a/v.mp4"),
+        write(Ben, "home/c/b/a/u.mp4"),
+        write(Ben, "home/c/b/a/w.pack"),
+        Operation::Laptop(Ben, LaptopEvent::PushOnce),
+        Operation::Server(Command::Undelete("home/c/b/a".into())),
+        sync(Anna),
+        write(Anna, "home/c/b/a/w.pack"),
+    ]);
 }

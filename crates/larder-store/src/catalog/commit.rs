@@ -74,6 +74,8 @@ pub enum Expect {
     Name(NodeId, Name, Option<NodeId>),
     /// The file has this content.
     Content(NodeId, ManifestRoot),
+    /// The file has this content, or else is not in the tree.
+    ContentUnlessDeleted(NodeId, ManifestRoot),
     /// The node is in the tree: neither the node nor an ancestor is deleted. Fails with
     /// `Unavailable` if one of them is a draft folder.
     Alive(NodeId),

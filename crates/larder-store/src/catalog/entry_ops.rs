@@ -63,13 +63,11 @@ pub(crate) fn steps_to_ops(
     known_alive: &mut HashSet<NodeId>,
 ) -> Vec<(Vec<Expect>, Vec<Op>)> {
     let mut converted = Vec::with_capacity(steps.len());
+    let mut returning = Vec::new();
     for step in steps {
-        if let OutboxStep::Create { node: created, .. } = step {
-            known_alive.insert(created.node.id);
-        } else if let OutboxStep::Undelete { node, .. } | OutboxStep::UndeleteEmpty { node, .. } =
-            step
-        {
-            known_alive.insert(*node);
+        if let Some(node) = step.added_node() {
+            known_alive.insert(node);
+            returning.push(node);
         }
 
         let (preconditions, ops) = step_to_ops(step.clone());
@@ -81,7 +79,14 @@ pub(crate) fn steps_to_ops(
                     continue;
                 }
             }
-            needed.push(expect);
+            // A file that the entry brings back may have had any content when it was deleted. But
+            // if someone else has restored the file first, their edits must not be overwritten.
+            needed.push(match expect {
+                Expect::Content(id, root) if returning.contains(&id) => {
+                    Expect::ContentUnlessDeleted(id, root)
+                }
+                expect => expect,
+            });
         }
         converted.push((needed, ops));
     }

@@ -68,6 +68,10 @@ pub(super) fn check(txn: &mut Txn<'_>, expect: &Expect) -> Result<()> {
         Expect::Content(id, root) => txn
             .find_node(*id)?
             .is_some_and(|node| node.manifest_root() == Some(root)),
+        Expect::ContentUnlessDeleted(id, root) => match txn.find_node(*id)? {
+            Some(node) => node.manifest_root() == Some(root) || !txn.is_visible(*id)?,
+            None => true,
+        },
         Expect::Alive(id) => txn.is_visible(*id)?,
         Expect::Record(table, key, value) => txn.read(&keys::record(*table, key))? == *value,
         Expect::RecordVersion {

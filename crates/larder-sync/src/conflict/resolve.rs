@@ -598,16 +598,16 @@ impl Mirror {
                 replacement.steps.push(undelete);
             }
             replacement.kept.push(node);
-            let unconditional = LocalContent {
-                expected_content: None,
-                ..written
-            };
-            replacement.steps.push(unconditional.into());
+            replacement.steps.push(written.into());
             return Ok(());
         };
 
         let expected = written.expected_content.as_ref();
-        if expected.is_none_or(|was| remote.has_content(node, was)) {
+        let is_returning = replacement
+            .steps
+            .iter()
+            .any(|step| step.added_node() == Some(node));
+        if is_returning || expected.is_none_or(|was| remote.has_content(node, was)) {
             replacement.steps.push(written.into());
             return Ok(());
         }

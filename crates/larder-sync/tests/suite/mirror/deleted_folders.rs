@@ -1,7 +1,7 @@
 //! Tests that a deletion removes only what the deleter could see, and that a late change brings
 //! back only the changed files and the path to them.
 
-use super::device::Device;
+use super::device::{Device, manifest_root};
 use super::{ROOT, follow, name, tree};
 use larder_core::{NodeId, NodeKind};
 use larder_device_proto::SplitProject;
@@ -143,6 +143,28 @@ fn late_edit_brings_back_only_its_file() {
         |world| world.edit(world.taxes, "1"),
         &["/Old", "/Old/Taxes", "/Old/Taxes/1"],
     );
+}
+
+#[test]
+fn late_edit_does_not_overwrite_a_file_that_was_restored_and_edited_meanwhile()
+-> larder_core::Result<()> {
+    let world = World::new();
+    let photo = world.device.lookup(world.old, "photo");
+    world.edit(world.old, "photo");
+    world.server.remove(world.old, "photo");
+    // After this rejection, the entry restores the file.
+    world.device.push(1);
+
+    let to = (world.old, name("photo"));
+    world.server.run(Op::Undelete { node: photo, to })?;
+    let other = Device::new(&world.server);
+    other.write(other.lookup(other.lookup(ROOT, "Old"), "photo"), 2)?;
+    other.settle();
+
+    world.device.settle();
+    let sizes = [1, 2].map(|content| manifest_root(content).size_bytes);
+    assert!(world.device.contents().is_superset(&sizes.into()));
+    Ok(())
 }
 
 #[test]
