@@ -684,3 +684,38 @@ fn a_late_edit_keeps_the_edit_of_someone_who_restored_the_file_first() {
         write(Anna, "home/c/b/a/w.pack"),
     ]);
 }
+
+#[test]
+fn a_restored_file_gets_its_own_link_and_not_that_of_the_file_in_its_place() {
+    replay([
+        sync(Ben),
+        Operation::Server(Command::Share("home/a/b/z.txt".into())),
+        Operation::Server(Command::Share("home/x.txt".into())),
+        rename(Ben, "home/a/b/z.txt", "home/x.txt"),
+        sync(Ben),
+        Operation::Server(Command::RestoreAt("home/x.txt".into(), FIRST_STEP + 3)),
+        delete(Client::Phone(Ben), "home/x.txt"),
+        Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP + 5)),
+    ]);
+    replay([
+        sync(Anna),
+        Operation::Server(Command::Share("home/x.txt".into())),
+        rename(Anna, "home/x.txt", "home/a/z.txt"),
+        Operation::Wait,
+        delete(Client::Laptop(Anna), "home/a"),
+        save(Client::Laptop(Anna), "home/x.txt", SaveStyle::Replace),
+        sync(Anna),
+        Operation::Server(Command::RestoreAt("home/x.txt".into(), FIRST_STEP + 5)),
+        delete(Client::Phone(Ben), "home/x.txt"),
+        Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP + 8)),
+    ]);
+    replay([
+        Operation::Server(Command::Share("home/a/b/z.txt".into())),
+        move_to(Client::Phone(Ben), "home/a/b", "home/b"),
+        Operation::Server(Command::Share("home/x.txt".into())),
+        move_to(Client::Phone(Ben), "home/b/z.txt", "home/x.txt"),
+        Operation::Server(Command::RestoreAt("home/x.txt".into(), FIRST_STEP + 2)),
+        move_to(Client::Phone(Ben), "home/x.txt", "home/z.txt"),
+        Operation::Server(Command::Undelete("home/x.txt".into())),
+    ]);
+}

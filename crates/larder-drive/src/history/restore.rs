@@ -63,7 +63,7 @@ impl History<'_> {
     /// duplicating any content.
     ///
     /// A file's state is written into the file that currently has the path, unless that is a
-    /// different file with other hard links. Set-id bits and capabilities are cleared (see
+    /// different file with other hard links or share links. Set-id bits and capabilities are cleared (see
     /// [`crate::privileges`]).
     ///
     /// The idempotency key ([`Actor::op_id`]) is recorded by the final commit. After that, a
@@ -376,12 +376,13 @@ impl History<'_> {
         tree.outcome.reverted += 1;
         if let Some(op) = set_content_op(occupant, &state.node)
             && (is_same_node || occupant.nlink == 1)
+            && self.is_same_document(occupant, &state.node, &target)?
         {
             tree.batches.push(op)?;
             return Ok(occupant.id);
         }
 
-        // The occupant is a symlink, or its other hard links never had this content.
+        // The occupant is a symlink, or its share links or other hard links never had this content.
         let id = self.catalog().new_id()?;
         tree.batches.push(Op::Unlink {
             parent: target.0,
