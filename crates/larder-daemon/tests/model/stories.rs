@@ -719,3 +719,16 @@ fn a_restored_file_gets_its_own_link_and_not_that_of_the_file_in_its_place() {
         Operation::Server(Command::Undelete("home/x.txt".into())),
     ]);
 }
+
+#[test]
+fn late_work_in_a_purged_folder_stays_out_of_a_shared_folder_of_that_name() {
+    replay([
+        sync(Anna),
+        write(Anna, "home/a/a/v.mp4"),
+        delete(Client::Phone(Anna), "home/a"),
+        move_to(Client::Phone(Anna), "home/x.txt", "home/a/y.txt"),
+        rename(Anna, "home/a/a", "home/a/b/a"),
+        Operation::Server(Command::Share("home/a".into())),
+        Operation::Server(Command::Purge("home".into())),
+    ]);
+}

@@ -442,7 +442,11 @@ impl Mirror {
     ) -> Result<()> {
         match step {
             OutboxStep::Create { at, node } if !remote.exists(node.node.id) => {
-                if let Some(folder) = equivalent::mergeable_folder(&self.store, &at, &node, remote)?
+                // A purged folder comes back as itself. The folder that has taken its name may be
+                // shared with people who could never see the old one.
+                if node.generation() == 0
+                    && let Some(folder) =
+                        equivalent::mergeable_folder(&self.store, &at, &node, remote)?
                 {
                     replacement.merged = Some((node.node.id, Box::new(folder)));
                     return Ok(());
