@@ -732,3 +732,18 @@ fn late_work_in_a_purged_folder_stays_out_of_a_shared_folder_of_that_name() {
         Operation::Server(Command::Purge("home".into())),
     ]);
 }
+
+#[test]
+fn a_restored_folder_omits_what_was_deleted_before_it_was_renamed() {
+    replay([
+        Operation::Sync(Client::Folder(Ben)),
+        save(Client::Phone(Anna), "home/a/x.txt", SaveStyle::Backup),
+        delete(Client::Folder(Ben), "home/a"),
+        Operation::Sync(Client::Folder(Ben)),
+        move_to(Client::Phone(Ben), "home/a/x.txt", "home/x.txt"),
+        move_to(Client::Phone(Ben), "home/a", "home/b"),
+        Operation::Server(Command::Share("home/b".into())),
+        delete(Client::Phone(Ben), "home/b"),
+        Operation::Server(Command::Undelete("home/b".into())),
+    ]);
+}

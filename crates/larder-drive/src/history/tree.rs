@@ -37,7 +37,7 @@ impl RestoreScope {
 impl History<'_> {
     /// Returns the time range of the run of deletions that ended with the deletion of the folder
     /// `root`. The run starts after the last pause longer than `SAME_DELETION_NS` in which nothing
-    /// below the folder was deleted.
+    /// below the folder was deleted, and never before the folder was last moved or restored.
     pub(super) fn deletion_run(&self, root: &Node) -> Result<RestoreScope> {
         if let Some(start) = unfinished_restore(self.catalog(), root.id)? {
             return Ok(RestoreScope::Resume(start));
@@ -45,6 +45,8 @@ impl History<'_> {
         let end = self
             .last_deletion(root)?
             .map_or(root.ctime, |deletion| deletion.at);
+
+        let earliest = self.last_arrival(root, end)?;
 
         let mut times = Vec::new();
         let mut folders = vec![root.id];
@@ -54,7 +56,7 @@ impl History<'_> {
                 continue;
             }
             self.for_each_deleted(folder, |deletion, node| {
-                if deletion.at <= end {
+                if (earliest..=end).contains(&deletion.at) {
                     times.push(deletion.at);
                     if node.is_folder() {
                         folders.push(node.id);
@@ -73,6 +75,24 @@ impl History<'_> {
             start = at;
         }
         Ok(RestoreScope::Between(start, end))
+    }
+
+    /// Returns when `node` last got its name, up to the time `end`. Without a record, the node has
+    /// always had the name, and the result is the earliest possible time.
+    fn last_arrival(&self, node: &Node, end: Timestamp) -> Result<Timestamp> {
+        let mut time = Timestamp(i64::MIN);
+        let Some(name) = node.name.clone() else {
+            return Ok(time);
+        };
+
+        let at = (node.parent, name);
+        for arrival in paginate(|last| self.catalog().arrivals(&at, last, PAGE_SIZE)) {
+            let arrival = arrival?;
+            if arrival.node == node.id && arrival.at <= end {
+                time = arrival.at;
+            }
+        }
+        Ok(time)
     }
 
     /// Calls `visit` for everything that was deleted from a folder and not restored.
