@@ -747,3 +747,17 @@ fn a_restored_folder_omits_what_was_deleted_before_it_was_renamed() {
         Operation::Server(Command::Undelete("home/b".into())),
     ]);
 }
+
+#[test]
+fn a_split_folder_that_was_created_again_can_be_restored() {
+    replay([
+        sync(Anna),
+        move_to(Client::Phone(Anna), "home/a", "home/c"),
+        Operation::Server(Command::Split("home/c".into())),
+        Operation::Server(Command::Purge("home".into())),
+        save(Client::Laptop(Anna), "home/a/b/z.txt", SaveStyle::Backup),
+        sync(Anna),
+        delete(Client::Phone(Anna), "home/a"),
+        Operation::Server(Command::Undelete("home/a".into())),
+    ]);
+}

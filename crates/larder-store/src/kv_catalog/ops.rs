@@ -10,8 +10,8 @@ use crate::catalog::{
     NewNode, OldVersion, Op, RawTable, Replace, Unlink, XattrMode,
 };
 use larder_core::{
-    Error, ErrorKind, Location, MAX_FILE_BYTES, ManifestRoot, Name, Node, NodeContent, NodeId,
-    NodeKind, RANGE_BITS, Result, Timestamp,
+    Error, ErrorKind, GENERATION_XATTR, Location, MAX_FILE_BYTES, ManifestRoot, Name, Node,
+    NodeContent, NodeId, NodeKind, RANGE_BITS, Result, Timestamp,
 };
 
 /// The maximum number of hard links per node. Source: LINK_MAX of ext4, as reported by pathconf(3).
@@ -491,6 +491,12 @@ impl Txn<'_> {
             return Err(Error::not_found(format!(
                 "attribute {display_name} not found"
             )));
+        }
+
+        // A purged node that is created again is a separate copy, like one that is undeleted.
+        let id_key = id.0.to_be_bytes();
+        if name == GENERATION_XATTR && self.record(RawTable::Splits, &id_key)?.is_some() {
+            self.set_record(RawTable::Splits, &id_key, None)?;
         }
 
         self.write(key, value);
