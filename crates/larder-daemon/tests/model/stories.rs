@@ -761,3 +761,18 @@ fn a_split_folder_that_was_created_again_can_be_restored() {
         Operation::Server(Command::Undelete("home/a".into())),
     ]);
 }
+
+#[test]
+fn a_folder_that_comes_back_empty_after_a_gap_in_the_feed_is_listed_again() {
+    replay([
+        sync(Ben),
+        Operation::Server(Command::BackUp),
+        sync(Anna),
+        Operation::Server(Command::RestoreServer),
+        Operation::Server(Command::Split("home/a".into())),
+        save(Client::Laptop(Anna), "home/a/x.txt", SaveStyle::Replace),
+        trash(Ben, "home/a/y.txt"),
+        save(Client::Phone(Ben), "home/a/y.txt", SaveStyle::InPlace),
+        sync(Ben),
+    ]);
+}

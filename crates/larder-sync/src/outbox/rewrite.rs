@@ -225,6 +225,12 @@ fn rewrite(txn: &mut Txn<'_>, number: u64, steps: Vec<OutboxStep>) -> Result<()>
     queue::replace(txn, &entry, &rewritten)?;
 
     for step in steps {
+        // The feed does not report the names that were removed while the folder was deleted, if
+        // the mirror has skipped that part of the feed.
+        if let OutboxStep::UndeleteEmpty { node, .. } = step {
+            dirty::request_refresh(txn, &Item::Folder(node))?;
+        }
+
         let OutboxStep::Create { at, node } = &step else {
             continue;
         };
