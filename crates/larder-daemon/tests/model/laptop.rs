@@ -230,6 +230,8 @@ impl Laptop {
                 pulled => pulled?,
             }
             if self.user == User::Anna && !self.has_pin() && self.fullness.is_none() {
+                // The first listing of a folder can reveal that another folder has moved there.
+                Tree::default().add_project(replica.deps.drive.catalog(), name)?;
                 let mut view = Tree::default();
                 view.add_project(replica.deps.drive.catalog(), name)?;
                 for (path, content) in &view.files {

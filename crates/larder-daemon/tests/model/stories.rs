@@ -776,3 +776,93 @@ fn a_folder_that_comes_back_empty_after_a_gap_in_the_feed_is_listed_again() {
         sync(Ben),
     ]);
 }
+
+#[test]
+fn a_link_serves_a_file_that_was_on_its_way_into_a_subfolder() {
+    replay([
+        sync(Anna),
+        rename(Anna, "home/a/x.txt", "home/a/b/x.txt"),
+        delete(Client::Laptop(Anna), "home/a"),
+        move_to(Client::Phone(Ben), "home/a/b", "home/a/c/c"),
+        move_to(Client::Phone(Ben), "home/a", "home/c/c"),
+        Operation::Server(Command::Share("home/c/c/c".into())),
+    ]);
+}
+
+#[test]
+fn folders_that_are_first_listed_after_a_gap_in_the_feed_disturb_nothing() {
+    replay([
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::Pin("home/a/x.txt".into())),
+        save(Client::Phone(Anna), "home/a/y.txt", SaveStyle::Backup),
+        Operation::Server(Command::Compact),
+        move_to(Client::Phone(Anna), "home/x.txt", "home/c/y.txt"),
+        save(Client::Phone(Anna), "home/c/y.txt", SaveStyle::InPlace),
+    ]);
+    replay([
+        sync(Anna),
+        save(Client::Phone(Anna), "home/x.txt", SaveStyle::InPlace),
+        move_to(Client::Phone(Ben), "home/x.txt", "home/b/z.txt"),
+        Operation::Server(Command::Compact),
+        Operation::Laptop(Anna, LaptopEvent::Pin("home/a/x.txt".into())),
+    ]);
+    replay([
+        sync(Anna),
+        move_to(Client::Phone(Ben), "home/a/b", "home/b/a"),
+        Operation::Server(Command::Compact),
+        delete(Client::Phone(Ben), "home/a"),
+        save(Client::Phone(Ben), "home/b/a/z.txt", SaveStyle::Replace),
+        save(Client::Laptop(Anna), "home/a/x.txt", SaveStyle::Backup),
+        Operation::Laptop(Anna, LaptopEvent::Pause("home/a/x.txt".into())),
+        sync(Anna),
+    ]);
+    replay([
+        Operation::Sync(Client::Folder(Ben)),
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::Pause("home".into())),
+        Operation::Laptop(Anna, LaptopEvent::ShrinkCache),
+        save(Client::Laptop(Anna), "home/a/x.txt", SaveStyle::Replace),
+        move_to(Client::Folder(Ben), "home/a", "home/b/a"),
+        Operation::Sync(Client::Folder(Ben)),
+        Operation::Server(Command::Compact),
+        sync(Anna),
+    ]);
+}
+
+#[test]
+fn recovered_files_count_toward_the_quota_before_they_are_sent() {
+    replay([
+        sync(Ben),
+        delete(Client::Phone(Anna), "home/x.txt"),
+        Operation::Server(Command::Purge("home".into())),
+        rename(Ben, "home/x.txt", "home/z.txt"),
+        Operation::Server(Command::Limit("home".into(), 0)),
+        delete(Client::Laptop(Ben), "home/a/b"),
+        sync(Ben),
+        save(Client::Laptop(Ben), "home/a/x.txt", SaveStyle::Backup),
+    ]);
+    replay([
+        Operation::Server(Command::BackUp),
+        sync(Ben),
+        Operation::Server(Command::RestoreServer),
+        move_to(Client::Phone(Ben), "home/x.txt", "home/a/x.txt"),
+        Operation::Laptop(Ben, LaptopEvent::Pin("home/x.txt".into())),
+        Operation::Server(Command::Limit("home".into(), 1)),
+        sync(Ben),
+        save(
+            Client::Laptop(Ben),
+            "home/Recovered from Ben/x.txt",
+            SaveStyle::Replace,
+        ),
+    ]);
+    replay([
+        sync(Anna),
+        Operation::Server(Command::Limit("home".into(), 1)),
+        write(Anna, "home/x.txt"),
+        Operation::Server(Command::BackUp),
+        sync(Anna),
+        Operation::Server(Command::RestoreServer),
+        sync(Anna),
+        save(Client::Laptop(Anna), "home/x.txt", SaveStyle::Replace),
+    ]);
+}

@@ -86,10 +86,9 @@ impl Links {
             contents: server.files_in(path).map(|(_, content)| content).collect(),
             folders: server
                 .folders
-                .get(path)
-                .into_iter()
-                .flatten()
-                .cloned()
+                .iter()
+                .filter(|(own, _)| is_within(own, path))
+                .filter_map(|(_, id)| id.clone())
                 .collect(),
             ..Link::default()
         };

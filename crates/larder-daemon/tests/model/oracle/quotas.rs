@@ -37,6 +37,18 @@ impl Quotas {
         *self.unsent.entry((device, project.to_owned())).or_default() += bytes;
     }
 
+    /// Records the files that `device` has queued by itself, such as those that the server has lost.
+    pub fn shows(&mut self, device: Client, view: &Tree, server: &Tree) {
+        for project in self.limits.keys() {
+            let queued = view
+                .files_in(project)
+                .filter(|(path, _)| !server.has_path(path));
+            let bytes: u64 = queued.map(|(_, content)| content.size_bytes()).sum();
+            let unsent = self.unsent.entry((device, project.clone())).or_default();
+            *unsent = bytes.max(*unsent);
+        }
+    }
+
     pub fn all_sent(&mut self, device: Client, server: &Tree) {
         self.unsent.retain(|(owner, _), _| *owner != device);
         self.least_room.retain(|(owner, _), _| *owner != device);

@@ -474,6 +474,8 @@ impl World {
                 self.quotas.all_sent(client, &self.tree);
             }
             if let Client::Laptop(user) = client {
+                // Looking at the laptop may have listed folders, which gives the pinner work.
+                self.laptop_mut(user).fetch_pinned()?;
                 self.check_pins(user)?;
             }
         }
@@ -522,6 +524,9 @@ impl World {
             }
         }
         self.quotas.contacted_server(client, &self.tree);
+        if let Client::Laptop(_) = client {
+            self.quotas.shows(client, &self.views[&client], &self.tree);
+        }
 
         if let Client::Laptop(user) = client
             && let Some(held) = self.held.get(&user)
