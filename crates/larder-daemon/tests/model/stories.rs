@@ -866,3 +866,20 @@ fn recovered_files_count_toward_the_quota_before_they_are_sent() {
         save(Client::Laptop(Anna), "home/x.txt", SaveStyle::Replace),
     ]);
 }
+
+#[test]
+fn a_restored_folder_omits_what_it_had_come_back_without() {
+    replay([
+        sync(Ben),
+        rename(Ben, "home/a", "home/c/c"),
+        sync(Ben),
+        write(Ben, "home/c/c/b/v.mp4"),
+        delete(Client::Phone(Ben), "home/c/c"),
+        move_to(Client::Phone(Ben), "home/c", "home/a/a"),
+        sync(Ben),
+        Operation::Server(Command::Share("home/a/a/c/b".into())),
+        delete(Client::Laptop(Ben), "home/a/a/c/b"),
+        sync(Ben),
+        Operation::Server(Command::Undelete("home/a/a/c/b".into())),
+    ]);
+}
