@@ -306,8 +306,8 @@ impl Contents {
     }
 
     /// Fetches and stores the chunks `ids` of the published `file`, so that other content may
-    /// reference them while `lease` lasts. The hosts know nothing of such content, and may change or
-    /// delete their file at any time.
+    /// reference them while `lease` lasts. The hosts know nothing of such content, and may change
+    /// or delete their file at any time.
     ///
     /// # Errors
     /// `Unavailable` if the chunks do not arrive in time; store errors.

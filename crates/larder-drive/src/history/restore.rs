@@ -63,8 +63,8 @@ impl History<'_> {
     /// duplicating any content.
     ///
     /// A file's state is written into the file that currently has the path, unless that is a
-    /// different file with other hard links or share links. Set-id bits and capabilities are cleared (see
-    /// [`crate::privileges`]).
+    /// different file with other hard links or share links. Set-id bits and capabilities are
+    /// cleared (see [`crate::privileges`]).
     ///
     /// The idempotency key ([`Actor::op_id`]) is recorded by the final commit. After that, a
     /// repeated call restores nothing, and returns the node currently at the path with counts of

@@ -1,4 +1,4 @@
-//! Facts about a node that a mirror keeps beside the node. A mark is forgotten together with its node.
+//! Facts that a mirror keeps beside a node. A mark is forgotten together with its node.
 
 use super::keys;
 use larder_core::{NodeId, Result};

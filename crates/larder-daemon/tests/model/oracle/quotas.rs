@@ -37,7 +37,7 @@ impl Quotas {
         *self.unsent.entry((device, project.to_owned())).or_default() += bytes;
     }
 
-    /// Records the files that `device` has queued by itself, such as those that the server has lost.
+    /// Records the files that `device` has queued by itself, such as recovered files.
     pub fn shows(&mut self, device: Client, view: &Tree, server: &Tree) {
         for project in self.limits.keys() {
             let queued = view
