@@ -15,7 +15,7 @@ use larder_daemon::config::options::GlobalOptions;
 use larder_dav::{DavService, DavSettings};
 use larder_device_api::DeviceApi;
 use larder_drive::maintenance::Maintenance;
-use larder_drive::{Actor, Drive, Frontend, WriteTarget};
+use larder_drive::{Actor, CommitEvent, Drive, Frontend, Subscription, WriteTarget};
 use larder_rest_api::{Rest, RestDeps};
 use larder_server::auth::basic::Auth;
 use larder_server::auth::rate_limit::{FILES_PER_USER, RateLimiter};
@@ -41,6 +41,8 @@ pub struct Server {
     pub address: SocketAddr,
     /// The projects by name.
     pub projects: BTreeMap<String, ProjectHandle>,
+    /// Lets time pass after each commit in a project, as it does between real commits.
+    tickers: BTreeMap<String, Subscription>,
     services: Arc<Services>,
     maintenance: Maintenance,
     data: PathBuf,
@@ -90,6 +92,7 @@ impl Server {
         let mut server = Self {
             address: socket.local_addr().expect("the socket is bound"),
             projects: BTreeMap::new(),
+            tickers: BTreeMap::new(),
             runtime: Some(serve(&services, socket, stopped)?),
             services,
             maintenance,
@@ -113,6 +116,9 @@ impl Server {
             }
             let access = self.services.access();
             let handle = access.open_project(&anna, &info.name, ProjectAction::Write)?;
+            let tick = Box::new(|_: &CommitEvent<'_>| clock::advance(Duration::from_micros(10)));
+            let ticker = handle.drive.subscribers().subscribe(tick, None);
+            self.tickers.insert(info.name.clone(), ticker);
             self.projects.insert(info.name, handle);
         }
         Ok(())

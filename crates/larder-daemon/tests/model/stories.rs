@@ -883,3 +883,21 @@ fn a_restored_folder_omits_what_it_had_come_back_without() {
         Operation::Server(Command::Undelete("home/a/a/c/b".into())),
     ]);
 }
+
+#[test]
+fn a_file_that_arrives_and_leaves_at_once_does_not_hide_the_past() {
+    replay([
+        sync(Ben),
+        write(Ben, "home/b/u.mp4"),
+        rename(Ben, "home/b", "home/a/c/b"),
+        sync(Ben),
+        Operation::Server(Command::Split("home/a/c/b".into())),
+        write(Ben, "home/x.txt"),
+        Operation::Laptop(Ben, LaptopEvent::Crash),
+        save(Client::Laptop(Ben), "home/x.txt", SaveStyle::Replace),
+        rename(Ben, "home/x.txt", "home/a/c/c/y.txt"),
+        rename(Ben, "home/a/c/b", "home/a/c/c/b"),
+        Operation::Laptop(Ben, LaptopEvent::PushOnce),
+        Operation::Server(Command::RestoreAt("home/x.txt".into(), FIRST_STEP + 8)),
+    ]);
+}

@@ -104,6 +104,8 @@ pub struct Tree {
     pub folders: BTreeMap<String, Option<FolderId>>,
     /// The folders that could not be listed without the server.
     pub unavailable: BTreeSet<FolderId>,
+    /// The files whose names a synced folder may exclude. Only quotas count them.
+    pub secrets: BTreeMap<String, Content>,
 }
 
 impl Tree {
@@ -191,7 +193,8 @@ impl Tree {
 
     /// Returns the size of the files in a project.
     pub fn used_bytes(&self, project: &str) -> u64 {
-        let own = self.files_in(project);
+        let files = self.files.iter().chain(&self.secrets);
+        let own = files.filter(|(path, _)| is_within(path, project));
         own.map(|(_, content)| content.size_bytes()).sum()
     }
 

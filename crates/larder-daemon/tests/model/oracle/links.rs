@@ -147,14 +147,30 @@ impl Links {
             }
         }
 
+        // Someone else may have edited a file since the client moved it aside.
+        let removed_files = before.files.iter().filter(|(path, content)| {
+            !after.has_path(path) && after.count(**content) < before.count(**content)
+        });
+        let removed: BTreeSet<Content> =
+            removed_files.map(|(_, own)| self.document(*own)).collect();
+        let documents: Vec<Content> = self
+            .vacated
+            .iter()
+            .map(|old| self.document(old.content))
+            .collect();
+
         let mut saves = Vec::new();
-        for old in self.vacated.iter_mut().filter(|old| old.client == client) {
+        for (old, document) in self.vacated.iter_mut().zip(documents) {
+            if old.client != client {
+                continue;
+            }
             for (path, content) in &after.files {
                 if file_name(path) == old.name && before.files.get(path) != Some(content) {
                     old.successors.push(*content);
                 }
             }
-            old.is_removed |= after.count(old.content) < before.count(old.content);
+            old.is_removed |=
+                after.count(old.content) < before.count(old.content) || removed.contains(&document);
             if old.is_removed {
                 saves.extend(old.successors.iter().map(|new| (old.content, *new)));
             }
@@ -192,6 +208,16 @@ impl Links {
                 .take_if(|(_, id)| !before.has_folder(id) && after.has_folder(id));
             if let Some((path, _)) = revived {
                 Invariant::FolderLinksComeBack.excuse(Excuse::Revived, &path, None);
+            }
+        }
+    }
+
+    /// Records that a folder from a backup has uploaded its own copies of deleted files.
+    pub fn uploaded_backup(&mut self, before: &Tree, after: &Tree) {
+        let served = self.links.values().flat_map(|link| &link.served);
+        for (_, content) in served {
+            if before.count(*content) == 0 && after.count(*content) > 0 {
+                self.copied.insert(*content);
             }
         }
     }
@@ -338,6 +364,11 @@ impl Links {
                 .filter(|content| server.count(**content) > 1),
         );
         let link = self.links.get_mut(secret).expect("the link exists");
+        if link.folders.is_empty() && !served.files.is_empty() {
+            // While the link serves another path, a file at its old path is a file of its own.
+            link.served
+                .retain(|(path, _)| served.has_path(path) || !server.has_path(path));
+        }
         link.served.extend(served.files.clone());
         if let Some((path, Some(id))) = served.folders.first_key_value() {
             link.root = Some((path.clone(), id.clone()));

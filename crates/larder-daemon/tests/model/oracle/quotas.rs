@@ -1,7 +1,7 @@
 //! Which writes a quota may reject.
 
 use crate::operation::Client;
-use crate::tree::Tree;
+use crate::tree::{Content, Tree};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -40,10 +40,16 @@ impl Quotas {
     /// Records the files that `device` has queued by itself, such as recovered files.
     pub fn shows(&mut self, device: Client, view: &Tree, server: &Tree) {
         for project in self.limits.keys() {
-            let queued = view
-                .files_in(project)
-                .filter(|(path, _)| !server.has_path(path));
-            let bytes: u64 = queued.map(|(_, content)| content.size_bytes()).sum();
+            // A file that the server has under another name needs no room.
+            let mut stored: Vec<Content> = server.files_in(project).map(|(_, own)| own).collect();
+            let mut bytes = 0;
+            for (_, content) in view.files_in(project) {
+                match stored.iter().position(|own| *own == content) {
+                    Some(index) => _ = stored.swap_remove(index),
+                    None => bytes += content.size_bytes(),
+                }
+            }
+
             let unsent = self.unsent.entry((device, project.clone())).or_default();
             *unsent = bytes.max(*unsent);
         }

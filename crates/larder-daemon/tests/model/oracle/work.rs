@@ -127,6 +127,11 @@ impl Work {
         self.unsent.entry(client).or_default().insert(content);
     }
 
+    pub fn is_unsent(&self, client: Client, content: Content) -> bool {
+        let unsent = self.unsent.get(&client);
+        unsent.is_some_and(|unsent| unsent.contains(&content))
+    }
+
     /// Records that an undo or a restore may have taken back a move or a copy of `content`.
     pub fn reverted(&mut self, content: Content) {
         self.claims.retain(|claim| {
@@ -135,8 +140,12 @@ impl Work {
     }
 
     /// Records that an undo or a restore has brought back `path` with `content`. An unsent move of
-    /// that file now moves this content, instead of the version that its client saw.
-    pub fn returned(&mut self, path: &str, content: Content) {
+    /// that file now moves this content, instead of the version that its client saw, and so does a
+    /// later move by a client that still shows `last_content`.
+    pub fn returned(&mut self, path: &str, content: Content, last_content: Option<Content>) {
+        if let Some(replaced) = last_content.filter(|last| *last != content) {
+            self.removals.push((replaced, path.to_owned()));
+        }
         self.claims.retain(|claim| {
             let is_moved = matches!(&claim.reason, Reason::Moved { from } if from == path);
             !is_moved || !claim.known_to.is_empty() || claim.content == content
@@ -207,7 +216,9 @@ impl Work {
     pub fn edited(&mut self, client: Client, view: &Tree, edit: &Edit, new: Content) {
         let target = edit.target();
         for (_, old) in view.files_in(target) {
-            if let (Client::Laptop(_), Edit::Save(..)) = (client, edit) {
+            // An editor's leftovers get no versions.
+            let is_temporary = target.ends_with(".tmp") || target.ends_with('~');
+            if let (Client::Laptop(_), Edit::Save(..), false) = (client, edit, is_temporary) {
                 self.expect_version(client, project(target), old);
             }
             self.removed(client, old, target);

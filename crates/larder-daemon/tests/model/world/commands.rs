@@ -7,7 +7,7 @@ use crate::operation::{Client, Command, User};
 use crate::oracle::{Checked, Comeback, Excuse, Invariant, check_files};
 use crate::server::{actor, listen};
 use crate::tree::{Content, FILE_BYTES, Tree, in_project, is_within, parent, project};
-use larder_core::{ErrorCode, ErrorKind, Timestamp};
+use larder_core::{ErrorCode, ErrorKind, MINUTE_NS, Timestamp};
 use larder_drive::{ChangeFilter, RestorePoint};
 use std::collections::BTreeSet;
 
@@ -285,6 +285,17 @@ impl World {
         check_files(&rest, &before.files)?;
 
         let mut excuse = self.restore_excuse(path, path, step);
+        // A folder also brings back what was deleted from it in the minute before its own deletion.
+        let recent = self
+            .past
+            .values()
+            .filter(|(time, _)| time.0 >= self.past[&step].0.0 - MINUTE_NS);
+        let files: BTreeSet<_> = recent.flat_map(|(_, tree)| tree.files_in(path)).collect();
+        let bytes = files.iter().map(|(_, own)| own.size_bytes()).sum();
+        if self.quotas.may_reject(ADMIN, project(path), bytes, &before) {
+            excuse = excuse.or(Some(Excuse::OverQuota));
+        }
+
         let has_moved = matches!(past.folders.get(path), Some(Some(id)) if before.has_folder(id));
         if has_moved || past.folders.get(parent(path)) != before.folders.get(parent(path)) {
             excuse = Some(Excuse::Displaced);
@@ -330,7 +341,10 @@ impl World {
         }
         for (path, content) in &self.tree.files {
             if !before.has_path(path) {
-                self.work.returned(path, *content);
+                let mut past = self.past.values().rev();
+                let last = past.find_map(|(_, tree)| tree.files.get(path)).copied();
+                let last = last.filter(|last| self.tree.count(*last) == 0);
+                self.work.returned(path, *content, last);
             }
         }
 

@@ -1,6 +1,6 @@
 //! Runs what only a mount of all projects offers: moves between projects, and the trash.
 //!
-//! To the oracle, trashing is deleting, and emptying the trash is nothing at all.
+//! To the oracle, trashing is deleting, and emptying the trash changes no files.
 
 use super::World;
 use super::errors::Attempt;
@@ -36,6 +36,7 @@ impl World {
             DesktopAction::EmptyTrash => {
                 let had_entries = !self.laptops[&user].trashed()?.is_empty();
                 self.laptop_mut(user).empty_trash()?;
+                self.unsent_trash.retain(|(owner, _)| *owner != user);
                 had_entries
             }
             _ => false,
@@ -99,6 +100,11 @@ impl World {
             return Ok(false);
         }
 
+        for (_, content) in before.files_in(path) {
+            if self.work.is_unsent(client, content) {
+                self.unsent_trash.insert((user, content));
+            }
+        }
         self.work.edited(client, before, &edit, Content::Empty);
         self.links
             .edited(client, &edit, before, &self.views[&client]);

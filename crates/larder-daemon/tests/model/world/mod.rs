@@ -74,6 +74,8 @@ pub struct World {
     quotas: Quotas,
     /// The excluded files that their owners have done nothing to publish.
     secrets: BTreeMap<Content, User>,
+    /// The contents that went into a laptop's trash before the laptop had sent them.
+    unsent_trash: BTreeSet<(User, Content)>,
     /// The laptops that had unsent changes when they were revoked.
     pub held: BTreeMap<User, Held>,
     /// The folders that have become projects, unless a late change has brought back their path.
@@ -131,6 +133,7 @@ impl World {
             links,
             quotas: Quotas::default(),
             secrets: BTreeMap::new(),
+            unsent_trash: BTreeSet::new(),
             held: BTreeMap::new(),
             split_folders: BTreeMap::new(),
             revived_folders: BTreeSet::new(),
@@ -259,7 +262,8 @@ impl World {
             }
             Client::Folder(user) => self.folders[&user].tree(),
         };
-        view.files.retain(|path, _| !is_secret(path));
+        let secrets = view.files.extract_if(.., |path, _| is_secret(path));
+        view.secrets = secrets.collect();
         for id in &view.unavailable {
             if !self.may_be_unavailable(client, id) {
                 let message = format!("{client} cannot list the folder {id:?}");
@@ -508,6 +512,9 @@ impl World {
         self.work.merge_copies(client, &before);
         self.work.contacted_server(client);
         self.links.synced(&before, &self.tree);
+        if matches!(client, Client::Folder(_)) && self.restored.contains(&client) {
+            self.links.uploaded_backup(&before, &self.tree);
+        }
         for id in self.tree.folders.values() {
             self.split_folders.remove(id);
         }
