@@ -901,3 +901,17 @@ fn a_file_that_arrives_and_leaves_at_once_does_not_hide_the_past() {
         Operation::Server(Command::RestoreAt("home/x.txt".into(), FIRST_STEP + 8)),
     ]);
 }
+
+#[test]
+fn a_canceled_deletion_puts_nothing_behind_a_newer_link() {
+    replay([
+        sync(Ben),
+        save(Client::Laptop(Ben), "home/a/b/z.txt", SaveStyle::Backup),
+        move_to(Client::Phone(Ben), "home/a/b/z.txt", "home/a/b/y.txt"),
+        sync(Ben),
+        delete(Client::Laptop(Ben), "home/a"),
+        Operation::Laptop(Ben, LaptopEvent::PushOnce),
+        Operation::Server(Command::Share("home/a".into())),
+        move_to(Client::Phone(Anna), "home/a", "home/b"),
+    ]);
+}

@@ -5,7 +5,7 @@
 //! - An editor such as Emacs saves by renaming `file` to `file~`, and keeps that backup. A
 //!   concurrent edit ends up in the backup, where the next save would overwrite it.
 //! - A folder that this device has moved may have been deleted, and have come back empty as the
-//!   path to another device's change. Such a change may also have kept the emptied folder alive.
+//!   path to another device's change. It may also have outlived an `rm -r` that has emptied it.
 
 use super::server_state::ServerState;
 use super::{local, moved_folder, recover};
@@ -14,7 +14,7 @@ use crate::outbox::{FollowUp, is_backup_of};
 use larder_core::{Location, Node, NodeWithXattrs, OutboxStep, QueuedEntry, Result, Timestamp};
 use larder_device_proto::RemoteChange;
 use larder_drive::conflict::{Conflict, ConflictKind};
-use larder_policy::conflict::Side;
+use larder_drive::was_carried;
 use larder_store::catalog::record_keys::REVIVED_XATTR;
 use std::collections::HashSet;
 use std::sync::Weak;
@@ -51,8 +51,7 @@ impl Mirror {
             }
 
             let kind = if self.came_back_empty(&seen, &remote)? {
-                let steps =
-                    moved_folder::restore_steps(&self.store, &*self.origin, id, Side::Remote)?;
+                let steps = moved_folder::restore_steps(&self.store, &*self.origin, id)?;
                 follow_up.steps.extend(steps);
                 Some(ConflictKind::Deleted { project: None })
             } else if let Some(original) =

@@ -1,22 +1,21 @@
 //! Keeps the contents of a folder that one client moved while another client deleted it.
 //!
-//! `rm -r` deletes a folder's contents one by one. The device that arrives second cancels its
-//! unsent deletions, if any, and restores the contents that are already deleted.
-//!
-//! A deletion that the server had confirmed before the folder was removed is final. Others have
-//! seen the folder without that file, and may have shared the folder since.
+//! `rm -r` deletes a folder's contents one by one. The deleter cancels its unsent deletions, but
+//! never takes back a deletion that the server has applied: others have seen the folder without
+//! that file, and may have shared the folder since. Only the mover restores files, because only
+//! the mover knows which files it saw in the folder.
 
 use super::local;
 use super::server_state::ServerState;
 use crate::mirror::Mirror;
-use crate::outbox::{FollowUp, Mark, MirrorStore};
+use crate::outbox::{FollowUp, MirrorStore};
 use larder_core::{
     FailedStep, MINUTE_NS, Node, NodeId, OutboxEntry, QueuedEntry, Result, Timestamp,
 };
 use larder_device_proto::{Origin, RemoteChange};
 use larder_drive::conflict::{Conflict, ConflictKind};
-use larder_policy::conflict::Side;
 use larder_store::catalog::{Location, OutboxStep, PAGE_SIZE, entries, paginate};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 /// Maximum number of descendants to restore one by one. Any others stay in the server's history.
@@ -60,7 +59,9 @@ impl Mirror {
                         return Ok(true);
                     }
                 }
-                if !is_in_place || index == failed.index {
+                // The next step marks the folder, which fails if an ancestor was deleted.
+                let has_failed = [index, index + 1].contains(&failed.index);
+                if !is_in_place || has_failed {
                     removals.stop_expecting(folder);
                     is_resolved = true;
                 }
@@ -69,8 +70,8 @@ impl Mirror {
         Ok(is_resolved)
     }
 
-    /// Cancels the `rm -r` that ends with the entry `number`, and restores whatever it has already
-    /// deleted. Returns false if the folder is only elsewhere because of an unsent move.
+    /// Cancels the unsent part of the `rm -r` that ends with the entry `number`. Returns false if
+    /// the folder is only elsewhere because of an unsent move.
     fn cancel_removal(
         &self,
         folder: NodeId,
@@ -79,7 +80,7 @@ impl Mirror {
         follow_up: &mut FollowUp,
     ) -> Result<bool> {
         let applied: HashSet<u64> = applied.iter().map(|entry| entry.number).collect();
-        let mut unsent_deletions = HashMap::new();
+        let mut last_deletions = HashMap::new();
         for entry in self.store.entries_from(0) {
             let entry = entry?;
             if entry.number >= number {
@@ -91,20 +92,37 @@ impl Mirror {
             if entry.steps.iter().any(|step| moves(step, folder)) {
                 return Ok(false);
             }
+
+            // A deletion has to stay if a later step needs its name.
+            for name in entry.steps.iter().flat_map(|step| step.touched().names) {
+                last_deletions.remove(&name);
+            }
             if let [OutboxStep::Unlink { node, at, .. }] = &entry.steps[..] {
-                unsent_deletions.insert((*node, at.clone()), entry.number);
+                last_deletions.insert(at.clone(), (entry.number, *node));
             }
         }
 
-        for step in restore_steps(&self.store, &*self.origin, folder, Side::Local)? {
-            if let OutboxStep::Undelete { node, to } = &step
-                && let Some(deletion) = unsent_deletions.get(&(*node, to.clone()))
-            {
-                follow_up.canceled.push(*deletion);
-            } else {
-                follow_up.steps.push(step);
+        // In reverse order, each folder comes before its contents.
+        let mut deletions = Vec::from_iter(last_deletions);
+        deletions.sort_unstable_by_key(|(_, (number, _))| Reverse(*number));
+        let mut spared = HashSet::from([folder]);
+        let mut next_at = local::local_node(self.local(), folder)?.map(|node| node.ctime);
+        for ((parent, _), (deletion, node)) in deletions {
+            if !spared.contains(&parent) {
+                continue;
             }
+            let deleted_at = local::local_node(self.local(), node)?.map(|node| node.ctime);
+            if let (Some(at), Some(next)) = (deleted_at, next_at)
+                && next.0.saturating_sub(at.0) > SAME_DELETION_NS
+            {
+                break;
+            }
+
+            next_at = deleted_at;
+            spared.insert(node);
+            follow_up.canceled.push(deletion);
         }
+        follow_up.canceled.reverse();
         follow_up.canceled.push(number);
 
         let conflict = Conflict {
@@ -130,25 +148,20 @@ fn moves(step: &OutboxStep, folder: NodeId) -> bool {
     }
 }
 
-/// Returns the steps that restore the descendants that `folder` had when this device moved or
-/// deleted it, parents first. A step has no effect if the server still has its node in the tree.
+/// Returns the steps that restore the descendants that `folder` had when this device moved it,
+/// parents first. A step has no effect if the server still has its node in the tree.
 ///
 /// Descendants that a split has moved to another project are left out.
 pub(super) fn restore_steps(
     store: &MirrorStore,
     origin: &dyn Origin,
     folder: NodeId,
-    deleter: Side,
 ) -> Result<Vec<OutboxStep>> {
     let Some(top) = local::local_node(store.catalog(), folder)? else {
         return Ok(Vec::new());
     };
-    let descendants = descendants(store, folder, deleter)?;
-
-    let start = match deleter {
-        Side::Local => deletion_start(&top, &descendants),
-        Side::Remote => move_time(store, &top)?,
-    };
+    let descendants = descendants(store, folder)?;
+    let moved_at = move_time(store, &top)?;
 
     let ids: Vec<_> = descendants.iter().map(|found| found.node).collect();
     let split = origin.split_projects(&ids)?;
@@ -161,7 +174,7 @@ pub(super) fn restore_steps(
         deleted_at,
     } in descendants
     {
-        let was_deleted_earlier = deleted_at.is_some_and(|time| time < start);
+        let was_deleted_earlier = deleted_at.is_some_and(|time| time < moved_at);
         if !restored.contains(&at.0) || was_deleted_earlier || split.contains_key(&node) {
             continue;
         }
@@ -170,24 +183,6 @@ pub(super) fn restore_steps(
         steps.push(OutboxStep::Undelete { node, to: at });
     }
     Ok(steps)
-}
-
-/// Returns the start of the run of deletions that ended with the deletion of `top`.
-fn deletion_start(top: &Node, descendants: &[Descendant]) -> Timestamp {
-    let mut times: Vec<_> = descendants
-        .iter()
-        .filter_map(|found| found.deleted_at)
-        .collect();
-    times.sort_unstable();
-
-    let mut start = top.ctime;
-    for at in times.into_iter().rev() {
-        if start.0.saturating_sub(at.0) > SAME_DELETION_NS {
-            break;
-        }
-        start = start.min(at);
-    }
-    start
 }
 
 /// Returns when this device gave `folder` its name.
@@ -204,8 +199,8 @@ fn move_time(store: &MirrorStore, folder: &Node) -> Result<Timestamp> {
     Ok(time)
 }
 
-/// Returns the last node of each name below `top`, if it is present or `deleter` has deleted it.
-fn descendants(store: &MirrorStore, top: NodeId, deleter: Side) -> Result<Vec<Descendant>> {
+/// Returns the last node of each name below `top`, unless this device has deleted it.
+fn descendants(store: &MirrorStore, top: NodeId) -> Result<Vec<Descendant>> {
     let catalog = store.catalog();
     let mut found = Vec::new();
     // While a mirror receives changes one by one, folders may form a cycle.
@@ -228,10 +223,9 @@ fn descendants(store: &MirrorStore, top: NodeId, deleter: Side) -> Result<Vec<De
             let Some(node) = local::local_node(catalog, id)? else {
                 continue;
             };
-            let is_wanted = match (deleted_at, deleter) {
-                (None, _) => !node.draft,
-                (Some(_), Side::Remote) => store.is_removed_on_server(id)?,
-                (Some(_), Side::Local) => is_removed_with_folder(store, &node)?,
+            let is_wanted = match deleted_at {
+                None => !node.draft,
+                Some(_) => store.is_removed_on_server(id)?,
             };
             if !is_wanted || seen.contains(&id) {
                 continue;
@@ -249,14 +243,4 @@ fn descendants(store: &MirrorStore, top: NodeId, deleter: Side) -> Result<Vec<De
         }
     }
     Ok(found)
-}
-
-/// Returns true if this device has deleted `node`, and the server had not confirmed that yet when
-/// this device removed the node's folder.
-fn is_removed_with_folder(store: &MirrorStore, node: &Node) -> Result<bool> {
-    if node.nlink > 0 || store.is_removed_on_server(node.id)? {
-        return Ok(false);
-    }
-    Ok(store.pending_step_count(node.id)? > 0
-        || Mark::RemovedWithFolder.is_set(store.catalog(), node.id)?)
 }

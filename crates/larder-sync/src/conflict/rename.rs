@@ -10,7 +10,7 @@ use super::server_state::ServerState;
 use super::{equivalent, local, moved_folder};
 use larder_core::{ManifestRoot, Node, NodeId, Result};
 use larder_drive::conflict::{Conflict, ConflictKind};
-use larder_policy::conflict::Side;
+use larder_drive::was_carried;
 use larder_store::catalog::{
     Location, OutboxStep, PAGE_SIZE, Removal, entries, is_backup_name, paginate,
 };
@@ -25,7 +25,7 @@ impl Replacement<'_> {
             if self.origin.split_project(node)?.is_some() {
                 return Ok(OutboxStep::UndeleteEmpty { node, to });
             }
-            let steps = moved_folder::restore_steps(self.store, self.origin, node, Side::Remote)?;
+            let steps = moved_folder::restore_steps(self.store, self.origin, node)?;
             self.appended.extend(steps);
         }
         Ok(OutboxStep::Undelete { node, to })

@@ -13,7 +13,7 @@
 //!   rejected forever.
 
 use super::server_state::ServerState;
-use super::{equivalent, local, moved_folder};
+use super::{equivalent, local};
 use crate::mirror::Mirror;
 use crate::outbox::{self, MirrorStore, Redirect, Rewrite};
 use larder_core::{
@@ -510,16 +510,13 @@ impl Mirror {
             {
                 replacement.resolve_changed_backup(node, at, was)?;
             }
-            // Another client moved the folder away before this device emptied it.
+            // Another client moved the folder away.
             OutboxStep::Unlink {
                 at,
                 node,
                 what: Removal::Folder,
                 ..
             } if remote.exists(node) && remote.lookup(&at) != Some(node) => {
-                let steps =
-                    moved_folder::restore_steps(&self.store, &*self.origin, node, Side::Local)?;
-                replacement.appended.extend(steps);
                 replacement.kept.push(node);
             }
             // Another client's change keeps the folder alive.

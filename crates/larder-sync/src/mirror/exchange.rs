@@ -459,7 +459,7 @@ impl Mirror {
         }
         self.queued_removals
             .lock()
-            .add_expectations(&self.store, &mut sent)?;
+            .add_expectations(&self.store, &mut sent, (self.now)())?;
         outbox::expect_saved_contents(&self.store, &mut sent)?;
 
         let pushed = if may_be_hosted {

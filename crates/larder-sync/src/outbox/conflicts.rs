@@ -134,7 +134,7 @@ pub(super) fn forget(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
     Ok(())
 }
 
-/// Returns the step that marks a folder which has outlived its deletion. The server sees only the
+/// Returns the step that marks a folder which may outlive its deletion. The server sees only the
 /// deletions of the contents, so a device that has moved the folder needs the mark to restore them.
 pub(crate) fn mark_revived_step(folder: NodeId, at: Timestamp) -> OutboxStep {
     OutboxStep::Xattr {

@@ -10,9 +10,6 @@ use larder_store::kv_catalog::Txn;
 #[derive(Clone, Copy)]
 #[repr(u8)]
 pub(crate) enum Mark {
-    /// This device had also removed the node's folder by the time the server confirmed the node's
-    /// deletion, so both deletions may belong to one `rm -r`.
-    RemovedWithFolder = b'f',
     /// The server may lack some of the file's content, because a device hosts it.
     Hosted = b'h',
     /// The server cannot restore this deleted node.
@@ -20,7 +17,7 @@ pub(crate) enum Mark {
 }
 
 impl Mark {
-    const ALL: [Self; 3] = [Self::RemovedWithFolder, Self::Hosted, Self::Purged];
+    const ALL: [Self; 2] = [Self::Hosted, Self::Purged];
 
     /// Returns true if `node` has this mark.
     pub(crate) fn is_set(self, catalog: &dyn Catalog, node: NodeId) -> Result<bool> {

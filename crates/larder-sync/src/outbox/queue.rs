@@ -137,9 +137,7 @@ pub(crate) fn acknowledge(txn: &mut Txn<'_>, number: u64) -> Result<()> {
     let described: Vec<Item> = Item::touched_by(&entry.steps).collect();
 
     for step in &entry.steps {
-        if let OutboxStep::Unlink { at, node, .. } = step {
-            let is_folder_removed = txn.find_node(at.0)?.is_some_and(|folder| folder.nlink == 0);
-            Mark::RemovedWithFolder.set(txn, *node, is_folder_removed)?;
+        if let OutboxStep::Unlink { node, .. } = step {
             // A node that was purged earlier has been created again since.
             Mark::Purged.set(txn, *node, false)?;
         }

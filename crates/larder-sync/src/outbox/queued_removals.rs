@@ -5,10 +5,13 @@
 //!
 //! For example, the laptop deletes `a` offline while the phone moves `a/b` to `c`. The server
 //! rejects the first deletion in `b`, and the laptop cancels all deletions in that folder.
+//!
+//! The same deletion marks the folder. If an offline device has moved the folder, and that move
+//! arrives in the middle of the `rm -r`, the mark tells the mover to restore the files that it saw.
 
-use super::MirrorStore;
+use super::{MirrorStore, mark_revived_step};
 use larder_core::{
-    Location, MAX_STEPS, NodeId, OutboxEntry, OutboxStep, QueuedEntry, Removal, Result,
+    Location, MAX_STEPS, NodeId, OutboxEntry, OutboxStep, QueuedEntry, Removal, Result, Timestamp,
 };
 use std::collections::{HashMap, HashSet};
 
@@ -22,11 +25,12 @@ pub(crate) struct QueuedRemovals {
 }
 
 impl QueuedRemovals {
-    /// Lets the first deletion below each removed folder expect the name of that folder.
+    /// Lets the first deletion below each removed folder expect and mark that folder.
     pub(crate) fn add_expectations(
         &mut self,
         store: &MirrorStore,
         request: &mut [OutboxEntry],
+        now: Timestamp,
     ) -> Result<()> {
         let mut seen = HashSet::new();
         for entry in request {
@@ -38,14 +42,15 @@ impl QueuedRemovals {
             }
 
             let mut folder = at.0;
-            while !seen.contains(&folder) && entry.steps.len() < MAX_STEPS {
+            while !seen.contains(&folder) && entry.steps.len() + 2 <= MAX_STEPS {
                 seen.insert(folder);
                 let Some(at) = self.removed_name(store, folder)? else {
                     break;
                 };
                 let file = Some((folder, None));
+                let mark = mark_revived_step(folder, now);
                 folder = at.0;
-                entry.steps.push(OutboxStep::Expect { at, file });
+                entry.steps.extend([OutboxStep::Expect { at, file }, mark]);
             }
         }
         Ok(())

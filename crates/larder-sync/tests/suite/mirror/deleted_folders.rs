@@ -237,14 +237,8 @@ fn late_rm_r_spares_a_folder_that_was_moved_out() {
 }
 
 #[test]
-fn late_rm_r_takes_back_only_the_deletions_that_were_unsent_when_it_ended()
--> larder_core::Result<()> {
+fn half_sent_rm_r_brings_back_nothing_that_the_mover_could_not_see() -> larder_core::Result<()> {
     let world = World::new();
-    world.server.create(world.taxes, "3", NodeKind::File);
-    world.device.follow();
-    world.device.remove(world.taxes, "3")?;
-    world.device.settle();
-
     for op in world.rm_r() {
         world.device.run(op)?;
     }
@@ -256,7 +250,30 @@ fn late_rm_r_takes_back_only_the_deletions_that_were_unsent_when_it_ended()
         to: (ROOT, name("Taxes")),
         replace: Replace::Nothing,
     })?;
-    world.expect(&["/Taxes", "/Taxes/1", "/Taxes/2"], None);
+    world.expect(&["/Taxes", "/Taxes/2"], None);
+    Ok(())
+}
+
+#[test]
+fn move_during_a_half_sent_rm_r_keeps_all_that_the_mover_saw() -> larder_core::Result<()> {
+    for follows in [false, true] {
+        let world = World::new();
+        let deleter = Device::new(&world.server);
+        tree(&deleter.mirror);
+        world.move_out(world.old, "Taxes");
+        for op in world.rm_r() {
+            deleter.run(op)?;
+        }
+
+        deleter.push(1);
+        assert!(!tree(&world.server.catalog).contains_key("/Old/Taxes/1"));
+        if follows {
+            world.device.follow();
+        }
+        world.device.settle();
+        deleter.settle();
+        world.expect(&["/Taxes", "/Taxes/1", "/Taxes/2"], None);
+    }
     Ok(())
 }
 
