@@ -915,3 +915,15 @@ fn a_canceled_deletion_puts_nothing_behind_a_newer_link() {
         move_to(Client::Phone(Anna), "home/a", "home/b"),
     ]);
 }
+
+#[test]
+fn a_restored_synced_folder_keeps_a_link_with_its_moved_file() {
+    replay([
+        Operation::Server(Command::Share("home/x.txt".into())),
+        Operation::Sync(Client::Folder(Anna)),
+        move_to(Client::Folder(Anna), "home/x.txt", "home/a/b/a/x.txt"),
+        save(Client::Folder(Anna), "home/x.txt", SaveStyle::InPlace),
+        Operation::BackUpFolder(Anna),
+        Operation::RestoreFolder(Anna),
+    ]);
+}

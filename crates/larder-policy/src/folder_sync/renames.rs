@@ -26,7 +26,7 @@ pub fn files_to_read(rows: &Rows) -> Vec<TreePath> {
     let mut gone_sizes: HashSet<u64> = HashSet::new();
     let gone = rows
         .values()
-        .filter(|row| row.local == SideState::Gone)
+        .filter(|row| row.local == SideState::Gone || row.has_lost_id())
         .filter_map(|row| row.base.as_ref());
     for base in gone.filter(|base| !base.is_marked_gone(Side::Local)) {
         gone_ids.insert(base.local.id);
@@ -48,6 +48,7 @@ pub fn files_to_read(rows: &Rows) -> Vec<TreePath> {
             let is_new = row.base.is_none() && !is_moved;
             row.remote != SideState::Same
                 || was_folder
+                || row.has_lost_id()
                 || (is_new && gone_sizes.contains(size_bytes))
         }
         _ => false,

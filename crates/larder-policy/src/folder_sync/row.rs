@@ -248,6 +248,16 @@ impl Row {
         }
     }
 
+    /// Returns true if the local item has an id, but the common state has none to compare it with.
+    /// This is the case after the whole local folder was copied.
+    pub fn has_lost_id(&self) -> bool {
+        let is_unknown = self
+            .base
+            .as_ref()
+            .is_some_and(|base| !base.local.id.is_known());
+        is_unknown && self.change_token.id.is_known()
+    }
+
     /// Returns true if the server has another node at the path of a synced folder.
     pub fn is_remote_folder_replaced(&self) -> bool {
         let (Some(base), SideState::Present(item)) = (&self.base, &self.remote) else {

@@ -8,10 +8,10 @@ use super::entry::is_known_id;
 use super::filter::Filter;
 use super::in_use::separates_journal;
 use super::root::LocalRoot;
-use super::scanner::{Arrivals, parked_name};
+use super::scanner::{Arrivals, is_rename, parked_name};
 use larder_core::{Name, NodeId, Result};
 use larder_policy::conflict::Side;
-use larder_policy::folder_sync::path::{ancestors, below, join, name, parent, rebase};
+use larder_policy::folder_sync::path::{ancestors, below, is_below, join, name, parent, rebase};
 use larder_policy::folder_sync::{
     CommonState, Item, ItemContent, ItemId, Row, Rows, SideState, SyncAction, TreePath,
     detect_renames,
@@ -59,15 +59,24 @@ impl Displaced {
         root: &LocalRoot,
     ) -> Self {
         let arrivals = local_arrivals(rows);
+        let copied_moves = CopiedMoves::find(rows);
         let mut displaced = BTreeMap::new();
         for (path, row) in rows {
             let (Some(base), Some(remote)) = (&row.base, row.remote_item()) else {
                 continue;
             };
-            if !root.is_other_item(base.local.id, row.change_token.id)
-                || remote.id.number != base.remote.id.number
+            if remote.id.number != base.remote.id.number
                 || ancestors(path).any(|folder| displaced.contains_key(folder))
             {
+                continue;
+            }
+
+            if row.has_lost_id() && copied_moves.has_left(path, rows, synced) {
+                let moved_to = copied_moves.0.get(path).map(|to| to.to_vec());
+                displaced.insert(path.clone(), moved_to);
+                continue;
+            }
+            if !root.is_other_item(base.local.id, row.change_token.id) {
                 continue;
             }
 
@@ -147,6 +156,72 @@ impl Displaced {
             }
         }
         self.0.into_keys().collect()
+    }
+}
+
+/// The new path of each file that was moved before the whole local folder was copied.
+///
+/// A copy has new inodes, so only contents can show a move. For example, the user renames the
+/// shared `scan.pdf`, scans another document to that name, and moves the folder to a new disk.
+struct CopiedMoves<'a>(BTreeMap<&'a TreePath, &'a TreePath>);
+
+impl<'a> CopiedMoves<'a> {
+    fn find(rows: &'a Rows) -> Self {
+        let mut moves = BTreeMap::new();
+        if !rows.values().any(Row::has_lost_id) {
+            return Self(moves);
+        }
+
+        let mut arrivals = HashMap::new();
+        let mut departures = Vec::new();
+        for (path, row) in rows {
+            let before = row.base.as_ref().map(|base| &base.remote.content);
+            let now = row.content(Side::Local);
+            if before == now || row.local == SideState::Unknown {
+                continue;
+            }
+            if let Some(ItemContent::File(content)) = now {
+                arrivals.insert(content, path);
+            }
+            if let Some(ItemContent::File(content)) = before {
+                departures.push((content, path));
+            }
+        }
+
+        for (content, from) in departures {
+            if let Some(to) = arrivals.get(content)
+                && content.size_bytes > 0
+                && is_rename(from, to)
+            {
+                moves.insert(from, *to);
+            }
+        }
+        Self(moves)
+    }
+
+    /// Returns true if the synced item at `path` has moved. A folder counts as moved if a file has
+    /// left it, and none of its files has stayed.
+    fn has_left(
+        &self,
+        path: &TreePath,
+        rows: &Rows,
+        synced: &BTreeMap<TreePath, CommonState>,
+    ) -> bool {
+        if self.0.contains_key(path) {
+            return true;
+        }
+
+        let mut has_file_left = false;
+        for (file, base) in synced.range(below(path)) {
+            let is_present = rows.get(file).is_none_or(|row| row.exists_on(Side::Local));
+            match self.0.get(file) {
+                Some(to) if is_below(to, path) => return false,
+                Some(_) => has_file_left = true,
+                None if is_present && !base.remote.content.is_folder() => return false,
+                None => {}
+            }
+        }
+        has_file_left
     }
 }
 

@@ -15,7 +15,7 @@ use larder_drive::maintenance::TaskProgress;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, rebase};
 use larder_policy::folder_sync::{
-    ItemContent, Options, Rows, Simulation, SyncAction, SyncPlan, TreePath,
+    ItemContent, Options, Rows, Simulation, SyncAction, SyncPlan, TreePath, files_to_read,
 };
 use std::collections::{HashMap, HashSet};
 
@@ -88,11 +88,18 @@ impl FolderSync {
             self.compare_moved(root, &filter, folder, &mut comparison, &tracker)?;
         }
         let mut rows = comparison.rows;
+        let copied = self.copied_items(root);
+        for (path, base) in &copied {
+            if let Some(row) = rows.get_mut(path) {
+                row.base = Some(base.clone());
+            }
+        }
+        self.read_files(root, files_to_read(&rows), &mut rows, &tracker)?;
         self.read_files(root, possibly_synced_files(&rows), &mut rows, &tracker)?;
         self.read_files(root, contested_files(&rows), &mut rows, &tracker)?;
 
         let mut synced = self.journal.lock().common_states().clone();
-        synced.extend(self.copied_folders(root));
+        synced.extend(copied);
         let mut simulation = Simulation::new(synced, rows);
         simulation.exclude(|path, is_folder| filter.excludes_with_ancestors(path, is_folder));
 

@@ -283,31 +283,29 @@ impl FolderSync {
     }
 
     /// If the whole local folder was replaced by a copy, for example on a new disk, returns the
-    /// common state of its subfolders without their ids. They are then matched by path, once.
-    pub(super) fn copied_folders(&self, root: &LocalRoot) -> Vec<(TreePath, CommonState)> {
-        let mut folders = Vec::new();
+    /// common state of its items without their ids. They are then matched by path and content, once.
+    pub(super) fn copied_items(&self, root: &LocalRoot) -> Vec<(TreePath, CommonState)> {
+        let mut items = Vec::new();
         if !marker::is_copy(root, &self.deps.data_dir) {
-            return folders;
+            return items;
         }
 
         for (path, base) in self.journal.lock().all() {
-            if base.remote.content.is_folder() {
-                let mut base = base.clone();
-                base.local.id = ItemId::default();
-                folders.push((path.clone(), base));
-            }
+            let mut base = base.clone();
+            base.local.id = ItemId::default();
+            items.push((path.clone(), base));
         }
-        folders
+        items
     }
 
-    /// Records the result of [`FolderSync::copied_folders`].
+    /// Records the result of [`FolderSync::copied_items`].
     fn adopt_copy(&self, root: &LocalRoot) -> Result<()> {
         if !marker::is_copy(root, &self.deps.data_dir) {
             return Ok(());
         }
 
-        let folders = self.copied_folders(root).into_iter();
-        let records = folders.map(|(path, base)| JournalRecord::Synced(path, base));
+        let items = self.copied_items(root).into_iter();
+        let records = items.map(|(path, base)| JournalRecord::Synced(path, base));
         self.journal.lock().commit(records.collect())?;
         marker::record_birth(root, &self.deps.data_dir)
     }

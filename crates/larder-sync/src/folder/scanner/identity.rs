@@ -32,13 +32,15 @@ impl<'a> Arrivals<'a> {
     /// Otherwise a new file at `from` is its next version, by the catalog's rule for saves. For
     /// example, `mv a b` is a rename, whereas `mv a a~` begins a save.
     pub(crate) fn is_renamed(&self, id: ItemId, from: &[u8]) -> bool {
-        let Some(to) = self.path_of(id) else {
-            return false;
-        };
-        match (Name::new(name(to)), Name::new(name(from))) {
-            (Ok(to), Ok(from)) => !is_backup_name(&to, &from),
-            _ => true,
-        }
+        self.path_of(id).is_some_and(|to| is_rename(from, to))
+    }
+}
+
+/// Returns true unless a file that goes from one name or path to the other is an editor's backup.
+pub(in crate::folder) fn is_rename(from: &[u8], to: &[u8]) -> bool {
+    match (Name::new(name(to)), Name::new(name(from))) {
+        (Ok(to), Ok(from)) => !is_backup_name(&to, &from),
+        _ => true,
     }
 }
 

@@ -12,6 +12,7 @@ mod identity;
 mod schedule;
 mod walk;
 
+pub(super) use identity::is_rename;
 pub(crate) use identity::{Arrivals, FolderId, parked_name};
 pub use schedule::{ScanIntervals, ScanSchedule, Wakeup};
 pub(super) use walk::Finding;

@@ -125,6 +125,26 @@ fn copy_of_the_whole_folder_keeps_its_nodes() {
 }
 
 #[test]
+fn copy_of_the_whole_folder_gives_no_node_to_an_unrelated_item() {
+    let (server, [mut one, _]) = devices(["scan", "notes", "out/a"]);
+    let [scan, notes, out] = ["scan", "notes", "out"].map(|path| node(&server, path).id);
+    let marker = one.read(".larder-sync");
+    let new_disk = tempfile::tempdir().expect("the temporary folder is created");
+    let _old_disk = std::mem::replace(&mut one.local, new_disk);
+    one.write(".larder-sync", marker);
+    one.write("contract", "scan");
+    one.write("scan", "private");
+    one.write("notes", "edited");
+    one.write("sent/a", "out/a");
+    one.write("out/b", "private too");
+
+    one.sync_as_previewed();
+    assert_eq!(node(&server, "contract").id, scan);
+    assert_eq!(node(&server, "notes").id, notes);
+    assert_ne!(node(&server, "out").id, out);
+}
+
+#[test]
 fn a_copy_does_not_take_the_node_of_its_renamed_original() {
     let (server, [one, _]) = devices(["m"]);
     let original = node(&server, "m").id;
