@@ -927,3 +927,18 @@ fn a_restored_synced_folder_keeps_a_link_with_its_moved_file() {
         Operation::RestoreFolder(Anna),
     ]);
 }
+
+#[test]
+fn a_pin_follows_a_move_that_a_first_listing_reveals() {
+    replay([
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::Pin("home/a".into())),
+        Operation::Sync(Client::Folder(Ben)),
+        save(Client::Folder(Ben), "home/a/x.txt", SaveStyle::InPlace),
+        rename(Anna, "home/x.txt", "home/a/x.txt"),
+        move_to(Client::Phone(Ben), "home/a", "home/c"),
+        Operation::Sync(Client::Folder(Ben)),
+        move_to(Client::Phone(Anna), "home/c", "home/a/a"),
+        Operation::Laptop(Anna, LaptopEvent::PushOnce),
+    ]);
+}

@@ -221,6 +221,13 @@ impl Placements {
         has_changed.then(|| previous.rules.clone())
     }
 
+    /// Returns true if `change` is known to concern an item that a rule follows.
+    pub fn is_affected_by(&self, change: &CatalogChange) -> bool {
+        let dependencies = self.dependencies.lock();
+        let known = dependencies.as_ref();
+        known.is_some_and(|known| known.are_affected_by(std::slice::from_ref(change)))
+    }
+
     /// Lets the rules follow the items that `changes` have moved. If any rule has moved, returns
     /// the names that may have become visible or hidden.
     pub(crate) fn follow(&self, changes: &[CatalogChange]) -> Option<Vec<CatalogChange>> {

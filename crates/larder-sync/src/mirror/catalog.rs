@@ -251,6 +251,8 @@ impl Mirror {
             Vec::new()
         };
 
+        let drive = self.drive.get().and_then(Weak::upgrade);
+        let placements = drive.as_ref().and_then(|drive| drive.placements());
         let commit = |at| {
             let Committed { changes, .. } = self.store.edit(at, Durability::Process, |txn| {
                 prepare(txn)?;
@@ -269,12 +271,15 @@ impl Mirror {
                 records.into_iter().try_for_each(|record| txn.apply(record))
             })?;
             Ok(if is_first_listing {
-                self.single_flight.filter_observed(changes)
+                // A listing may be the first news that a pinned folder has moved.
+                self.single_flight.filter_observed(changes, |change| {
+                    placements.is_some_and(|placements| placements.is_affected_by(change))
+                })
             } else {
                 changes
             })
         };
-        let changes = match self.drive.get().and_then(Weak::upgrade) {
+        let changes = match &drive {
             Some(drive) if request.is_some() => drive.commits().store_server_state(commit),
             Some(drive) => drive.commits().store_and_show_server_state(commit),
             None => commit((self.now)()),

@@ -165,8 +165,12 @@ impl SingleFlight {
     }
 
     /// Keeps only the changes that affect something callers have already seen. A new name counts
-    /// only if it was looked up before or replaces another node.
-    pub(super) fn filter_observed(&self, changes: Vec<CatalogChange>) -> Vec<CatalogChange> {
+    /// only if it was looked up before, replaces another node, or `affects_rules`.
+    pub(super) fn filter_observed(
+        &self,
+        changes: Vec<CatalogChange>,
+        affects_rules: impl Fn(&CatalogChange) -> bool,
+    ) -> Vec<CatalogChange> {
         let mut state = self.state.lock();
         let mut unlinked_names = HashSet::new();
         for change in &changes {
@@ -182,7 +186,7 @@ impl SingleFlight {
                 let was_missed = state.misses.remove(&location);
                 let was_seen =
                     was_missed || state.misses_overflowed || unlinked_names.contains(&location);
-                if !was_seen {
+                if !was_seen && !affects_rules(&change) {
                     continue;
                 }
             }
