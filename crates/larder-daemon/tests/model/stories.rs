@@ -942,3 +942,24 @@ fn a_pin_follows_a_move_that_a_first_listing_reveals() {
         Operation::Laptop(Anna, LaptopEvent::PushOnce),
     ]);
 }
+
+#[test]
+fn a_pin_does_not_jump_to_the_file_that_a_lost_move_had_replaced() {
+    replay([
+        sync(Ben),
+        Operation::Laptop(Ben, LaptopEvent::Pin("home/a/x.txt".into())),
+        move_to(Client::Phone(Ben), "home/a/x.txt", "home/a/y.txt"),
+        rename(Ben, "home/a/x.txt", "home/x.txt"),
+        sync(Ben),
+        Operation::Edit(
+            Client::Laptop(Ben),
+            Edit::Copy("home/x.txt".into(), "home/z.txt".into()),
+        ),
+        Operation::Laptop(Ben, LaptopEvent::ShrinkCache),
+        trash(Ben, "home/a"),
+        rename(Ben, "home/z.txt", "home/x.txt"),
+        sync(Ben),
+        Operation::Desktop(Ben, DesktopAction::EmptyTrash),
+        Operation::Laptop(Ben, LaptopEvent::Free("home".into())),
+    ]);
+}

@@ -322,13 +322,25 @@ impl Locator<'_> {
     /// Returns the file that has replaced `id` in a series of saves, or else `id` itself.
     fn newest_version(&self, mut id: NodeId) -> Result<NodeId> {
         for _ in 0..MAX_SAVES {
-            let Some(successor) = saves::of(self.catalog, id)?
-                .first()
-                .map(|save| save.successor)
+            let Some(Node {
+                parent,
+                name: Some(name),
+                ..
+            }) = existing(self.catalog.node(id))?
             else {
                 break;
             };
-            id = successor;
+
+            // A mirror may hear that a file has lost its name before it hears of the new name. What
+            // looked like a save was then a move, so only a save of the file's last name counts.
+            let last = (parent, name);
+            let save = saves::of(self.catalog, id)?.into_iter().find(|save| {
+                save.location == last
+                    || save.removed_backup.as_ref() == Some(&last)
+                    || is_backup_name(&last.1, &save.location.1)
+            });
+            let Some(save) = save else { break };
+            id = save.successor;
         }
         Ok(id)
     }
