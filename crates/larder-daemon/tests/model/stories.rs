@@ -963,3 +963,16 @@ fn a_pin_does_not_jump_to_the_file_that_a_lost_move_had_replaced() {
         Operation::Laptop(Ben, LaptopEvent::Free("home".into())),
     ]);
 }
+
+#[test]
+fn recreating_a_folder_revives_no_excluded_file() {
+    replay([
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::Hide("home/a/b".into())),
+        delete(Client::Laptop(Anna), "home/a"),
+        rename(Anna, "home/x.txt", "home/y.txt"),
+        move_to(Client::Phone(Anna), "home/a", "home/c/c"),
+        rename(Anna, "home/y.txt", "home/a/x.txt"),
+        delete(Client::Phone(Ben), "home/c/c/b"),
+    ]);
+}

@@ -5,6 +5,7 @@
 //! *stand-in* folder, which then gets the name `new` and is [marked](super::removed_folders) as
 //! removed. The renamed folder takes over `trip/.DS_Store`.
 
+use super::carried;
 use super::name_check::NameCheck;
 use super::removed_folders::{mark_op, marked};
 use larder_core::{Error, Location, Name, Node, NodeContent, NodeId, NodeKind, Result, existing};
@@ -237,7 +238,9 @@ impl<'a> FolderMove<'a> {
             self.ops.push(mark_op(to, &name, Some(node.id)));
         }
         self.vacated.insert((from, name.clone()));
-        self.rename((from, name.clone()), (to, name), Replace::Nothing);
+        let to = (to, name.clone());
+        self.ops.push(carried::record_op(node.id, &to));
+        self.rename((from, name), to, Replace::Nothing);
         Ok(())
     }
 

@@ -8,12 +8,13 @@
 //! - `path` computes the path of a node, and `rule_changes` finds the names affected by a rule
 //!   change.
 //! - `anchors` lets rules follow moved items, and `stored_rules` stores the result on a server.
-//! - `removed_folders` and `folder_move` let a device remove or replace a folder whose
+//! - `removed_folders`, `folder_move` and `carried` let a device remove or replace a folder whose
 //!   excluded files have to stay on the server.
 //!
 //! See `docs/design/devices.md`.
 
 mod anchors;
+mod carried;
 mod filtered_catalog;
 mod folder_move;
 mod match_cache;
@@ -24,6 +25,7 @@ mod rule_changes;
 mod stored_rules;
 
 pub use anchors::unmoved_rules;
+pub use carried::was_carried;
 pub use filtered_catalog::FilteredCatalog;
 pub use path::NodePath;
 pub(crate) use removed_folders::RemovedFolders;

@@ -6,14 +6,14 @@
 //! A mark is a record in [`RawTable::Rules`]. Its key stands for the folder's location, and its
 //! value is the folder's id, so a folder that someone else moves or replaces is visible again.
 
-use super::NodePath;
+use super::{NodePath, carried};
 use crate::{Clock, CommitEvent, Frontend, Subscribers};
 use larder_core::{Name, NodeId, Result, existing};
 use larder_store::catalog::{RawTable, records};
 use larder_store::{Catalog, CatalogChange, Commit, Durability, Op};
 use std::collections::HashSet;
 
-/// The start of each mark's key. It sorts after the only other key in a device's table.
+/// The start of each mark's key. It sorts after the other keys in a device's table.
 const KEY_PREFIX: &[u8] = b"removed/";
 
 fn key(parent: NodeId, name: &Name) -> Vec<u8> {
@@ -125,8 +125,12 @@ impl RemovedFolders<'_> {
         affected.into_iter().try_for_each(|id| self.review(id))
     }
 
-    /// Shows all removed folders that contain something visible, and drops outdated marks.
+    /// Shows all removed folders that contain something visible, and drops outdated records.
     pub(crate) fn review_all(&self) -> Result<()> {
+        for op in carried::cleanup_ops(self.catalog)? {
+            self.store(op)?;
+        }
+
         for (key, folder) in self.marks()? {
             if self.current_key(folder)?.as_ref() == Some(&key) {
                 self.review(folder)?;

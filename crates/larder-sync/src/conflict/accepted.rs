@@ -49,6 +49,11 @@ impl Mirror {
             if resolved.contains(&id) {
                 continue;
             }
+            if let OutboxStep::Rename { to, .. } = step
+                && was_carried(self.local(), id, to)?
+            {
+                continue;
+            }
 
             let kind = if self.came_back_empty(&seen, &remote)? {
                 let steps = moved_folder::restore_steps(&self.store, &*self.origin, id)?;

@@ -220,6 +220,9 @@ impl Replacement<'_> {
             self.keep_saved_file(from)?;
         }
         if !remote.exists(node) {
+            if was_carried(self.store.catalog(), node, to)? {
+                return Ok(());
+            }
             if let Some(over) = over
                 && is_expected_file(over)
             {
