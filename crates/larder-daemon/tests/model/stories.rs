@@ -976,3 +976,17 @@ fn recreating_a_folder_revives_no_excluded_file() {
         delete(Client::Phone(Ben), "home/c/c/b"),
     ]);
 }
+
+#[test]
+fn a_pin_follows_a_file_that_is_renamed_and_saved_during_a_split() {
+    replay([
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::Pin("home/a/b/z.txt".into())),
+        rename(Anna, "home/a/b/z.txt", "home/a/b/x.txt"),
+        save(Client::Laptop(Anna), "home/a/b/x.txt", SaveStyle::Replace),
+        Operation::Laptop(Anna, LaptopEvent::ShrinkCache),
+        Operation::Server(Command::Split("home/a/b".into())),
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::Free("home".into())),
+    ]);
+}

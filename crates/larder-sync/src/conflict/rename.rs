@@ -14,6 +14,7 @@ use larder_drive::was_carried;
 use larder_store::catalog::{
     Location, OutboxStep, PAGE_SIZE, Removal, entries, is_backup_name, paginate,
 };
+use larder_store::kv_catalog::saves;
 
 impl Replacement<'_> {
     /// Returns the step that restores a node that this device moved to `to` and the server deleted.
@@ -34,11 +35,19 @@ impl Replacement<'_> {
     /// Restores a node that this device moved to `to`, unless this device has deleted it.
     /// If the location is unavailable, the server rejects the entry again.
     fn restore_at(&mut self, node: NodeId, to: &Location) -> Result<()> {
-        if let Some(moved) = local::local_node(self.store.catalog(), node)?
-            && moved.nlink > 0
-        {
+        let catalog = self.store.catalog();
+        let Some(moved) = local::local_node(catalog, node)? else {
+            return Ok(());
+        };
+
+        if moved.nlink > 0 {
             let step = self.keep_moved(&moved, to.clone())?;
             self.steps.push(step);
+        } else if saves::successor(catalog, node, to)?.is_some() {
+            // The queued save needs the file, so that its pins and versions can pass on.
+            self.keep_saved_file(to)?;
+            let to = to.clone();
+            self.steps.push(OutboxStep::Undelete { node, to });
         }
         Ok(())
     }
