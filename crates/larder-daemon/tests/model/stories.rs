@@ -990,3 +990,15 @@ fn a_pin_follows_a_file_that_is_renamed_and_saved_during_a_split() {
         Operation::Laptop(Anna, LaptopEvent::Free("home".into())),
     ]);
 }
+
+#[test]
+fn a_folder_that_is_restored_out_of_a_deleted_folder_has_its_link() {
+    for restored in ["home/a/b", "home/a"] {
+        replay([
+            Operation::Server(Command::Share("home/a/b".into())),
+            delete(Client::Phone(Ben), "home/a"),
+            move_to(Client::Phone(Anna), "home/x.txt", "home/a/x.txt"),
+            Operation::Server(Command::RestoreAt(restored.into(), FIRST_STEP + 1)),
+        ]);
+    }
+}

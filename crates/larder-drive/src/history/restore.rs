@@ -9,7 +9,7 @@ use super::rollback::{FolderPair, Origin};
 use super::states::RestorePoint;
 use super::tree::{Outcome, TreeRestore};
 use crate::database;
-use crate::{Actor, History};
+use crate::{Actor, History, is_in_tree};
 use larder_core::{
     DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing,
 };
@@ -470,7 +470,9 @@ impl History<'_> {
 
         let (time, origin) = match point {
             RestorePoint::At(time) if to.is_some() => (time, Origin::Copy),
-            RestorePoint::At(time) if is_deleted => (time, Origin::Undeleted),
+            RestorePoint::At(time) if !is_in_tree(self.catalog(), folder.id)? => {
+                (time, Origin::Undeleted)
+            }
             RestorePoint::At(time) => (time, Origin::Recreated),
             _ => match self.moved_to(state, path) {
                 Some(new_path) => {

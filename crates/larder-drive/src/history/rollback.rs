@@ -302,12 +302,17 @@ impl Rollback<'_, '_> {
     fn recreate(&mut self, folder: &FolderPair, at: Location, state: Node) -> Result<()> {
         let catalog = self.restore.history.catalog();
         let is_copy = folder.origin == Origin::Copy;
-        let is_deleted = !is_copy && catalog.node(state.id)?.nlink == 0;
+        let current = catalog.node(state.id)?;
+        let is_deleted = !is_copy && current.nlink == 0;
         self.restore.outcome.recreated += 1;
 
         if state.is_folder() {
             let path = folder.path.join(at.1.clone());
-            let (target, origin) = if is_deleted {
+            // For example, `a` was deleted in one step, and another folder has its name now.
+            let is_in_deleted_folder = folder.origin == Origin::Existing
+                && current.parent == folder.past
+                && catalog.node(folder.past)?.nlink == 0;
+            let (target, origin) = if is_deleted || is_in_deleted_folder {
                 self.restore.undelete(&state, at)?;
                 (state.id, Origin::Undeleted)
             } else {

@@ -318,12 +318,18 @@ impl<'a> TreeRestore<'a> {
         Ok(true)
     }
 
-    /// Undeletes the node of `state`, and gives it the content of that state.
+    /// Undeletes the node of `state`, or takes it out of a deleted folder, and gives it the content
+    /// of that state.
     pub(super) fn undelete(&mut self, state: &Node, to: Location) -> Result<()> {
         let current = self.history.catalog().node(state.id)?;
         self.offer_document(state, state.id, &to)?;
 
-        let mut ops = vec![Op::Undelete { node: state.id, to }];
+        let node = state.id;
+        let mut ops = if current.nlink == 0 {
+            vec![Op::Undelete { node, to }]
+        } else {
+            vec![Op::Revive { node, to }]
+        };
         ops.extend(set_content_op(&current, state));
         self.batches.push_together(ops)
     }
