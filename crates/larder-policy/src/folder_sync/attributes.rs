@@ -4,9 +4,8 @@
 //! A copy action applies the source side's changes to the target side. Changes made only on the
 //! target side propagate in the next round, because the common state keeps their old values.
 
-use super::row::{Attributes, ChangeToken, CommonState, Item, Row, SideState};
+use super::row::{Attributes, ChangeToken, CommonState, Item, LocalMark, Row, SideState};
 use crate::conflict::Side;
-use larder_core::Timestamp;
 use std::collections::BTreeMap;
 
 /// The name and the value of an extended attribute.
@@ -31,7 +30,7 @@ fn merge_xattrs(current: Vec<Xattr>, before: Vec<Xattr>, other: Vec<Xattr>) -> V
 impl CommonState {
     /// Returns the attributes that a side had in the common state.
     fn attributes(&self, side: Side) -> Attributes {
-        let remote = self.clone().into_remote().attributes;
+        let remote = self.remote.attributes.clone();
         match side {
             Side::Local => Attributes {
                 mode: self.local.mode,
@@ -97,7 +96,7 @@ impl Row {
     /// `remote` items. An attribute that changed only on the target side keeps its old value in the
     /// common state, so that the next round still sees the change and propagates it.
     pub fn synced_after_copy(&self, target: Side, local: ChangeToken, remote: Item) -> CommonState {
-        let mut synced = CommonState { local, remote };
+        let mut synced = CommonState::new(local, remote);
         let (Some(current), Some(other)) =
             (self.attributes(target), self.attributes(target.other()))
         else {
@@ -107,8 +106,10 @@ impl Row {
         let target_has_own_xattr_changes = self.wanted_attributes(target).xattrs != other.xattrs;
         if target_has_own_xattr_changes {
             synced.remote.attributes.xattrs = other.xattrs;
-            // Clearing the ctime forces the next scan to compare the item again.
-            synced.local.ctime = Timestamp::default();
+            // A folder's token never reflects its extended attributes.
+            if !synced.remote.content.is_folder() {
+                synced.local_mark = Some(LocalMark::CompareAgain);
+            }
         }
 
         let Some(base) = &self.base else {

@@ -32,6 +32,7 @@ pub use path::TreePath;
 pub use plan::{Options, SyncAction, SyncPlan, conflict_copy_path, plan};
 pub use renames::{detect_renames, files_to_read};
 pub use row::{
-    Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, Row, Rows, SideState,
+    Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, LocalMark, Row, Rows,
+    SideState,
 };
 pub use simulation::Simulation;

@@ -100,12 +100,18 @@ pub struct ChangeToken {
     pub ctime: Timestamp,
 }
 
-/// Sentinel size in the common state for an item that is gone from the device. No real file is this
-/// large.
-const GONE_SIZE_BYTES: u64 = u64::MAX;
-/// Sentinel mode bit in the common state for an item that is gone from the server. It is not a
-/// permission bit.
-const GONE_MODE: u16 = 1 << 15;
+/// The reason why the local token in a common state does not prove that an item is unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LocalMark {
+    /// The extended attributes still differ between the sides, so the next scan must compare the
+    /// item again.
+    CompareAgain,
+    /// The item is gone from the device; see [`CommonState::mark_gone`].
+    Gone {
+        /// The ctime of the file or symlink that has taken the path, if there is one.
+        occupant_ctime: Option<Timestamp>,
+    },
+}
 
 /// The common state of a path: the last state on which both sides agreed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,9 +121,34 @@ pub struct CommonState {
     pub local: ChangeToken,
     /// The item on the server.
     pub remote: Item,
+    /// While this is set, no local item counts as unchanged.
+    pub local_mark: Option<LocalMark>,
+    /// Whether the item is gone from the server; see [`CommonState::mark_gone`]. While this is set,
+    /// no item on the server counts as unchanged.
+    pub is_remote_gone: bool,
 }
 
 impl CommonState {
+    /// Creates a common state without marks.
+    pub fn new(local: ChangeToken, remote: Item) -> Self {
+        Self {
+            local,
+            remote,
+            local_mark: None,
+            is_remote_gone: false,
+        }
+    }
+
+    /// Returns true if the local item with this token is unchanged.
+    pub fn matches_local(&self, token: &ChangeToken) -> bool {
+        self.local_mark.is_none() && self.local == *token
+    }
+
+    /// Returns true if this item on the server is unchanged.
+    pub fn matches_remote(&self, item: &Item) -> bool {
+        !self.is_remote_gone && self.remote == *item
+    }
+
     /// Returns the item's identity on a side.
     pub fn id(&self, side: Side) -> ItemId {
         match side {
@@ -136,27 +167,20 @@ impl CommonState {
     pub fn mark_gone(mut self, side: Side) -> Self {
         match side {
             Side::Local => {
-                self.local = ChangeToken {
-                    size_bytes: GONE_SIZE_BYTES,
-                    ctime: Timestamp::default(),
-                    ..self.local
-                };
+                self.local_mark = Some(LocalMark::Gone {
+                    occupant_ctime: None,
+                });
             }
-            Side::Remote => self.remote.attributes.mode |= GONE_MODE,
+            Side::Remote => self.is_remote_gone = true,
         }
         self
     }
 
-    /// Returns the server's item, without the marker that `mark_gone` sets.
-    pub fn into_remote(mut self) -> Item {
-        self.remote.attributes.mode &= !GONE_MODE;
-        self.remote
-    }
-
-    pub(super) fn is_marked_gone(&self, side: Side) -> bool {
+    /// Returns true if a run has marked the item as gone on `side`.
+    pub fn is_marked_gone(&self, side: Side) -> bool {
         match side {
-            Side::Local => self.local.size_bytes == GONE_SIZE_BYTES,
-            Side::Remote => self.remote.attributes.mode & GONE_MODE != 0,
+            Side::Local => matches!(self.local_mark, Some(LocalMark::Gone { .. })),
+            Side::Remote => self.is_remote_gone,
         }
     }
 }
@@ -239,6 +263,27 @@ impl Row {
         }
     }
 
+    /// Returns the mark on [`Row::local_change_token`], if that token comes from the common state.
+    /// For example, a scan skips a marked file while a program is writing to it.
+    pub fn local_mark(&self) -> Option<LocalMark> {
+        match (&self.local, &self.base) {
+            (SideState::Same, Some(base)) => base.local_mark,
+            _ => None,
+        }
+    }
+
+    /// Returns both sides' items as a common state, or `None` if an item is absent or unknown. A
+    /// side that has not changed keeps its mark.
+    pub fn adopted(&self) -> Option<CommonState> {
+        let was_remote_gone = self.base.as_ref().is_some_and(|base| base.is_remote_gone);
+        Some(CommonState {
+            local: self.local_change_token()?,
+            remote: self.remote_item()?.clone(),
+            local_mark: self.local_mark(),
+            is_remote_gone: was_remote_gone && self.remote == SideState::Same,
+        })
+    }
+
     /// Returns the server's item; `None` if there is none or it is unknown.
     pub fn remote_item(&self) -> Option<&Item> {
         match &self.remote {
@@ -304,7 +349,7 @@ impl Row {
         };
 
         // An item that is present although a run marked it as gone counts as new; see `mark_gone`.
-        let is_untouched = side == Side::Local && self.is_unchanged_since(&base.local);
+        let is_untouched = side == Side::Local && self.is_unchanged_since(base);
         let is_restored = base.is_marked_gone(side) && !is_untouched;
         if is_restored || item.content != base.remote.content {
             return ItemChange::Content;
@@ -327,11 +372,11 @@ impl Row {
         }
     }
 
-    /// Returns true if the local item has not changed since a run recorded its ctime in the given
-    /// change token.
-    fn is_unchanged_since(&self, recorded: &ChangeToken) -> bool {
-        // The token of a folder has a ctime of 0, which proves nothing.
-        recorded.ctime != Timestamp::default()
-            && (self.change_token.id, self.change_token.ctime) == (recorded.id, recorded.ctime)
+    /// Returns true if the local item has not changed since a run marked `base` as gone.
+    fn is_unchanged_since(&self, base: &CommonState) -> bool {
+        let Some(LocalMark::Gone { occupant_ctime }) = base.local_mark else {
+            return false;
+        };
+        self.change_token.id == base.local.id && occupant_ctime == Some(self.change_token.ctime)
     }
 }

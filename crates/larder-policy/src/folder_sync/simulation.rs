@@ -19,9 +19,18 @@ pub struct Simulation {
 
 impl Simulation {
     /// Reconstructs both sides from the common state and the paths that differ from it.
-    pub fn new(synced: BTreeMap<TreePath, CommonState>, rows: Rows) -> Self {
+    pub fn new(mut synced: BTreeMap<TreePath, CommonState>, rows: Rows) -> Self {
         let mut sides = [BTreeMap::new(), BTreeMap::new()];
-        for (path, base) in &synced {
+        for (path, base) in &mut synced {
+            // A side that the comparison found unchanged must stay unchanged, despite its mark.
+            let row = rows.get(path);
+            if row.is_none_or(|row| row.local == SideState::Same) {
+                base.local_mark = None;
+            }
+            if row.is_none_or(|row| row.remote == SideState::Same) {
+                base.is_remote_gone = false;
+            }
+
             for side in Side::BOTH {
                 sides[side as usize]
                     .insert(path.clone(), (Some(unchanged_item(base, side)), base.local));
@@ -100,7 +109,8 @@ impl Simulation {
             (Some((None, _)), _) => SideState::Unknown,
             (Some((Some(item), token)), Some(base))
                 if *item == unchanged_item(base, side)
-                    && (side == Side::Remote || *token == base.local) =>
+                    && !base.is_marked_gone(side)
+                    && (side == Side::Remote || base.matches_local(token)) =>
             {
                 SideState::Same
             }
@@ -154,10 +164,7 @@ impl Simulation {
         let Some((Some(remote), _)) = self.sides[source as usize].get(path).cloned() else {
             return;
         };
-        let base = CommonState {
-            local: ChangeToken::default(),
-            remote,
-        };
+        let base = CommonState::new(ChangeToken::default(), remote);
         for side in Side::BOTH {
             self.sides[side as usize].insert(
                 path.clone(),

@@ -74,10 +74,7 @@ fn changed_row(base: &Item, local: SideState, remote: SideState) -> Row {
 }
 
 fn synced(item: &Item) -> CommonState {
-    CommonState {
-        local: change_token_of(item),
-        remote: item.clone(),
-    }
+    CommonState::new(change_token_of(item), item.clone())
 }
 
 /// Returns the row for a path that has no common state.

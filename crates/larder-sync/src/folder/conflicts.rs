@@ -522,7 +522,7 @@ impl Round<'_> {
         !synced.remote.content.is_folder()
             && self.rows[path].content(Side::Local) == Some(&synced.remote.content)
             && !self.rows.contains_key(copy)
-            && found.is_ok_and(|found| found.change_token == synced.local)
+            && found.is_ok_and(|found| synced.matches_local(&found.change_token))
     }
 
     /// Renames the local item to a conflict copy, freeing its path for the server's item.
@@ -570,7 +570,7 @@ impl Round<'_> {
         let io_error = |e| LocalRoot::io_error(path, e);
         let source = self.root.entry(path).map_err(io_error)?;
         let change_token = row.local_change_token().unwrap_or_default();
-        self.root.check_unchanged(&source, &change_token)?;
+        self.root.check_unchanged(&source, row)?;
 
         if self.is_copied(path, to) {
             check_closed(self.root, path)?;

@@ -174,12 +174,12 @@ impl Round<'_> {
 
     fn check_database_unchanged(&self, database: &Database) -> Result<()> {
         for file in database.data_files() {
-            if let Some(expected) = file.row.local_change_token() {
+            if file.row.local_change_token().is_some() {
                 let entry = self
                     .root
                     .entry(&file.path)
                     .map_err(|e| LocalRoot::io_error(&file.path, e))?;
-                self.root.check_unchanged(&entry, &expected)?;
+                self.root.check_unchanged(&entry, &file.row)?;
             } else if is_live_journal(self.root, &file.path) {
                 return Err(changed_error());
             }

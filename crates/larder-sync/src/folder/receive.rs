@@ -315,8 +315,7 @@ impl Round<'_> {
         let row = &self.rows[path];
         let io_error = |e| LocalRoot::io_error(path, e);
         let entry = self.root.entry(path).map_err(io_error)?;
-        let (Some(change_token), Some(remote)) = (row.local_change_token(), row.remote_item())
-        else {
+        let (Some(_), Some(remote)) = (row.local_change_token(), row.remote_item()) else {
             return Err(Error::conflict("it changed during the sync"));
         };
 
@@ -328,7 +327,7 @@ impl Round<'_> {
 
         // If the file changed between this check and the `stat` below, that change would be
         // recorded as synced, so do nothing slow in between.
-        self.root.check_unchanged(&entry, &change_token)?;
+        self.root.check_unchanged(&entry, row)?;
         let outcome = match &file {
             Some(file) => entry::set_file_attributes(file, &wanted, self.with_xattrs),
             None => entry.set_attributes(&wanted),
@@ -429,7 +428,7 @@ impl Round<'_> {
 
         let target = if let Some(expected) = self.rows[path].local_change_token() {
             let target = self.root.entry(path).map_err(io_error)?;
-            self.root.check_unchanged(&target, &expected)?;
+            self.root.check_unchanged(&target, &self.rows[path])?;
             let old = self.root.trash_entry(path).map_err(io_error)?;
             self.root
                 .preserving_times([path], || received.replace(&target, &old, &expected))
@@ -476,7 +475,7 @@ impl Round<'_> {
                 ctime: synced.local.ctime,
                 ..link.stat()?.change_token
             };
-            if found == synced.local {
+            if found == synced.local && !synced.is_marked_gone(Side::Local) {
                 link.link(staged)
             } else {
                 Err(std::io::ErrorKind::NotFound.into())

@@ -363,9 +363,9 @@ impl RemoteTree<'_> {
         item: Option<Item>,
         changes: &mut BTreeMap<TreePath, SideState>,
     ) {
-        let base = self.journal.synced(path).map(|base| &base.remote);
+        let base = self.journal.synced(path);
         let side_state = match (item, base) {
-            (Some(item), Some(base)) if item == *base => SideState::Same,
+            (Some(item), Some(base)) if base.matches_remote(&item) => SideState::Same,
             (Some(item), None) if self.filter.excludes(path, item.content.is_folder()) => {
                 SideState::Same
             }

@@ -12,7 +12,7 @@ use crate::part_file::PartFile;
 use crate::part_file::{PART_SUFFIX, supports_syncfs};
 use larder_core::{ChunkId, Error, ErrorKind, ManifestRoot, Result, Timestamp};
 use larder_policy::folder_sync::path::{join, name, parent};
-use larder_policy::folder_sync::{ChangeToken, ItemId, LocalAliases, TreePath};
+use larder_policy::folder_sync::{ChangeToken, ItemId, LocalAliases, Row, TreePath};
 use larder_store::ChunkStore;
 use larder_store::log::floor_bytes;
 use parking_lot::{Mutex, RwLock};
@@ -253,17 +253,21 @@ impl LocalRoot {
         Ok((folder, names))
     }
 
-    /// Checks that an item has not changed since it was compared with the server.
+    /// Checks that the local item of `row` has not changed since it was compared with the server.
     ///
     /// # Errors
     /// `Conflict` if the item has changed.
-    pub(super) fn check_unchanged(&self, entry: &LocalEntry, expected: &ChangeToken) -> Result<()> {
+    pub(super) fn check_unchanged(&self, entry: &LocalEntry, row: &Row) -> Result<()> {
+        let (Some(expected), None) = (row.local_change_token(), row.local_mark()) else {
+            return Err(Error::conflict("it changed during the sync"));
+        };
+
         let is_same = entry.stat().is_ok_and(|stat| {
             let ctime = stat.change_token.ctime;
             let renamed_ctimes = self.renamed_ctimes.lock().get(&expected.id).copied();
             let is_ctime_expected =
                 ctime == expected.ctime || renamed_ctimes == Some([expected.ctime, ctime]);
-            is_ctime_expected && stat.change_token == ChangeToken { ctime, ..*expected }
+            is_ctime_expected && stat.change_token == ChangeToken { ctime, ..expected }
         });
         if is_same {
             Ok(())

@@ -298,7 +298,9 @@ impl SyncScanner<'_> {
         if is_folder {
             self.compare_time(path, base, &stat, scan);
         }
-        if base.is_some_and(|base| base.local == stat.change_token && was_folder == is_folder) {
+        if base
+            .is_some_and(|base| base.matches_local(&stat.change_token) && was_folder == is_folder)
+        {
             return is_folder.then_some(Subfolder::Unchanged);
         }
         if !is_folder && self.is_busy(entry, &stat) {

@@ -276,7 +276,8 @@ impl Round<'_> {
             return None;
         };
         let mut journal = self.journal.lock();
-        let (_, link) = journal.find_hard_link(*id, path, |link| link.local == row.change_token)?;
+        let (_, link) =
+            journal.find_hard_link(*id, path, |link| link.matches_local(&row.change_token))?;
         Some(link.remote.clone())
     }
 }

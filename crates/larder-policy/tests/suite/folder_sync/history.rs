@@ -240,7 +240,7 @@ impl World {
             };
             let [here, there] = [local.get(path), remote.get(path)];
             let is_same = |item: &Item, base: &CommonState| {
-                change_token_of(item) == base.local
+                base.matches_local(&change_token_of(item))
                     && item.content.is_folder() == base.remote.content.is_folder()
             };
             Row {
@@ -254,7 +254,7 @@ impl World {
                     there,
                     there
                         .zip(base)
-                        .is_some_and(|(item, base)| *item == base.remote),
+                        .is_some_and(|(item, base)| base.matches_remote(item)),
                 ),
                 change_token: here.map(change_token_of).unwrap_or_default(),
             }
@@ -353,7 +353,11 @@ impl World {
 
                 let remote = self.item(Side::Remote, &path);
                 match self.base.get_mut(&path) {
-                    Some(base) if remote.as_ref() == Some(&base.remote) => {
+                    Some(base)
+                        if remote
+                            .as_ref()
+                            .is_some_and(|item| base.matches_remote(item)) =>
+                    {
                         *base = base.clone().mark_gone(Side::Local);
                     }
                     _ => drop(remove_subtree(&mut self.base, &path)),

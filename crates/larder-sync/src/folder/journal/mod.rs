@@ -242,7 +242,7 @@ impl Journal {
                     self.position
                         .unsynced_changes
                         .entry(path)
-                        .or_insert_with(|| SideState::Present(common_state.into_remote()));
+                        .or_insert_with(|| SideState::Present(common_state.remote));
                 }
                 self.by_id = None;
             }
@@ -269,6 +269,7 @@ impl Journal {
             }
             JournalRecord::Generation(generation) => self.generation = generation,
             JournalRecord::Reserved(_) => {}
+            JournalRecord::OldSynced(never) => match never {},
             JournalRecord::Alias(path, name) => self.aliases.write().set(path, name),
             JournalRecord::Times(node, times) => self.set_times(node, times),
             JournalRecord::Begun(path, step) => {
@@ -295,7 +296,7 @@ impl Journal {
                 for (path, base) in self.synced.range(below(to)) {
                     changes
                         .entry(rebase(path, to, from))
-                        .or_insert_with(|| SideState::Present(base.clone().into_remote()));
+                        .or_insert_with(|| SideState::Present(base.remote.clone()));
                 }
             }
             _ => return rename(changes, from, to),
@@ -475,10 +476,7 @@ mod tests {
         };
         JournalRecord::Synced(
             path.into(),
-            CommonState {
-                local: ChangeToken::default(),
-                remote,
-            },
+            CommonState::new(ChangeToken::default(), remote),
         )
     }
 
@@ -537,8 +535,9 @@ mod tests {
         let file = data_dir.path().join(JOURNAL_FILE);
         let known = encode_transaction(&[synced("a")]);
 
-        // A record of an unknown kind, and a `Forgotten` record with an extra field.
-        for payload in [[1, 127, 0, 0], [1, 1, 0, 7]] {
+        // A record of an unknown kind, an `OldSynced` record, and a `Forgotten` record with an
+        // extra field.
+        for payload in [[1, 127, 0, 0], [1, 0, 0, 0], [1, 1, 0, 7]] {
             let checksum = crc32c::crc32c(&payload).to_le_bytes();
             let bytes = [&known[..], &4_u32.to_le_bytes(), &checksum, &payload].concat();
             std::fs::write(&file, &bytes).expect("the file is written");

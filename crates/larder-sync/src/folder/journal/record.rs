@@ -17,8 +17,9 @@ use std::collections::BTreeMap;
 /// the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum JournalRecord {
-    /// Both sides agree about a path.
-    Synced(TreePath, CommonState),
+    /// The index that `Synced` had with an earlier layout of `CommonState`. It never decodes, so
+    /// that such a journal is rejected rather than misread.
+    OldSynced(Undecodable),
     /// Neither side has the path.
     Forgotten(TreePath),
     /// An item was moved, along with its descendants.
@@ -43,7 +44,13 @@ pub(crate) enum JournalRecord {
     Acknowledged(Cursor),
     /// The generation that the local folder's marker file has reached.
     Generation(u64),
+    /// Both sides agree about a path.
+    Synced(TreePath, CommonState),
 }
+
+/// A type without values, for which decoding always fails.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Undecodable {}
 
 impl JournalRecord {
     /// Returns true if the record changes which items the local folder is known to have, or will do

@@ -128,10 +128,7 @@ mod tests {
             attributes: Attributes::default(),
             has_hard_links: false,
         };
-        let synced = |number| CommonState {
-            local: ChangeToken::default(),
-            remote: item(number),
-        };
+        let synced = |number| CommonState::new(ChangeToken::default(), item(number));
         let mut records: Vec<JournalRecord> = (1..4)
             .map(|node| JournalRecord::Times(NodeId(node), late(5)))
             .collect();

@@ -21,8 +21,8 @@ use larder_core::{Error, ErrorKind, Location, NodeId, OutboxStep, Removal, Resul
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, parent};
 use larder_policy::folder_sync::{
-    Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, Row, SideState, SyncAction,
-    SyncPlan, TreePath,
+    Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, LocalMark, Row, SideState,
+    SyncAction, SyncPlan, TreePath,
 };
 use std::collections::{HashMap, HashSet};
 
@@ -119,10 +119,8 @@ impl Round<'_> {
     }
 
     fn adoption_record(&self, path: TreePath) -> Option<JournalRecord> {
-        let row = &self.rows[&path];
-        let local = row.local_change_token()?;
-        let remote = row.remote_item()?.clone();
-        Some(JournalRecord::Synced(path, CommonState { local, remote }))
+        let synced = self.rows[&path].adopted()?;
+        Some(JournalRecord::Synced(path, synced))
     }
 
     /// Marks the locally deleted folders that lose contents on the server, but that come back
@@ -311,8 +309,8 @@ impl Round<'_> {
         // A folder's mtime is not part of its common state. The `Times` record below stores it.
         remote.attributes.mtime = Timestamp::default();
         let synced = CommonState {
-            local: row.local_change_token().unwrap_or_default(),
-            remote,
+            local_mark: row.local_mark(),
+            ..CommonState::new(row.local_change_token().unwrap_or_default(), remote)
         };
         let mut on_success = vec![JournalRecord::Synced(path.clone(), synced)];
         if let Some(times) = self.journal.lock().times(node) {
@@ -427,10 +425,15 @@ impl Round<'_> {
             }
 
             let mut gone = base.clone().mark_gone(side);
-            if side == Side::Local {
+            if side == Side::Local
+                && let SideState::Present(occupant) = &row.local
+                && !occupant.content.is_folder()
+            {
                 // Remember the ctime of any item that has replaced the old one. As long as that
                 // ctime is unchanged, the user has not restored the old item.
-                gone.local.ctime = row.change_token.ctime;
+                gone.local_mark = Some(LocalMark::Gone {
+                    occupant_ctime: Some(row.change_token.ctime),
+                });
             }
             // Avoid duplicate records. A folder with excluded contents is never deleted, so it
             // comes up in every round.
@@ -513,13 +516,7 @@ impl Round<'_> {
         let times = self.apply_local_time(&entry, NodeId(remote.id.number));
         let local = entry.stat().map_err(io_error)?.change_token;
 
-        let created = JournalRecord::Synced(
-            path.clone(),
-            CommonState {
-                local,
-                remote: remote.clone(),
-            },
-        );
+        let created = JournalRecord::Synced(path.clone(), CommonState::new(local, remote.clone()));
         Ok(times.into_iter().chain([created]).collect())
     }
 
@@ -565,19 +562,21 @@ impl Round<'_> {
 
         let after = new_entry.stat().map_err(io_error)?.change_token;
         // Record the new ctime only if the item is otherwise untouched, so that the next round
-        // still detects a real change. `base.local` is compared by ctime alone, because
-        // `record_gone` may have put a marker in it. A marked item needs the new ctime too, or it
-        // would look as if the user had restored it.
+        // still detects a real change. An item that is marked as gone needs the new ctime too, or
+        // it would look as if the user had restored it.
         let ctime = after.ctime;
+        let mut synced = base.clone();
+        let recorded_ctime = match &mut synced.local_mark {
+            None => Some(&mut synced.local.ctime),
+            Some(LocalMark::Gone { occupant_ctime }) => occupant_ctime.as_mut(),
+            Some(LocalMark::CompareAgain) => None,
+        };
         let expected = ChangeToken { ctime, ..before };
-        if before.ctime == base.local.ctime && after == expected {
-            let synced = CommonState {
-                local: ChangeToken {
-                    ctime,
-                    ..base.local
-                },
-                remote: base.remote.clone(),
-            };
+        if let Some(recorded_ctime) = recorded_ctime
+            && *recorded_ctime == before.ctime
+            && after == expected
+        {
+            *recorded_ctime = ctime;
             records.push(JournalRecord::Synced(to.clone(), synced));
         }
         Ok(records)
@@ -618,7 +617,7 @@ impl Round<'_> {
         }
 
         let change_token = row.local_change_token().unwrap_or_default();
-        self.root.check_unchanged(&entry, &change_token)?;
+        self.root.check_unchanged(&entry, row)?;
         let old = self.root.trash_entry(path).map_err(io_error)?;
         entry
             .rename_if_unchanged(&old, &change_token)
