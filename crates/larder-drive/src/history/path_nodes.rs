@@ -5,7 +5,7 @@ use crate::{History, is_purged};
 use larder_core::{
     DrivePath, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing, stop,
 };
-use larder_store::catalog::{Arrival, OldVersion, PAGE_SIZE, paginate};
+use larder_store::catalog::{Arrival, ArrivalKind, OldVersion, PAGE_SIZE, paginate};
 use std::collections::VecDeque;
 
 /// Maximum number of nodes to follow for each component of a path, preferring the newest. Bounds
@@ -29,16 +29,19 @@ pub(super) struct NodeAtPath {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PathStart {
     pub(super) at: Timestamp,
-    /// The node's version just before it got the path. 0 if it got the path because an ancestor was
-    /// moved.
-    version: u64,
+    /// The node's version just before it got the path. `None` if it got the path by being created,
+    /// or because an ancestor was moved.
+    version: Option<u64>,
 }
 
 impl PathStart {
     /// Returns true if `old` was replaced before the node got the path. Both time and version must
     /// agree, so that setting the clock back cannot hide versions.
     pub(super) fn is_after(self, old: &OldVersion) -> bool {
-        old.ended_at <= self.at && (self.version == 0 || old.node.version <= self.version)
+        old.ended_at <= self.at
+            && self
+                .version
+                .is_none_or(|version| old.node.version <= version)
     }
 }
 
@@ -74,7 +77,7 @@ impl NodeAtPath {
             (Some(own), Some(parent)) if own.at >= parent.at => Some(own),
             (own, None) => own,
             (_, Some(parent)) => Some(PathStart {
-                version: 0,
+                version: None,
                 ..parent
             }),
         };
@@ -183,12 +186,16 @@ impl History<'_> {
         // An arrival records that a node got the name. Arrivals are in chronological order.
         for arrival in paginate(|last| self.catalog().arrivals(location, last, PAGE_SIZE)) {
             stop::check()?;
-            let Arrival { node, at, version } = arrival?;
+            let Arrival { node, at, kind } = arrival?;
+            let version = match kind {
+                ArrivalKind::Created => None,
+                ArrivalKind::Linked { version } => Some(version),
+            };
             // The arrival belongs to the node's first interval that ends at or after it.
             let next = found.partition_point(|at_path| (at_path.node, at_path.end()) < (node, at));
             // A creation never overrides a start that is already known. A client chose its time,
             // and a start that is too late would hide earlier versions.
-            let is_creation = version == 0;
+            let is_creation = kind == ArrivalKind::Created;
             if let Some(at_path) = found.get_mut(next).filter(|at_path| at_path.node == node)
                 && (!is_creation || at_path.since.is_none())
             {

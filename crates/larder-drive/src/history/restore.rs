@@ -14,7 +14,7 @@ use larder_core::{
     DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing,
 };
 use larder_store::Op;
-use larder_store::catalog::{Arrival, Deleted, PAGE_SIZE, Unlink, paginate};
+use larder_store::catalog::{Arrival, ArrivalKind, Deleted, PAGE_SIZE, Unlink, paginate};
 
 /// A time after all changes. The state at this time is the newest state.
 const END_OF_HISTORY: Timestamp = Timestamp(i64::MAX - 1);
@@ -301,8 +301,8 @@ impl History<'_> {
         };
         let location = (node.parent, name);
         let mut arrivals = paginate(|last| self.catalog().arrivals(&location, last, PAGE_SIZE));
-        // An arrival with version 0 records a creation.
-        let is_move = |arrival: Arrival| arrival.node == node.id && arrival.version > 0;
+        let is_move =
+            |arrival: Arrival| arrival.node == node.id && arrival.kind != ArrivalKind::Created;
         Ok(arrivals.any(|arrival| arrival.is_ok_and(is_move)))
     }
 

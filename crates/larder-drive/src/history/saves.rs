@@ -7,7 +7,7 @@
 use super::VersionEntry;
 use crate::{History, is_in_tree};
 use larder_core::{Location, Name, Node, NodeId, Result, Timestamp, existing, stop};
-use larder_store::catalog::{Arrival, Deleted, FormerName};
+use larder_store::catalog::{Arrival, ArrivalKind, Deleted, FormerName};
 use larder_store::kv_catalog::saves;
 use std::collections::{HashMap, HashSet};
 
@@ -266,13 +266,15 @@ impl History<'_> {
         let start = Arrival {
             node: NodeId(file.id.0 - 1),
             at: lost.moved_at,
-            version: 0,
+            kind: ArrivalKind::Created,
         };
         let mut arrivals = self
             .catalog()
             .arrivals(&location, Some(&start), MAX_ARRIVALS)?;
         arrivals.retain(|arrival| arrival.node == file.id);
-        let has_moved_here = arrivals.first().is_some_and(|arrival| arrival.version > 0);
+        let has_moved_here = arrivals
+            .first()
+            .is_some_and(|arrival| arrival.kind != ArrivalKind::Created);
         let mut times: Vec<Timestamp> = arrivals.iter().map(|arrival| arrival.at).collect();
         if !has_moved_here {
             times.push(file.btime);

@@ -122,15 +122,40 @@ pub struct Arrival {
     pub node: NodeId,
     /// The time, by the clock of this catalog.
     pub at: Timestamp,
-    /// The node's last version before it got the name. All recorded contents up to this version had
-    /// been superseded by then. 0 means that the node was created at this time, whatever its
-    /// `btime` says.
-    pub version: u64,
+    /// How the node got the name.
+    pub kind: ArrivalKind,
 }
 
-impl Arrival {
-    /// The `version` that marks the creation of a node.
-    pub(crate) const CREATED: u64 = 0;
+/// How a node got a name. Stored as the version, or as 0 for a creation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "u64", into = "u64")]
+pub enum ArrivalKind {
+    /// The node was created at this time, whatever its `btime` says.
+    Created,
+    /// An existing node got the name.
+    Linked {
+        /// The node's last version before it got the name. All recorded contents up to this version
+        /// had been superseded by then.
+        version: u64,
+    },
+}
+
+impl From<u64> for ArrivalKind {
+    fn from(stored: u64) -> Self {
+        match stored {
+            0 => Self::Created,
+            version => Self::Linked { version },
+        }
+    }
+}
+
+impl From<ArrivalKind> for u64 {
+    fn from(kind: ArrivalKind) -> Self {
+        match kind {
+            ArrivalKind::Created => 0,
+            ArrivalKind::Linked { version } => version,
+        }
+    }
 }
 
 /// The history of a [`Catalog`](super::Catalog): old versions, deleted nodes, former names and

@@ -28,8 +28,8 @@ pub use commit::{Commit, Durability, Expect, MAX_OPS, NewNode, Op};
 pub(crate) use entry_ops::steps_to_ops;
 pub use entry_ops::{entries_to_ops, step_to_ops};
 pub use history::{
-    Arrival, Author, CatalogHistory, Deleted, FormerName, OldVersion, PastChange, PastChangeKind,
-    PastChangeVisitor, RemovedNamesPage,
+    Arrival, ArrivalKind, Author, CatalogHistory, Deleted, FormerName, OldVersion, PastChange,
+    PastChangeKind, PastChangeVisitor, RemovedNamesPage,
 };
 pub use hosted::{HostDevice, HostedContent, MAX_HOSTS};
 pub use larder_core::{

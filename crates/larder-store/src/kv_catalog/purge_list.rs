@@ -1,7 +1,7 @@
 //! Finds expired history for a purge to delete.
 
 use super::{keys, pairs_with_prefix};
-use crate::catalog::{Arrival, Deleted, FormerName, OldVersion, Op};
+use crate::catalog::{Arrival, ArrivalKind, Deleted, FormerName, OldVersion, Op};
 use crate::kv::Kv;
 use larder_core::{DAY_NS, Node, Result, Timestamp};
 use parking_lot::Mutex;
@@ -142,7 +142,7 @@ fn find_expired(
 /// Returns true if `arrival` records the creation of a node whose `btime` a client has set to
 /// `before` or later. Without the record, the node would look new.
 fn corrects_recent_btime(kv: &dyn Kv, arrival: &Arrival, before: Timestamp) -> bool {
-    if arrival.version != Arrival::CREATED {
+    if arrival.kind != ArrivalKind::Created {
         return false;
     }
     let Ok(Some(bytes)) = kv.get(&keys::node(arrival.node)) else {

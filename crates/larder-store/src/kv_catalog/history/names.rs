@@ -4,7 +4,7 @@
 //! never changed: a node that gets a name back starts a new period, so that it does not appear to
 //! have had the name all along.
 
-use crate::catalog::{Arrival, Deleted, FormerName};
+use crate::catalog::{Arrival, ArrivalKind, Deleted, FormerName};
 use crate::kv_catalog::keys;
 use crate::kv_catalog::txn::Txn;
 use larder_core::{
@@ -217,7 +217,9 @@ impl Txn<'_> {
                 Arrival {
                     node: node.id,
                     at: self.at,
-                    version: node.version,
+                    kind: ArrivalKind::Linked {
+                        version: node.version,
+                    },
                 },
             );
         }
@@ -255,7 +257,7 @@ impl Txn<'_> {
                 Arrival {
                     node: node.id,
                     at,
-                    version: Arrival::CREATED,
+                    kind: ArrivalKind::Created,
                 },
             );
         }

@@ -1,8 +1,8 @@
 //! Queries over the history: a folder's former entries, and the times of past changes.
 
 use crate::catalog::{
-    Arrival, Deleted, FormerName, OldVersion, PastChange, PastChangeKind, PastChangeVisitor,
-    RemovedNamesPage,
+    Arrival, ArrivalKind, Deleted, FormerName, OldVersion, PastChange, PastChangeKind,
+    PastChangeVisitor, RemovedNamesPage,
 };
 use crate::kv::Kv;
 use crate::kv_catalog::{for_each_pair, keys};
@@ -66,12 +66,12 @@ pub(in crate::kv_catalog) fn visit_past_changes(
     };
 
     // A node's `btime` is not always its creation time, because clients can overwrite it. Each
-    // overwrite saves the previous value as a `CREATED` arrival. If a node has several such
+    // overwrite saves the previous value as a `Created` arrival. If a node has several such
     // records, use the earliest time.
     let mut created_at: HashMap<NodeId, Timestamp> = HashMap::new();
     for_each_pair(kv, keys::ARRIVALS, |key, value| {
-        let Arrival { node, at, version } = keys::decode(value)?;
-        if version == Arrival::CREATED {
+        let Arrival { node, at, kind } = keys::decode(value)?;
+        if kind == ArrivalKind::Created {
             let earliest = created_at.entry(node).or_insert(at);
             *earliest = at.min(*earliest);
             return Ok(());
