@@ -59,9 +59,7 @@ mod xattrs;
 
 pub use mount::attach::{is_available, may_mount};
 pub use mount::bind::bind_mount;
-pub use mount::mount_stack::{
-    MAX_HIDDEN_ENTRIES, count_hidden_entries, is_abandoned, resolve_mount_point,
-};
+pub use mount::mount_stack::{MAX_HIDDEN_ENTRIES, count_hidden_entries, is_abandoned};
 pub use mount::mountinfo::{FS_TYPE, unescape_path};
 pub use mount::passed_mount::{MountRequest, PassedMount, credentials};
 pub use mount::supervisor::supervise;

@@ -18,7 +18,7 @@ use rustix::mount::OpenTreeFlags;
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStringExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 /// The time after which a mount point that does not respond counts as hung.
@@ -123,14 +123,6 @@ pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attache
         connection,
         underlying,
     })
-}
-
-/// Resolves the symlinks in the path of a future mount point.
-///
-/// # Errors
-/// `NotFound`, with a hint to create the folder; errors from open(2).
-pub fn resolve_mount_point(path: &Path) -> Result<PathBuf> {
-    Ok(MountPoint::for_mount(path)?.path().to_path_buf())
 }
 
 /// Determines the state of `mountpoint`, which must not contain symlinks.

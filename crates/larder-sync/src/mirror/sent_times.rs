@@ -120,7 +120,7 @@ fn name_change_time(
         let at = match step {
             // A rename of an unsent file is merged into its creation.
             OutboxStep::Create { at, node } if node.node.id == id && node.node.is_file() => {
-                if (node.node.parent, node.node.name.as_ref()) == (at.0, Some(&at.1)) {
+                if !step.is_renamed_creation() {
                     continue;
                 }
                 return Ok(arrival_time(id, at, store)?.map(NameTiming::At));

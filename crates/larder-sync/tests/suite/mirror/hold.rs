@@ -75,8 +75,8 @@ fn renaming_a_held_new_file_does_not_send_it() -> Result<()> {
     Ok(())
 }
 
-/// The folder reappears during reconciliation, which marks the file in it as stale (version 0). The
-/// mark outlasts the discarded link, and must not get in the way of later edits.
+/// The folder reappears during reconciliation, which marks the file in it as stale. The mark
+/// outlasts the discarded link, and must not get in the way of later edits.
 #[test]
 fn a_file_syncs_both_ways_after_its_link_in_a_moved_folder_is_discarded() -> Result<()> {
     for writer in 0..2 {
