@@ -176,14 +176,7 @@ impl CliContext {
         let path = target::normalize(&target::absolute(path)?)
             .display()
             .to_string();
-        let devices = match self.options.data {
-            Some(_) => vec![self.store()?.data],
-            None => target::login_devices()
-                .into_iter()
-                .map(|(data, _)| data)
-                .collect(),
-        };
-        for data in devices.into_iter().filter(|data| is_device(data)) {
+        for data in self.device_directories()? {
             let folders = self.folders_of(&self.store_in(Some(data.clone()))?)?;
             if folders
                 .iter()
@@ -193,6 +186,19 @@ impl CliContext {
             }
         }
         Ok(None)
+    }
+
+    /// Returns the data directory of the device in `--data`, or else of each login's device.
+    pub fn device_directories(&self) -> Result<Vec<PathBuf>> {
+        let mut devices = match self.options.data {
+            Some(_) => vec![self.store()?.data],
+            None => target::login_devices()
+                .into_iter()
+                .map(|(data, _)| data)
+                .collect(),
+        };
+        devices.retain(|data| is_device(data));
+        Ok(devices)
     }
 
     /// Describes the local folders of a device, without starting its process or opening its store.

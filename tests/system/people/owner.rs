@@ -2,6 +2,7 @@
 //! files from the owner's device.
 
 mod changes;
+mod conflicts;
 mod direct;
 mod mounted;
 

@@ -1,4 +1,4 @@
-//! `larder conflicts`: lists or resolves conflicts in mounts and synced folders.
+//! `larder conflicts`: lists or resolves conflicts in mounts, and in synced and published folders.
 //!
 //! A *pair* is a local folder together with the folder on a server that it is synced with.
 
@@ -7,12 +7,13 @@ use crate::output::Table;
 use crate::sync_state::synced_pairs;
 use crate::{escape, progress, target};
 use clap::{Args, ValueEnum};
-use larder_core::{ErrorKind, Result};
+use larder_core::{Error, ErrorKind, Result};
 use larder_daemon::config::StoreSettings;
-use larder_daemon::control::client::{decode, send_to_running};
+use larder_daemon::control::client::{decode, is_running, send_to_running};
 use larder_daemon::control::protocol::{ControlRequest, FoldersRequest};
 use larder_device::conflicts::{ListedConflict, in_folder, resolve_in_folder};
 use larder_device::folders::pair::SyncPair;
+use larder_device::folders::stored;
 use larder_device::known_projects::KnownProjects;
 use larder_device::origin_file::OriginFile;
 use larder_device_proto::SplitProject;
@@ -20,15 +21,16 @@ use larder_rest_proto::{ChangeAuthor, ConflictCause};
 use larder_sync::conflict::Keep;
 use larder_system::time::to_local;
 use serde_json::{Value, json};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// List or resolve conflicts between this device and the server
 #[derive(Args, Debug)]
 pub struct ConflictsArgs {
-    /// Folder in a mounted project or a synced folder; with --keep, either of the two conflicting
-    /// files [default: the current directory if it is in a mounted project, or else all mounts and
-    /// synced folders]
+    /// Folder in a mounted project, or a synced or published folder; with --keep, either of the two
+    /// conflicting files [default: the current directory if it is in a mounted project, or else all
+    /// mounts and folders]
     path: Option<PathBuf>,
     /// Resolve the conflict by keeping the file, its conflict copy, or both
     #[arg(
@@ -73,10 +75,22 @@ impl ConflictsArgs {
             Some((pair, path))
         });
 
+        let published = match &self.path {
+            Some(path) if synced.is_none() => PublishedFolder::containing(context, path)?,
+            _ => None,
+        };
+
         let Some(keep) = self.keep.map(Keep::from) else {
-            let conflicts = match synced {
-                Some((pair, path)) => json!(in_folder(pair, &path)),
-                None => self.list(context, &pairs)?,
+            let conflicts = match (synced, published) {
+                (Some((pair, path)), _) => json!(in_folder(pair, &path)),
+                (None, Some((folder, path))) => {
+                    let mut conflicts: Vec<ListedConflict> = decode(&folder.send(&path, None)?)?;
+                    for conflict in &mut conflicts {
+                        folder.localize(conflict);
+                    }
+                    json!(conflicts)
+                }
+                (None, None) => self.list(context, &pairs)?,
             };
             context.show(&conflicts, |conflicts: Vec<ListedConflict>| {
                 format_conflicts(&conflicts)
@@ -88,6 +102,10 @@ impl ConflictsArgs {
             let resolved = resolve_in_folder(pair, &path, keep)?;
             // If this fails, the next run still finds the decision.
             let _ = notify_device(context, &pair.local);
+            json!(resolved)
+        } else if let Some((folder, path)) = published {
+            let mut resolved: ListedConflict = decode(&folder.send(&path, Some(keep))?)?;
+            folder.localize(&mut resolved);
             json!(resolved)
         } else {
             let (store, path) = context.resolve_on_device(self.path.as_deref())?;
@@ -105,7 +123,7 @@ impl ConflictsArgs {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Returns the conflicts in mounts and, if no path was given, in all synced folders.
+    /// Returns the conflicts in mounts and, if no path was given, in all local folders.
     fn list(&self, context: &CliContext, pairs: &[SyncPair]) -> Result<Value> {
         let folders = context.resolve_all_on_device(self.path.as_deref());
         let has_mount = match folders.as_deref() {
@@ -117,23 +135,155 @@ impl ConflictsArgs {
             Ok(_) => true,
             Err(error) => error.kind() != ErrorKind::NotFound,
         };
+
+        let mut published = Vec::new();
+        if self.path.is_none() {
+            for folder in PublishedFolder::all(context)? {
+                if is_running(&folder.store)? {
+                    published.push(folder);
+                }
+            }
+        }
+
         let mut conflicts: Vec<Value> = Vec::new();
         // If nothing is mounted, this step fails with an error that says so. Skip it in that case
-        // if there are synced folders to list instead.
-        let lists_synced_folders = self.path.is_none() && !pairs.is_empty();
-        if has_mount || !lists_synced_folders {
+        // if there are local folders to list instead.
+        let lists_local_folders =
+            self.path.is_none() && !(pairs.is_empty() && published.is_empty());
+        if has_mount || !lists_local_folders {
             conflicts = conflicts_in_mounts(
                 folders?,
                 &target::mounted().unwrap_or_default(),
                 progress::send_request,
             )?;
         }
+        add_published_conflicts(&mut conflicts, &published, |folder| {
+            folder.send(Path::new("/"), None)
+        })?;
         if self.path.is_none() {
             let synced = pairs.iter().flat_map(|pair| in_folder(pair, &pair.local));
             conflicts.extend(synced.map(|conflict| json!(conflict)));
         }
         Ok(Value::Array(conflicts))
     }
+}
+
+/// A folder that this machine publishes. Its conflict copies exist only in the project, but the
+/// command shows and accepts their paths as if they were in the local folder.
+struct PublishedFolder {
+    /// The device and the project.
+    store: StoreSettings,
+    local: PathBuf,
+    /// The folder in the project, starting with a slash.
+    remote: PathBuf,
+}
+
+impl PublishedFolder {
+    fn all(context: &CliContext) -> Result<Vec<Self>> {
+        let mut published = Vec::new();
+        for data in context.device_directories()? {
+            for folder in stored(&data)? {
+                if folder.is_published() {
+                    let mut store = context.store_in(Some(data.clone()))?;
+                    store.project = Some(folder.project);
+                    published.push(Self {
+                        store,
+                        local: folder.local,
+                        remote: folder.remote.into(),
+                    });
+                }
+            }
+        }
+        Ok(published)
+    }
+
+    /// Returns the published folder that contains `path`, and the matching path in its project.
+    fn containing(context: &CliContext, path: &Path) -> Result<Option<(Self, PathBuf)>> {
+        // A mount may be inside a published folder.
+        let is_in_mount = context
+            .target(path)
+            .is_ok_and(|found| found.source.is_some());
+        if is_in_mount || target::drive_at(path)?.is_some() {
+            return Ok(None);
+        }
+
+        // A conflict copy does not exist locally, so only its folder can be canonicalized.
+        let path = target::normalize(&target::absolute(path)?);
+        let canonical = path.ancestors().find_map(|ancestor| {
+            let rest = path.strip_prefix(ancestor).ok()?;
+            Some(ancestor.canonicalize().ok()?.join(rest))
+        });
+        let path = canonical.unwrap_or(path);
+
+        let candidates = Self::all(context)?.into_iter().filter_map(|folder| {
+            let in_project = folder.remote.join(path.strip_prefix(&folder.local).ok()?);
+            Some((folder, in_project))
+        });
+        Ok(candidates.max_by_key(|(folder, _)| folder.local.components().count()))
+    }
+
+    /// Lists the conflicts below `path` in the project, or resolves the one at `path`.
+    fn send(&self, path: &Path, keep: Option<Keep>) -> Result<Value> {
+        if !is_running(&self.store)? {
+            let message = format!("{} is not being published", self.local.display());
+            return Err(Error::unavailable(message).with_hint("run `larder folders start`"));
+        }
+        let path = path.as_os_str().as_bytes().to_vec();
+        progress::send_request(&self.store, ControlRequest::Conflicts { path, keep })
+    }
+
+    /// Makes the paths of `conflict` relative to the local folder, if they are all inside it.
+    fn localize(&self, conflict: &mut ListedConflict) {
+        let relative = |path: &str| {
+            let rest = Path::new(path).strip_prefix(&self.remote).ok()?;
+            Some(format!("/{}", rest.display()))
+        };
+        let Some(path) = relative(&conflict.path) else {
+            return;
+        };
+        let copy = conflict.copy.as_deref().and_then(relative);
+        if copy.is_some() == conflict.copy.is_some() {
+            conflict.mount = Some(self.local.display().to_string());
+            conflict.path = path;
+            conflict.copy = copy;
+        }
+    }
+}
+
+/// Adds the conflicts in the projects of `published`, except for those that a mount has already
+/// added to `conflicts`. `list` returns the conflicts in a folder's project.
+fn add_published_conflicts(
+    conflicts: &mut Vec<Value>,
+    published: &[PublishedFolder],
+    list: impl Fn(&PublishedFolder) -> Result<Value>,
+) -> Result<()> {
+    let identity = |conflict: &Value| ["path", "copy", "at"].map(|key| conflict[key].clone());
+    let mut listed: Vec<_> = conflicts.iter().map(identity).collect();
+
+    for folder in published {
+        let response = match list(folder) {
+            // The folder has failed to start, so its mirror is closed.
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            response => response.map_err(|error| error.context(folder.local.display()))?,
+        };
+
+        for found in decode::<Vec<Value>>(&response)? {
+            if listed.contains(&identity(&found)) {
+                continue;
+            }
+            listed.push(identity(&found));
+
+            // The conflict may belong to another folder in the same project.
+            let mut conflict: ListedConflict = decode(&found)?;
+            for other in published {
+                if conflict.mount.is_none() && other.store.source() == folder.store.source() {
+                    other.localize(&mut conflict);
+                }
+            }
+            conflicts.push(json!(conflict));
+        }
+    }
+    Ok(())
 }
 
 /// Tells the process that syncs `folder`, if there is one, that a conflict has been resolved.
@@ -249,7 +399,6 @@ fn full_paths(conflict: &ListedConflict) -> [String; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_core::Error;
 
     #[test]
     fn empty_list_says_no_conflicts() {
@@ -310,6 +459,30 @@ mod tests {
         let error =
             conflicts_in_mounts(folders(), &mounts, send).expect_err("one mount does not respond");
         assert_eq!(error.to_string(), "/home/anna/B: the process was stopped");
+    }
+
+    #[test]
+    fn conflict_in_a_published_folder_is_listed_once() {
+        let published = ["a", "b"].map(|name| PublishedFolder {
+            store: CliContext::default()
+                .store_in(Some("/data".into()))
+                .expect("the settings are valid"),
+            local: Path::new("/disk").join(name),
+            remote: Path::new("/").join(name),
+        });
+        let conflict = json!({ "path": "/b/letter", "copy": "/b/letter (2)" });
+        let list = |_: &PublishedFolder| Ok(json!([conflict]));
+
+        let mut found = Vec::new();
+        add_published_conflicts(&mut found, &published, list).expect("the device responds");
+        assert_eq!(found.len(), 1);
+        assert_eq!(found[0]["mount"], "/disk/b");
+        assert_eq!(found[0]["copy"], "/letter (2)");
+
+        let in_mount = with_mount(conflict.clone(), Some(Path::new("/mount")));
+        let mut found = vec![in_mount.clone()];
+        add_published_conflicts(&mut found, &published, list).expect("the device responds");
+        assert_eq!(found, [in_mount]);
     }
 
     #[test]
