@@ -410,7 +410,10 @@ impl Round<'_> {
                         .with_treatment(path, Treatment::Revive)
                         .is_some() =>
                 {
-                    (path, deleted_node(path))
+                    // Either side may have removed the database. A local rename looks the same,
+                    // and leaves a second database that lacks the rows in the server's journal.
+                    let base = self.rows.get(path).and_then(|row| row.base.as_ref());
+                    (path, base.map(|base| NodeId(base.remote.id.number)))
                 }
                 SyncAction::Rename {
                     on: Side::Remote,

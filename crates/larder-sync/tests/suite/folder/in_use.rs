@@ -201,8 +201,16 @@ fn rows_in_a_log_keep_a_deleted_or_renamed_database() {
         for device in [&other, &one, &other] {
             device.sync();
         }
-        assert_eq!(database(&one, "db"), ["db", "rows"]);
-        assert_eq!(database(&other, "db"), ["db", "rows"]);
+        for device in [&one, &other] {
+            assert_eq!(database(device, "db"), ["db", "rows"]);
+            let conflicts = device.conflicts();
+            let paths: Vec<_> = conflicts.iter().map(|found| found.path.as_str()).collect();
+            assert_eq!(
+                paths,
+                ["db"],
+                "renamed: {is_renamed}, log first: {is_log_first}"
+            );
+        }
     }
 }
 
