@@ -55,6 +55,14 @@ const SCENARIOS: &[Scenario] = &[
     ("both-killed",   1, [&[Read], &[Insert], &[Insert, Kill], &[Insert, Kill]]),
 ];
 
+/// The first device inserts row 1 offline, and the second device's row 2 reaches the server first.
+#[rustfmt::skip]
+const POLICY_SCENARIOS: &[Scenario] = &[
+    ("offline",       0, [&[], &[Insert, Close], &[Insert, Close], &[]]),
+    ("first-killed",  1, [&[], &[Insert, Kill], &[Insert, Close], &[]]),
+    ("second-killed", 1, [&[], &[Insert, Close], &[Insert, Kill], &[]]),
+];
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Mount,
@@ -69,9 +77,8 @@ struct Device {
 }
 
 impl Device {
-    fn new(kind: Kind, server: SocketAddr) -> Self {
+    fn new(kind: Kind, server: SocketAddr, mut env: TestEnv) -> Self {
         let proxy = Proxy::start(server);
-        let mut env = TestEnv::new();
         let mut mount = None;
         let mut root = env.path("folder");
         if kind == Kind::Mount {
@@ -109,6 +116,17 @@ impl Device {
                 .is_ok_and(|status| status["changes"] == 0)
         };
         assert!(within(Duration::from_secs(60), is_sent), "{}", status());
+    }
+
+    /// Copies the device's files, because reading a database in place would change it.
+    fn snapshot(&self) -> PathBuf {
+        let snapshot = self.env.path("snapshot");
+        process::ok(
+            "cp",
+            &["-r", text(&self.root), text(&snapshot)],
+            TIMEOUT_SECS,
+        );
+        snapshot
     }
 
     /// Waits until the device has heard of everything that the server has.
@@ -213,18 +231,27 @@ fn query(file: &Path, sql: &str) -> String {
     process::ok("sqlite3", &[text(file), sql], TIMEOUT_SECS).stdout
 }
 
-fn check_table(kinds: [Kind; 2], modes: &[&'static str]) {
+/// Starts a server, or skips the test if this machine cannot run it.
+fn start_world() -> Option<World> {
     if let Some(reason) = missing_requirement(true, &["sqlite3"]) {
         skip(&reason);
-        return;
+        return None;
     }
-    let Some(world) = World::new() else { return };
-    let devices = kinds.map(|kind| Device::new(kind, world.server().address()));
-    let [first, second] = &devices;
+    World::new()
+}
+
+/// Plays each scenario in each journal mode, until both devices have the result.
+fn play_table(
+    world: &World,
+    devices: &[Device; 2],
+    modes: &[&'static str],
+    scenarios: &'static [Scenario],
+) -> Vec<Case> {
+    let [first, second] = devices;
 
     let mut cases = Vec::new();
     for mode in modes {
-        for scenario in SCENARIOS {
+        for scenario in scenarios {
             let name = format!("{mode}-{}.db", scenario.0);
             query(
                 &first.root.join(&name),
@@ -241,31 +268,32 @@ fn check_table(kinds: [Kind; 2], modes: &[&'static str]) {
     }
     first.send();
 
-    let mut play = |phase| cases.iter_mut().for_each(|case| case.play(phase, &devices));
+    let mut play = |phase| cases.iter_mut().for_each(|case| case.play(phase, devices));
     play(0);
     first.send();
-    second.receive(&world, "marker-1");
+    second.receive(world, "marker-1");
     first.proxy.redirect(None);
     play(1);
     play(2);
     second.send();
     first.proxy.redirect(Some(world.server().address()));
-    first.receive(&world, "marker-2");
+    first.receive(world, "marker-2");
     play(3);
     if first.mount.is_some() {
         push(&first.env);
     }
     first.send();
-    second.receive(&world, "marker-3");
+    second.receive(world, "marker-3");
+    cases
+}
+
+fn check_table(kinds: [Kind; 2], modes: &[&'static str]) {
+    let Some(world) = start_world() else { return };
+    let devices = kinds.map(|kind| Device::new(kind, world.server().address(), TestEnv::new()));
+    let cases = play_table(&world, &devices, modes, SCENARIOS);
 
     for device in &devices {
-        // Reading a database in place would change it.
-        let snapshot = device.env.path("snapshot");
-        process::ok(
-            "cp",
-            &["-r", text(&device.root), text(&snapshot)],
-            TIMEOUT_SECS,
-        );
+        let snapshot = device.snapshot();
         let conflicts = device
             .env
             .json(&["conflicts", text(&device.root)], TIMEOUT_SECS);
@@ -296,4 +324,40 @@ fn two_mounts_lose_no_row() {
 fn a_mount_and_a_synced_folder_lose_no_row() {
     check_table([Kind::Mount, Kind::Folder], &["wal"]);
     check_table([Kind::Folder, Kind::Mount], &["wal"]);
+}
+
+#[test]
+fn a_conflict_policy_never_mixes_two_versions() {
+    for (policy, winner) in [("keep-local", "1\n"), ("keep-server", "2\n")] {
+        let Some(world) = start_world() else { return };
+        let with_policy = TestEnv::new().with_args(&["--conflicts", policy]);
+        let devices = [with_policy, TestEnv::new()]
+            .map(|env| Device::new(Kind::Mount, world.server().address(), env));
+        let cases = play_table(&world, &devices, &["wal", "truncate"], POLICY_SCENARIOS);
+
+        for device in &devices {
+            let snapshot = device.snapshot();
+            let conflicts = device
+                .env
+                .json(&["conflicts", text(&device.root)], TIMEOUT_SECS)
+                .to_string();
+            for case in &cases {
+                let file = snapshot.join(&case.name);
+                let label = format!("{policy}: {}", case.name);
+                assert_eq!(query(&file, "pragma integrity_check"), "ok\n", "{label}");
+                let rows = query(&file, "select * from t");
+
+                // The history cannot keep a loser together with its log, so both versions stay.
+                let has_rows_in_log = case.mode == "wal" && case.scenario.1 > 0;
+                if has_rows_in_log {
+                    assert_eq!(rows, "2\n", "{label}");
+                    case.check(&snapshot, &conflicts);
+                } else {
+                    assert_eq!(rows, winner, "{label}");
+                    assert!(!conflicts.contains(&case.name), "{label}: {conflicts}");
+                }
+            }
+            device.env.assert_no_panic();
+        }
+    }
 }
