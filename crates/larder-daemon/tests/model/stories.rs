@@ -1002,3 +1002,16 @@ fn a_folder_that_is_restored_out_of_a_deleted_folder_has_its_link() {
         ]);
     }
 }
+
+#[test]
+fn an_undo_keeps_a_file_that_was_moved_by_copying_and_cannot_return() {
+    replay([
+        Operation::Sync(Client::Folder(Anna)),
+        move_to(Client::Folder(Anna), "home/a/b/z.txt", "home/a/b/x.txt"),
+        move_to(Client::Folder(Anna), "home/x.txt", "home/z.txt"),
+        move_to(Client::Phone(Anna), "home/x.txt", "home/a/b/x.txt"),
+        Operation::Sync(Client::Folder(Anna)),
+        move_to(Client::Phone(Ben), "home/z.txt", "home/a/b/z.txt"),
+        Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 1)),
+    ]);
+}

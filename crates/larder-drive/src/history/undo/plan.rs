@@ -14,7 +14,9 @@ use crate::history::filter::ChangeFilter;
 use crate::history::problems::{MAX_LISTED, Problems, purged_version_error};
 use crate::{Actor, History, is_in_tree};
 use larder_core::name::MAX_PATH_DEPTH;
-use larder_core::{DrivePath, Error, Location, Node, NodeId, Result, Timestamp, existing, stop};
+use larder_core::{
+    DrivePath, Error, Location, ManifestRoot, Node, NodeId, Result, Timestamp, existing, stop,
+};
 use larder_store::Op;
 use larder_store::catalog::Unlink;
 use std::cell::RefCell;
@@ -53,6 +55,8 @@ pub(super) struct Plan<'a> {
     /// folder that appeared before that time is not removed if it contains the node. For example,
     /// if Anna creates a folder and Ben then adds a file, undoing Anna's changes keeps the folder.
     protected: HashMap<NodeId, Timestamp>,
+    /// The contents of the files that stay deleted although their deletion is selected.
+    unrestored: HashSet<ManifestRoot>,
     problems: Problems,
     /// A cache of the folders that have been read. `None` for a folder that has left the history.
     folders: RefCell<HashMap<NodeId, Option<Folder>>>,
@@ -77,6 +81,7 @@ impl<'a> Plan<'a> {
             reversals,
             claims: HashMap::new(),
             protected: changed_by_others,
+            unrestored: HashSet::new(),
             problems: Problems::default(),
             folders: RefCell::default(),
         };
@@ -105,6 +110,9 @@ impl<'a> Plan<'a> {
         loop {
             // Start over after every change, until the plan is stable.
             if plan.break_cycles()? {
+                continue;
+            }
+            if plan.keep_moved_copies()? {
                 continue;
             }
             if plan.keep_needed_folders()? {
@@ -300,6 +308,29 @@ impl<'a> Plan<'a> {
         Ok(has_changed)
     }
 
+    /// Keeps the new files that have the content of a deleted file which cannot come back. Returns
+    /// true if there were any.
+    ///
+    /// Some clients move a file by copying and deleting it. Taking back only the copy would remove
+    /// the file altogether.
+    fn keep_moved_copies(&mut self) -> Result<bool> {
+        let mut has_changed = false;
+        let mut unrestored = std::mem::take(&mut self.unrestored);
+        for id in self.ids() {
+            if let Some(reversal) = self.reversals.get(&id)
+                && reversal.node.nlink > 0
+                && reversal.ends_deleted()
+                && let Some(content) = reversal.node.manifest_root()
+                && unrestored.remove(content)
+            {
+                let error = Error::conflict("it is a copy of a file that cannot be restored");
+                self.give_up(id, error)?;
+                has_changed = true;
+            }
+        }
+        Ok(has_changed)
+    }
+
     /// Keeps the folders whose creation the undo would take back, if they contain protected nodes.
     /// Returns true if there were any.
     fn keep_needed_folders(&mut self) -> Result<bool> {
@@ -460,6 +491,13 @@ impl<'a> Plan<'a> {
             if self.claims.get(location) == Some(&id) {
                 self.claims.remove(location);
             }
+        }
+        if reversal.node.nlink == 0
+            && !reversal.add.is_empty()
+            && let Some(content) = reversal.node.manifest_root()
+            && content.size_bytes > 0
+        {
+            self.unrestored.insert(content.clone());
         }
         self.protected.insert(id, ALWAYS_PROTECTED);
         Some(reversal)
