@@ -222,6 +222,16 @@ impl Links {
         }
     }
 
+    /// Returns the folders that any client has shown at `path`.
+    pub fn folders_seen_at<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a FolderId> {
+        self.seen
+            .iter()
+            .filter_map(move |(_, own, item)| match item {
+                Item::Folder(id) if own == path => Some(id),
+                _ => None,
+            })
+    }
+
     /// Returns true if `client` may still send a file into or below `folder`.
     pub fn has_unsent_file(&self, client: Client, folder: &FolderId) -> bool {
         self.unsent

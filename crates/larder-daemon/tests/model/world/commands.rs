@@ -297,7 +297,15 @@ impl World {
         }
 
         let has_moved = matches!(past.folders.get(path), Some(Some(id)) if before.has_folder(id));
-        if has_moved || past.folders.get(parent(path)) != before.folders.get(parent(path)) {
+        // Another folder may have had the path for a moment, in the middle of a sync.
+        let has_passed_through = self.links.folders_seen_at(path).any(|id| {
+            let is_there = |tree: &Tree| tree.folders.get(path) == Some(&Some(id.clone()));
+            before.has_folder(id) && !self.past.values().any(|(_, tree)| is_there(tree))
+        });
+        if has_moved
+            || has_passed_through
+            || past.folders.get(parent(path)) != before.folders.get(parent(path))
+        {
             excuse = Some(Excuse::Displaced);
         }
         let invariant = Invariant::RestoreReturnsThePast;

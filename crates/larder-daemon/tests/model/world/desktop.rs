@@ -111,6 +111,17 @@ impl World {
         Ok(true)
     }
 
+    /// Returns true if the server has had `content`, and then another version of that file.
+    fn has_newer_version(&self, content: Content) -> bool {
+        let document = self.links.document(content);
+        let trees = self.past.values().map(|(_, tree)| tree);
+        let mut later = trees.skip_while(|tree| tree.count(content) == 0);
+        later.any(|tree| {
+            let mut contents = tree.files.values();
+            tree.count(content) == 0 && contents.any(|own| self.links.document(*own) == document)
+        })
+    }
+
     fn put_back(&mut self, user: User, path: &str, before: &Tree) -> Checked<bool> {
         let client = Client::Laptop(user);
         let Some(entry) = self.laptops[&user].trashed()?.remove(path) else {
@@ -122,6 +133,11 @@ impl World {
             .and_then(|()| replica.put_back(&entry, path));
         if !self.check_change(client, &Attempt::at(path, &[]), outcome)? {
             return Ok(false);
+        }
+
+        // The file comes back with the edits that others have made since the laptop last saw it.
+        if files.iter().any(|(_, own)| self.has_newer_version(*own)) {
+            self.uncontested.remove(&client);
         }
 
         let after = &self.views[&client];
