@@ -1015,3 +1015,15 @@ fn an_undo_keeps_a_file_that_was_moved_by_copying_and_cannot_return() {
         Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 1)),
     ]);
 }
+
+#[test]
+fn an_undo_keeps_a_copy_that_someone_else_has_merged_with_its_original() {
+    let copy = Edit::Copy("home/a/x.txt".into(), "home/y.txt".into());
+    replay([
+        Operation::Sync(Client::Folder(Anna)),
+        move_to(Client::Folder(Anna), "home/a/x.txt", "home/y.txt"),
+        Operation::Edit(Client::Phone(Ben), copy),
+        Operation::Sync(Client::Folder(Anna)),
+        Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP + 1)),
+    ]);
+}

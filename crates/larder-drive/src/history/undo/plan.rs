@@ -14,11 +14,10 @@ use crate::history::filter::ChangeFilter;
 use crate::history::problems::{MAX_LISTED, Problems, purged_version_error};
 use crate::{Actor, History, is_in_tree};
 use larder_core::name::MAX_PATH_DEPTH;
-use larder_core::{
-    DrivePath, Error, Location, ManifestRoot, Node, NodeId, Result, Timestamp, existing, stop,
-};
+use larder_core::{DrivePath, Error, Location, Node, NodeId, Result, Timestamp, existing, stop};
 use larder_store::Op;
 use larder_store::catalog::Unlink;
+use larder_store::kv_catalog::saves;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -55,8 +54,8 @@ pub(super) struct Plan<'a> {
     /// folder that appeared before that time is not removed if it contains the node. For example,
     /// if Anna creates a folder and Ben then adds a file, undoing Anna's changes keeps the folder.
     protected: HashMap<NodeId, Timestamp>,
-    /// The contents of the files that stay deleted although their deletion is selected.
-    unrestored: HashSet<ManifestRoot>,
+    /// The deleted files for which the plan keeps a copy.
+    copied_originals: HashSet<NodeId>,
     problems: Problems,
     /// A cache of the folders that have been read. `None` for a folder that has left the history.
     folders: RefCell<HashMap<NodeId, Option<Folder>>>,
@@ -81,7 +80,7 @@ impl<'a> Plan<'a> {
             reversals,
             claims: HashMap::new(),
             protected: changed_by_others,
-            unrestored: HashSet::new(),
+            copied_originals: HashSet::new(),
             problems: Problems::default(),
             folders: RefCell::default(),
         };
@@ -112,7 +111,7 @@ impl<'a> Plan<'a> {
             if plan.break_cycles()? {
                 continue;
             }
-            if plan.keep_moved_copies()? {
+            if plan.keep_last_copies()? {
                 continue;
             }
             if plan.keep_needed_folders()? {
@@ -308,27 +307,48 @@ impl<'a> Plan<'a> {
         Ok(has_changed)
     }
 
-    /// Keeps the new files that have the content of a deleted file which cannot come back. Returns
-    /// true if there were any.
+    /// Keeps the new files that have the content of a file which stays deleted. Returns true if
+    /// there were any.
     ///
-    /// Some clients move a file by copying and deleting it. Taking back only the copy would remove
-    /// the file altogether.
-    fn keep_moved_copies(&mut self) -> Result<bool> {
-        let mut has_changed = false;
-        let mut unrestored = std::mem::take(&mut self.unrestored);
-        for id in self.ids() {
-            if let Some(reversal) = self.reversals.get(&id)
-                && reversal.node.nlink > 0
+    /// For example, Ben copies `a` to `b`, and Anna deletes `a` as a duplicate. Some clients also
+    /// move a file that way. Taking back only the copy would remove the file altogether.
+    fn keep_last_copies(&mut self) -> Result<bool> {
+        let mut removed = HashMap::new();
+        for (id, reversal) in &self.reversals {
+            if reversal.node.nlink > 0
                 && reversal.ends_deleted()
                 && let Some(content) = reversal.node.manifest_root()
-                && unrestored.remove(content)
+                && content.size_bytes > 0
             {
-                let error = Error::conflict("it is a copy of a file that cannot be restored");
-                self.give_up(id, error)?;
-                has_changed = true;
+                removed.insert(content, *id);
             }
         }
-        Ok(has_changed)
+        if removed.is_empty() {
+            return Ok(false);
+        }
+
+        let mut copies = Vec::new();
+        for id in self.protected.keys() {
+            stop::check()?;
+            if let Some(original) = self.history.find_node(*id)?
+                && original.nlink == 0
+                && !self.reversals.contains_key(id)
+                && let Some(content) = original.manifest_root()
+                && !self.copied_originals.contains(id)
+                && removed.contains_key(content)
+                && saves::of(self.history.catalog(), *id)?.is_empty()
+            {
+                copies.push((removed[content], *id));
+            }
+        }
+
+        copies.sort_unstable();
+        for (copy, original) in &copies {
+            self.copied_originals.insert(*original);
+            let error = Error::conflict("it is a copy of a file that stays deleted");
+            self.give_up(*copy, error)?;
+        }
+        Ok(!copies.is_empty())
     }
 
     /// Keeps the folders whose creation the undo would take back, if they contain protected nodes.
@@ -491,13 +511,6 @@ impl<'a> Plan<'a> {
             if self.claims.get(location) == Some(&id) {
                 self.claims.remove(location);
             }
-        }
-        if reversal.node.nlink == 0
-            && !reversal.add.is_empty()
-            && let Some(content) = reversal.node.manifest_root()
-            && content.size_bytes > 0
-        {
-            self.unrestored.insert(content.clone());
         }
         self.protected.insert(id, ALWAYS_PROTECTED);
         Some(reversal)
