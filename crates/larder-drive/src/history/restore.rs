@@ -468,9 +468,12 @@ impl History<'_> {
             return Ok(folder.id);
         }
 
+        // A folder that was moved before it was deleted with its new parent has to stay there.
+        let is_deleted_with_parent =
+            state.until.is_none() && !is_in_tree(self.catalog(), folder.id)?;
         let (time, origin) = match point {
             RestorePoint::At(time) if to.is_some() => (time, Origin::Copy),
-            RestorePoint::At(time) if !is_in_tree(self.catalog(), folder.id)? => {
+            RestorePoint::At(time) if is_deleted || is_deleted_with_parent => {
                 (time, Origin::Undeleted)
             }
             RestorePoint::At(time) => (time, Origin::Recreated),
