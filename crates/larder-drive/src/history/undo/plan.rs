@@ -320,7 +320,7 @@ impl<'a> Plan<'a> {
                 && let Some(content) = reversal.node.manifest_root()
                 && content.size_bytes > 0
             {
-                removed.insert(content, *id);
+                removed.insert(content, (*id, reversal.since));
             }
         }
         if removed.is_empty() {
@@ -328,17 +328,18 @@ impl<'a> Plan<'a> {
         }
 
         let mut copies = Vec::new();
-        for id in self.protected.keys() {
+        for (id, changed_at) in &self.protected {
             stop::check()?;
             if let Some(original) = self.history.find_node(*id)?
                 && original.nlink == 0
                 && !self.reversals.contains_key(id)
                 && let Some(content) = original.manifest_root()
                 && !self.copied_originals.contains(id)
-                && removed.contains_key(content)
+                && let Some((copy, copied_at)) = removed.get(content)
+                && copied_at <= changed_at
                 && saves::of(self.history.catalog(), *id)?.is_empty()
             {
-                copies.push((removed[content], *id));
+                copies.push((*copy, *id));
             }
         }
 
