@@ -4,26 +4,26 @@
 //! excludes `a/b`, and runs `rm -r a; mkdir a` offline, which [carries](super::folder_move) `b` into
 //! the new folder. If the phone has deleted `b` meanwhile, `b` stays deleted.
 //!
-//! The records are in [`RawTable::Rules`]. A key has the item's id, and a value its new location.
+//! The records are in [`RawTable::Rules`]. A key has the ids of the item and of its new folder,
+//! and the value is its name.
 
 use larder_core::{Location, NodeId, Result};
 use larder_store::catalog::{RawTable, records};
-use larder_store::kv_catalog::encode;
 use larder_store::{Catalog, Op};
 
 /// The start of each key. It sorts before the other keys in a device's table.
 const KEY_PREFIX: &[u8] = b"carried/";
 
-fn key(node: NodeId) -> Vec<u8> {
-    [KEY_PREFIX, &node.0.to_be_bytes()].concat()
+fn key(node: NodeId, folder: NodeId) -> Vec<u8> {
+    [KEY_PREFIX, &node.0.to_be_bytes(), &folder.0.to_be_bytes()].concat()
 }
 
-/// Returns the operation that records that `node` is carried to the location `to`.
-pub(super) fn record_op(node: NodeId, to: &Location) -> Op {
+/// Returns the operation that records that `node` is carried to a location.
+pub(super) fn record_op(node: NodeId, (folder, name): &Location) -> Op {
     Op::SetRecord {
         table: RawTable::Rules,
-        key: key(node),
-        value: Some(encode(to)),
+        key: key(node, *folder),
+        value: Some(name.as_bytes().to_vec()),
     }
 }
 
@@ -32,7 +32,9 @@ pub(super) fn record_op(node: NodeId, to: &Location) -> Op {
 /// # Errors
 /// Errors from the index.
 pub fn was_carried(catalog: &dyn Catalog, node: NodeId, to: &Location) -> Result<bool> {
-    Ok(catalog.record(RawTable::Rules, &key(node))? == Some(encode(to)))
+    let (folder, name) = to;
+    let record = catalog.record(RawTable::Rules, &key(node, *folder))?;
+    Ok(record.as_deref() == Some(name.as_bytes()))
 }
 
 /// Returns the operations that drop the records of the moves that have left the outbox.
@@ -40,7 +42,7 @@ pub(super) fn cleanup_ops(catalog: &dyn Catalog) -> Result<Vec<Op>> {
     let mut ops = Vec::new();
     for record in records(catalog, RawTable::Rules) {
         let (key, _) = record?;
-        let Some(Ok(id)) = key.strip_prefix(KEY_PREFIX).map(<[u8; 8]>::try_from) else {
+        let Some(&id) = key.strip_prefix(KEY_PREFIX).and_then(<[u8]>::first_chunk) else {
             continue;
         };
         if let Some(outbox) = catalog.outbox()
