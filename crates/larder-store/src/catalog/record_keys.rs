@@ -3,7 +3,8 @@
 //! documents the keys of other tables.
 
 /// The hidden extended attribute whose value changes whenever a deleted folder comes back without
-/// its contents, unless they have moved to another project.
+/// its contents, unless they have moved to another project. A device also sets the attribute while
+/// it empties a folder for removal. Restoring the folder removes the attribute.
 pub const REVIVED_XATTR: &[u8] = b"larder.revived";
 
 /// Keys in [`RawTable::Settings`](super::RawTable::Settings).

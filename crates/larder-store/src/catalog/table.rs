@@ -33,8 +33,8 @@ pub enum RawTable {
     Conflicts = 8,
     /// Selective sync rules: keyed by device id on a server, and under a single key on a device.
     Rules = 9,
-    /// The reasons for which nodes of a mirror lost their last name, by node id. Recorded only if
-    /// the reason matters later.
+    /// Facts that a mirror keeps about nodes, by node id, such as why a node lost its last name,
+    /// and whether a device hosts its content.
     Removals = 10,
     /// Unfinished restores of deleted folders, keyed by folder. The value is a time: the restore
     /// covers contents that were deleted since then.

@@ -9,6 +9,7 @@ pub(super) use names::RetireAs;
 
 use super::txn::Txn;
 use super::{documents, keys, saves};
+use crate::catalog::record_keys::REVIVED_XATTR;
 use crate::catalog::{CatalogChange, Deleted, RawTable};
 use larder_core::{Error, Location, Node, NodeId, Result, Timestamp};
 use revive_empty::split_key;
@@ -83,6 +84,10 @@ impl Txn<'_> {
         }
         self.check_move_depth(&node, None, parent, &name)?;
 
+        // A folder that is restored is the folder that it was before an `rm -r` marked it.
+        if node.is_folder() {
+            self.put_xattr(id, REVIVED_XATTR, None);
+        }
         saves::forget(self, &node)?;
         let was_deleted_here = self.retire_deletions(parent, &name, &node, RetireAs::FormerName)?;
         let was_linked_here = self.retire_removed_links(parent, &name, &node)?;

@@ -36,8 +36,9 @@ impl Txn<'_> {
             let now = self.at.0.to_be_bytes().to_vec();
             let is_split = self.read(&split_key(deleted.id))?.is_some();
             let marker = if is_split { None } else { Some(now.clone()) };
+            self.relink(id, to)?;
             self.put_xattr(id, REVIVED_XATTR, marker);
-            self.set_record(RawTable::Settings, &settings::revived_at(id), Some(now))?;
+            return self.set_record(RawTable::Settings, &settings::revived_at(id), Some(now));
         }
         self.relink(id, to)
     }

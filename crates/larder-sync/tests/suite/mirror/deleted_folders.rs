@@ -278,6 +278,31 @@ fn move_during_a_half_sent_rm_r_keeps_all_that_the_mover_saw() -> larder_core::R
 }
 
 #[test]
+fn rm_r_that_is_undone_gives_a_later_move_nothing_to_restore() -> larder_core::Result<()> {
+    let world = World::new();
+    let deleter = Device::new(&world.server);
+    tree(&deleter.mirror);
+    world.device.rename((ROOT, "Old"), (ROOT, "New"))?;
+    for op in world.rm_r() {
+        deleter.run(op)?;
+    }
+    deleter.settle();
+
+    let to = (ROOT, name("Old"));
+    world.server.run(Op::Undelete {
+        node: world.old,
+        to,
+    })?;
+    world.device.settle();
+    assert_eq!(
+        Vec::from_iter(tree(&world.server.catalog).into_keys()),
+        ["/New"]
+    );
+    assert!(world.device.mirror.conflicts()?.is_empty());
+    Ok(())
+}
+
+#[test]
 fn other_files_keep_the_time_of_their_deletion() {
     let world = World::new();
     world.edit(world.old, "photo");
