@@ -199,8 +199,8 @@ impl<'a> CopiedMoves<'a> {
         Self(moves)
     }
 
-    /// Returns true if the synced item at `path` has moved. A folder counts as moved if a file has
-    /// left it, and none of its files has stayed.
+    /// Returns true if the synced item at `path` may have moved. A folder counts as moved if a file
+    /// has the same place in a new folder now, and none of its files has stayed.
     fn has_left(
         &self,
         path: &TreePath,
@@ -216,7 +216,11 @@ impl<'a> CopiedMoves<'a> {
             let is_present = rows.get(file).is_none_or(|row| row.exists_on(Side::Local));
             match self.0.get(file) {
                 Some(to) if is_below(to, path) => return false,
-                Some(_) => has_file_left = true,
+                Some(to) => {
+                    let folder = to.strip_suffix(&file[path.len()..]);
+                    let row = folder.and_then(|folder| rows.get(folder));
+                    has_file_left |= row.is_some_and(|row| row.base.is_none());
+                }
                 None if is_present && !base.remote.content.is_folder() => return false,
                 None => {}
             }
@@ -244,8 +248,25 @@ pub(super) fn plan_renames(
     if actions.is_empty() {
         actions = backup_renames(rows);
     }
-    actions.retain(|action| !separates_journal(root, rows, action));
+    actions.retain(|action| !separates_journal(root, rows, action) && !is_guess(rows, action));
     actions
+}
+
+/// Returns true for the rename of a file that was parked only because of its content. The user may
+/// have made a private copy and edited the original, so neither file may get the share links.
+fn is_guess(rows: &Rows, action: &SyncAction) -> bool {
+    let SyncAction::Rename {
+        on: Side::Remote,
+        base_path,
+        ..
+    } = action
+    else {
+        return false;
+    };
+    let base = rows.get(base_path).and_then(|row| row.base.as_ref());
+    base.is_some_and(|base| {
+        !is_known_id(base.local.id) && without_label(base_path, &base.remote).is_some()
+    })
 }
 
 /// Returns the renames of files that made way for another synced file, as in `mv b b~; mv a b`. The

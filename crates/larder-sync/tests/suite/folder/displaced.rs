@@ -126,8 +126,9 @@ fn copy_of_the_whole_folder_keeps_its_nodes() {
 
 #[test]
 fn copy_of_the_whole_folder_gives_no_node_to_an_unrelated_item() {
-    let (server, [mut one, _]) = devices(["scan", "notes", "out/a"]);
-    let [scan, notes, out] = ["scan", "notes", "out"].map(|path| node(&server, path).id);
+    let (server, [mut one, _]) = devices(["scan", "notes", "out/a", "in/b", "old/c"]);
+    let [scan, notes, out, inbox] =
+        ["scan", "notes", "out", "in"].map(|path| node(&server, path).id);
     let marker = one.read(".larder-sync");
     let new_disk = tempfile::tempdir().expect("the temporary folder is created");
     let _old_disk = std::mem::replace(&mut one.local, new_disk);
@@ -137,9 +138,14 @@ fn copy_of_the_whole_folder_gives_no_node_to_an_unrelated_item() {
     one.write("notes", "edited");
     one.write("sent/a", "out/a");
     one.write("out/b", "private too");
+    one.write("old/b", "in/b");
+    one.write("old/c", "old/c");
+    fs::create_dir(one.path("in")).expect("the folder is created");
 
     one.sync_as_previewed();
-    assert_eq!(node(&server, "contract").id, scan);
+    assert_ne!(node(&server, "contract").id, scan);
+    assert_ne!(node(&server, "scan").id, scan);
+    assert_eq!(node(&server, "in").id, inbox);
     assert_eq!(node(&server, "notes").id, notes);
     assert_ne!(node(&server, "out").id, out);
 }
