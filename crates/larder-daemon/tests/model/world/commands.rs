@@ -288,7 +288,8 @@ impl World {
         // A folder also brings back what was deleted from it in the minute before its own deletion.
         let recent = self
             .past
-            .values()
+            .range(..=step)
+            .map(|(_, state)| state)
             .filter(|(time, _)| time.0 >= self.past[&step].0.0 - MINUTE_NS);
         let files: BTreeSet<_> = recent.flat_map(|(_, tree)| tree.files_in(path)).collect();
         let bytes = files.iter().map(|(_, own)| own.size_bytes()).sum();
