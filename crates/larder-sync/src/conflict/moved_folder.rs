@@ -59,8 +59,12 @@ impl Mirror {
                         return Ok(true);
                     }
                 }
-                // The next step marks the folder, which fails if an ancestor was deleted.
-                let has_failed = [index, index + 1].contains(&failed.index);
+                // The step that marks the folder fails if an ancestor was deleted.
+                let failed_node = rejected
+                    .steps
+                    .get(failed.index)
+                    .and_then(OutboxStep::subject);
+                let has_failed = index == failed.index || failed_node == Some(folder);
                 if !is_in_place || has_failed {
                     removals.stop_expecting(folder);
                     is_resolved = true;

@@ -6,14 +6,17 @@
 //! For example, the laptop deletes `a` offline while the phone moves `a/b` to `c`. The server
 //! rejects the first deletion in `b`, and the laptop cancels all deletions in that folder.
 //!
-//! The same deletion marks the folder. If an offline device has moved the folder, and that move
-//! arrives in the middle of the `rm -r`, the mark tells the mover to restore the files that it saw.
+//! The first deletion also marks the folder. If an offline device has moved the folder, and that
+//! move arrives in the middle of the `rm -r`, the mark tells the mover to restore the files it saw.
 
 use super::{MirrorStore, mark_revived_step};
 use larder_core::{
     Location, MAX_STEPS, NodeId, OutboxEntry, OutboxStep, QueuedEntry, Removal, Result, Timestamp,
 };
 use std::collections::{HashMap, HashSet};
+
+/// Maximum number of repeated expectations in a request, which bounds its size in deep trees.
+const MAX_REPEATED: usize = 2048;
 
 /// An index of the folders that the outbox removes, for which each entry is read only once.
 #[derive(Default)]
@@ -25,7 +28,10 @@ pub(crate) struct QueuedRemovals {
 }
 
 impl QueuedRemovals {
-    /// Lets the first deletion below each removed folder expect and mark that folder.
+    /// Lets each deletion expect the removed folders above it, and the first one mark them.
+    ///
+    /// One expectation for each folder would not do. After a lost response, the server skips the
+    /// entries that it has already applied, together with their expectations.
     pub(crate) fn add_expectations(
         &mut self,
         store: &MirrorStore,
@@ -33,6 +39,7 @@ impl QueuedRemovals {
         now: Timestamp,
     ) -> Result<()> {
         let mut seen = HashSet::new();
+        let mut repeated_count = 0;
         for entry in request {
             let Some(OutboxStep::Unlink { at, .. }) = entry.steps.first() else {
                 continue;
@@ -42,15 +49,23 @@ impl QueuedRemovals {
             }
 
             let mut folder = at.0;
-            while !seen.contains(&folder) && entry.steps.len() + 2 <= MAX_STEPS {
-                seen.insert(folder);
+            while entry.steps.len() + 2 <= MAX_STEPS {
+                let is_first = seen.insert(folder);
+                if !is_first && repeated_count == MAX_REPEATED {
+                    break;
+                }
                 let Some(at) = self.removed_name(store, folder)? else {
                     break;
                 };
-                let file = Some((folder, None));
-                let mark = mark_revived_step(folder, now);
-                folder = at.0;
-                entry.steps.extend([OutboxStep::Expect { at, file }, mark]);
+
+                let (parent, file) = (at.0, Some((folder, None)));
+                entry.steps.push(OutboxStep::Expect { at, file });
+                if is_first {
+                    entry.steps.push(mark_revived_step(folder, now));
+                } else {
+                    repeated_count += 1;
+                }
+                folder = parent;
             }
         }
         Ok(())

@@ -255,6 +255,26 @@ fn half_sent_rm_r_brings_back_nothing_that_the_mover_could_not_see() -> larder_c
 }
 
 #[test]
+fn rm_r_spares_a_folder_that_was_moved_after_a_lost_response() -> larder_core::Result<()> {
+    let world = World::new();
+    for op in world.rm_r() {
+        world.device.run(op)?;
+    }
+    world.server.loses_response.store(true, Ordering::Relaxed);
+    let first = world.device.mirror.claim_from(0, 1)?;
+    assert!(world.device.mirror.push(&first).is_err());
+    world.server.loses_response.store(false, Ordering::Relaxed);
+
+    world.server.run(Op::Rename {
+        from: (world.old, name("Taxes")),
+        to: (ROOT, name("Taxes")),
+        replace: Replace::Nothing,
+    })?;
+    world.expect(&["/Taxes", "/Taxes/2"], None);
+    Ok(())
+}
+
+#[test]
 fn move_during_a_half_sent_rm_r_keeps_all_that_the_mover_saw() -> larder_core::Result<()> {
     for follows in [false, true] {
         let world = World::new();
