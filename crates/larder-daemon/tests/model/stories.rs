@@ -1027,3 +1027,16 @@ fn an_undo_keeps_a_copy_that_someone_else_has_merged_with_its_original() {
         Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP + 1)),
     ]);
 }
+
+#[test]
+fn recreating_a_folder_twice_revives_no_excluded_file() {
+    replay([
+        sync(Anna),
+        Operation::Laptop(Anna, LaptopEvent::Hide("home/a/b".into())),
+        delete(Client::Laptop(Anna), "home/a"),
+        write(Anna, "home/a/x.txt"),
+        delete(Client::Laptop(Anna), "home/a"),
+        write(Anna, "home/a/y.txt"),
+        delete(Client::Phone(Ben), "home/a/b"),
+    ]);
+}

@@ -359,3 +359,26 @@ fn a_folder_is_restored_after_its_files_were_overwritten_and_renamed() {
     );
     assert_eq!(restored.problems.listed[0].path, path("/d/taken"));
 }
+
+#[test]
+fn a_folder_leaves_a_deleted_parent_only_if_it_had_not_moved() {
+    for has_moved in [false, true] {
+        let f = Fixture::new();
+        f.mkdir("/a");
+        f.mkdir("/c");
+        let folder = f.mkdir("/a/b");
+        f.put("/a/b/file", "old");
+        let time = f.drive.now();
+        if has_moved {
+            f.mv("/a/b", "/c/b");
+        }
+        f.advance_secs(1);
+        f.unlink("/a", Unlink::Tree);
+        f.unlink("/c", Unlink::Tree);
+        f.mkdir("/a");
+
+        assert_eq!(f.as_of("/a/b", time), None);
+        assert_eq!(f.tree()["/a/b/file"].as_deref(), Some("old"));
+        assert_eq!(f.id("/a/b") == folder, !has_moved);
+    }
+}

@@ -394,3 +394,21 @@ fn a_file_that_is_restored_from_a_deleted_folder_to_its_earlier_path_has_its_lin
     assert_eq!(documents::current_node(catalog, document)?, f.id("/a"));
     Ok(())
 }
+
+#[test]
+fn a_copy_stays_if_its_original_was_deleted_afterward() {
+    let mut f = Fixture::new();
+    f.put("/duplicate", "photo");
+    f.put("/unwanted", "junk");
+    f.as_user("ben", "laptop");
+    f.put("/copy", "photo");
+    f.as_user("ann", "laptop");
+    f.rm("/duplicate");
+    f.rm("/unwanted");
+    f.as_user("ben", "laptop");
+    f.put("/uploaded again", "junk");
+
+    let report = f.undo(&by_ben());
+    assert_eq!(f.listing(), "/copy=photo");
+    assert_eq!(problem_paths(&report), ["/copy"]);
+}
