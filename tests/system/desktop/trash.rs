@@ -32,7 +32,8 @@ fn assert_nothing_was_downloaded(desktop: &Desktop) {
 /// Presses Delete on the folder.
 fn delete(desktop: &Desktop) {
     desktop.click("zebra");
-    desktop.repeat_input("key Delete", || is_deleted(desktop));
+    // A view that is still loading ignores the click, or drops the selection afterward.
+    desktop.repeat_input("key ctrl+a Delete", || is_deleted(desktop));
     assert_eq!(desktop.sh(LIST_TRASH), "zebra");
 }
 

@@ -161,7 +161,9 @@ fn a_conflict_is_a_problem_until_the_web_app_or_a_command_resolves_it() {
         let summary = "folder/a has an unresolved conflict between admin";
         assert!(output.stdout.contains(summary), "{output}");
     }
-    assert_eq!(device.larder(&["status", "--line"]).stdout, "conflict\n");
+    // The conflict is listed before the run that made it has ended.
+    let line = || device.larder(&["status", "--line"]).stdout;
+    assert!(eventually(|| line() == "conflict\n"), "{}", line());
 
     let reported = || {
         let listed = server.client().ok("GET", "/api/devices", &[], b"");

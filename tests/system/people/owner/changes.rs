@@ -175,6 +175,7 @@ fn unresponsive_owner_delays_only_changes_to_its_own_files() {
     notes
         .iter()
         .for_each(|note| fs::write(folder.join(note), note).expect("the file is written"));
+    fs::write(folder.join("probe"), "probe").expect("the file is written");
     let publisher = publish(&owner, &folder);
     let shared = home.project_root().join("shared");
     assert!(
@@ -182,6 +183,8 @@ fn unresponsive_owner_delays_only_changes_to_its_own_files() {
         "{}",
         home.log()
     );
+    // The names can arrive before the owner serves their content. A write would then fail at once.
+    assert!(eventually(|| fs::read(shared.join("probe")).is_ok()));
     freeze(publisher.id());
     // To append to a file, the server needs its last chunk, which only the owner has.
     let append = |note: &String| -> std::io::Result<()> {
