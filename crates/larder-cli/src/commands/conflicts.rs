@@ -81,6 +81,7 @@ impl ConflictsArgs {
         };
 
         let Some(keep) = self.keep.map(Keep::from) else {
+            let mut skipped = Vec::new();
             let conflicts = match (synced, published) {
                 (Some((pair, path)), _) => json!(in_folder(pair, &path)),
                 (None, Some((folder, path))) => {
@@ -90,11 +91,18 @@ impl ConflictsArgs {
                     }
                     json!(conflicts)
                 }
-                (None, None) => self.list(context, &pairs)?,
+                (None, None) => self.list(context, &pairs, &mut skipped)?,
             };
+
             context.show(&conflicts, |conflicts: Vec<ListedConflict>| {
+                if conflicts.is_empty() && !skipped.is_empty() {
+                    return String::new();
+                }
                 format_conflicts(&conflicts)
             })?;
+            if !skipped.is_empty() {
+                return Err(not_published_error(&skipped));
+            }
             return Ok(ExitCode::SUCCESS);
         };
 
@@ -123,8 +131,14 @@ impl ConflictsArgs {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Returns the conflicts in mounts and, if no path was given, in all local folders.
-    fn list(&self, context: &CliContext, pairs: &[SyncPair]) -> Result<Value> {
+    /// Returns the conflicts in mounts and, if no path was given, in all local folders. Adds the
+    /// published folders that are not running to `skipped`.
+    fn list(
+        &self,
+        context: &CliContext,
+        pairs: &[SyncPair],
+        skipped: &mut Vec<PathBuf>,
+    ) -> Result<Value> {
         let folders = context.resolve_all_on_device(self.path.as_deref());
         let has_mount = match folders.as_deref() {
             // A single drive may be the local drive, or a device that only syncs folders.
@@ -141,6 +155,8 @@ impl ConflictsArgs {
             for folder in PublishedFolder::all(context)? {
                 if is_running(&folder.store)? {
                     published.push(folder);
+                } else {
+                    skipped.push(folder.local);
                 }
             }
         }
@@ -148,8 +164,8 @@ impl ConflictsArgs {
         let mut conflicts: Vec<Value> = Vec::new();
         // If nothing is mounted, this step fails with an error that says so. Skip it in that case
         // if there are local folders to list instead.
-        let lists_local_folders =
-            self.path.is_none() && !(pairs.is_empty() && published.is_empty());
+        let lists_local_folders = self.path.is_none()
+            && !(pairs.is_empty() && published.is_empty() && skipped.is_empty());
         if has_mount || !lists_local_folders {
             conflicts = conflicts_in_mounts(
                 folders?,
@@ -157,9 +173,8 @@ impl ConflictsArgs {
                 progress::send_request,
             )?;
         }
-        add_published_conflicts(&mut conflicts, &published, |folder| {
-            folder.send(Path::new("/"), None)
-        })?;
+        let list = |folder: &PublishedFolder| folder.send(Path::new("/"), None);
+        skipped.extend(add_published_conflicts(&mut conflicts, &published, list)?);
         if self.path.is_none() {
             let synced = pairs.iter().flat_map(|pair| in_folder(pair, &pair.local));
             conflicts.extend(synced.map(|conflict| json!(conflict)));
@@ -225,8 +240,7 @@ impl PublishedFolder {
     /// Lists the conflicts below `path` in the project, or resolves the one at `path`.
     fn send(&self, path: &Path, keep: Option<Keep>) -> Result<Value> {
         if !is_running(&self.store)? {
-            let message = format!("{} is not being published", self.local.display());
-            return Err(Error::unavailable(message).with_hint("run `larder folders start`"));
+            return Err(not_published_error(std::slice::from_ref(&self.local)));
         }
         let path = path.as_os_str().as_bytes().to_vec();
         progress::send_request(&self.store, ControlRequest::Conflicts { path, keep })
@@ -250,20 +264,34 @@ impl PublishedFolder {
     }
 }
 
+fn not_published_error(folders: &[PathBuf]) -> Error {
+    let paths: Vec<_> = folders.iter().map(|path| path.to_string_lossy()).collect();
+    let message = format!(
+        "cannot check {} for conflicts while publishing is stopped",
+        paths.join(", ")
+    );
+    Error::unavailable(message).with_hint("run `larder folders start`, and check `larder folders`")
+}
+
 /// Adds the conflicts in the projects of `published`, except for those that a mount has already
-/// added to `conflicts`. `list` returns the conflicts in a folder's project.
+/// added to `conflicts`. `list` returns the conflicts in a folder's project. Returns the folders
+/// that could not be checked.
 fn add_published_conflicts(
     conflicts: &mut Vec<Value>,
     published: &[PublishedFolder],
     list: impl Fn(&PublishedFolder) -> Result<Value>,
-) -> Result<()> {
+) -> Result<Vec<PathBuf>> {
     let identity = |conflict: &Value| ["path", "copy", "at"].map(|key| conflict[key].clone());
     let mut listed: Vec<_> = conflicts.iter().map(identity).collect();
+    let mut skipped = Vec::new();
 
     for folder in published {
         let response = match list(folder) {
             // The folder has failed to start, so its mirror is closed.
-            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                skipped.push(folder.local.clone());
+                continue;
+            }
             response => response.map_err(|error| error.context(folder.local.display()))?,
         };
 
@@ -283,7 +311,7 @@ fn add_published_conflicts(
             conflicts.push(json!(conflict));
         }
     }
-    Ok(())
+    Ok(skipped)
 }
 
 /// Tells the process that syncs `folder`, if there is one, that a conflict has been resolved.
@@ -502,7 +530,7 @@ mod tests {
                 path: None,
                 keep: None,
             }
-            .list(&context, &pairs)
+            .list(&context, &pairs, &mut Vec::new())
         };
         assert_eq!(list().expect("there is no mount"), json!([]));
         std::fs::write(data.path().join("origin.json"), "{").expect("the file is written");

@@ -14,7 +14,7 @@ fn owner_without_a_mount_lists_and_resolves_a_conflict() {
     let owner = &sharing.owner;
     let folder = sharing.folder.canonicalize().expect("the folder exists");
     fs::write(folder.join("note"), "old").expect("the file is written");
-    let _publisher = sharing.publish();
+    let publisher = sharing.publish();
     let status = || owner.json(&["status"], 60);
     assert!(eventually(|| {
         let status = status();
@@ -53,4 +53,13 @@ fn owner_without_a_mount_lists_and_resolves_a_conflict() {
     owner.run(&["conflicts", &copy, "--keep", "copy"], 60).ok();
     assert!(eventually(|| sharing.read(NOTE) == b"by the owner"));
     assert_eq!(list(), json!([]));
+
+    drop(publisher);
+    let output = owner.run(&["conflicts"], 60);
+    assert_eq!(
+        (output.code(), output.stdout.as_str()),
+        (75, ""),
+        "{output}"
+    );
+    assert!(output.stderr.contains(text(&folder)), "{output}");
 }
