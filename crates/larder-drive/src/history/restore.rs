@@ -74,7 +74,8 @@ impl History<'_> {
     /// # Errors
     /// `NotFound` if the state or the destination folder does not exist; `Exists` if the path is
     /// taken, or if a folder has been moved elsewhere and no time is given; `Invalid` if the
-    /// content was only on a device, or has moved to another project and `to` is `None`; `Locked`.
+    /// content was only on a device, or has moved to another project and `to` is `None`, or if a
+    /// journal is older than its database; `Locked`.
     pub fn restore(
         &self,
         actor: &Actor,
@@ -166,6 +167,41 @@ impl History<'_> {
             return Err(Error::invalid(message));
         }
         Ok(())
+    }
+
+    /// Checks that `file`, which was deleted or replaced at `ended_at`, would not damage a database
+    /// if it got the name `at`.
+    ///
+    /// # Errors
+    /// `Invalid` if the file is a journal, and its database has been written since.
+    pub(crate) fn check_journal_is_current(
+        &self,
+        file: &Node,
+        at: &Location,
+        ended_at: Timestamp,
+    ) -> Result<()> {
+        let Some((folder, name)) = database::location_of_journal(at) else {
+            return Ok(());
+        };
+        let Some(database) = existing(self.catalog().lookup(folder, &name))? else {
+            return Ok(());
+        };
+        if !file.is_file() || file.size_bytes() == 0 || database.mtime <= ended_at {
+            return Ok(());
+        }
+
+        let is_journal = match database::first_chunk(file, |id| self.commits.stored_chunk(id)) {
+            Some(start) => database::is_live_journal(&start),
+            // A device may never have downloaded the file.
+            None => database::has_usual_extension(&name),
+        };
+        if !is_journal {
+            return Ok(());
+        }
+        let message = format!("this journal would damage {name}, which has changed since");
+        Err(Error::invalid(message).with_hint(format!(
+            "restore the earlier version of {name} first, or choose another path"
+        )))
     }
 
     /// Returns the state of `path` that [`History::restore`] would restore.
@@ -367,6 +403,9 @@ impl History<'_> {
         }
 
         self.check_content_is_available(&state.node)?;
+        if let Some(until) = state.until {
+            self.check_journal_is_current(&state.node, &target, until)?;
+        }
         if let Some([_, journals @ ..]) = database::locations(&target) {
             for journal in journals {
                 tree.remove_journal(journal)?;
@@ -415,6 +454,9 @@ impl History<'_> {
         }
 
         self.check_content_is_available(&state.node)?;
+        if let Some(until) = state.until {
+            self.check_journal_is_current(&state.node, &target, until)?;
+        }
         if !is_copy && current.nlink == 0 {
             tree.undelete(&state.node, target)?;
             return Ok(current.id);

@@ -177,7 +177,8 @@ impl Mount {
     /// added to `changes`, even if a later one fails.
     ///
     /// # Errors
-    /// `NotFound` if the item has left the trash; `Exists`; `Locked`; `ReadOnly`; `QuotaExceeded`.
+    /// `NotFound` if the item has left the trash; `Invalid` for a journal whose database has changed
+    /// since; `Exists`; `Locked`; `ReadOnly`; `QuotaExceeded`.
     pub fn restore_trashed(
         &self,
         actor: &Actor,
@@ -190,6 +191,8 @@ impl Mount {
         let _pin = self.drive.commits().pin_snapshot();
         let trash = Trash::of(&self.drive);
         trash.check_present(item)?;
+        let history = self.drive.history();
+        history.check_journal_is_current(&item.node, &to, item.id.trashed_at)?;
 
         let (parent, name) = &to;
         if may_replace && let Some(target) = existing(self.lookup(*parent, name))? {

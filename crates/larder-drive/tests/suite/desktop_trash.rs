@@ -88,6 +88,28 @@ fn an_open_file_is_trashed_with_what_was_written() -> Result<()> {
 }
 
 #[test]
+fn a_trashed_log_never_returns_to_a_newer_database() -> Result<()> {
+    let f = fixture("", &[]);
+    let mount = f.unfiltered.mount();
+    let write = |path, content: &[u8]| {
+        let (_, handle) = mount.create(&f.actor, location(&f, path), 0o644, WRITE)?;
+        mount.write(handle, 0, content)?;
+        mount.release(handle)
+    };
+    write("db", b"old")?;
+    write("db-wal", b"\x37\x7f\x06rows")?;
+    let (database, log) = (trash(&f, "db")?, trash(&f, "db-wal")?);
+
+    f.unfiltered.clock().advance(HOUR_NS);
+    write("db", b"new")?;
+    assert_rejected(ErrorKind::Invalid, restore(&f, &log));
+
+    trash(&f, "db")?;
+    restore(&f, &database)?;
+    restore(&f, &log)
+}
+
+#[test]
 fn a_folder_with_a_locked_file_stays_whole() -> Result<()> {
     let f = fixture("", &["docs/", "docs/a", "docs/locked", "docs/z"]);
     let before = f.paths(&f.unfiltered);

@@ -389,6 +389,24 @@ fn a_restored_database_does_not_keep_a_newer_log() {
 }
 
 #[test]
+fn a_log_is_restored_only_next_to_its_own_version_of_the_database() {
+    for ending in ["rm /a-wal", "put /a-wal \x37\x7f\x06later"] {
+        let mut f = Fixture::new();
+        f.run_script("put /a 1; put /a-wal \x37\x7f\x06rows");
+        let before = RestorePoint::At(f.drive.now());
+        f.run_script(&format!("{ending}; put /a 2"));
+
+        let restored = f.restore("/a-wal", before, None);
+        assert_eq!(restored.map_err(|e| e.kind()), Err(ErrorKind::Invalid));
+
+        for path in ["/a", "/a-wal"] {
+            f.restore(path, before, None).expect(path);
+        }
+        assert_eq!(f.tree()["/a-wal"].as_deref(), Some("\x37\x7f\x06rows"));
+    }
+}
+
+#[test]
 fn a_restored_folder_omits_a_log_that_its_database_has_absorbed() {
     for (script, is_restored) in [
         ("put /d/a 2; rm /d/a-wal; rm /d/a", false),
