@@ -1040,3 +1040,15 @@ fn recreating_a_folder_twice_revives_no_excluded_file() {
         delete(Client::Phone(Ben), "home/a/b"),
     ]);
 }
+
+#[test]
+fn setting_the_clock_back_does_not_turn_a_deletion_into_a_save() {
+    replay([
+        sync(Anna),
+        Operation::Server(Command::Share("home/a/y.txt".into())),
+        delete(Client::Laptop(Anna), "home/a/y.txt"),
+        Operation::Wait,
+        Operation::SetClock(Anna, -3),
+        rename(Anna, "home/x.txt", "home/a/y.txt"),
+    ]);
+}

@@ -176,7 +176,7 @@ impl<'a> Saves<'a> {
     ) -> Result<Option<Successor>> {
         // An editor may move the old file aside, write the new file, and then delete the old file.
         if let Some(previous) = self.previous_name(deletion)?
-            && (has_temporary_name || saves::is_near(previous.moved_at, deletion.at))
+            && (has_temporary_name || saves::is_soon_after(previous.moved_at, deletion.at))
             && let Some(successor) = self.history.successor(&previous)?
             && (has_temporary_name || successor.until.is_none_or(|until| until > deletion.at))
         {
@@ -282,7 +282,7 @@ impl History<'_> {
 
         let author = self.author_at(lost.moved_at)?;
         for at in times {
-            if saves::is_near(lost.moved_at, at) && self.author_at(at)? == author {
+            if saves::is_soon_after(lost.moved_at, at) && self.author_at(at)? == author {
                 return Ok(true);
             }
         }

@@ -21,6 +21,9 @@ use std::collections::{HashMap, HashSet};
 
 /// The longest time between the steps of one save.
 const SAVE_WINDOW_NS: i64 = 60 * SECOND_NS;
+/// How far the time of a step may lie before the previous step, because commits can overtake each
+/// other. Beyond that, a clock was set back, so any length of time may have passed.
+const REORDERING_NS: i64 = 5 * SECOND_NS;
 /// The maximum number of names of one file that are followed or remembered.
 const MAX_NAMES: usize = 8;
 /// The maximum number of changes that a rename or an exchange reports after its first one.
@@ -53,7 +56,7 @@ struct Action {
 
 impl Action {
     fn continues(&self, earlier: &Self) -> bool {
-        self.author == earlier.author && is_near(self.at, earlier.at)
+        self.author == earlier.author && is_soon_after(earlier.at, self.at)
     }
 }
 
@@ -91,9 +94,9 @@ pub fn were_recorded_at(catalog: &dyn Catalog, time: Timestamp) -> Result<bool> 
     Ok(begin.is_some_and(|begin| begin <= time))
 }
 
-/// Returns true if two changes are close enough in time to be steps of one save.
-pub fn is_near(a: Timestamp, b: Timestamp) -> bool {
-    a.0.abs_diff(b.0) <= SAVE_WINDOW_NS.unsigned_abs()
+/// Returns true if a change at the time `next` can continue a save that began at `first`.
+pub fn is_soon_after(first: Timestamp, next: Timestamp) -> bool {
+    (-REORDERING_NS..=SAVE_WINDOW_NS).contains(&next.0.saturating_sub(first.0))
 }
 
 /// Returns the deleted file that would be saved over if another file took the name `at` now.
@@ -246,8 +249,8 @@ fn name_taken(
         return Ok(None);
     };
     // A new file took the name when it was created, however long it then took to write and upload.
-    let is_in_time = is_near(began.at, action.at)
-        || (is_near(began.at, file.btime) && is_first_name(txn, file.id, changes, index)?);
+    let is_in_time = is_soon_after(began.at, action.at)
+        || (is_soon_after(began.at, file.btime) && is_first_name(txn, file.id, changes, index)?);
     if old == file.id || !is_in_time || action.author != began.author {
         return Ok(None);
     }
