@@ -1052,3 +1052,14 @@ fn setting_the_clock_back_does_not_turn_a_deletion_into_a_save() {
         rename(Anna, "home/x.txt", "home/a/y.txt"),
     ]);
 }
+
+#[test]
+fn a_laptop_shows_all_of_a_folder_that_returns_between_two_requests() {
+    replay([
+        sync(Anna),
+        delete(Client::Phone(Anna), "home/a"),
+        delete(Client::Laptop(Anna), "home/a/b/z.txt"),
+        Operation::Laptop(Anna, LaptopEvent::PushOnce),
+        Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 1)),
+    ]);
+}

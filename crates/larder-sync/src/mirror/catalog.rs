@@ -265,9 +265,7 @@ impl Mirror {
                 }
                 databases::withhold(txn, &mut remote_changes)?;
 
-                for change in remote_changes {
-                    outbox::apply_remote(txn, change)?;
-                }
+                outbox::apply_response(txn, remote_changes)?;
                 records.into_iter().try_for_each(|record| txn.apply(record))
             })?;
             Ok(if is_first_listing {

@@ -120,3 +120,38 @@ impl Mirror {
         Ok(folders)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use larder_core::{Name, NodeKind, Timestamp};
+    use larder_store::memory::MemoryKv;
+    use larder_store::{Catalog, KvCatalog};
+    use larder_testkit::Server;
+    use std::sync::Arc;
+
+    /// After a save by replacement, the feed reports the old file before its name.
+    #[test]
+    fn the_name_of_a_deleted_file_is_fetched_only_if_the_response_omits_it() -> Result<()> {
+        for is_reported in [false, true] {
+            let server = Server::new();
+            let parent = server.create(NodeId::ROOT, "d", NodeKind::Folder);
+            let file = server.create(parent, "a", NodeKind::File);
+            let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0))?;
+            let mirror = Mirror::open(Arc::new(catalog), server, || Timestamp(1), 1)?;
+            let name = Name::new("a")?;
+            mirror.lookup(NodeId::ROOT, &Name::new("d")?)?;
+            mirror.lookup(parent, &name)?;
+
+            let mut changes = vec![RemoteChange::Gone(file)];
+            if is_reported {
+                let node = None;
+                changes.push(RemoteChange::Name { parent, name, node });
+            }
+            let records = Vec::new();
+            mirror.store_server_state(ServerUpdate { changes, records }, |_| Ok(()))?;
+            assert_eq!(mirror.store.needs_refresh()?, !is_reported);
+        }
+        Ok(())
+    }
+}

@@ -54,6 +54,7 @@ pub(crate) use queued_removals::QueuedRemovals;
 pub(crate) use rewrite::{FollowUp, give_up_version, hold, record_sent};
 pub use rewrite::{Redirect, Rewrite};
 pub use server_state::apply_remote;
+pub(crate) use server_state::apply_response;
 pub(crate) use server_state::is_backup_of;
 pub(crate) use times::record_server_ctime;
 

@@ -11,10 +11,34 @@ use larder_device_proto::RemoteChange;
 use larder_drive::conflict::CONFLICT_XATTR;
 use larder_store::catalog::{CatalogChange, RawTable, is_backup_name};
 use larder_store::kv_catalog::Txn;
+use std::collections::HashSet;
 
 /// Maximum number of nodes under a restored folder that one commit marks as stale, about 10 MB.
 /// Beyond this, the folder's tree is fetched again instead.
 const MAX_STALE_NODES: usize = 30_000;
+
+/// Applies the changes of one response, each as [`apply_remote`] does.
+pub(crate) fn apply_response(txn: &mut Txn<'_>, changes: Vec<RemoteChange>) -> Result<()> {
+    let mut reported_names = HashSet::new();
+    let has_gone = changes
+        .iter()
+        .any(|change| matches!(change, RemoteChange::Gone(_)));
+    if has_gone {
+        for change in &changes {
+            if let RemoteChange::Name { parent, name, .. } = change {
+                reported_names.insert((*parent, name.clone()));
+            }
+        }
+    }
+
+    for change in changes {
+        match change {
+            RemoteChange::Gone(node) => apply_gone(txn, node, &reported_names)?,
+            change => apply_remote(txn, change)?,
+        }
+    }
+    Ok(())
+}
 
 /// Applies a change from the server. Node versions older than the stored one are ignored, as are
 /// names in folders that are unknown locally.
@@ -24,7 +48,7 @@ pub fn apply_remote(txn: &mut Txn<'_>, change: RemoteChange) -> Result<()> {
             apply_name(txn, parent, name, node.map(|node| *node))
         }
         RemoteChange::Node(node) => apply_node_if_known(txn, *node),
-        RemoteChange::Gone(node) => apply_gone(txn, node),
+        RemoteChange::Gone(node) => apply_gone(txn, node, &HashSet::new()),
     }
 }
 
@@ -407,7 +431,7 @@ fn move_to_history(txn: &mut Txn<'_>, parent: NodeId, name: Name, node: NodeId) 
 }
 
 /// Records that a node has no names left on the server.
-fn apply_gone(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
+fn apply_gone(txn: &mut Txn<'_>, id: NodeId, reported_names: &HashSet<Location>) -> Result<()> {
     let Some(mut node) = txn.find_node(id)? else {
         return Ok(());
     };
@@ -426,11 +450,11 @@ fn apply_gone(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
         && txn.entry(node.parent, &name)? == Some(id)
         && !dirty::is_name_dirty(txn, node.parent, &name)?
     {
-        link_counts::remove_name(txn, node.parent, name, &node)?;
+        remove_name_of_gone(txn, (node.parent, name), &node, reported_names)?;
     }
     for (parent, name) in txn.links(id)? {
         if txn.entry(parent, &name)? == Some(id) && !dirty::is_name_dirty(txn, parent, &name)? {
-            link_counts::remove_name(txn, parent, name.clone(), &node)?;
+            remove_name_of_gone(txn, (parent, name.clone()), &node, reported_names)?;
             node.parent = parent;
             node.name = Some(name);
         }
@@ -447,6 +471,26 @@ fn apply_gone(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
     txn.save(&node);
     move_to_history(txn, node.parent, name, id)?;
     txn.report(CatalogChange::Attrs(id));
+    Ok(())
+}
+
+/// Removes a name of a node that is gone, and has it fetched unless the response reports it too.
+///
+/// The node may have been deleted with an ancestor. If someone restores that ancestor before the
+/// mirror hears of its deletion, the feed never mentions the name.
+fn remove_name_of_gone(
+    txn: &mut Txn<'_>,
+    at: Location,
+    node: &Node,
+    reported_names: &HashSet<Location>,
+) -> Result<()> {
+    let parent = at.0;
+    link_counts::remove_name(txn, parent, at.1.clone(), node)?;
+
+    if parent != NodeId::ROOT && !reported_names.contains(&at) && txn.is_alive(parent)? {
+        dirty::request_refresh(txn, &Item::Name(at))?;
+        dirty::request_refresh(txn, &Item::Node(parent))?;
+    }
     Ok(())
 }
 

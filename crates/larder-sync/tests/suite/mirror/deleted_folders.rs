@@ -298,6 +298,24 @@ fn move_during_a_half_sent_rm_r_keeps_all_that_the_mover_saw() -> larder_core::R
 }
 
 #[test]
+fn a_folder_is_complete_if_it_returns_before_the_feed_reports_its_deletion()
+-> larder_core::Result<()> {
+    let world = World::new();
+    world.server.remove(ROOT, "Old");
+    world.device.remove(world.taxes, "1")?;
+    world.device.push(1);
+
+    let to = (ROOT, name("Old"));
+    world.server.run(Op::Undelete {
+        node: world.old,
+        to,
+    })?;
+    world.device.settle();
+    assert_eq!(tree(&world.device.mirror), tree(&world.server.catalog));
+    Ok(())
+}
+
+#[test]
 fn rm_r_that_is_undone_gives_a_later_move_nothing_to_restore() -> larder_core::Result<()> {
     let world = World::new();
     let deleter = Device::new(&world.server);
