@@ -1063,3 +1063,17 @@ fn a_laptop_shows_all_of_a_folder_that_returns_between_two_requests() {
         Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 1)),
     ]);
 }
+
+#[test]
+fn an_undo_after_a_restore_reaches_a_laptop_that_had_a_newer_version() {
+    replay([
+        Operation::Server(Command::BackUp),
+        save(Client::Phone(Anna), "home/a/x.txt", SaveStyle::InPlace),
+        sync(Anna),
+        rename(Anna, "home/a/y.txt", "home/a/b/x.txt"),
+        Operation::Server(Command::RestoreServer),
+        delete(Client::Phone(Anna), "home/a"),
+        sync(Anna),
+        Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 2)),
+    ]);
+}

@@ -11,7 +11,8 @@ use super::acknowledged::acknowledged_record;
 use super::catalog::{Mirror, PAGE_SIZE, PageDiff};
 use super::reconcile_progress::{PendingFolders, ReconcileProgress};
 use super::update::{ServerUpdate, cursor_record};
-use crate::outbox::{KnownEntries, keys, mark_stale};
+use crate::outbox::outdated::Item;
+use crate::outbox::{KnownEntries, keys, mark_stale, request_refresh};
 use larder_core::{Cursor, ErrorKind, Name, NodeId, Result, existing};
 use larder_device_proto::{FolderPage, MAX_TREE_FOLDERS, RemoteChange};
 use larder_store::catalog::{CatalogChange, Durability, Op, RawTable, records};
@@ -118,7 +119,15 @@ impl Mirror {
             progress.last_name = last_name.map(|name| name.as_bytes().to_vec());
 
             let record = ReconcileProgress::record(Some(progress));
-            on_commit(&self.store_page(folder, diff, |txn| txn.apply(record))?);
+            let may_come_back = diff.is_none() && self.store.pending_step_count(folder)? > 0;
+            let changes = self.store_page(folder, diff, |txn| {
+                if may_come_back {
+                    request_refresh(txn, &Item::Folder(folder))?;
+                }
+                txn.apply(record)
+            })?;
+            on_commit(&changes);
+
             let has_more_pages = progress.last_name.is_some();
             if has_more_pages {
                 break;
