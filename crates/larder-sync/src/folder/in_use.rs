@@ -5,6 +5,7 @@
 //! journals wait together, are copied together, and become a conflict copy together. This module
 //! decides which of these applies, and `databases` executes the decision.
 
+use super::entry::is_known_id;
 use super::filter::Filter;
 use super::root::LocalRoot;
 use super::summary::RunTracker;
@@ -12,8 +13,8 @@ use larder_core::{Error, ErrorKind, Result};
 use larder_drive::database::{self, DATA_FILE_COUNT, FILE_COUNT, HEADER};
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::{
-    CommonState, ItemContent, Options, Row, Rows, SideState, SyncAction, SyncPlan, TreePath,
-    conflict_copy_path, plan,
+    CommonState, ItemContent, ItemId, Options, Row, Rows, SideState, SyncAction, SyncPlan,
+    TreePath, conflict_copy_path, plan,
 };
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::os::unix::fs::FileExt;
@@ -64,9 +65,11 @@ pub(super) struct Planner<'a> {
 impl Planner<'_> {
     /// Like [`plan()`], but skips the rows of files in use, and keeps each database consistent.
     pub(super) fn plan(&self, rows: &mut Rows) -> Result<(SyncPlan, Databases)> {
+        let mut waiting_ids = HashSet::new();
         for (path, row) in rows.iter_mut() {
             if self.may_replace_local_file(row) && has_writer(self.root, path) {
                 self.tracker.add_busy(path);
+                waiting_ids.insert(row.change_token.id);
                 row.skip();
             }
         }
@@ -76,8 +79,12 @@ impl Planner<'_> {
             let is_ready = self.skip_waiting_files(&database, rows)?;
             if is_ready {
                 databases.0.insert(database.files[0].path.clone(), database);
+            } else {
+                waiting_ids.extend(database.files.map(|file| file.row.change_token.id));
             }
         }
+
+        keep_old_paths(rows, &waiting_ids);
 
         let mut plan = plan(rows, self.options);
         databases.adapt(&mut plan, &self.options.label);
@@ -395,6 +402,28 @@ impl DatabaseFile {
         let base = self.row.base.as_ref().map(|base| &base.remote.content);
         let data = self.data(side);
         data != base.filter(|content| content.size_bytes() > 0) && data != self.data(side.other())
+    }
+}
+
+/// Skips the deletions of the paths from which waiting files were moved, and of their journals.
+fn keep_old_paths(rows: &mut Rows, waiting_ids: &HashSet<ItemId>) {
+    let mut paths = Vec::new();
+    for (path, row) in rows.iter() {
+        if let Some(base) = &row.base
+            && row.local == SideState::Gone
+            && is_known_id(base.local.id)
+            && waiting_ids.contains(&base.local.id)
+        {
+            paths.extend(database::files(path));
+        }
+    }
+
+    for path in paths {
+        if let Some(row) = rows.get_mut(&path)
+            && row.local == SideState::Gone
+        {
+            row.skip();
+        }
     }
 }
 

@@ -68,6 +68,27 @@ fn open_files_are_replaced_or_deleted_only_once_they_are_closed() {
 }
 
 #[test]
+fn a_moved_file_stays_on_the_server_while_its_new_path_waits() {
+    let (_, [mut one, other]) = devices(["in/moved", "target"]);
+    let file = open(&one, "in/moved");
+    std::fs::rename(one.path("in/moved"), one.path("target")).expect("the file is moved");
+    std::fs::remove_dir(one.path("in")).expect("the folder is removed");
+    other.remove("target");
+    other.sync();
+
+    let_files_settle(&mut one);
+    assert_eq!(waiting(&one), ["target"]);
+    other.sync();
+    assert_eq!(other.read("in/moved"), "in/moved");
+
+    drop(file);
+    one.sync();
+    other.sync();
+    assert_eq!(other.read("target"), "in/moved");
+    assert!(!other.path("in").exists());
+}
+
+#[test]
 fn a_file_that_is_opened_during_a_round_stays() {
     let (server, [one, other]) = devices(["deleted", "replaced"]);
     other.remove("deleted");
