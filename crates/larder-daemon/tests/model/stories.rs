@@ -1077,3 +1077,17 @@ fn an_undo_after_a_restore_reaches_a_laptop_that_had_a_newer_version() {
         Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP + 2)),
     ]);
 }
+
+#[test]
+fn a_failed_save_does_not_block_a_purged_folder_from_the_trash() {
+    replay([
+        sync(Ben),
+        trash(Ben, "home/a"),
+        sync(Ben),
+        Operation::Laptop(Ben, LaptopEvent::FillDisk(Fullness::Completely)),
+        Operation::Server(Command::Purge("home".into())),
+        Operation::Desktop(Ben, DesktopAction::PutBack("home/a".into())),
+        save(Client::Laptop(Ben), "home/a/x.txt", SaveStyle::Backup),
+        save(Client::Laptop(Ben), "home/a/x.txt", SaveStyle::Backup),
+    ]);
+}

@@ -177,6 +177,7 @@ impl Mirror {
             moved: None,
             redirected,
             merged,
+            lost_files: Vec::new(),
             appended: Vec::new(),
             records,
         }))
@@ -195,7 +196,16 @@ impl Mirror {
             ..Recovery::new(Name::new(options.recovery_folder)?)
         };
         let rewrite = self.recover_with(recovery, entry, &ServerState::default(), options)?;
-        Ok(rewrite.expect("an incomplete entry is always rewritten"))
+        let mut rewrite = rewrite.expect("an incomplete entry is always rewritten");
+
+        for step in &entry.steps {
+            if let OutboxStep::Create { node, .. } = step
+                && node.node.is_file()
+            {
+                rewrite.lost_files.push(node.node.id);
+            }
+        }
+        Ok(rewrite)
     }
 
     /// Copies `files`, which are in `folder`, to the same path under `recovery_folder`, and returns

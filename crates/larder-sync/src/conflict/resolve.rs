@@ -188,6 +188,7 @@ impl Mirror {
             moved,
             redirected,
             merged,
+            lost_files: Vec::new(),
             appended,
             records,
         }))

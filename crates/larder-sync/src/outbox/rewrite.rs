@@ -34,6 +34,9 @@ pub struct Rewrite {
     /// Folders whose contents move to another folder, which either exists on the server or is
     /// created by this entry.
     pub merged: Vec<(NodeId, Box<NodeWithXattrs>)>,
+    /// New files that the server will never get, because their content is lost. Their later moves
+    /// are dropped, because each move would try to create the file again.
+    pub lost_files: Vec<NodeId>,
     /// Steps to add to the end of the outbox, each as an entry of its own.
     pub appended: Vec<OutboxStep>,
     /// The operations that record the conflicts.
@@ -71,6 +74,7 @@ impl Rewrite {
             moved,
             redirected,
             merged,
+            lost_files,
             appended,
             records,
         } = self;
@@ -87,6 +91,9 @@ impl Rewrite {
         }
         if let Some((node, from, to)) = moved.clone() {
             move_queued(txn, number, node, [from, to])?;
+        }
+        for file in lost_files {
+            drop_queued_moves(txn, number, file)?;
         }
         for redirect in redirected {
             redirect_queued(txn, number, redirect)?;
@@ -627,6 +634,31 @@ fn redirect_queued(txn: &mut Txn<'_>, number: u64, redirect: Redirect) -> Result
         && txn.find_node(from)?.is_some()
     {
         txn.set_content(from, manifest_root, mtime, None)?;
+    }
+    Ok(())
+}
+
+/// Removes the plain moves of `file` after entry `number`, unless the file gets new content.
+fn drop_queued_moves(txn: &mut Txn<'_>, number: u64, file: NodeId) -> Result<()> {
+    let mut moves = Vec::new();
+    let mut later = LaterEntries::touching(file, number, txn)?;
+    while let Some(entry) = later.next(txn)? {
+        if entry.has_content() {
+            return Ok(());
+        }
+        if let [
+            OutboxStep::Rename {
+                node, over: None, ..
+            },
+        ] = entry.steps[..]
+            && node == file
+        {
+            moves.push(entry.number);
+        }
+    }
+
+    for number in moves {
+        rewrite(txn, number, Vec::new())?;
     }
     Ok(())
 }
