@@ -51,6 +51,8 @@ struct Vacated {
     content: Content,
     /// `None` until a synced folder is scanned, because a scan cannot tell when a change was made.
     at: Option<Duration>,
+    /// The file's path, as the client's own moves have changed it.
+    aside: Option<String>,
     is_removed: bool,
     /// The files that the client has given the name since.
     successors: Vec<Content>,
@@ -141,36 +143,30 @@ impl Links {
                     name: file_name(path).to_owned(),
                     content: *content,
                     at: if is_scanned { None } else { Some(now) },
+                    aside: Some(path.clone()),
                     is_removed: false,
                     successors: Vec::new(),
                 });
             }
         }
 
-        // Someone else may have edited a file since the client moved it aside.
-        let removed_files = before.files.iter().filter(|(path, content)| {
-            !after.has_path(path) && after.count(**content) < before.count(**content)
-        });
-        let removed: BTreeSet<Content> =
-            removed_files.map(|(_, own)| self.document(*own)).collect();
-        let documents: Vec<Content> = self
-            .vacated
-            .iter()
-            .map(|old| self.document(old.content))
-            .collect();
-
         let mut saves = Vec::new();
-        for (old, document) in self.vacated.iter_mut().zip(documents) {
-            if old.client != client {
-                continue;
-            }
+        for old in self.vacated.iter_mut().filter(|old| old.client == client) {
             for (path, content) in &after.files {
                 if file_name(path) == old.name && before.files.get(path) != Some(content) {
                     old.successors.push(*content);
                 }
             }
-            old.is_removed |=
-                after.count(old.content) < before.count(old.content) || removed.contains(&document);
+
+            // Someone else may have edited the file since the client moved it aside.
+            let current = old.aside.as_ref().and_then(|path| before.files.get(path));
+            for content in current.into_iter().chain([&old.content]) {
+                old.is_removed |= after.count(*content) < before.count(*content);
+            }
+            if let Edit::Move(from, to) = edit {
+                old.aside = old.aside.as_ref().map(|path| moved(path, from, to));
+            }
+            old.aside.take_if(|path| !after.has_path(path));
             if old.is_removed {
                 saves.extend(old.successors.iter().map(|new| (old.content, *new)));
             }
@@ -202,6 +198,20 @@ impl Links {
 
     /// Records a sync that took the server from `before` to `after`.
     pub fn synced(&mut self, before: &Tree, after: &Tree) {
+        // One commit may move a folder and delete files in it. Those files were in both paths.
+        for (from, id) in &before.folders {
+            let mut folders = after.folders.iter();
+            let Some((to, _)) = folders.find(|(to, own)| *own == id && *to != from) else {
+                continue;
+            };
+            for (path, content) in before.files_in(from) {
+                if after.count(content) == 0 {
+                    let item = Item::File(content);
+                    self.seen.insert((id.clone(), moved(path, from, to), item));
+                }
+            }
+        }
+
         for link in self.links.values_mut() {
             let revived = link
                 .root

@@ -5,6 +5,7 @@ use crate::clock;
 use crate::operation::{Client, User};
 use crate::oracle::{Checked, check_files};
 use crate::server::Server;
+use crate::tree::Tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -50,6 +51,17 @@ impl World {
             tree.clone_from(&self.tree);
         }
         self.reconnect_clients()?;
+
+        // A laptop also recovers the cached files that its rules hide.
+        for (user, laptop) in &self.laptops {
+            if laptop.hides_part_of("home") {
+                let mut mirror = Tree::default();
+                mirror.add_project(laptop.replicas["home"].deps.mirror.local(), "home")?;
+                for content in mirror.contents() {
+                    self.work.may_send(Client::Laptop(*user), content);
+                }
+            }
+        }
 
         let mut cached = Vec::new();
         for (client, view) in &self.views {

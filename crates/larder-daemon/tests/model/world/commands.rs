@@ -301,7 +301,9 @@ impl World {
         // Another folder may have had the path for a moment, in the middle of a sync.
         let has_passed_through = self.links.folders_seen_at(path).any(|id| {
             let is_there = |tree: &Tree| tree.folders.get(path) == Some(&Some(id.clone()));
-            before.has_folder(id) && !self.past.values().any(|(_, tree)| is_there(tree))
+            let mut trees = self.past.values().map(|(_, tree)| tree);
+            let is_unsent = self.views.values().any(is_there);
+            before.has_folder(id) && !is_unsent && !trees.any(is_there)
         });
         if has_moved
             || has_passed_through
