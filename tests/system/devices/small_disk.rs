@@ -344,7 +344,8 @@ fn clean_up_a_full_disk(laptop: &Laptop) {
     for folder in [laptop.world.file("photos"), laptop.photos.clone()] {
         fs::remove_file(folder.join("000.jpg")).expect("the photo is deleted");
     }
-    // The other program keeps taking whatever is released.
+    // The other program takes whatever a command has released. If it wrote during a checkpoint, it
+    // could take the whole reserve, and later commands would fail.
     let photos = laptop.world.file("photos");
     for command in [
         &["resume"][..],
@@ -353,6 +354,7 @@ fn clean_up_a_full_disk(laptop: &Laptop) {
         &["unpin", text(&photos)],
         &["free", text(&photos)],
     ] {
+        laptop.world.device.wait_until_idle();
         fill();
         laptop.run(command);
     }
