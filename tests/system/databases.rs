@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use Step::{Close, Insert, Kill, Open, Read};
+use Step::{Close, Insert, Kill, Open, Read, Remove, Rename};
 
 const ALL_MODES: &[&str] = &["wal", "delete", "truncate", "persist", "memory", "off"];
 const TIMEOUT_SECS: u64 = 120;
@@ -30,9 +30,13 @@ enum Step {
     Insert,
     Close,
     Kill,
+    /// The user deletes the database, but not its journals.
+    Remove,
+    /// The user renames the database, but not its journals.
+    Rename,
 }
 
-/// A name, the number of conflicts, and the steps of four phases:
+/// A name, the number of conflict copies, and the steps of four phases:
 ///
 /// 1. The first device works, and syncs.
 /// 2. The first device works offline.
@@ -61,6 +65,14 @@ const POLICY_SCENARIOS: &[Scenario] = &[
     ("offline",       0, [&[], &[Insert, Close], &[Insert, Close], &[]]),
     ("first-killed",  1, [&[], &[Insert, Kill], &[Insert, Close], &[]]),
     ("second-killed", 1, [&[], &[Insert, Close], &[Insert, Kill], &[]]),
+];
+
+/// The second device takes the database away from the journals of the first.
+#[rustfmt::skip]
+const REMOVAL_SCENARIOS: &[Scenario] = &[
+    ("removed",       0, [&[Insert], &[], &[Remove], &[Insert, Close]]),
+    ("removed-kill",  0, [&[Insert], &[], &[Remove], &[Insert, Kill]]),
+    ("renamed",       0, [&[Insert], &[], &[Rename], &[Insert, Close]]),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -159,14 +171,13 @@ impl Case {
         let side = usize::from(phase == 2);
         let device = &devices[side];
         let (_, _, phases) = self.scenario;
+        let file = device.root.join(&self.name);
         for step in phases[phase] {
-            let mut sqlite = self.applications[side].take().unwrap_or_else(|| {
-                process::start(
-                    Command::new("sqlite3")
-                        .arg("-bail")
-                        .arg(device.root.join(&self.name)),
-                )
-            });
+            let mut application = || {
+                self.applications[side].take().unwrap_or_else(|| {
+                    process::start(Command::new("sqlite3").arg("-bail").arg(&file))
+                })
+            };
             let set_mode = format!("pragma journal_mode={};", self.mode);
             let sql = match step {
                 Open => String::new(),
@@ -176,16 +187,26 @@ impl Case {
                     format!("{set_mode} insert into t values({});", self.row_count)
                 }
                 Close => {
-                    sqlite.finish(TIMEOUT_SECS).ok();
+                    application().finish(TIMEOUT_SECS).ok();
                     continue;
                 }
                 Kill => {
+                    let sqlite = application();
                     sqlite.kill();
                     sqlite.finish(TIMEOUT_SECS);
                     continue;
                 }
+                Remove => {
+                    fs::remove_file(&file).expect("the database is removed");
+                    continue;
+                }
+                Rename => {
+                    fs::rename(&file, file.with_extension("old")).expect("it is renamed");
+                    continue;
+                }
             };
 
+            let mut sqlite = application();
             let done = device.env.path("done");
             sqlite.write(format!("{sql}\n.output {}\n", done.display()).as_bytes());
             if !eventually(|| done.exists()) {
@@ -324,6 +345,27 @@ fn two_mounts_lose_no_row() {
 fn a_mount_and_a_synced_folder_lose_no_row() {
     check_table([Kind::Mount, Kind::Folder], &["wal"]);
     check_table([Kind::Folder, Kind::Mount], &["wal"]);
+}
+
+#[test]
+fn a_database_that_was_removed_while_in_use_comes_back_without_old_journals() {
+    let Some(world) = start_world() else { return };
+    let devices =
+        [Kind::Mount; 2].map(|kind| Device::new(kind, world.server().address(), TestEnv::new()));
+    let cases = play_table(&world, &devices, &["wal", "persist"], REMOVAL_SCENARIOS);
+
+    for device in &devices {
+        let snapshot = device.snapshot();
+        let conflicts = device
+            .env
+            .json(&["conflicts", text(&device.root)], TIMEOUT_SECS)
+            .to_string();
+        for case in &cases {
+            case.check(&snapshot, &conflicts);
+            assert!(conflicts.contains(&case.name), "{}: {conflicts}", case.name);
+        }
+        device.env.assert_no_panic();
+    }
 }
 
 #[test]

@@ -213,8 +213,7 @@ impl LocalVersion {
             }
         }
 
-        let at = if is_in_place && data(&theirs).iter().all(Option::is_none) && theirs[0].is_none()
-        {
+        let at = if is_in_place && theirs[0].is_none() && self.includes_journals(&theirs) {
             self.at.clone()
         } else {
             let folder = if has_folder { self.at.0 } else { NodeId::ROOT };
@@ -233,6 +232,14 @@ impl LocalVersion {
         };
         local::apply(txn, conflict.record_op())?;
         Ok(true)
+    }
+
+    /// Returns true if this version started from every journal of `theirs` that holds data. Such a
+    /// journal must not stay behind, because SQLite would apply it to the next file with its name.
+    fn includes_journals(&self, theirs: &Files) -> bool {
+        let base = self.base.as_ref().map(data).unwrap_or_default();
+        let mut journals = data(theirs).into_iter().zip(base).skip(1);
+        journals.all(|(theirs, base)| theirs.is_none() || theirs == base)
     }
 
     /// Makes the database at `at` equal to this version.
