@@ -555,14 +555,14 @@ fn owner_edits_do_not_overwrite_changes_by_others() {
     assert!(eventually(|| sharing.read(path) == b"to do"));
     sharing.server.client().ok("PUT", path, &[], b"by others");
     // Publishes a new file. Once it shows up, the publisher must have compared the folder after the
-    // earlier changes.
+    // earlier changes. Returns true if the folder is up to date.
     let publish_later = |name: &str| {
         fs::write(sharing.folder.join(name), name).expect("the file is written");
         assert!(
             eventually(|| sharing.has_file(&format!("/dav/home/shared/{name}"))),
             "{name} does not appear"
         );
-        sharing.owner.run(&["push", "--wait"], 60).ok();
+        sharing.owner.run(&["push", "--wait"], 60).code() == 0
     };
     let read_bytes = || {
         sharing.owner.json(&["status"], 60)["published"]["read_bytes"]
@@ -571,17 +571,46 @@ fn owner_edits_do_not_overwrite_changes_by_others() {
     };
     let local_text = "our notes";
     fs::write(&notes, local_text).expect("the file is written");
-    ["a", "b"].into_iter().for_each(publish_later);
+    let [_, is_up_to_date] = ["a", "b"].map(publish_later);
+    // The edit is skipped, unless it was queued before the device heard of the other version.
+    let has_conflict = sharing.owner.json(&["conflicts"], 60)[0].is_object();
+    assert_eq!(is_up_to_date, has_conflict);
     assert_eq!(sharing.read(path), b"by others");
     let before = read_bytes();
-    ["c", "d"].into_iter().for_each(publish_later);
+    assert_eq!(["c", "d"].map(publish_later), [has_conflict; 2]);
     assert!(
         read_bytes() - before < local_text.len() as u64,
         "a skipped file is read only once"
     );
     fs::remove_file(&notes).expect("the file is removed");
-    ["e", "f"].into_iter().for_each(publish_later);
+    assert_eq!(["e", "f"].map(publish_later), [true; 2]);
     assert_eq!(sharing.read(path), b"by others");
+}
+
+#[test]
+fn an_unpublished_file_is_a_problem_until_the_other_file_is_renamed() {
+    let sharing = Sharing::with_video(1000);
+    let Sharing { owner, folder, .. } = &sharing;
+    let mut member = sharing.server.client();
+    let path = "/dav/home/shared/2026/notes";
+    member.ok("MKCOL", "/dav/home/shared", &[], b"");
+    member.ok("MKCOL", "/dav/home/shared/2026", &[], b"");
+    member.ok("PUT", path, &[], b"by others");
+    fs::write(folder.join("2026/notes"), "our notes").expect("the file is written");
+    fs::create_dir(folder.join("lost+found")).expect("the folder is created");
+
+    let _publisher = sharing.publish();
+    let status = || owner.run(&["status"], 60).stdout;
+    let is_reported = || status().contains("2026/notes was not published");
+    assert!(eventually(is_reported), "{}", status());
+
+    let destination = [("Destination", "/dav/home/shared/2026/theirs")];
+    member.ok("MOVE", path, &destination, b"");
+    let local = folder.display().to_string();
+    let is_sent = || owner.run(&["push", "--wait", &local], 60).code() == 0;
+    assert!(eventually(is_sent), "{}", status());
+    assert_eq!(sharing.read(path), b"our notes");
+    assert!(!sharing.has_file("/dav/home/shared/lost+found/"));
 }
 
 #[test]

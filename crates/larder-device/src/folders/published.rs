@@ -1,14 +1,14 @@
 //! Publishes a folder through a mirror of its own. See `docs/design/published-folders.md`.
 
-use super::list::{Folder, PublishOptions};
+use super::list::{Failure, Folder, PublishOptions};
 use super::runner::{FolderEnv, Interrupt, Outcome, Runner, stopped_error};
 use crate::session::RemoteSession;
 use larder_core::{ChunkId, DrivePath, Error, Result};
 use larder_policy::folder_sync::MaxDelete;
 use larder_policy::retry::MAX_SYNC_DELAY;
 use larder_policy::{Direction, Retry};
-use larder_sync::PublishSettings;
 use larder_sync::folder::{ScanSchedule, Wakeup};
+use larder_sync::{PublishSettings, PublishStatus};
 use larder_system::random;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,9 +42,11 @@ pub(super) fn run(
 ) -> Result<()> {
     let folder = &runner.folder;
     env.check_location(&folder.local)?;
+    // The root of an ext4 disk has this folder, which only root can read.
+    let lost_and_found = folder.local.join("lost+found");
     let settings = PublishSettings {
         dir: folder.local.clone(),
-        own_files: env.own_files(folder),
+        own_files: env.own_files(folder).with([lost_and_found]),
         folder: DrivePath::parse(folder.remote.as_str())?,
         keep: options.keep,
         login_hash: login_hash(env)?,
@@ -66,7 +68,7 @@ pub(super) fn run(
 
     let handle = runner.clone();
     let on_progress = move || handle.record_progress();
-    let (_publication, scanner) = session.publish(settings, env.transfers.clone(), on_progress)?;
+    let (publication, scanner) = session.publish(settings, env.transfers.clone(), on_progress)?;
     runner.follow(scanner.changes());
     mirrors.announce(session);
     drop(mirrors);
@@ -74,7 +76,11 @@ pub(super) fn run(
     let mut schedule = scanner.schedule();
     let mut retry = Retry::new(MAX_SYNC_DELAY);
     while !runner.is_stopped() {
-        runner.begin_run();
+        // The user may have removed the cause of a skip in the project, which no watcher reports.
+        let is_requested = runner.begin_run();
+        if is_requested && publication.status().skip_reason.is_some() {
+            schedule.request_full_scan();
+        }
         env.check_location(&folder.local)?;
         if login_hash(env)? != first_login {
             // Starting again registers the files under the new login.
@@ -92,7 +98,8 @@ pub(super) fn run(
         match scanned {
             Ok(()) => {
                 retry.succeeded();
-                wait_for_changes(env, runner, session, &mut schedule)?;
+                let when_sent = outcome_of_scan(publication.status());
+                wait_for_changes(env, runner, session, &mut schedule, &when_sent)?;
             }
             Err(error) => {
                 runner.end_run(Outcome::from(&error));
@@ -104,17 +111,31 @@ pub(super) fn run(
     Ok(())
 }
 
+/// Returns the state of the folder once the changes that the scan has found have been sent.
+fn outcome_of_scan(status: PublishStatus) -> Outcome {
+    let Some(reason) = status.skip_reason else {
+        return Outcome::UpToDate;
+    };
+    let hint = "if the project has a file in the way, rename that file; to remove the item from \
+                the project instead, add the item to .larderignore";
+    Outcome::Failed(Failure {
+        reason,
+        hint: Some(hint.to_owned()),
+    })
+}
+
 /// Waits until the next scan is due, and meanwhile reports whether the changes have been sent.
 fn wait_for_changes(
     env: &FolderEnv,
     runner: &Runner,
     session: &RemoteSession,
     schedule: &mut ScanSchedule<'_>,
+    when_sent: &Outcome,
 ) -> Result<()> {
     while !runner.is_stopped() {
         let status = session.pusher.status()?;
         let (outcome, timeout) = if status.entries == 0 {
-            (Outcome::UpToDate, Duration::MAX)
+            (when_sent.clone(), Duration::MAX)
         } else if let Some(hold) = env.limiter.gate().hold(Direction::Up, false) {
             (Outcome::from(&hold.error()), Duration::MAX)
         } else if status.is_held {

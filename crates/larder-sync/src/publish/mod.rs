@@ -93,6 +93,8 @@ pub struct PublishStatus {
     /// item and the reason.
     #[serde(rename = "skipped")]
     pub skipped_count: u64,
+    /// Names one skipped item and the reason, unless all skipped items are excluded by rules.
+    pub skip_reason: Option<String>,
     /// The error from the last scan, if it failed.
     #[serde(rename = "error")]
     pub last_error: Option<String>,
@@ -104,6 +106,7 @@ impl PublishStatus {
         self.is_complete &= other.is_complete;
         self.read_bytes += other.read_bytes;
         self.skipped_count += other.skipped_count;
+        self.skip_reason = self.skip_reason.take().or(other.skip_reason);
         self.last_error = self.last_error.take().or(other.last_error);
     }
 }
@@ -162,11 +165,19 @@ struct PublishState {
     /// True if the last scan of a folder that is shown in place did not find the folder or its
     /// files.
     is_missing: AtomicBool,
-    /// The number of skipped items per folder. Folders with none are omitted.
-    skipped: Mutex<HashMap<NodeId, u64>>,
+    /// The skipped items of each folder. Folders with none are omitted.
+    skipped: Mutex<HashMap<NodeId, SkippedItems>>,
     /// Other users' files that differ from the local files of the same name.
     known_differences: Mutex<HashMap<NodeId, FileDifference>>,
     outcome: Mutex<ScanOutcome>,
+}
+
+/// The items that the last comparison of a folder has skipped.
+#[derive(Default)]
+struct SkippedItems {
+    count: u64,
+    /// See [`PublishStatus::skip_reason`].
+    reason: Option<String>,
 }
 
 /// The states of two files that are known to differ, cached so that they are compared only once.
@@ -233,10 +244,13 @@ impl PublishedFiles {
             is_complete,
             last_error,
         } = self.0.outcome.lock().clone();
+        let skipped = self.0.skipped.lock();
+        let reasons = skipped.values().filter_map(|items| items.reason.as_ref());
         PublishStatus {
             is_complete,
             read_bytes: self.0.read_bytes.load(Ordering::Relaxed),
-            skipped_count: self.0.skipped.lock().values().sum(),
+            skipped_count: skipped.values().map(|items| items.count).sum(),
+            skip_reason: reasons.min().cloned(),
             last_error,
         }
     }

@@ -10,8 +10,8 @@
 use super::PublishState;
 use super::exclusions::Exclusions;
 use super::records::{
-    PublishedItem, hidden_names, is_hidden_path, item_by_node, items, mark_unreported, set_hidden,
-    set_hidden_path,
+    PublishedItem, hidden_names, is_hidden_path, item, item_by_node, items, mark_unreported,
+    set_hidden, set_hidden_path,
 };
 use super::wanted_item::WantedItem;
 use crate::Mirror;
@@ -23,6 +23,7 @@ use crate::watcher::{ChangedFolders, FolderWatcher};
 use larder_core::{
     Attrs, Error, ErrorKind, ManifestRoot, Name, Node, NodeContent, NodeId, Result, existing,
 };
+use larder_drive::database;
 use larder_policy::folder_sync::path::{is_below, join};
 use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
 use larder_store::catalog::{Commit, Replace, Unlink};
@@ -43,6 +44,10 @@ const OTHER_FILE: &str = "the project has another file there";
 /// The reason given for skipping a folder when other clients have moved a project folder to its
 /// name, and that folder was published from a different local folder.
 const OTHER_FOLDER: &str = "the project has a folder there that was published from elsewhere";
+
+/// The reason given for skipping an item when other clients have deleted its folder.
+const DELETED_FOLDER: &str =
+    "its folder was deleted in the project; rename the local folder to publish it again";
 
 /// A single scan of the published folder.
 pub(super) struct PublishScan<'a> {
@@ -271,8 +276,8 @@ impl<'a> PublishScan<'a> {
             // The folder is gone. The comparison of its parent will withdraw it.
             Err(error) if error.kind() == ErrorKind::NotFound && !is_root => return Ok(()),
             Err(error) if !is_root => {
-                tracing::warn!(%error, "folder cannot be read");
-                self.shared.skipped.lock().insert(folder, 1);
+                self.shared.skipped.lock().remove(&folder);
+                self.skip(folder, path, &format!("it cannot be read: {error}"));
                 return Ok(());
             }
             listing => listing?,
@@ -318,7 +323,7 @@ impl<'a> PublishScan<'a> {
                     self.shared
                         .commit(vec![set_hidden_path(&item.path, true)])?;
                 }
-                self.skip(folder, &item.path, HIDDEN);
+                self.skip_excluded(folder, &item.path, HIDDEN);
             } else {
                 self.publish_or_hold_back(item, previous, descend)?;
             }
@@ -410,7 +415,7 @@ impl<'a> PublishScan<'a> {
             Ok(Some(subfolder)) => subfolder,
             Ok(None) => return Ok(()),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.skip(folder, &path, "its folder was deleted in the project");
+                self.skip(folder, &path, DELETED_FOLDER);
                 return Ok(());
             }
             // The item is nested too deeply, or a rule on this device hides its name. Retrying
@@ -422,8 +427,10 @@ impl<'a> PublishScan<'a> {
                         set_hidden(folder, &entry.name, true),
                         set_hidden_path(&path, true),
                     ])?;
+                    self.skip_excluded(folder, &path, error.message());
+                } else {
+                    self.skip(folder, &path, error.message());
                 }
-                self.skip(folder, &path, error.message());
                 return Ok(());
             }
             Err(error) => return Err(error),
@@ -489,11 +496,21 @@ impl<'a> PublishScan<'a> {
         Ok(published_path != path && (is_root || self.tree.exists(&published_path)))
     }
 
-    /// Logs and counts a skipped item in `folder`.
-    fn skip(&self, folder: NodeId, path: &[u8], why: &str) {
+    /// Logs and counts an item in `folder` that the user does not expect to be published.
+    fn skip_excluded(&self, folder: NodeId, path: &[u8], why: &str) {
         let path = String::from_utf8_lossy(path);
         tracing::warn!(%path, why, "not published");
-        *self.shared.skipped.lock().entry(folder).or_default() += 1;
+        self.shared.skipped.lock().entry(folder).or_default().count += 1;
+    }
+
+    /// Like [`Self::skip_excluded`], for an item that the user has to hear about.
+    fn skip(&self, folder: NodeId, path: &[u8], why: &str) {
+        self.skip_excluded(folder, path, why);
+
+        let path = String::from_utf8_lossy(path);
+        let mut skipped = self.shared.skipped.lock();
+        let reason = &mut skipped.entry(folder).or_default().reason;
+        reason.get_or_insert_with(|| format!("{path} was not published: {why}"));
     }
 
     /// Publishes the entry at `path` in `folder` if it has changed. Returns its node if it is a
@@ -534,6 +551,14 @@ impl<'a> PublishScan<'a> {
             return Err(Error::denied(HIDDEN));
         }
 
+        if entry.kind == LocalKind::File
+            && let Some(other) = self.shared.foreign_database_file(folder, &entry.name)?
+        {
+            let why = format!("others have changed {other}, which is part of the same database");
+            self.skip(folder, path, &why);
+            return Ok(None);
+        }
+
         // Do not read a file whose name is known to be taken by a different file in the project.
         if entry.kind == LocalKind::File
             && let Some(remote) = self.shared.lookup_remote(folder, &entry.name)?
@@ -567,8 +592,7 @@ impl<'a> PublishScan<'a> {
                 Err(error) if error.kind() == ErrorKind::NoSpace => return Err(error),
                 Err(error) => {
                     self.shared.check_stopped()?;
-                    tracing::warn!(%error, "file cannot be read");
-                    *self.shared.skipped.lock().entry(folder).or_default() += 1;
+                    self.skip(folder, path, &format!("it cannot be read: {error}"));
                     return Ok(None);
                 }
             },
@@ -799,6 +823,42 @@ impl PublishState {
     fn is_unchanged_in_project(&self, folder: NodeId, item: &PublishedItem) -> Result<bool> {
         let remote = self.lookup_remote(folder, &item.name)?;
         Ok(remote.is_some_and(|remote| item.matches(&remote)))
+    }
+
+    /// Returns the [database] of the journal `name`, or a journal of the database `name`, if others
+    /// have changed that file. Publishing `name` would mix two versions of the database.
+    fn foreign_database_file(&self, folder: NodeId, name: &Name) -> Result<Option<Name>> {
+        let published = |name: &Name| item(self.deps.drive.catalog(), folder, name);
+        let at = (folder, name.clone());
+        if let Some((_, database)) = database::location_of_journal(&at) {
+            let is_foreign = match published(&database)? {
+                Some(item) => !item.is_folder && !self.is_unchanged_in_project(folder, &item)?,
+                None => self.has_data_in_project(folder, &database)?,
+            };
+            return Ok(is_foreign.then_some(database));
+        }
+
+        // After a new login, the host's own journals have no records yet.
+        if published(name)?.is_none() {
+            return Ok(None);
+        }
+        let files = database::locations(&at).into_iter().flatten();
+        for (_, journal) in files.take(database::DATA_FILE_COUNT).skip(1) {
+            let is_own = match published(&journal)? {
+                Some(item) => self.is_unchanged_in_project(folder, &item)?,
+                None => false,
+            };
+            if !is_own && self.has_data_in_project(folder, &journal)? {
+                return Ok(Some(journal));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns true if the project has a nonempty file called `name` in `folder`.
+    fn has_data_in_project(&self, folder: NodeId, name: &Name) -> Result<bool> {
+        let remote = self.lookup_remote(folder, name)?;
+        Ok(remote.is_some_and(|remote| remote.is_file() && remote.size_bytes() > 0))
     }
 
     /// Returns the mirror if the project still has `item` as it was published, but a rule of this

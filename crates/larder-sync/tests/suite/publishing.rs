@@ -266,6 +266,58 @@ fn project_folder_maps_to_only_one_local_folder() {
 }
 
 #[test]
+fn database_is_never_mixed_with_a_log_of_another_version() {
+    for (theirs, ours) in [("db", "db-wal"), ("db-wal", "db")] {
+        let temp = tempfile::tempdir().expect("the temporary folder is created");
+        let dir = temp.path().join("catalog");
+        let device = Device::new(&Server::new(), &Arc::default());
+        create_dir_with(&dir, &["db", "db-wal", "other"]);
+        assert_eq!(publish_status(&device, &dir, None).skip_reason, None);
+
+        // Another user replaces one of the files, and then the host changes the other file.
+        let at = |text| (NodeId::ROOT, Name::new(text).expect("the name is valid"));
+        device.commit(Op::Rename {
+            from: at("other"),
+            to: at(theirs),
+            replace: Replace::Posix,
+        });
+        fs::write(dir.join(ours), "more rows").expect("the file is written");
+        let reason = publish_status(&device, &dir, None).skip_reason;
+
+        let catalog = device.deps.drive.catalog();
+        let file = catalog.lookup(NodeId::ROOT, &at(ours).1);
+        assert_eq!(file.expect("it is listed").size_bytes(), ours.len() as u64);
+        let expected = format!("{ours} was not published: others have changed {theirs},");
+        assert!(reason.is_some_and(|reason| reason.starts_with(&expected)));
+    }
+}
+
+#[test]
+fn log_is_not_published_without_its_database() {
+    let temp = tempfile::tempdir().expect("the temporary folder is created");
+    let dir = temp.path().join("catalog");
+    let device = Device::new(&Server::new(), &Arc::default());
+    create_dir_with(&dir, &["db"]);
+    assert_eq!(publish(&device, &dir, None), None);
+
+    let at = |text| (NodeId::ROOT, Name::new(text).expect("the name is valid"));
+    device.commit(Op::Rename {
+        from: at("db"),
+        to: at("theirs"),
+        replace: Replace::Nothing,
+    });
+    fs::write(dir.join("db-wal"), "rows").expect("the file is written");
+    assert!(publish_status(&device, &dir, None).skip_reason.is_some());
+    assert_eq!(listed(&device), ["theirs"]);
+
+    // The application closes the database.
+    fs::write(dir.join("db"), "with rows").expect("the file is written");
+    fs::remove_file(dir.join("db-wal")).expect("the log is removed");
+    assert_eq!(publish_status(&device, &dir, None).skip_reason, None);
+    assert_eq!(listed(&device), ["db", "theirs"]);
+}
+
+#[test]
 fn recreated_folder_is_published_once() {
     let temp = tempfile::tempdir().expect("the temporary folder is created");
     let dir = temp.path().join("project");
