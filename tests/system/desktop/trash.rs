@@ -121,23 +121,26 @@ fn dolphin_deletes_restores_and_empties_without_downloading() {
     desktop.wait_until("the deletion", || is_deleted(&desktop));
 
     // Dolphin's own trash omits the drive, so its users open the trash as a folder.
-    let open_trash = || {
-        desktop.sh("xdotool key ctrl+l type ~/Larder/.Trash-$UID/files/; xdotool key Return");
-        desktop.wait_for_output("xdotool getactivewindow getwindowname", "files");
-    };
-    open_trash();
+    let window_name = "xdotool getactivewindow getwindowname";
+    // Dolphin can drop the beginning of a path that is typed key by key.
+    desktop.spawn("printf %s ~/Larder/.Trash-$UID/files/ | xclip -selection clipboard");
+    desktop.wait_for_output("xclip -o -selection clipboard", ".Trash");
+    desktop.sh("xdotool key ctrl+l ctrl+v Return");
+    desktop.wait_for_output(window_name, "files");
     desktop.repeat_input("key ctrl+a ctrl+x", || {
         let clipboard = desktop.run("xclip -o -selection clipboard -t text/uri-list");
         clipboard.stdout.contains("zebra")
     });
     desktop.sh("xdotool key alt+Left");
-    desktop.wait_for_output("xdotool getactivewindow getwindowname", "docs");
+    desktop.wait_for_output(window_name, "docs");
     desktop.repeat_input("key ctrl+v", || is_restored(&desktop));
 
     desktop.sh("gio trash $D/docs/zebra");
-    open_trash();
+    desktop.sh("xdotool key alt+Right");
+    desktop.wait_for_output(window_name, "files");
+    // If the view is still empty, these keys show a bar that also has a Cancel button.
     desktop.repeat_input("key ctrl+a shift+Delete", || {
-        desktop.find("Cancel").is_some()
+        desktop.run(window_name).stdout.contains("Delete")
     });
     desktop.repeat_input("key alt+d", || desktop.sh(LIST_TRASH).is_empty());
     assert_nothing_was_downloaded(&desktop);
