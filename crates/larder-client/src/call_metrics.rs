@@ -7,8 +7,8 @@ use larder_core::{
     NodeWithXattrs, OutboxEntry, Result,
 };
 use larder_device_proto::{
-    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome,
-    ReadHostedChunk, RemoteProject, RulesRecord, SendingPause, SplitProject, StatePage, TreePage,
+    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, NewPlace, Origin,
+    PushOutcome, ReadHostedChunk, RemoteProject, RulesRecord, SendingPause, StatePage, TreePage,
     WantedSlices,
 };
 use std::collections::HashMap;
@@ -122,8 +122,8 @@ impl Origin for CountedOrigin {
         self.count(Call::Lookup, |origin| origin.hosted_only(files))
     }
 
-    fn split_projects(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, SplitProject>> {
-        self.count(Call::Lookup, |origin| origin.split_projects(nodes))
+    fn new_places(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, NewPlace>> {
+        self.count(Call::Lookup, |origin| origin.new_places(nodes))
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

@@ -15,12 +15,12 @@ use larder_core::{
     OutboxEntry, Result, percent,
 };
 use larder_device_proto::{
-    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, MAX_QUERY_NODES, Origin,
-    PushOutcome, ReadHostedChunk, RemoteChange, RemoteProject, RulesRecord, SendingPause,
-    SplitProject, StatePage, TreePage, WantedSlices, WireChange, WireChanges, WireEntry,
-    WireLocation, WireLock, WireLockedFiles, WireNodeIds, WirePage, WireProject, WireResolvedPath,
-    WireRulesUpdate, WireSpace, WireSplits, WireStatePage, WireStateRequest, WireTreePage,
-    WireTreeRequest, encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number,
+    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, MAX_QUERY_NODES, NewPlace,
+    Origin, PushOutcome, ReadHostedChunk, RemoteChange, RemoteProject, RulesRecord, SendingPause,
+    StatePage, TreePage, WantedSlices, WireChange, WireChanges, WireEntry, WireLocation, WireLock,
+    WireLockedFiles, WireNewPlaces, WireNodeIds, WirePage, WireProject, WireResolvedPath,
+    WireRulesUpdate, WireSpace, WireStatePage, WireStateRequest, WireTreePage, WireTreeRequest,
+    encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number,
 };
 use larder_drive::Clock;
 use larder_rest_proto::{TransferChange, TransferEntry};
@@ -373,10 +373,10 @@ impl Origin for HttpOrigin {
         Ok(hosted)
     }
 
-    fn split_projects(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, SplitProject>> {
+    fn new_places(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, NewPlace>> {
         let mut projects = HashMap::new();
         for batch in nodes.chunks(MAX_QUERY_NODES) {
-            let response: WireSplits = self.json(Method::POST, "/splits", encode_nodes(batch))?;
+            let response: WireNewPlaces = self.json(Method::POST, "/moved", encode_nodes(batch))?;
 
             for (id, project) in response.projects {
                 projects.insert(NodeId(parse_number(&id)?), project);

@@ -226,7 +226,7 @@ impl DeviceApi {
             Route::Tree => tree::subtrees(service, head, body, &query).await,
             Route::Lookup(id) => tree::lookup(service, id, &query).await,
             Route::States => states::states(service, head, body).await,
-            Route::Splits => tree::split_projects(service, caller, head, body).await,
+            Route::NewPlaces => tree::new_places(service, caller, head, body).await,
             Route::Chunks(id) => {
                 chunks::send_batch(service, chunks::read_wanted(id, head, body).await?).await
             }

@@ -37,7 +37,7 @@ pub(crate) enum Route {
     Tree,
     Lookup(NodeId),
     States,
-    Splits,
+    NewPlaces,
     Chunks(NodeId),
     Chunk(NodeId, ChunkId),
     FileChunks,
@@ -88,7 +88,7 @@ impl Route {
             [] => Route::Project,
             ["tree"] => Route::Tree,
             ["states"] => Route::States,
-            ["splits"] => Route::Splits,
+            ["moved"] => Route::NewPlaces,
             ["changes"] => Route::Changes,
             ["news"] => Route::Notifications,
             ["chunks", "read"] => Route::FileChunks,
@@ -157,7 +157,7 @@ impl Route {
             Route::Entries(_)
             | Route::Tree
             | Route::Lookup(_)
-            | Route::Splits
+            | Route::NewPlaces
             | Route::HostedOnly
             | Route::Changes => RESPONSE_BUDGET_BYTES,
             Route::Chunks(_) | Route::Chunk(..) | Route::FileChunks => CHUNK_MAX_BYTES,
@@ -179,7 +179,7 @@ impl Route {
             | Route::Ranges
             | Route::Tree
             | Route::States
-            | Route::Splits
+            | Route::NewPlaces
             | Route::HostedOnly
             | Route::FileChunks
             | Route::Locks

@@ -6,14 +6,14 @@ use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, Query, response};
 use larder_core::{Error, ErrorKind, Name, NodeId, Result, Role, existing, stop};
 use larder_device_proto::{
-    MAX_QUERY_NODES, MAX_TREE_FOLDERS, SplitProject, WireEntry, WireNodeIds, WirePage, WireProject,
-    WireResolvedPath, WireSplits, WireTreeFolder, WireTreePage, WireTreeRequest, escape_bytes,
+    MAX_QUERY_NODES, MAX_TREE_FOLDERS, NewPlace, WireEntry, WireNewPlaces, WireNodeIds, WirePage,
+    WireProject, WireResolvedPath, WireTreeFolder, WireTreePage, WireTreeRequest, escape_bytes,
     parse_number,
 };
 use larder_drive::Drive;
 use larder_services::Caller;
 use larder_store::DirEntry;
-use larder_store::catalog::splits;
+use larder_store::catalog::moves;
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ pub(crate) async fn node(service: Arc<Service>, id: NodeId) -> Result<Response<B
 }
 
 /// Returns the projects that the requested nodes have moved to.
-pub(crate) async fn split_projects(
+pub(crate) async fn new_places(
     service: Arc<Service>,
     caller: Caller,
     head: &request::Parts,
@@ -73,21 +73,21 @@ pub(crate) async fn split_projects(
     let nodes = read_nodes(head, body).await?;
 
     let shared = service.clone();
-    let find = move || -> Result<WireSplits> {
+    let find = move || -> Result<WireNewPlaces> {
         let access = shared.api.services().access();
         let mut projects = BTreeMap::new();
         for id in nodes {
             stop::check()?;
-            let Some(number) = splits::project_of(shared.drive.catalog(), id)? else {
+            let Some(number) = moves::project_of(shared.drive.catalog(), id)? else {
                 continue;
             };
             let project = match access.visible_name(&caller, number)? {
-                Some(name) => SplitProject::Named(name.to_string()),
-                None => SplitProject::Hidden,
+                Some(name) => NewPlace::Named(name.to_string()),
+                None => NewPlace::Hidden,
             };
             projects.insert(id.to_string(), project);
         }
-        Ok(WireSplits { projects })
+        Ok(WireNewPlaces { projects })
     };
     let found = service.queue.call(find).await?;
     Ok(response::json(StatusCode::OK, &found))

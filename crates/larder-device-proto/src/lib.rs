@@ -71,15 +71,15 @@ pub use locks::{
     DEVICE_LOCK_TIMEOUT_S, MAX_DEVICE_LOCKS, MAX_FEED_LOCKS, RemoteLock, WireLock, WireLockedFiles,
 };
 pub use messages::{
-    WireChange, WireChanges, WireCheckResponse, WireIdRange, WireLaterConflict, WireNodeIds,
-    WireNotification, WirePage, WireProblem, WireProject, WirePushRequest, WirePushResponse,
-    WireRejection, WireResolvedPath, WireRulesUpdate, WireSpace, WireSplits, WireStatePage,
+    WireChange, WireChanges, WireCheckResponse, WireIdRange, WireLaterConflict, WireNewPlaces,
+    WireNodeIds, WireNotification, WirePage, WireProblem, WireProject, WirePushRequest,
+    WirePushResponse, WireRejection, WireResolvedPath, WireRulesUpdate, WireSpace, WireStatePage,
     WireStateRequest, WireTreeFolder, WireTreePage, WireTreeRequest, WireUnchanged,
 };
 pub use node::{WireEntry, WireManifestRoot, WireNode};
 pub use origin::{
-    ChunkCallback, FeedPage, FolderPage, LaterConflict, Origin, PushOutcome, PushRejection,
-    QuotaSpace, ReadHostedChunk, RemoteChange, RemoteProject, SplitProject, StatePage, TreePage,
+    ChunkCallback, FeedPage, FolderPage, LaterConflict, NewPlace, Origin, PushOutcome,
+    PushRejection, QuotaSpace, ReadHostedChunk, RemoteChange, RemoteProject, StatePage, TreePage,
 };
 pub use peers::{
     MAX_PEER_LIST_BYTES, MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement,

@@ -3,9 +3,7 @@
 
 use crate::step::WireLocation;
 use crate::text::parse_number;
-use crate::{
-    QuotaSpace, SplitProject, WireDeviceNews, WireEntry, WireLock, WireNode, WireOutboxEntry,
-};
+use crate::{NewPlace, QuotaSpace, WireDeviceNews, WireEntry, WireLock, WireNode, WireOutboxEntry};
 use larder_core::FailedStep;
 use larder_core::Result;
 use serde::{Deserialize, Serialize};
@@ -239,11 +237,11 @@ pub struct WireNodeIds {
     pub nodes: Vec<String>,
 }
 
-/// The response of [`Origin::split_projects`](crate::Origin::split_projects).
+/// The response of [`Origin::new_places`](crate::Origin::new_places).
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WireSplits {
+pub struct WireNewPlaces {
     /// The project that each node has moved to, by node id. Other nodes are left out.
-    pub projects: BTreeMap<String, SplitProject>,
+    pub projects: BTreeMap<String, NewPlace>,
 }
 
 /// The reason an entry was rejected.

@@ -24,7 +24,7 @@ pub type ReadHostedChunk<'a> = &'a mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>)
 /// The project that a folder has become.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum SplitProject {
+pub enum NewPlace {
     /// The project that has this name for the user.
     Named(String),
     /// A project that the user cannot see.
@@ -216,13 +216,13 @@ pub trait Origin: Send + Sync {
     ///
     /// # Errors
     /// `NotFound` if the project does not exist.
-    fn split_projects(&self, _nodes: &[NodeId]) -> Result<HashMap<NodeId, SplitProject>> {
+    fn new_places(&self, _nodes: &[NodeId]) -> Result<HashMap<NodeId, NewPlace>> {
         Ok(HashMap::new())
     }
 
-    /// Like [`Origin::split_projects`], for a single node.
-    fn split_project(&self, node: NodeId) -> Result<Option<SplitProject>> {
-        Ok(self.split_projects(&[node])?.remove(&node))
+    /// Like [`Origin::new_places`], for a single node.
+    fn new_place(&self, node: NodeId) -> Result<Option<NewPlace>> {
+        Ok(self.new_places(&[node])?.remove(&node))
     }
 
     /// Fetches chunks of the file `file` in a single request.

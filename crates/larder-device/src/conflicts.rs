@@ -6,7 +6,7 @@ use crate::folders::Folder;
 use crate::folders::pair::{SyncPair, trash_folder_name};
 use crate::session::RemoteSession;
 use larder_core::{DrivePath, NodeId, Result};
-use larder_device_proto::SplitProject;
+use larder_device_proto::NewPlace;
 use larder_drive::Clock;
 use larder_drive::conflict::ConflictKind;
 use larder_rest_proto::{ChangeAuthor, ConflictCause};
@@ -40,7 +40,7 @@ pub struct ListedConflict {
     pub over: ConflictCause,
     /// The project that a deleted item had moved to.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub project: Option<SplitProject>,
+    pub project: Option<NewPlace>,
     /// When the conflict was found.
     pub at: String,
     /// Which files were kept, if the conflict has just been resolved.

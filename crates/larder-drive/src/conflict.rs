@@ -2,7 +2,7 @@
 //! change, and that both results were kept.
 
 use larder_core::{Error, Location, Name, NodeId, Result, Timestamp};
-use larder_device_proto::SplitProject;
+use larder_device_proto::NewPlace;
 use larder_store::Op;
 use larder_store::catalog::{Author, RawTable};
 use serde::{Deserialize, Serialize};
@@ -139,7 +139,7 @@ pub enum ConflictKind {
     /// node or something in it.
     Deleted {
         /// The project that the node had moved to, if a split deleted it.
-        project: Option<SplitProject>,
+        project: Option<NewPlace>,
     },
 }
 
@@ -154,7 +154,7 @@ struct ConflictRecord {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     deleted: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    project: Option<SplitProject>,
+    project: Option<NewPlace>,
     original: Option<Location>,
     #[serde(default)]
     authors: ConflictAuthors,

@@ -26,7 +26,7 @@ use larder_core::{
 };
 use larder_drive::{Actor, Drive, Frontend, NodeSnapshot};
 use larder_rest_proto::ProjectSplit;
-use larder_store::catalog::splits;
+use larder_store::catalog::moves;
 use larder_store::{Catalog, Durability};
 
 impl Services {
@@ -108,7 +108,7 @@ impl Services {
                 continue;
             }
 
-            if let Some(number) = splits::project_at(drive.catalog(), &(parent, name.clone()))?
+            if let Some(number) = moves::project_at(drive.catalog(), &(parent, name.clone()))?
                 && let Some(project) = self.access.visible_name(caller, number)?
             {
                 let mut names = vec![project];
@@ -209,7 +209,7 @@ impl Services {
         let mut changes = RecordChanges::default();
         changes.put(&marker, Precondition::Any);
         let (_, mut ops) = self.records.commit_parts(changes);
-        ops.extend(splits::record_ops(folder, snapshot.location(), to));
+        ops.extend(moves::record_ops(folder, snapshot.location(), to));
         snapshot.remove_with(&actor, ops).map_err(name_file)
     }
 

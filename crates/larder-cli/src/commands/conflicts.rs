@@ -16,7 +16,7 @@ use larder_device::folders::pair::SyncPair;
 use larder_device::folders::stored;
 use larder_device::known_projects::KnownProjects;
 use larder_device::origin_file::OriginFile;
-use larder_device_proto::SplitProject;
+use larder_device_proto::NewPlace;
 use larder_rest_proto::{ChangeAuthor, ConflictCause};
 use larder_sync::conflict::Keep;
 use larder_system::time::to_local;
@@ -381,8 +381,8 @@ fn format_conflicts(conflicts: &[ListedConflict]) -> String {
             ConflictCause::Recovered => "recovered",
         };
         let note = match &conflict.project {
-            Some(SplitProject::Hidden) => " (moved to another project, which lacks this change)",
-            Some(SplitProject::Named(name)) => {
+            Some(NewPlace::Hidden) => " (moved to another project, which lacks this change)",
+            Some(NewPlace::Named(name)) => {
                 &format!(" (moved to the project {name}, which lacks this change)")
             }
             None if conflict.copy.is_none() => " (kept, although one side deleted or moved it)",

@@ -587,7 +587,7 @@ fn splits_are_collected_from_every_batch() {
     let max = MAX_QUERY_NODES as u64;
     let nodes: Vec<_> = (1..=max + 1).map(NodeId).collect();
 
-    let projects = origin.split_projects(&nodes).expect("the server responds");
+    let projects = origin.new_places(&nodes).expect("the server responds");
     let split: BTreeSet<_> = projects.into_keys().collect();
     assert_eq!(split, [NodeId(max), NodeId(max + 1)].into());
 }

@@ -8,7 +8,7 @@ use larder_core::{
     ChunkId, Error, Location, MINUTE_NS, Node, NodeId, OpId, Result, Timestamp, existing,
 };
 use larder_store::Op;
-use larder_store::catalog::{Deleted, NewNode, PAGE_SIZE, XattrMode, paginate, splits};
+use larder_store::catalog::{Deleted, NewNode, PAGE_SIZE, XattrMode, moves, paginate};
 use std::collections::{HashMap, HashSet};
 
 /// Deletions at most this many nanoseconds apart count as one operation. `rm -r` deletes children
@@ -176,7 +176,7 @@ impl<'a> TreeRestore<'a> {
             .history
             .still_deleted(deletion)?
             .ok_or_else(not_found)?;
-        self.history.check_not_split(node.id)?;
+        self.history.check_not_moved(node.id)?;
         let scope = if node.is_folder() {
             Some(self.history.deletion_run(&node)?)
         } else {
@@ -257,7 +257,7 @@ impl<'a> TreeRestore<'a> {
 
         let finished_journals = self.finished_journals(&to_restore);
         for (deletion, node) in to_restore {
-            let is_split = splits::project_of(self.history.catalog(), node.id)?.is_some();
+            let is_split = moves::project_of(self.history.catalog(), node.id)?.is_some();
             if is_split || finished_journals.contains(&node.id) {
                 continue;
             }

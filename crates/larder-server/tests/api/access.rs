@@ -67,7 +67,7 @@ const EXPECTED: [(&str, RequestBody, Row); 32] = [
         READ,
     ),
     (
-        "POST /projects/PROJECT/splits",
+        "POST /projects/PROJECT/moved",
         RequestBody::Json(r#"{"nodes":["1"]}"#),
         READ,
     ),

@@ -4,7 +4,7 @@ use crate::support;
 use crate::support::{World, name};
 use larder_core::{ErrorKind, NodeId, ProjectNumber};
 use larder_store::Op;
-use larder_store::catalog::{Unlink, XattrMode, splits};
+use larder_store::catalog::{Unlink, XattrMode, moves};
 use larder_testkit::faulty::StoreCall;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -454,12 +454,12 @@ fn one_request_finds_the_split_projects_of_many_nodes() {
         mode: Unlink::Tree,
     }];
     let location = (NodeId::ROOT, name("trip"));
-    ops.extend(splits::record_ops(folder, &location, ProjectNumber(7)));
+    ops.extend(moves::record_ops(folder, &location, ProjectNumber(7)));
     world.commit(ops);
 
     let request = |nodes: &[&str]| {
         let body = json!({ "nodes": nodes }).to_string();
-        world.post(&ann, "/splits", "application/json", body.as_bytes())
+        world.post(&ann, "/moved", "application/json", body.as_bytes())
     };
     let [folder, file] = [folder, file].map(|id| id.to_string());
     assert_eq!(

@@ -317,7 +317,7 @@ pub enum Op {
     },
     /// Links a node under this name if the node or an ancestor was deleted. Does nothing if the
     /// node is in the tree. Errors: `Unavailable` as for [`Expect::Alive`]; `Conflict` for a
-    /// folder that has [moved to another project](super::splits).
+    /// folder that has [moved to another project](super::moves).
     Revive {
         /// The node.
         node: NodeId,

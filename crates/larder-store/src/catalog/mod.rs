@@ -14,11 +14,11 @@ mod history;
 mod hosted;
 mod lock_targets;
 mod modes;
+pub mod moves;
 mod outbox;
 mod pages;
 pub mod record_keys;
 mod size;
-pub mod splits;
 mod table;
 mod versioned_records;
 

@@ -56,8 +56,8 @@ pub enum RawTable {
     /// extracted from the files again.
     Media = 17,
     /// The projects that deleted nodes have moved to, keyed by node id and by former location. The
-    /// records outlive the history. See [`splits`](super::splits).
-    Splits = 18,
+    /// records outlive the history. See [`moves`](super::moves).
+    Forwardings = 18,
     /// The files that were recently opened on a device, keyed by folder and name.
     Opened = 19,
     /// The files that editors have replaced. See [`saves`](crate::kv_catalog::saves).

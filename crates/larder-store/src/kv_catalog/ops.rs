@@ -495,8 +495,8 @@ impl Txn<'_> {
 
         // A purged node that is created again is a separate copy, like one that is undeleted.
         let id_key = id.0.to_be_bytes();
-        if name == GENERATION_XATTR && self.record(RawTable::Splits, &id_key)?.is_some() {
-            self.set_record(RawTable::Splits, &id_key, None)?;
+        if name == GENERATION_XATTR && self.record(RawTable::Forwardings, &id_key)?.is_some() {
+            self.set_record(RawTable::Forwardings, &id_key, None)?;
         }
 
         self.write(key, value);

@@ -168,7 +168,7 @@ pub(super) fn restore_steps(
     let moved_at = move_time(store, &top)?;
 
     let ids: Vec<_> = descendants.iter().map(|found| found.node).collect();
-    let split = origin.split_projects(&ids)?;
+    let split = origin.new_places(&ids)?;
 
     let mut restored = HashSet::from([folder]);
     let mut steps = Vec::new();

@@ -23,7 +23,7 @@ impl Replacement<'_> {
         let node = moved.id;
         self.kept.push(node);
         if moved.is_folder() {
-            if self.origin.split_project(node)?.is_some() {
+            if self.origin.new_place(node)?.is_some() {
                 return Ok(OutboxStep::UndeleteEmpty { node, to });
             }
             let steps = moved_folder::restore_steps(self.store, self.origin, node)?;

@@ -172,7 +172,7 @@ impl Mirror {
         kept.sort_unstable();
         kept.dedup();
         for ours in kept {
-            let project = self.origin.split_project(ours)?;
+            let project = self.origin.new_place(ours)?;
             records.extend(self.record_conflict_ops(&Conflict {
                 ours,
                 kind: ConflictKind::Deleted { project },
@@ -532,7 +532,7 @@ impl Mirror {
             OutboxStep::Undelete { node, to } if !remote.exists(node) => {
                 let is_folder =
                     local::local_node(self.local(), node)?.is_some_and(|node| node.is_folder());
-                let is_split = is_folder && self.origin.split_project(node)?.is_some();
+                let is_split = is_folder && self.origin.new_place(node)?.is_some();
                 if is_split {
                     replacement.kept.push(node);
                 }

@@ -11,7 +11,7 @@ use super::root::{LocalRoot, MARKER_FILE};
 use super::round::Round;
 use crate::conflict::{Keep, not_two_files_error, only_conflict};
 use larder_core::{ChunkId, Error, ErrorKind, Name, NodeId, Result, Timestamp};
-use larder_device_proto::{SplitProject, escape_bytes, unescape_bytes};
+use larder_device_proto::{NewPlace, escape_bytes, unescape_bytes};
 use larder_drive::conflict::{ConflictAuthors, copy_name};
 use larder_drive::{database, git};
 use larder_policy::conflict::Side;
@@ -62,7 +62,7 @@ pub enum FolderConflictKind {
     /// A mount put the item into its recovery folder.
     Recovered,
     /// A change brought the item back after it was deleted, or had moved to this project.
-    Deleted(Option<SplitProject>),
+    Deleted(Option<NewPlace>),
 }
 
 /// What the server knows about a [`FolderConflict`].
@@ -352,7 +352,7 @@ impl Round<'_> {
         }
 
         let nodes: Vec<NodeId> = survivors.values().copied().collect();
-        let projects = self.origin.split_projects(&nodes)?;
+        let projects = self.origin.new_places(&nodes)?;
         for (path, node) in survivors {
             let disk_path = self.root.disk_path(path);
             let conflict = FolderConflict {

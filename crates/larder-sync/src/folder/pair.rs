@@ -11,7 +11,7 @@ use crate::shared_ids::SharedIds;
 use larder_core::{
     DrivePath, Error, ErrorCode, ErrorKind, Name, Node, NodeId, NodeWithXattrs, Result, Timestamp,
 };
-use larder_device_proto::{Origin, SplitProject};
+use larder_device_proto::{NewPlace, Origin};
 use larder_drive::Clock;
 use larder_drive::conflict::LabelFn;
 use larder_policy::folder_sync::{ItemId, MaxDelete, Options};
@@ -166,7 +166,7 @@ impl FolderDeps {
     /// Returns the error for a server folder that has disappeared since the last run.
     pub(super) fn remote_missing_error(&self, journal: &Journal) -> Error {
         let folder = NodeId(journal.pair().folder.number);
-        if let Ok(Some(SplitProject::Named(project))) = self.origin.split_project(folder) {
+        if let Ok(Some(NewPlace::Named(project))) = self.origin.new_place(folder) {
             let message = format!("{} has moved to the project {project}", self.remote);
             return Error::not_found(message)
                 .with_code(ErrorCode::MovedToProject)

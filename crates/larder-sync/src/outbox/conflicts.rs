@@ -6,7 +6,7 @@
 
 use super::{file_removal, keys, queue};
 use larder_core::{Location, NodeId, OutboxStep, Result, Timestamp};
-use larder_device_proto::SplitProject;
+use larder_device_proto::NewPlace;
 use larder_drive::conflict::{CONFLICT_XATTR, Conflict, ConflictKind, SharedConflict};
 use larder_store::Op;
 use larder_store::catalog::RawTable;
@@ -100,7 +100,7 @@ pub(crate) fn redacted(record: &[u8]) -> Vec<u8> {
         project: Some(project),
     } = &mut shared.conflict.kind
     {
-        *project = SplitProject::Hidden;
+        *project = NewPlace::Hidden;
     }
     shared.encode()
 }

@@ -8,11 +8,11 @@ use larder_core::{
     NodeWithXattrs, ProjectNumber, Result, Timestamp,
 };
 use larder_device_proto::{
-    FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, Origin, PushOutcome,
-    PushRejection, QuotaSpace, RemoteChange, RemoteProject, RulesRecord, SliceProver, SplitProject,
-    StatePage, TreePage,
+    FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, NewPlace, Origin, PushOutcome,
+    PushRejection, QuotaSpace, RemoteChange, RemoteProject, RulesRecord, SliceProver, StatePage,
+    TreePage,
 };
-use larder_store::catalog::{CatalogFeed, Cursor, NewNode, OutboxEntry, Unlink, splits};
+use larder_store::catalog::{CatalogFeed, Cursor, NewNode, OutboxEntry, Unlink, moves};
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, CatalogChange, Commit, Durability, KvCatalog, Op};
 use parking_lot::Mutex;
@@ -189,7 +189,7 @@ impl Server {
             .lookup(parent, &name)
             .expect("the folder exists");
         self.remove(parent, text);
-        for op in splits::record_ops(folder.id, &(parent, name), ProjectNumber(7)) {
+        for op in moves::record_ops(folder.id, &(parent, name), ProjectNumber(7)) {
             self.run(op).expect("the change is committed");
         }
     }
@@ -338,11 +338,11 @@ impl Origin for Server {
         })
     }
 
-    fn split_projects(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, SplitProject>> {
+    fn new_places(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, NewPlace>> {
         let mut projects = HashMap::new();
         for &node in nodes {
-            if let Some(number) = splits::project_of(&self.catalog, node)? {
-                projects.insert(node, SplitProject::Named(format!("project {}", number.0)));
+            if let Some(number) = moves::project_of(&self.catalog, node)? {
+                projects.insert(node, NewPlace::Named(format!("project {}", number.0)));
             }
         }
         Ok(projects)

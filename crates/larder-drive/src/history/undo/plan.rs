@@ -88,7 +88,7 @@ impl<'a> Plan<'a> {
         plan.report_overtaken(&overtaken, filter)?;
         plan.drop_names_in_deleted_folders()?;
         plan.restrict_to_path(filter)?;
-        plan.drop_splits()?;
+        plan.drop_moved()?;
 
         stop::start_phase("checking", plan.reversals.len());
         for id in plan.ids() {
@@ -194,11 +194,11 @@ impl<'a> Plan<'a> {
     }
 
     /// Gives up on the nodes that have moved to another project, so that they stay deleted here.
-    fn drop_splits(&mut self) -> Result<()> {
+    fn drop_moved(&mut self) -> Result<()> {
         for id in self.ids() {
             stop::check()?;
             if self.reversals[&id].node.nlink == 0
-                && let Err(error) = self.history.check_not_split(id)
+                && let Err(error) = self.history.check_not_moved(id)
             {
                 self.give_up(id, error)?;
             }

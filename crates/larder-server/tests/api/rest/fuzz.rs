@@ -130,7 +130,7 @@ fn mutated_requests_never_cause_an_internal_error() {
             r#"{"names":[{"parent":"1","name":"a"}],"nodes":["1","2"]}"#,
         ],
         [
-            "POST /api/v1/projects/home/splits",
+            "POST /api/v1/projects/home/moved",
             JSON,
             r#"{"nodes":["1","2"]}"#,
         ],

@@ -12,7 +12,7 @@ use super::{documents, keys, saves};
 use crate::catalog::record_keys::REVIVED_XATTR;
 use crate::catalog::{CatalogChange, Deleted, RawTable};
 use larder_core::{Error, Location, Node, NodeId, Result, Timestamp};
-use revive_empty::split_key;
+use revive_empty::forwarding_key;
 use std::collections::HashSet;
 
 /// Returns true if a file has exactly one name and that name is recorded in its node.
@@ -25,7 +25,7 @@ impl Txn<'_> {
     pub(super) fn revive(&mut self, id: NodeId, to: Location) -> Result<()> {
         if self.node(id)?.is_folder()
             && let Some(deleted) = self.nearest_deleted(id)?
-            && self.read(&split_key(deleted.id))?.is_some()
+            && self.read(&forwarding_key(deleted.id))?.is_some()
         {
             return Err(Error::conflict("the folder has moved to another project"));
         }
@@ -107,9 +107,9 @@ impl Txn<'_> {
             // The record of an unfinished restore applies only while the folder is deleted.
             self.write(restore_key, None);
         }
-        if self.read(&split_key(id))?.is_some() {
+        if self.read(&forwarding_key(id))?.is_some() {
             // From now on the node is a separate copy, and its next deletion is an ordinary one.
-            self.write(split_key(id), None);
+            self.write(forwarding_key(id), None);
         }
 
         node.nlink = if node.is_folder() {

@@ -10,9 +10,9 @@ use larder_core::{Error, ErrorKind, Location, Node, NodeId, Result, Timestamp};
 /// The maximum number of changes in a commit that empties folders. Each entry is one change.
 const MAX_CHANGES: usize = 100_000;
 
-/// Returns the key of a node's record in [`RawTable::Splits`].
-pub(super) fn split_key(id: NodeId) -> Vec<u8> {
-    keys::record(RawTable::Splits, &id.0.to_be_bytes())
+/// Returns the key of a node's record in [`RawTable::Forwardings`].
+pub(super) fn forwarding_key(id: NodeId) -> Vec<u8> {
+    keys::record(RawTable::Forwardings, &id.0.to_be_bytes())
 }
 
 impl Txn<'_> {
@@ -34,7 +34,7 @@ impl Txn<'_> {
                 .push(first_change..self.committed.changes.len());
 
             let now = self.at.0.to_be_bytes().to_vec();
-            let is_split = self.read(&split_key(deleted.id))?.is_some();
+            let is_split = self.read(&forwarding_key(deleted.id))?.is_some();
             let marker = if is_split { None } else { Some(now.clone()) };
             self.relink(id, to)?;
             self.put_xattr(id, REVIVED_XATTR, marker);
@@ -52,7 +52,7 @@ impl Txn<'_> {
             let message = format!("the deleted folder has more than {limit} entries");
             return Err(Error::new(ErrorKind::TooLarge, message));
         }
-        let split = self.read(&split_key(deleted.id))?;
+        let split = self.read(&forwarding_key(deleted.id))?;
         let is_expired = self.is_expired(folder)?;
 
         // Use the time of the original deletion, which also determines its author and its expiry.
@@ -66,7 +66,7 @@ impl Txn<'_> {
             self.detach(folder, name, node)?;
 
             if is_last_name && split.is_some() {
-                self.write(split_key(id), split.clone());
+                self.write(forwarding_key(id), split.clone());
             }
             if is_last_name && is_expired {
                 self.expire(id)?;

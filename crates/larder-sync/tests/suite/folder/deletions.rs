@@ -3,7 +3,7 @@
 
 use super::{Device, REMOTE, devices, name, node, remote_root, server};
 use larder_core::{ErrorCode, ErrorKind, NodeId, NodeKind, Result};
-use larder_device_proto::SplitProject;
+use larder_device_proto::NewPlace;
 use larder_store::catalog::record_keys::REVIVED_XATTR;
 use larder_store::{Catalog, Op};
 use larder_sync::folder::{FolderConflictKind, SyncSummary};
@@ -175,7 +175,7 @@ fn late_edit_in_a_split_folder_is_a_conflict_that_names_the_project() {
         Vec::from_iter(listed),
         ["trip", "trip/plan"].map(|path| (
             path,
-            FolderConflictKind::Deleted(Some(SplitProject::Named("project 7".to_owned())))
+            FolderConflictKind::Deleted(Some(NewPlace::Named("project 7".to_owned())))
         ))
     );
 }

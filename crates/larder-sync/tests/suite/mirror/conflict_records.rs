@@ -4,7 +4,7 @@
 use super::device::{Device, manifest_root};
 use super::{ROOT, commit, tree};
 use larder_core::{NodeId, Timestamp};
-use larder_device_proto::SplitProject;
+use larder_device_proto::NewPlace;
 use larder_drive::conflict::{Conflict, ConflictKind};
 use larder_store::catalog::{Attrs, RawTable};
 use larder_store::{Catalog, Op};
@@ -225,11 +225,11 @@ fn other_devices_do_not_learn_the_name_of_a_project() {
         at: Timestamp(1),
     };
 
-    let named = moved_to(SplitProject::Named("Surprise".to_owned()));
+    let named = moved_to(NewPlace::Named("Surprise".to_owned()));
     one.run(named.record_op())
         .expect("the conflict is recorded");
     assert_eq!(listed(&one), [named]);
-    assert_eq!(listed(&two), [moved_to(SplitProject::Hidden)]);
+    assert_eq!(listed(&two), [moved_to(NewPlace::Hidden)]);
 }
 
 #[test]

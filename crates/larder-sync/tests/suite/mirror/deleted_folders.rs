@@ -4,9 +4,9 @@
 use super::device::{Device, manifest_root};
 use super::{ROOT, follow, name, tree};
 use larder_core::{NodeId, NodeKind};
-use larder_device_proto::SplitProject;
+use larder_device_proto::NewPlace;
 use larder_drive::conflict::ConflictKind;
-use larder_store::catalog::{Replace, Unlink, splits};
+use larder_store::catalog::{Replace, Unlink, moves};
 use larder_store::{Catalog, Op};
 use larder_testkit::Server;
 use std::sync::Arc;
@@ -95,7 +95,7 @@ impl World {
             .expect("records are readable");
         assert!(!conflicts.is_empty());
         for conflict in conflicts {
-            let project = project.map(|name| SplitProject::Named(name.to_owned()));
+            let project = project.map(|name| NewPlace::Named(name.to_owned()));
             assert_eq!(conflict.kind, ConflictKind::Deleted { project });
         }
     }
@@ -369,7 +369,7 @@ fn late_changes_after_a_split_name_the_project_and_copy_nothing_else() {
 
     world.server.remove(world.old, "photo");
     let is_split = |node| {
-        splits::project_of(&world.server.catalog, node)
+        moves::project_of(&world.server.catalog, node)
             .expect("records are readable")
             .is_some()
     };

@@ -4,13 +4,13 @@ use super::saves::{MAX_SAVES, Saves};
 use crate::History;
 use larder_core::{Error, ErrorCode, NodeId, Result, Timestamp};
 use larder_store::catalog::record_keys::settings;
-use larder_store::catalog::{RawTable, splits};
+use larder_store::catalog::{RawTable, moves};
 use std::collections::HashSet;
 
 impl History<'_> {
     /// Checks that a node has not moved to another project. Back at its old path, the node would
     /// look like the shared original, and changes to it would reach nobody.
-    pub(super) fn check_not_split(&self, node: NodeId) -> Result<()> {
+    pub(super) fn check_not_moved(&self, node: NodeId) -> Result<()> {
         if !self.has_moved_to_project(node)? {
             return Ok(());
         }
@@ -24,7 +24,7 @@ impl History<'_> {
     /// Returns true if a node, or a file that replaced it in a save, has moved to another project.
     fn has_moved_to_project(&self, id: NodeId) -> Result<bool> {
         let catalog = self.catalog();
-        if splits::project_of(catalog, id)?.is_some() {
+        if moves::project_of(catalog, id)?.is_some() {
             return Ok(true);
         }
 
@@ -36,7 +36,7 @@ impl History<'_> {
         if node.nlink > 0 {
             return Ok(false);
         }
-        let has_folder_moved = splits::project_of(catalog, node.parent)?.is_some();
+        let has_folder_moved = moves::project_of(catalog, node.parent)?.is_some();
         let revival = catalog.record(RawTable::Settings, &settings::revived_at(node.parent))?;
         if !has_folder_moved && revival.is_none() {
             return Ok(false);
@@ -47,7 +47,7 @@ impl History<'_> {
         let mut seen = HashSet::new();
         let mut current = id;
         while let Some(successor) = saves.successor_of(current)? {
-            if splits::project_of(catalog, successor)?.is_some() {
+            if moves::project_of(catalog, successor)?.is_some() {
                 return Ok(true);
             }
             let is_cycle = !seen.insert(successor);

@@ -9,7 +9,7 @@ use larder_core::{ChunkId, Error, NodeId, ProjectNumber, Result, existing};
 /// has become `project`.
 pub fn record_ops(folder: NodeId, location: &Location, project: ProjectNumber) -> [Op; 2] {
     [folder.0.to_be_bytes().to_vec(), location_key(location)].map(|key| Op::SetRecord {
-        table: RawTable::Splits,
+        table: RawTable::Forwardings,
         key,
         value: Some(project.0.to_be_bytes().to_vec()),
     })
@@ -43,7 +43,7 @@ fn location_key((parent, name): &Location) -> Vec<u8> {
 }
 
 fn read(catalog: &dyn Catalog, key: &[u8]) -> Result<Option<ProjectNumber>> {
-    let Some(value) = catalog.record(RawTable::Splits, key)? else {
+    let Some(value) = catalog.record(RawTable::Forwardings, key)? else {
         return Ok(None);
     };
     let bytes = value
