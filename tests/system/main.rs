@@ -45,6 +45,7 @@ mod people {
     mod first_hour;
     mod frontends;
     mod invites;
+    mod moves;
     mod openid;
     mod owner;
     mod reused_names;

@@ -7,9 +7,9 @@ use larder_core::{
     NodeWithXattrs, OutboxEntry, Result,
 };
 use larder_device_proto::{
-    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, NewPlace, Origin,
+    Cancel, ChunkCallback, Departure, FeedPage, FileChunk, FolderPage, HostedFile, Origin,
     PushOutcome, ReadHostedChunk, RemoteProject, RulesRecord, SendingPause, StatePage, TreePage,
-    WantedSlices,
+    WantedSlices, WireMove,
 };
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -122,8 +122,12 @@ impl Origin for CountedOrigin {
         self.count(Call::Lookup, |origin| origin.hosted_only(files))
     }
 
-    fn new_places(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, NewPlace>> {
-        self.count(Call::Lookup, |origin| origin.new_places(nodes))
+    fn departures(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, Departure>> {
+        self.count(Call::Lookup, |origin| origin.departures(nodes))
+    }
+
+    fn move_out(&self, request: &WireMove) -> Result<NodeId> {
+        self.count(Call::Push, |origin| origin.move_out(request))
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

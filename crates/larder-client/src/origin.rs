@@ -15,12 +15,13 @@ use larder_core::{
     OutboxEntry, Result, percent,
 };
 use larder_device_proto::{
-    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, MAX_QUERY_NODES, NewPlace,
+    Cancel, ChunkCallback, Departure, FeedPage, FileChunk, FolderPage, HostedFile, MAX_QUERY_NODES,
     Origin, PushOutcome, ReadHostedChunk, RemoteChange, RemoteProject, RulesRecord, SendingPause,
-    StatePage, TreePage, WantedSlices, WireChange, WireChanges, WireEntry, WireLocation, WireLock,
-    WireLockedFiles, WireNewPlaces, WireNodeIds, WirePage, WireProject, WireResolvedPath,
-    WireRulesUpdate, WireSpace, WireStatePage, WireStateRequest, WireTreePage, WireTreeRequest,
-    encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number,
+    StatePage, TreePage, WantedSlices, WireChange, WireChanges, WireDepartures, WireEntry,
+    WireLocation, WireLock, WireLockedFiles, WireMove, WireMoved, WireNodeIds, WirePage,
+    WireProject, WireResolvedPath, WireRulesUpdate, WireSpace, WireStatePage, WireStateRequest,
+    WireTreePage, WireTreeRequest, encode_cursor, escape_bytes, parse_cursor, parse_name,
+    parse_number,
 };
 use larder_drive::Clock;
 use larder_rest_proto::{TransferChange, TransferEntry};
@@ -373,16 +374,23 @@ impl Origin for HttpOrigin {
         Ok(hosted)
     }
 
-    fn new_places(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, NewPlace>> {
-        let mut projects = HashMap::new();
+    fn departures(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, Departure>> {
+        let mut departures = HashMap::new();
         for batch in nodes.chunks(MAX_QUERY_NODES) {
-            let response: WireNewPlaces = self.json(Method::POST, "/moved", encode_nodes(batch))?;
+            let response: WireDepartures =
+                self.json(Method::POST, "/moved", encode_nodes(batch))?;
 
-            for (id, project) in response.projects {
-                projects.insert(NodeId(parse_number(&id)?), project);
+            for (id, departure) in response.moved {
+                departures.insert(NodeId(parse_number(&id)?), departure);
             }
         }
-        Ok(projects)
+        Ok(departures)
+    }
+
+    fn move_out(&self, request: &WireMove) -> Result<NodeId> {
+        let body = serde_json::to_vec(request).expect("plain values always serialize");
+        let moved: WireMoved = self.json(Method::POST, "/moves", body)?;
+        Ok(NodeId(parse_number(&moved.node)?))
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

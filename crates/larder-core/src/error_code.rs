@@ -83,7 +83,9 @@ error_codes! {
         "A new password must be neither a common password nor the user's name.";
     NameTaken = "name-taken", "Another project is already called `name`.";
     MovedToProject = "moved-to-project",
-        "The folder has become a project. `name`, if present, is the new address: PROJECT/PATH.";
+        "The file or folder has moved to another project. `name`, if present, is the new address: PROJECT/PATH.";
+    MovedFromProject = "moved-from-project",
+        "The file or folder was moved here from another project. Moving it back takes that change back.";
     RoleRequired = "role-required", "The caller's role in the project does not allow this.";
     UserNotFound = "user-not-found", "No user has this name.";
     AlreadyMember = "already-member", "The user is already a member of the project.";

@@ -5,6 +5,7 @@
 //! which also changes on a rename and would make clients download the file again. A folder's tag
 //! changes when anything below it changes. Source: nextcloud/desktop, `discovery.cpp`.
 
+use crate::DavMover;
 use crate::conditions;
 use crate::{DavService, DavSettings, Service};
 use http::header::{self, HeaderMap, HeaderValue};
@@ -112,6 +113,14 @@ impl DavService {
         }
         self.with_settings(DavSettings {
             base_path: base.to_owned(),
+            ..DavSettings::clone(&self.0.settings)
+        })
+    }
+
+    /// Returns this service with the means to move files between the projects of one request.
+    pub fn with_mover(&self, mover: Arc<dyn DavMover>) -> Self {
+        self.with_settings(DavSettings {
+            mover: Some(mover),
             ..DavSettings::clone(&self.0.settings)
         })
     }

@@ -13,7 +13,7 @@
 //! |---|---|---|
 //! | GET, HEAD | [`get`] | ranges and read-ahead; fails if the content is truncated |
 //! | PUT, PATCH | [`put`] | published atomically |
-//! | COPY, MOVE | [`copy_move`] | one commit, even when replacing a tree; COPY works across projects |
+//! | COPY, MOVE | [`copy_move`] | atomic, even when replacing a tree; both work across projects |
 //! | DELETE | [`delete`] | one commit, however large the folder |
 //! | MKCOL | [`mkcol`] | |
 //! | LOCK, UNLOCK | [`locking`] | mounts honor the same locks |
@@ -92,7 +92,7 @@ use http::{Request, Response, StatusCode, request};
 use http_body::Body as _;
 use http_body_util::BodyExt;
 use larder_core::{AccountCheck, Name, NodeId, Role};
-use larder_drive::{Audience, Drive};
+use larder_drive::{Actor, Audience, Drive, MoveRequest};
 use larder_http::{BODY_WRITER_BYTES, FairPool, MemoryBudget};
 use larder_thumbnails::Thumbnails;
 use methods::nextcloud::user_lock;
@@ -142,6 +142,15 @@ pub struct DavSettings {
     pub thumbnails: Option<Arc<Thumbnails>>,
     /// The cache of file checksums for zip archives.
     pub checksums: Arc<ChecksumCache>,
+    /// Moves files from the project of a request to the project of its Destination header. Without
+    /// it, such a MOVE is rejected like one to another server.
+    pub mover: Option<Arc<dyn DavMover>>,
+}
+
+/// Moves files between the two projects of one request.
+pub trait DavMover: std::fmt::Debug + Send + Sync {
+    /// Durably moves a file or folder, as `actor`.
+    fn move_entry(&self, actor: &Actor, request: &MoveRequest) -> larder_core::Result<()>;
 }
 
 impl DavSettings {
@@ -165,6 +174,7 @@ impl DavSettings {
             dialect: Dialect::default(),
             thumbnails: None,
             checksums: Arc::default(),
+            mover: None,
         }
     }
 }

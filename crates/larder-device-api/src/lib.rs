@@ -45,6 +45,7 @@ mod frames;
 pub mod fuzzing;
 mod hosts;
 mod locks;
+mod moves;
 mod notifications;
 mod ranges;
 mod route;
@@ -115,6 +116,7 @@ async fn limits_changed(changes: Option<&mut watch::Receiver<()>>) {
 pub(crate) struct Service {
     /// The project that the request is about.
     project: Arc<ProjectAccess>,
+    project_id: String,
     chunk_lists: Arc<ChunkListCache>,
     limits: Option<Arc<dyn DeviceLimits>>,
     /// Which usage figures the caller sees.
@@ -226,7 +228,8 @@ impl DeviceApi {
             Route::Tree => tree::subtrees(service, head, body, &query).await,
             Route::Lookup(id) => tree::lookup(service, id, &query).await,
             Route::States => states::states(service, head, body).await,
-            Route::NewPlaces => tree::new_places(service, caller, head, body).await,
+            Route::Departures => moves::departures(service, caller, head, body).await,
+            Route::Move => moves::move_out(service, caller, head, body).await,
             Route::Chunks(id) => {
                 chunks::send_batch(service, chunks::read_wanted(id, head, body).await?).await
             }
@@ -321,6 +324,7 @@ impl DeviceApi {
 
         let service = Service {
             project: Arc::new(self.api.access(&caller, &handle, action).await?),
+            project_id: handle.id.clone(),
             chunk_lists: self.chunk_lists.clone(),
             limits: self.limits.clone(),
             usage_scope: handle.usage_audience,

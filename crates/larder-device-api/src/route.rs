@@ -37,7 +37,8 @@ pub(crate) enum Route {
     Tree,
     Lookup(NodeId),
     States,
-    NewPlaces,
+    Departures,
+    Move,
     Chunks(NodeId),
     Chunk(NodeId, ChunkId),
     FileChunks,
@@ -88,7 +89,8 @@ impl Route {
             [] => Route::Project,
             ["tree"] => Route::Tree,
             ["states"] => Route::States,
-            ["moved"] => Route::NewPlaces,
+            ["moved"] => Route::Departures,
+            ["moves"] => Route::Move,
             ["changes"] => Route::Changes,
             ["news"] => Route::Notifications,
             ["chunks", "read"] => Route::FileChunks,
@@ -124,7 +126,9 @@ impl Route {
             // A request for the root node can read any chunk of the project. Writers may do that,
             // because they could also read any chunk by committing a file that refers to it.
             Route::Chunks(NodeId::ROOT) => Some(ProjectAction::Write),
-            Route::RegisterHosted | Route::HostSocket | Route::Locks => Some(ProjectAction::Write),
+            Route::RegisterHosted | Route::HostSocket | Route::Locks | Route::Move => {
+                Some(ProjectAction::Write)
+            }
             _ => Some(ProjectAction::Read),
         }
     }
@@ -157,7 +161,7 @@ impl Route {
             Route::Entries(_)
             | Route::Tree
             | Route::Lookup(_)
-            | Route::NewPlaces
+            | Route::Departures
             | Route::HostedOnly
             | Route::Changes => RESPONSE_BUDGET_BYTES,
             Route::Chunks(_) | Route::Chunk(..) | Route::FileChunks => CHUNK_MAX_BYTES,
@@ -179,7 +183,8 @@ impl Route {
             | Route::Ranges
             | Route::Tree
             | Route::States
-            | Route::NewPlaces
+            | Route::Departures
+            | Route::Move
             | Route::HostedOnly
             | Route::FileChunks
             | Route::Locks

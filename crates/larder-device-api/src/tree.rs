@@ -6,15 +6,12 @@ use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, Query, response};
 use larder_core::{Error, ErrorKind, Name, NodeId, Result, Role, existing, stop};
 use larder_device_proto::{
-    MAX_QUERY_NODES, MAX_TREE_FOLDERS, NewPlace, WireEntry, WireNewPlaces, WireNodeIds, WirePage,
-    WireProject, WireResolvedPath, WireTreeFolder, WireTreePage, WireTreeRequest, escape_bytes,
-    parse_number,
+    MAX_QUERY_NODES, MAX_TREE_FOLDERS, WireEntry, WireNodeIds, WirePage, WireProject,
+    WireResolvedPath, WireTreeFolder, WireTreePage, WireTreeRequest, escape_bytes, parse_number,
 };
 use larder_drive::Drive;
-use larder_services::Caller;
 use larder_store::DirEntry;
-use larder_store::catalog::moves;
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 /// Default number of entries per page.
@@ -63,36 +60,6 @@ pub(crate) async fn node(service: Arc<Service>, id: NodeId) -> Result<Response<B
     Ok(response::json(StatusCode::OK, &node))
 }
 
-/// Returns the projects that the requested nodes have moved to.
-pub(crate) async fn new_places(
-    service: Arc<Service>,
-    caller: Caller,
-    head: &request::Parts,
-    body: Incoming,
-) -> Result<Response<Body>, Failure> {
-    let nodes = read_nodes(head, body).await?;
-
-    let shared = service.clone();
-    let find = move || -> Result<WireNewPlaces> {
-        let access = shared.api.services().access();
-        let mut projects = BTreeMap::new();
-        for id in nodes {
-            stop::check()?;
-            let Some(number) = moves::project_of(shared.drive.catalog(), id)? else {
-                continue;
-            };
-            let project = match access.visible_name(&caller, number)? {
-                Some(name) => NewPlace::Named(name.to_string()),
-                None => NewPlace::Hidden,
-            };
-            projects.insert(id.to_string(), project);
-        }
-        Ok(WireNewPlaces { projects })
-    };
-    let found = service.queue.call(find).await?;
-    Ok(response::json(StatusCode::OK, &found))
-}
-
 /// Returns the requested files whose content depends on a host device.
 pub(crate) async fn hosted_only(
     service: Arc<Service>,
@@ -122,7 +89,10 @@ pub(crate) async fn hosted_only(
     Ok(response::json(StatusCode::OK, &found))
 }
 
-async fn read_nodes(head: &request::Parts, body: Incoming) -> Result<Vec<NodeId>, Failure> {
+pub(crate) async fn read_nodes(
+    head: &request::Parts,
+    body: Incoming,
+) -> Result<Vec<NodeId>, Failure> {
     let request: WireNodeIds =
         response::read_json(&head.headers, body, MAX_QUERY_NODES * REQUEST_BYTES_PER_ID).await?;
     parse_ids("nodes", &request.nodes, MAX_QUERY_NODES)

@@ -42,6 +42,7 @@ mod host;
 mod limits;
 mod locks;
 mod messages;
+mod moves;
 mod node;
 mod origin;
 mod peers;
@@ -71,15 +72,16 @@ pub use locks::{
     DEVICE_LOCK_TIMEOUT_S, MAX_DEVICE_LOCKS, MAX_FEED_LOCKS, RemoteLock, WireLock, WireLockedFiles,
 };
 pub use messages::{
-    WireChange, WireChanges, WireCheckResponse, WireIdRange, WireLaterConflict, WireNewPlaces,
-    WireNodeIds, WireNotification, WirePage, WireProblem, WireProject, WirePushRequest,
-    WirePushResponse, WireRejection, WireResolvedPath, WireRulesUpdate, WireSpace, WireStatePage,
-    WireStateRequest, WireTreeFolder, WireTreePage, WireTreeRequest, WireUnchanged,
+    WireChange, WireChanges, WireCheckResponse, WireIdRange, WireLaterConflict, WireNodeIds,
+    WireNotification, WirePage, WireProblem, WireProject, WirePushRequest, WirePushResponse,
+    WireRejection, WireResolvedPath, WireRulesUpdate, WireSpace, WireStatePage, WireStateRequest,
+    WireTreeFolder, WireTreePage, WireTreeRequest, WireUnchanged,
 };
+pub use moves::{Departure, NewPlace, WireDepartures, WireMove, WireMoved};
 pub use node::{WireEntry, WireManifestRoot, WireNode};
 pub use origin::{
-    ChunkCallback, FeedPage, FolderPage, LaterConflict, NewPlace, Origin, PushOutcome,
-    PushRejection, QuotaSpace, ReadHostedChunk, RemoteChange, RemoteProject, StatePage, TreePage,
+    ChunkCallback, FeedPage, FolderPage, LaterConflict, Origin, PushOutcome, PushRejection,
+    QuotaSpace, ReadHostedChunk, RemoteChange, RemoteProject, StatePage, TreePage,
 };
 pub use peers::{
     MAX_PEER_LIST_BYTES, MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement,

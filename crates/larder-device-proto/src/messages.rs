@@ -3,11 +3,10 @@
 
 use crate::step::WireLocation;
 use crate::text::parse_number;
-use crate::{NewPlace, QuotaSpace, WireDeviceNews, WireEntry, WireLock, WireNode, WireOutboxEntry};
+use crate::{QuotaSpace, WireDeviceNews, WireEntry, WireLock, WireNode, WireOutboxEntry};
 use larder_core::FailedStep;
 use larder_core::Result;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// The response to `GET /projects/PROJECT`, from which a device starts syncing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -235,13 +234,6 @@ pub struct WireStatePage {
 pub struct WireNodeIds {
     /// Up to [`MAX_QUERY_NODES`](crate::MAX_QUERY_NODES) node ids, as decimal strings.
     pub nodes: Vec<String>,
-}
-
-/// The response of [`Origin::new_places`](crate::Origin::new_places).
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WireNewPlaces {
-    /// The project that each node has moved to, by node id. Other nodes are left out.
-    pub projects: BTreeMap<String, NewPlace>,
 }
 
 /// The reason an entry was rejected.

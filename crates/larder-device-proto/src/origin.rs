@@ -3,13 +3,15 @@
 //! All calls are blocking and have a timeout. Everything received from the server is validated
 //! before use.
 
-use crate::{Cancel, FileChunk, HostedFile, RemoteLock, RulesRecord, SendingPause, WantedSlices};
+use crate::{
+    Cancel, Departure, FileChunk, HostedFile, NewPlace, RemoteLock, RulesRecord, SendingPause,
+    WantedSlices, WireMove,
+};
 use bytes::Bytes;
 use larder_core::{
     ChunkId, Cursor, DrivePath, Error, FailedStep, KeepHosted, Location, Name, NodeId,
     NodeWithXattrs, OutboxEntry, Result,
 };
-use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -20,16 +22,6 @@ pub type ChunkCallback<'a> = &'a mut dyn FnMut(usize, Option<Bytes>) -> Result<(
 /// Appends a chunk of a file on this device to the buffer, or nothing if the chunk no longer
 /// exists. Fails if the file is paused.
 pub type ReadHostedChunk<'a> = &'a mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>) -> Result<()>;
-
-/// The project that a folder has become.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum NewPlace {
-    /// The project that has this name for the user.
-    Named(String),
-    /// A project that the user cannot see.
-    Hidden,
-}
 
 /// A project as the server describes it.
 #[derive(Clone, Debug)]
@@ -211,18 +203,30 @@ pub trait Origin: Send + Sync {
     /// `NotFound` if the project does not exist.
     fn states(&self, names: &[Location], nodes: &[NodeId]) -> Result<StatePage>;
 
-    /// Returns the project of each of `nodes` that left the tree because it or a folder above it
-    /// became a project. Takes one request per [`MAX_QUERY_NODES`](crate::MAX_QUERY_NODES) nodes.
+    /// Describes those of `nodes` that have left the tree through a move to another project. Takes
+    /// one request per [`MAX_QUERY_NODES`](crate::MAX_QUERY_NODES) nodes.
     ///
     /// # Errors
     /// `NotFound` if the project does not exist.
-    fn new_places(&self, _nodes: &[NodeId]) -> Result<HashMap<NodeId, NewPlace>> {
+    fn departures(&self, _nodes: &[NodeId]) -> Result<HashMap<NodeId, Departure>> {
         Ok(HashMap::new())
     }
 
-    /// Like [`Origin::new_places`], for a single node.
+    /// Returns where a node is now, if it has moved to another project. See [`Origin::departures`].
     fn new_place(&self, node: NodeId) -> Result<Option<NewPlace>> {
-        Ok(self.new_places(&[node])?.remove(&node))
+        let departure = self.departures(&[node])?.remove(&node);
+        Ok(departure.map(|departure| departure.place))
+    }
+
+    /// Moves a file or folder to another project, and returns its node there.
+    ///
+    /// # Errors
+    /// `Unsupported` if the device has to copy the files instead; `Conflict` if a name has another
+    /// node; the errors of a rename. After `Unavailable`, the outcome is unknown.
+    fn move_out(&self, _request: &WireMove) -> Result<NodeId> {
+        Err(Error::unsupported(
+            "the server does not move files between projects",
+        ))
     }
 
     /// Fetches chunks of the file `file` in a single request.

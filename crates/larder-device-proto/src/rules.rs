@@ -38,6 +38,9 @@ pub struct Anchor {
     /// True if a move has put the rule after an exclusion that the user wrote later.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_passed_exclusion: bool,
+    /// True if the rule came with its item from another project, and will leave with it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_followed_move: bool,
 }
 
 /// A change of a rule's path.

@@ -126,7 +126,8 @@ impl WireLocation {
         }
     }
 
-    fn with_node(location: &Location, node: NodeId) -> Self {
+    /// Encodes a location with the node that it is expected to have.
+    pub fn with_node(location: &Location, node: NodeId) -> Self {
         Self {
             node: Some(node.to_string()),
             ..Self::new(location)
@@ -141,7 +142,11 @@ impl WireLocation {
         Ok((parse_node_id(&self.parent)?, parse_name(&self.name)?))
     }
 
-    fn node(&self) -> Result<NodeId> {
+    /// Parses the expected node.
+    ///
+    /// # Errors
+    /// `Corrupt` if it is missing or invalid.
+    pub fn node(&self) -> Result<NodeId> {
         parse_node_id(
             self.node
                 .as_deref()

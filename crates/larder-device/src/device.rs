@@ -31,6 +31,7 @@ use larder_drive::maintenance::Maintenance;
 use larder_drive::{Worker, has_autosaves};
 use larder_policy::{NetworkMode, Rate};
 use larder_store::{Capacity, CapacityStore, ProjectStore};
+use larder_sync::Siblings;
 use larder_sync::evictor::{DiskUsage, FreeReport, SkippedProject};
 use larder_sync::{CachedProject, ConflictPolicy, Evictor, FeedFailure, LocalTransfers};
 use larder_system::data_directory::create_private;
@@ -240,6 +241,7 @@ impl Device {
                 follower: Arc::new(follower),
                 calls: Arc::default(),
                 local_transfers,
+                mirrors: Siblings::default(),
                 activity,
             },
         };

@@ -17,6 +17,7 @@
 //! - `pins` says whether everything that is pinned is on the device, and `fit` whether more fits.
 //! - `reports` sends the device's state to the server, and `wanted_files` fetches what it asks for.
 //! - `disk` makes room for the writers that wait for space.
+//! - `moves` moves files between the projects of a mount.
 //! - `blocked_programs` lists the programs that may not download.
 //! - `desktop_thumbnails` shows the server's thumbnails in file managers.
 //! - `commands` makes `copy`, `send` and `receive` obey the device.
@@ -39,6 +40,7 @@ pub mod known_projects;
 mod limit_sync;
 pub mod login;
 pub mod meter;
+pub mod moves;
 pub mod origin_file;
 pub mod paused_paths;
 mod peer_server;

@@ -19,6 +19,7 @@ use larder_sync::{FeedFailure, PushStatus};
 use larder_system::shell::shell_quote;
 use larder_system::source;
 use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
 use std::time::Duration;
 
 /// How long the server may be unreachable, or a change unsent, before that is a problem.
@@ -91,6 +92,8 @@ pub enum DeviceProblemCode {
     Incomplete,
     /// The unsent changes exceed a quota.
     QuotaFull,
+    /// Files were moved to a project that does not accept their upload.
+    MoveBlocked,
     /// Changes from before a new login wait for the user's decision.
     Held,
     /// The server did not accept a change, which is now in a recovery folder.
@@ -129,6 +132,7 @@ impl DeviceProblemCode {
             Self::DiskFull => "disk full",
             Self::Incomplete => "file incomplete",
             Self::QuotaFull => "quota full",
+            Self::MoveBlocked => "move blocked",
             Self::Held => "changes held",
             Self::Rejected => "change rejected",
             Self::FolderFailed => "folder stuck",
@@ -200,7 +204,10 @@ pub fn list(device: &Device, only: Option<ProjectNumber>) -> Vec<DeviceProblem> 
         let Ok(session) = &project.session else {
             continue;
         };
-        for mut problem in mirror_problems(session) {
+        for mut problem in mirror_problems(session)
+            .into_iter()
+            .chain(move_problem(device, session))
+        {
             // The mount reports the project's conflicts, and a published folder loses nothing.
             let is_conflict = matches!(
                 problem.code,
@@ -404,6 +411,42 @@ fn mirror_problems(session: &RemoteSession) -> Vec<DeviceProblem> {
         ));
     }
     problems
+}
+
+/// Returns a problem if files have left the project of `session`, and cannot arrive in the other
+/// one.
+fn move_problem(device: &Device, session: &RemoteSession) -> Option<DeviceProblem> {
+    // The check for unsent changes reports an unreadable outbox.
+    let held = session.mirror().held_deletions().ok()?;
+    let destinations: HashSet<ProjectNumber> = held.into_values().collect();
+    if destinations.is_empty() {
+        return None;
+    }
+
+    let projects = device.projects();
+    let is_blocked = |number: &ProjectNumber| {
+        let project = projects
+            .iter()
+            .find(|project| project.known.number == *number);
+        let Some(Ok(other)) = project.map(|project| &project.session) else {
+            return true;
+        };
+        let stall_kind = other
+            .pusher
+            .status()
+            .ok()
+            .and_then(|status| status.stall_kind);
+        let is_rejected =
+            stall_kind.is_some_and(|kind| kind.is_full() || kind == ErrorKind::Denied);
+        is_rejected || other.is_project_gone()
+    };
+    destinations.iter().any(is_blocked).then(|| {
+        DeviceProblem::new(
+            DeviceProblemCode::MoveBlocked,
+            "files that were moved to another project cannot be uploaded there, so the server keeps them in their old place",
+            "Make room in the other project. To get the files back in their old place instead, run `larder push --put-back`, and then delete their copies.",
+        )
+    })
 }
 
 /// Adds the problems that are read from the outbox and from the conflict records.

@@ -26,7 +26,7 @@ use larder_sync::evictor::FreeTarget;
 use larder_sync::{
     ConflictPolicy, ConflictSettings, Emblems, FeedFailure, FeedFollower, HeldChanges,
     LocalTransfers, Mirror, Pinner, Publication, PublishScanner, PublishSettings, PublishStatus,
-    PublishedFiles, Pusher, ServedChunks, ServedProject, SyncDeps,
+    PublishedFiles, Pusher, ServedChunks, ServedProject, Siblings, SyncDeps,
 };
 use larder_system::clock::format_day;
 use larder_system::{actor, random};
@@ -49,6 +49,7 @@ pub(crate) struct DeviceDeps {
     pub follower: Arc<DeviceFollower>,
     pub calls: Arc<CallMetrics>,
     pub local_transfers: LocalTransfers,
+    pub mirrors: Siblings,
     /// Notified when transfers or problems may have changed.
     pub activity: watch::Sender<()>,
 }
@@ -119,6 +120,7 @@ impl RemoteSession {
         let local_catalog = projects.other_catalog(number, own_drive.now())?;
 
         let device_follower = device.follower.clone();
+        let mirrors = &device.mirrors;
         let limiter = device.limiter.clone();
         let meter = BandwidthMeter {
             limiter: limiter.clone(),
@@ -202,6 +204,7 @@ impl RemoteSession {
         drive.recover_open_files();
         mirror.set_device(&server.device_id)?;
         mirror_cell.get_or_init(|| Arc::downgrade(&mirror));
+        mirrors.add(number, &mirror);
 
         let follower = device_follower.add(&project.id, deps.clone())?;
         let pusher = Pusher::start(
@@ -489,6 +492,15 @@ impl RemoteSession {
                 .ok_or_else(|| Error::not_found(format!("{path} does not exist")))?;
         }
         Ok(node)
+    }
+
+    pub(crate) fn mirror(&self) -> &Mirror {
+        &self.mirror
+    }
+
+    /// See [`SyncDeps::put_back`].
+    pub fn put_back(&self) -> Result<()> {
+        self.deps.put_back()
     }
 
     /// Returns the client for the server.

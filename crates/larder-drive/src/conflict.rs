@@ -138,7 +138,7 @@ pub enum ConflictKind {
     /// The node was kept although one side deleted it, because the other side changed or moved the
     /// node or something in it.
     Deleted {
-        /// The project that the node had moved to, if a split deleted it.
+        /// Where the node had gone, if it was moved to another project.
         project: Option<NewPlace>,
     },
 }

@@ -108,6 +108,19 @@ impl FilesInUse {
         );
     }
 
+    /// Returns true if a file that `is_wanted` is open for writing, and is not closed within a
+    /// second.
+    pub fn has_lasting_writer(&self, is_wanted: impl Fn(NodeId) -> bool) -> bool {
+        let mut wanted = self.writers();
+        wanted.retain(|file| is_wanted(*file));
+
+        let Marks { files, removed, .. } = &*self.writers;
+        let is_open = |files: &mut RefCounts<NodeId>| wanted.iter().any(|id| files.contains(id));
+        removed
+            .wait_while_for(&mut files.lock(), is_open, RELEASE_TIMEOUT)
+            .timed_out()
+    }
+
     /// Returns true if no mount exists and no file is open for writing, in which case no file can
     /// be busy.
     pub fn is_empty(&self) -> bool {

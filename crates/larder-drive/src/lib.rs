@@ -64,8 +64,8 @@ pub mod maintenance;
 mod maintenance_lock;
 pub mod mount;
 mod names;
-mod node_snapshot;
 pub mod privileges;
+mod project_move;
 mod reachability;
 mod rechunk;
 mod removed_names;
@@ -78,11 +78,11 @@ pub use cache::CacheCounts;
 pub use clock::Clock;
 pub use components::{DriveDeps, DriveSettings};
 pub use device_rules::{
-    DeviceRules, FilteredCatalog, NodePath, Placements, StoredRules, Subtree, unmoved_rules,
-    was_carried,
+    DeviceRules, FilteredCatalog, MovedPath, NodePath, Placements, StoredRules, Subtree,
+    unmoved_rules, was_carried,
 };
 pub use drive::changes::Destination;
-pub use drive::commits::Commits;
+pub use drive::commits::{Commits, ForwardingProbe};
 pub use drive::content::Contents;
 pub use drive::copy::{Copier, CopyDepth};
 pub use drive::favorites::Favorites;
@@ -126,7 +126,9 @@ pub use mount::{
     has_autosaves,
 };
 pub use names::{is_clutter, is_trash_name};
-pub use node_snapshot::NodeSnapshot;
+pub use project_move::{
+    MoveEnd, MoveRequest, MoveRoute, MoveTarget, Moved, PreparedMove, ProjectMove,
+};
 pub use reachability::{is_in_tree, is_purged, is_within};
 pub use runs::RunWriter;
 pub use unsaved::UnsavedFiles;

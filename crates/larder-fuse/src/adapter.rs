@@ -22,6 +22,7 @@ use larder_drive::{Handle, MakeKind};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 /// The file system object that fuser calls. `tmpfile` is not implemented, because overlayfs would
@@ -199,9 +200,13 @@ impl Filesystem for Adapter {
         let target = self.0.view(to);
         let op = self.0.operation(Op::Rename, from, req);
         let flags = flags.bits();
-        self.0.reply(op, reply, move |view| {
-            view.rename_into(&entry, &target, (to.0, &new_name), flags)
-        });
+        let is_in_one_drive = Arc::ptr_eq(&self.0.view(from), &target);
+        let work = move |view: &View| view.rename_into(&entry, &target, (to.0, &new_name), flags);
+        if is_in_one_drive {
+            self.0.reply(op, reply, work);
+        } else {
+            self.0.reply_from_pool(op, reply, work);
+        }
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {

@@ -254,6 +254,7 @@ impl Dispatcher {
             Some(Access::ReadOnly) if op.changes_metadata() => Some(Errno::EROFS),
             Some(Access::Hidden) if matches!(op, Op::Release | Op::Releasedir) => None,
             Some(Access::Hidden) | None => Some(Errno::ESTALE),
+            Some(_) if view.has_moved_away(op, ino.0) => Some(Errno::ESTALE),
             Some(Access::ReadWrite | Access::ReadOnly) => None,
         };
 
@@ -426,6 +427,18 @@ impl Dispatcher {
         work: impl FnOnce(&View) -> FuseResult<T> + Send + 'static,
     ) {
         self.run(op, move |view, op| reply.send(op.run(|| work(view))));
+    }
+
+    /// Like [`Dispatcher::reply`], but always in a pool, because `work` may take seconds.
+    pub(crate) fn reply_from_pool<T: 'static>(
+        &self,
+        op: Operation,
+        reply: impl ReplyWith<T>,
+        work: impl FnOnce(&View) -> FuseResult<T> + Send + 'static,
+    ) {
+        let pool = op.view.shared.names_pool.clone();
+        self.run_in(&pool, op, move |view, op| reply.send(op.run(|| work(view))));
+        self.finish();
     }
 
     /// Like [`Dispatcher::reply`], with a fast path on this thread. `fast_path` must not wait for a

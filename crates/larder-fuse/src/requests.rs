@@ -72,6 +72,12 @@ impl Op {
         }
     }
 
+    /// Returns true if the operation may come from an open handle rather than from a path, and
+    /// changes no name or attribute.
+    pub(crate) fn may_use_handle(self) -> bool {
+        !self.changes_metadata() && !matches!(self, Op::Lookup | Op::Open | Op::Opendir)
+    }
+
     /// Returns true if the operation changes a name or an attribute.
     pub(crate) fn changes_metadata(self) -> bool {
         use Op::{

@@ -9,6 +9,7 @@
 
 use crate::errno::{self, FuseResult};
 use crate::names::{NameArgs, to_name};
+use crate::requests;
 use crate::trash_folders::{ShownItem, TrashNode, Trashes, UserTrash};
 use crate::view::{Access, Place, View};
 use bytes::Bytes;
@@ -305,11 +306,14 @@ impl View {
         if entered_trash.is_none() {
             match target.access_at(new_parent) {
                 Access::Hidden => return Err(Errno::ESTALE.into()),
-                _ if !leaves_trash && !std::ptr::eq(self, target) => {
-                    return Err(Errno::EXDEV.into());
+                _ if target.has_moved_away(requests::Op::Rename, new_parent) => {
+                    return Err(Errno::ESTALE.into());
                 }
                 Access::ReadOnly => return Err(Errno::EROFS.into()),
                 Access::ReadWrite if leaves_trash => {}
+                Access::ReadWrite if !std::ptr::eq(self, target) => {
+                    return self.move_to_project(args, target, (new_parent, new_name), flags);
+                }
                 Access::ReadWrite => return self.rename(args, new_parent, new_name, flags),
             }
         }
@@ -391,7 +395,7 @@ impl View {
     }
 
     /// Makes the kernel drop these names, once the current request has released their folders.
-    fn look_up_again(&self, changes: &[CatalogChange]) {
+    pub(crate) fn look_up_again(&self, changes: &[CatalogChange]) {
         self.invalidator.record_commit(&CommitEvent {
             frontend: Frontend::Mount,
             mount: OTHER_MOUNT,

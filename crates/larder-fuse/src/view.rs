@@ -4,6 +4,7 @@
 use crate::cache::invalidator::Invalidator;
 use crate::dir_cursor::OpenFolders;
 use crate::errno::{Failure, FuseResult};
+use crate::moved_nodes::MovedNodes;
 use crate::owners::Owners;
 use crate::requests::RequestMetrics;
 use crate::running_executables::RunningExecutables;
@@ -12,9 +13,9 @@ use crate::threads::blocking_pool::{self, BlockingPool};
 use crate::trash_folders::{ShownItem, TrashNode, Trashes};
 use crate::unlinked_inodes::UnlinkedInodes;
 use crate::writers::Writers;
-use crate::{FolderCommand, FuseOptions, ThumbnailProvider};
+use crate::{FolderCommand, FuseOptions, ProjectMover, ThumbnailProvider};
 use fuser::{FileAttr, INodeNo};
-use larder_core::{Error, ErrorKind, Name, Node, NodeId};
+use larder_core::{Error, ErrorKind, Name, Node, NodeId, ProjectNumber};
 use larder_drive::{Drive, Inode, InodeTarget, Mount, Usage, privileges};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -66,8 +67,15 @@ pub(crate) enum Place {
     Alone(Weak<View>),
     /// At the root of a mount of these projects.
     Top(TopFolder),
-    /// In this top folder.
-    Project(Weak<View>),
+    /// In a top folder.
+    Project(ProjectPlace),
+}
+
+/// One of the projects in a mount.
+pub(crate) struct ProjectPlace {
+    pub(crate) top: Weak<View>,
+    pub(crate) number: ProjectNumber,
+    pub(crate) mover: Arc<dyn ProjectMover>,
 }
 
 /// The contents of the root of a mount of several projects.
@@ -96,6 +104,7 @@ pub(crate) struct View {
     access: RwLock<Access>,
     pub(crate) folders: OpenFolders,
     pub(crate) unlinked_inodes: UnlinkedInodes,
+    pub(crate) moved_nodes: MovedNodes,
     pub(crate) invalidator: Arc<Invalidator>,
     pub(crate) running_executables: RunningExecutables,
     pub(crate) writers: Writers,
@@ -129,6 +138,7 @@ impl View {
             access: RwLock::new(Access::ReadWrite),
             folders: OpenFolders::default(),
             unlinked_inodes: UnlinkedInodes::default(),
+            moved_nodes: MovedNodes::default(),
             invalidator,
             running_executables: RunningExecutables::default(),
             writers: Writers::default(),
@@ -224,8 +234,8 @@ impl View {
     /// Returns the attributes of the folder that contains `folder`.
     pub(crate) fn parent_attr(&self, folder: &Node) -> larder_core::Result<FileAttr> {
         if folder.id == NodeId::ROOT
-            && let Place::Project(top) = &self.place
-            && let Some(top) = top.upgrade()
+            && let Place::Project(project) = &self.place
+            && let Some(top) = project.top.upgrade()
         {
             return Ok(top.attr(&top.mount.node(NodeId::ROOT)?));
         }

@@ -11,8 +11,8 @@
 use crate::cache::invalidator::DriveAccess;
 use crate::cache::notifier::KernelNotifier;
 use crate::mount::mountinfo::{self, DeviceNumber};
-use crate::view::{Access, Place, SharedState, TopFolder, View};
-use crate::{FuseOptions, ThumbnailProvider};
+use crate::view::{Access, Place, ProjectPlace, SharedState, TopFolder, View};
+use crate::{FuseOptions, ProjectMover, ThumbnailProvider};
 use fuser::Notifier;
 use larder_core::{Error, Name, NodeId, ProjectNumber, Result};
 use larder_drive::{
@@ -47,6 +47,8 @@ pub enum MountContent {
         settings: Arc<Drive>,
         /// The projects to start with.
         folders: Vec<ProjectFolder>,
+        /// Carries out renames between the projects.
+        mover: Arc<dyn ProjectMover>,
     },
 }
 
@@ -92,12 +94,18 @@ pub(crate) struct Views {
     /// The top folder that holds the trashes of a mount of a single drive.
     hidden_top: Option<Arc<View>>,
     /// `None` if the mount shows a single drive.
-    group: Option<Arc<MountGroup>>,
+    group: Option<Group>,
     /// Every project that was ever shown. A view is never replaced, because the kernel may still
     /// hold its file handles.
     projects: RwLock<HashMap<ProjectNumber, Arc<View>>>,
     /// `None` before the connection is open, and after it has closed.
     kernel: Mutex<Option<Kernel>>,
+}
+
+/// What the projects of a mount share.
+struct Group {
+    mounts: MountGroup,
+    mover: Arc<dyn ProjectMover>,
 }
 
 /// The means to tell the kernel about changes from other frontends.
@@ -130,10 +138,15 @@ impl Views {
                 }
                 (view, Some(hidden_top), None)
             }
-            MountContent::Projects { settings, .. } => {
-                let group = Arc::new(MountGroup::new(settings));
+            MountContent::Projects {
+                settings, mover, ..
+            } => {
+                let group = Group {
+                    mounts: MountGroup::new(settings),
+                    mover: mover.clone(),
+                };
                 let drive = top_drive(settings)?;
-                let mount = group.mount(TOP_FOLDER, &drive);
+                let mount = group.mounts.mount(TOP_FOLDER, &drive);
                 let attrs = Attrs {
                     mode: Some(TOP_MODE),
                     ..Attrs::default()
@@ -193,7 +206,7 @@ impl Views {
             }
             return Some(self.top.clone());
         };
-        match group.project_of(Inode(ino))? {
+        match group.mounts.project_of(Inode(ino))? {
             TOP_FOLDER => Some(self.top.clone()),
             project => self.projects.read().get(&project).cloned(),
         }
@@ -260,7 +273,7 @@ impl Views {
     fn project_view(
         &self,
         folder: &ProjectFolder,
-        group: &MountGroup,
+        group: &Group,
         kernel: &mut Kernel,
     ) -> Result<Arc<View>> {
         if let Some(view) = self.projects.read().get(&folder.number) {
@@ -269,9 +282,13 @@ impl Views {
 
         let view = Arc::new(View::new(
             folder.drive.clone(),
-            group.mount(folder.number, &folder.drive),
+            group.mounts.mount(folder.number, &folder.drive),
             self.top.shared.clone(),
-            Place::Project(Arc::downgrade(&self.top)),
+            Place::Project(ProjectPlace {
+                top: Arc::downgrade(&self.top),
+                number: folder.number,
+                mover: group.mover.clone(),
+            }),
         ));
         self.projects.write().insert(folder.number, view.clone());
         self.start_notifying(&view, kernel)?;

@@ -99,10 +99,22 @@ pub struct DeletedFile {
     /// When it was deleted.
     #[schema(format = DateTime)]
     pub deleted_at: String,
+    /// Set if the entry was not deleted, but moved to another project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub moved_out: Option<MovedOut>,
     /// Who deleted it.
     #[serde(default)]
     #[schema(required = true)]
     pub by: ChangeAuthor,
+}
+
+/// Where a file or folder has gone that was moved to another project.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MovedOut {
+    /// The new address, `PROJECT/PATH`. Null if the caller is not a member of that project, in
+    /// which case the caller may restore the entry.
+    pub to: Option<String>,
 }
 
 /// The result of restoring a file or folder. The counts are 0 if an earlier request with the same

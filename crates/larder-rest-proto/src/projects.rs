@@ -73,6 +73,31 @@ pub struct ProjectSplit {
     pub name: Option<String>,
 }
 
+/// How a move to another project changes who can read the files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MoveEffects {
+    /// The members of the destination who are not members of the source.
+    pub new_readers: Vec<String>,
+    /// The members of the source who are not members of the destination. They can still restore the
+    /// files from the source's history.
+    pub former_readers: Vec<String>,
+    /// The number of share links to the files that stop working.
+    pub ended_links: u64,
+    /// The number of share links in the destination whose visitors will see the files.
+    pub exposing_links: u64,
+}
+
+/// The folder that a project was made from, and that it can become again.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ProjectOrigin {
+    /// The name of the folder's project.
+    pub project: String,
+    /// The path of the folder. It is at the top of the project if its former parent is gone.
+    pub path: String,
+    /// How moving the files back changes who can read them.
+    pub effects: MoveEffects,
+}
+
 /// A request to update a project. Omitted fields are left unchanged.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -5,11 +5,11 @@ use super::auth::selective_sync::SelectiveSyncCache;
 use larder_api_common::Api;
 use larder_core::{AccountCheck, Error, ErrorKind, Name, ProjectNumber, Result, Role, existing};
 use larder_dav::{
-    DavService, HistoryTarget, ProjectView, RequestScope, RequestedProjects, User,
+    DavMover, DavService, HistoryTarget, ProjectView, RequestScope, RequestedProjects, User,
     node_from_file_id, other_normalizations,
 };
-use larder_drive::Drive;
-use larder_services::{Caller, HOME, ProjectAction, ProjectHandle, Scopes, Services};
+use larder_drive::{Actor, Drive, MoveRequest};
+use larder_services::{Caller, HOME, Mover, ProjectAction, ProjectHandle, Scopes, Services};
 use std::sync::Arc;
 
 /// WebDAV for all projects.
@@ -34,6 +34,34 @@ pub(crate) struct DavHandler {
     pub user: User,
     /// Passes for as long as the caller has the permissions that the request needs.
     pub account_check: AccountCheck,
+}
+
+/// Moves files between the projects that one request names.
+struct RequestMover {
+    services: Arc<Services>,
+    caller: Caller,
+    from: ProjectHandle,
+    to: ProjectHandle,
+}
+
+impl std::fmt::Debug for RequestMover {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "RequestMover({} to {})", self.from.id, self.to.id)
+    }
+}
+
+impl DavMover for RequestMover {
+    fn move_entry(&self, actor: &Actor, request: &MoveRequest) -> Result<()> {
+        let mover = Mover {
+            caller: &self.caller,
+            actor,
+            may_fetch: true,
+            check: &|| Ok(()),
+        };
+        let moves = self.services.moves();
+        moves.move_entry(mover, (&self.from, &self.to), request)?;
+        Ok(())
+    }
 }
 
 impl DavProjects {
@@ -137,15 +165,28 @@ impl DavProjects {
             // `user.role` only caps the role in each view, so `Owner` lets those roles decide.
             user.role = Role::Owner;
             let mut views = vec![view_of(&source, Name::new(&*name)?, drive)];
+            let mut service = self.home_service.clone();
             if let Some((name, destination)) = destination {
                 let drive = if is_cross_project {
                     self.visible_drive(&caller, &destination)?
                 } else {
                     views[0].drive.clone()
                 };
-                views.push(view_of(&destination, name, drive));
+                views.push(view_of(&destination, name, drive.clone()));
+                service = service.with_mover(Arc::new(RequestMover {
+                    services: self.services.clone(),
+                    caller: caller.clone(),
+                    from: ProjectHandle {
+                        drive: views[0].drive.clone(),
+                        ..source
+                    },
+                    to: ProjectHandle {
+                        drive,
+                        ..destination
+                    },
+                }));
             }
-            self.home_service.with_projects(views)
+            service.with_projects(views)
         };
 
         let services = self.services.clone();

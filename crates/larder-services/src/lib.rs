@@ -49,6 +49,7 @@ mod idempotency;
 mod invites;
 mod logins;
 mod members;
+mod moves;
 mod passwords;
 mod projects;
 mod records;
@@ -86,6 +87,7 @@ pub use logins::{
     LoginLink, Logins, MAX_PREFERENCES_BYTES, NewPasskey, SessionInfo, TotpSecret, VerifiedIdentity,
 };
 pub use members::{ChangedMember, Members};
+pub use moves::{Mover, Moves};
 pub use passwords::{MAX_PASSWORD_BYTES, generate_password};
 pub use projects::{ProjectInfo, Projects};
 pub use records::{
@@ -226,6 +228,7 @@ pub struct Services {
     idempotency: Arc<IdempotencyStore>,
     tokens: Arc<Tokens>,
     shares: Arc<ShareLinks>,
+    moves: Arc<Moves>,
     uploads: Arc<Uploads>,
     transfers: Arc<Transfers>,
     schedules: Arc<Schedules>,
@@ -239,7 +242,7 @@ pub struct Services {
 }
 
 impl Services {
-    /// Builds the services, and completes any interrupted user removals and project splits. The
+    /// Builds the services, and completes any interrupted user removals, moves and splits. The
     /// server should then call [`Services::sweep`] periodically.
     ///
     /// # Errors
@@ -252,6 +255,7 @@ impl Services {
         let idempotency = IdempotencyStore::new(&deps);
         let tokens = Tokens::new(&deps);
         let shares = ShareLinks::new(&deps, &settings.public_url);
+        let moves = Moves::new(&deps, &shares);
         let uploads = Uploads::new(&deps, &shares, settings.uploads);
         let transfers = Transfers::new(&deps);
         let schedules = Schedules::new(&deps, &tokens, settings.admin_only_schedules);
@@ -276,6 +280,7 @@ impl Services {
             idempotency,
             tokens,
             shares,
+            moves,
             uploads,
             transfers,
             schedules,
@@ -296,6 +301,9 @@ impl Services {
             // The next sweep will retry. A damaged project must not prevent the server from
             // starting.
             tracing::warn!(%error, "cannot finish removing a user");
+        }
+        if let Err(error) = services.moves.settle_all() {
+            tracing::warn!(%error, "cannot finish a move between projects");
         }
         if let Err(error) = services.settle_splits() {
             tracing::warn!(%error, "cannot finish turning a folder into a project");
@@ -351,6 +359,11 @@ impl Services {
     /// Returns the share link service.
     pub fn shares(&self) -> &ShareLinks {
         &self.shares
+    }
+
+    /// Returns the service that moves files between projects.
+    pub fn moves(&self) -> &Moves {
+        &self.moves
     }
 
     /// Returns the resumable upload service.

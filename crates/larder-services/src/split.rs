@@ -1,33 +1,30 @@
-//! Turns a folder into a project, so that it can have members of its own.
+//! Turns a folder into a project, so that it can have members of its own, and moves such a project
+//! back.
 //!
-//! No commit spans two projects, so a split has three steps:
-//!
-//! 1. Copy the folder's metadata into a new, hidden project.
-//! 2. Delete the folder if it is unchanged, and store a marker and a forwarding address with the
-//!    same commit. This decides the outcome.
-//! 3. If the marker exists, carry over members, stars and share links, and reveal the project.
-//!    Otherwise, purge the project. This step is repeated after a crash.
+//! A split creates a hidden project, and [moves](crate::moves) the folder onto its root. The
+//! project gets its members and becomes visible just before the move deletes the folder, so a
+//! project that is still hidden after a failure or a crash can be purged.
 //!
 //! See `docs/decisions/0711-shared-folders-become-projects.md`.
 
 use crate::access::{ProjectAction, ProjectHandle, plain_name};
 use crate::callers::Caller;
-use crate::drives::server_actor;
+use crate::moves::{MovePlan, Mover};
 use crate::projects::validate_name;
 use crate::records::{
     AuditEvent, BY_KEY, GuardRecord, MemberRecord, Precondition, ProjectRecord, RecordChanges,
     SplitSource, Stored, Versioned, project_range, unknown_project,
 };
 use crate::{Services, retry};
-use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
-    DrivePath, Error, ErrorKind, ErrorParams, Node, NodeId, ProjectNumber, Result, Role, Stop,
-    Timestamp, existing,
+    DrivePath, Error, ErrorKind, Location, NodeId, ProjectNumber, Result, Role, Stop, Timestamp,
+    existing,
 };
-use larder_drive::{Actor, Drive, Frontend, NodeSnapshot};
-use larder_rest_proto::ProjectSplit;
-use larder_store::catalog::moves;
+use larder_drive::{Actor, Frontend, MoveTarget, is_in_tree};
+use larder_rest_proto::{ProjectOrigin, ProjectSplit};
+use larder_store::catalog::moves::{MoveRole, Provenance};
 use larder_store::{Catalog, Durability};
+use std::collections::HashSet;
 
 impl Services {
     /// Turns a folder of `project` into a new project with the same members, payer and settings,
@@ -41,7 +38,7 @@ impl Services {
     ///   or a member has too many projects.
     /// - `Conflict` if the folder changes in the meantime; `Locked` if a file in it is locked or
     ///   being written, with the path of that file as the `name` parameter.
-    /// - `Invalid` for the root or a bad name; `NotADirectory`; errors from [`Drive::fill_from`].
+    /// - `Invalid` for the root or a bad name; `NotADirectory`; `Unsupported` for published files.
     pub fn split_project(
         &self,
         caller: &Caller,
@@ -78,46 +75,139 @@ impl Services {
             folder: folder.id,
             user: Some(caller.user.clone()),
         };
-        let location = (folder.parent, folder_name.clone());
-        // Keep the deleted folder until its links and stars have moved, even in a project without
-        // history.
-        let _pin = handle.drive.commits().pin_snapshot();
-        let snapshot = NodeSnapshot::new(&handle.drive, folder, location)?;
-
         let new = retry(|| self.begin_split(caller, &source, &name))?;
-        let moved = self.move_folder(caller, &handle, source.folder, &snapshot, new.number);
+        let plan = MovePlan {
+            from: handle.number,
+            node: folder.id,
+            location: Some((folder.parent, folder_name.clone())),
+            expect: Vec::new(),
+            to: new.number,
+            target: MoveTarget::Root,
+            verify: &|| Ok(()),
+            reveal: &|| self.reveal_split(caller, &source, new.number),
+        };
+        let moved = self.move_as_owner(caller, &plan, handle.number);
+
         // Settle in a fresh cancellation scope, so that it runs even if the request was canceled.
-        let settled = Stop::new().scope(|| self.settle_split(caller, new.number));
+        let settled = Stop::new().scope(|| self.settle_split(new.number));
         moved?;
         settled?;
         Ok(new.id)
     }
 
-    /// Returns the new address of a missing `path` whose folder has become a project that the
-    /// caller can see. The first component of the address is the project's name.
-    pub fn forwarding_address(
+    /// Returns the folder that `project` was made from.
+    ///
+    /// # Errors
+    /// Errors from [`crate::authorize`], unless the caller may both manage and write to the
+    /// project; `NotFound` if it was not made from a folder in a project where the caller may
+    /// write.
+    pub fn project_origin(&self, caller: &Caller, project: &str) -> Result<ProjectOrigin> {
+        let (handle, origin, (parent, name)) = self.open_origin(caller, project)?;
+        let nodes = HashSet::from([NodeId::ROOT]);
+        Ok(ProjectOrigin {
+            project: origin.name.to_string(),
+            path: origin.drive.path_of(parent)?.join(name).to_text(),
+            effects: self
+                .moves
+                .effects(caller, (&handle, &nodes), (&origin, parent))?,
+        })
+    }
+
+    /// Moves the files of `project` back into the folder that it was made from, and deletes the
+    /// project. Its history stays with the deleted project.
+    ///
+    /// # Errors
+    /// Same as [`Services::project_origin`]; `Exists` if the folder's name is taken; errors from
+    /// [`crate::Moves::move_entry`].
+    pub fn move_project_back(&self, caller: &Caller, project: &str) -> Result<ProjectOrigin> {
+        let described = self.project_origin(caller, project)?;
+        let (handle, origin, location) = self.open_origin(caller, project)?;
+        let plan = MovePlan {
+            from: handle.number,
+            node: NodeId::ROOT,
+            location: None,
+            expect: Vec::new(),
+            to: origin.number,
+            target: MoveTarget::Entry(&location.into()),
+            verify: &|| Ok(()),
+            reveal: &|| Ok(()),
+        };
+        self.move_as_owner(caller, &plan, handle.number)?;
+
+        // Somebody may have added a file just after the move.
+        if handle
+            .drive
+            .catalog()
+            .list(NodeId::ROOT, None, 1)?
+            .is_empty()
+        {
+            self.projects.delete(caller, &handle.id)?;
+        }
+        Ok(described)
+    }
+
+    /// Opens a project, and the project that it was split from. Also returns where the folder goes
+    /// if it is moved back.
+    fn open_origin(
         &self,
         caller: &Caller,
-        drive: &Drive,
-        path: &DrivePath,
-    ) -> Result<Option<DrivePath>> {
-        let mut parent = NodeId::ROOT;
-        for (index, name) in path.names().iter().enumerate() {
-            if let Some(node) = existing(drive.lookup(parent, name))? {
-                parent = node.id;
-                continue;
-            }
+        project: &str,
+    ) -> Result<(ProjectHandle, ProjectHandle, Location)> {
+        self.access.check(caller, project, ProjectAction::Manage)?;
+        caller.require_all_projects()?;
+        let open = |id| self.access.open_project(caller, id, ProjectAction::Write);
+        let handle = open(project)?;
 
-            if let Some(number) = moves::project_at(drive.catalog(), &(parent, name.clone()))?
-                && let Some(project) = self.access.visible_name(caller, number)?
-            {
-                let mut names = vec![project];
-                names.extend_from_slice(&path.names()[index + 1..]);
-                return Ok(Some(names.into()));
-            }
-            break;
+        let no_origin = || Error::not_found("this project has no folder to go back to");
+        let provenance = Provenance::read(handle.drive.catalog(), NodeId::ROOT)?;
+        let Some(Provenance {
+            project: number,
+            role: MoveRole::Top(details),
+            ..
+        }) = provenance
+        else {
+            return Err(no_origin());
+        };
+        if !self.access.permits(caller, number, ProjectAction::Write)? {
+            return Err(no_origin());
         }
-        Ok(None)
+
+        let id = self.records.project(number)?.record.id;
+        let origin = open(&id)?;
+        let (mut parent, name) = details.from.ok_or_else(no_origin)?;
+        if !is_in_tree(origin.drive.catalog(), parent)? {
+            parent = NodeId::ROOT;
+        }
+        Ok((handle, origin, (parent, name)))
+    }
+
+    /// Carries out `plan` for as long as the caller may manage `project`.
+    fn move_as_owner(
+        &self,
+        caller: &Caller,
+        plan: &MovePlan<'_>,
+        project: ProjectNumber,
+    ) -> Result<()> {
+        let actor = Actor {
+            device: caller.device(),
+            // In a split, the files keep their readers and writers, so nobody gains a privilege.
+            keeps_privileges: matches!(plan.target, MoveTarget::Root),
+            ..Actor::new(Frontend::Api, 0, 0, &caller.user)
+        };
+        let check = || {
+            let may_manage = self
+                .access
+                .still_permits(caller, project, ProjectAction::Manage);
+            may_manage.then_some(()).ok_or_else(unknown_project)
+        };
+        let mover = Mover {
+            caller,
+            actor: &actor,
+            may_fetch: false,
+            check: &check,
+        };
+        self.moves.run(mover, plan)?;
+        Ok(())
     }
 
     /// Completes or rolls back the splits that were interrupted. One failure does not stop the
@@ -129,8 +219,7 @@ impl Services {
             // A split whose lock is held is still running.
             if let Some(source) = project.split_from
                 && let Some(_lock) = self.split_locks.try_lock(&source.project.to_string())
-                && let Err(error) =
-                    self.settle_split(&Caller::operator_without_user(), project.number)
+                && let Err(error) = self.settle_split(project.number)
             {
                 outcome = Err(error);
             }
@@ -173,89 +262,37 @@ impl Services {
         Ok(project)
     }
 
-    /// Copies the folder into the project `to`. One commit then deletes it and stores the marker.
-    fn move_folder(
-        &self,
-        caller: &Caller,
-        from: &ProjectHandle,
-        folder: NodeId,
-        snapshot: &NodeSnapshot<'_>,
-        to: ProjectNumber,
-    ) -> Result<()> {
-        let drive = self.drives.open(to)?;
-        let Node { uid, gid, .. } = drive.node(NodeId::ROOT)?;
-        // The files live on in the new project, so deleting them must not raise a ransomware alert.
-        let actor = Actor {
-            device: caller.device(),
-            suppresses_loss_alerts: true,
-            ..Actor::new(Frontend::Api, uid, gid, &caller.user)
-        };
-
-        // Fail if the folder or anything below it is locked.
-        let name_file = |error| name_busy_file(error, &from.drive, &actor, folder);
-        let locks = from.drive.locks();
-        locks.check(&actor, folder, true).map_err(name_file)?;
-        drive.fill_from(&actor, &from.drive, folder)?;
-        for action in [ProjectAction::Manage, ProjectAction::Write] {
-            if !self.access.still_permits(caller, from.number, action) {
-                return Err(unknown_project());
-            }
-        }
-
-        let marker = GuardRecord {
-            name: marker_name(to),
-            count: 1,
-        };
-        let mut changes = RecordChanges::default();
-        changes.put(&marker, Precondition::Any);
-        let (_, mut ops) = self.records.commit_parts(changes);
-        ops.extend(moves::record_ops(folder, snapshot.location(), to));
-        snapshot.remove_with(&actor, ops).map_err(name_file)
-    }
-
-    /// Reveals or purges a hidden project, depending on the marker. The caller must hold the split
-    /// lock.
-    fn settle_split(&self, caller: &Caller, number: ProjectNumber) -> Result<()> {
+    /// Purges a project that is still hidden. The caller must hold the split lock.
+    fn settle_split(&self, number: ProjectNumber) -> Result<()> {
         let project = self.records.project(number)?;
         let Some(source) = project.record.split_from.clone() else {
             return Ok(());
         };
-        let from = self.drives.open(source.project)?;
-        if !is_split_committed(from.catalog(), number)? {
-            return self.discard_split(project);
+        let from = existing(self.drives.open(source.project))?;
+        match from {
+            Some(from) if is_split_committed(from.catalog(), number)? => {
+                self.reveal_split(&Caller::operator_without_user(), &source, number)
+            }
+            _ => self.discard_split(project),
         }
+    }
 
-        let to = self.drives.open(number)?;
-        let copy_of = |node: NodeId| find_copy(&from, source.folder, &to, node);
-        let actor = server_actor();
+    /// Gives the hidden project the members, payer and settings of `source`, and makes it visible.
+    fn reveal_split(
+        &self,
+        caller: &Caller,
+        source: &SplitSource,
+        number: ProjectNumber,
+    ) -> Result<()> {
         for member in self
             .records
             .all::<MemberRecord>(BY_KEY, &project_range(source.project))?
         {
             let MemberRecord { user, role, .. } = &member.record;
-            retry(|| self.carry_member(&source, number, user, *role))?;
-
-            let mut ops = Vec::new();
-            for node in from.favorites().list(user)? {
-                if let Some(copy) = copy_of(node)?.filter(|copy| copy.id != NodeId::ROOT) {
-                    ops.extend(to.favorites().set_ops(user, copy.id, true)?);
-                }
-            }
-            if !ops.is_empty() {
-                to.commit(&actor, Vec::new(), ops, Durability::Process)?;
-            }
+            retry(|| self.carry_member(source, number, user, *role))?;
         }
-
-        retry(|| self.shares.move_to_project(source.project, number, copy_of))?;
-        retry(|| self.reveal_split(caller, source.project, number))?;
-        self.drives.reload_settings(number)?;
-
-        let mut changes = RecordChanges::default();
-        changes.remove_unchecked(GuardRecord::TABLE, marker_name(number).into_bytes());
-        let source_records = self.records.with_catalog(from.shared_catalog());
-        // A leftover marker is harmless, because project numbers are never reused.
-        let _ = source_records.commit_with(changes, Durability::Process);
-        Ok(())
+        retry(|| self.show_project(caller, source.project, number))?;
+        self.drives.reload_settings(number)
     }
 
     /// Adds a member to the hidden project, unless that was done before or the user has been
@@ -298,8 +335,7 @@ impl Services {
         self.records.commit_with(changes, Durability::Process)
     }
 
-    /// Gives the hidden project the payer and settings of `source`, and makes it visible.
-    fn reveal_split(
+    fn show_project(
         &self,
         caller: &Caller,
         source: ProjectNumber,
@@ -350,7 +386,8 @@ impl Services {
     /// Purges a hidden project at once, so that failed splits cannot use up the server's project
     /// limit.
     fn discard_split(&self, mut project: Versioned<ProjectRecord>) -> Result<()> {
-        // Refuse to purge if the store's log has lost records, since the marker may be among them.
+        // Refuse to purge if the store's log has lost records, because the project may have been
+        // revealed.
         self.store.check_complete()?;
         let number = project.record.number;
         project.record.split_from = None;
@@ -365,64 +402,11 @@ impl Services {
     }
 }
 
-/// Returns true if the hidden project `to` holds the only copy of its folder, because the split has
-/// already deleted the folder from `source`.
+/// Returns true if a hidden project holds the only copy of its folder, which is deleted in the
+/// catalog `source`. Only a split that was interrupted in an older build leaves a project in that
+/// state.
 pub fn is_split_committed(source: &dyn Catalog, to: ProjectNumber) -> Result<bool> {
-    let marker = source.versioned_record(GuardRecord::TABLE, marker_name(to).as_bytes())?;
+    let marker = format!("split/{to}");
+    let marker = source.versioned_record(GuardRecord::TABLE, marker.as_bytes())?;
     Ok(marker.is_some())
-}
-
-/// Returns the name of the guard record in the source project that marks a folder as moved to
-/// project `to`.
-fn marker_name(to: ProjectNumber) -> String {
-    format!("split/{to}")
-}
-
-/// Adds the path of the responsible file to a `Locked` error, unless that file is free by now.
-fn name_busy_file(error: Error, drive: &Drive, actor: &Actor, folder: NodeId) -> Error {
-    if error.kind() == ErrorKind::Locked
-        && let Ok(Some(path)) = find_busy_file(drive, actor, folder)
-    {
-        return error.with_params(ErrorParams::name(path.to_text()));
-    }
-    error
-}
-
-/// Returns a path that keeps `folder` from moving, because it is locked or open for writing.
-fn find_busy_file(drive: &Drive, actor: &Actor, folder: NodeId) -> Result<Option<DrivePath>> {
-    if let Some(locked) = drive.locks().blocking_root(actor, folder, true)? {
-        return drive.path_of(locked).map(Some);
-    }
-
-    let folder_path = drive.path_of(folder)?;
-    for file in drive.files_in_use().writers() {
-        if let Some(path) = existing(drive.path_of(file))?
-            && path.names().starts_with(folder_path.names())
-        {
-            return Ok(Some(path));
-        }
-    }
-    Ok(None)
-}
-
-/// Returns the node in `to` that has the same path as `node` has below the deleted `folder`, if
-/// any.
-fn find_copy(from: &Drive, folder: NodeId, to: &Drive, mut node: NodeId) -> Result<Option<Node>> {
-    let mut names = Vec::new();
-    while node != folder {
-        match existing(from.catalog().node(node))? {
-            Some(Node {
-                parent,
-                name: Some(name),
-                nlink: 1..,
-                ..
-            }) if names.len() < MAX_PATH_DEPTH => {
-                names.push(name);
-                node = parent;
-            }
-            _ => return Ok(None),
-        }
-    }
-    names.reverse();
-    existing(to.resolve(&DrivePath::from(names)))
 }

@@ -29,7 +29,7 @@ const PROJECTS_PER_SWEEP: usize = 100;
 
 impl Services {
     /// Removes expired tokens, sessions, share links, uploads, transfers and other records. Also
-    /// completes interrupted user removals and project splits, removes the schedules of removed
+    /// completes interrupted user removals, moves and splits, removes the schedules of removed
     /// devices, and purges projects that were deleted 30 days ago. Views of the past that nobody
     /// uses are closed.
     ///
@@ -51,6 +51,7 @@ impl Services {
             self.schedules.reschedule_all(),
             self.transfers.sweep_expired(),
             self.finish_user_removals(),
+            self.moves.settle_all(),
             self.settle_splits(),
             self.purge_projects(),
         ])

@@ -4,6 +4,7 @@ use crate::Mirror;
 use larder_core::Result;
 use larder_device_proto::Origin;
 use larder_drive::{Actor, Drive};
+use larder_store::Durability;
 use std::sync::Arc;
 
 pub use larder_drive::conflict::LabelFn;
@@ -43,6 +44,18 @@ impl SyncDeps {
             actor,
             recovery_folder,
         }
+    }
+
+    /// Restores the files whose deletion [is held](Mirror::held_deletions), as if they had been
+    /// copied to the other project instead of being moved.
+    ///
+    /// # Errors
+    /// Errors from the commit.
+    pub fn put_back(&self) -> Result<()> {
+        let ops = self.mirror.put_back_ops()?;
+        self.drive
+            .commit(&self.actor, Vec::new(), ops, Durability::Power)?;
+        Ok(())
     }
 
     /// Fetches and applies this device's rules.

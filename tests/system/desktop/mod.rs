@@ -3,6 +3,7 @@
 mod agent;
 mod file_managers;
 mod launcher;
+mod moves;
 mod screen;
 mod session;
 mod trash;

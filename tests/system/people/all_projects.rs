@@ -146,9 +146,6 @@ fn a_mount_of_a_server_shows_each_project_as_a_folder() {
     assert_eq!(team.folders(), ["home", "photos", "private"]);
     assert_eq!(read(&team.file("photos/f")).as_deref(), Some("seen"));
 
-    // `mv` copies the file instead.
-    let moved = fs::rename(team.file("photos/f"), team.file("home/f"));
-    assert_eq!(errno(moved), Some(libc::EXDEV));
     fs::write(team.file("home/note"), "from anna").expect("the file is written");
     let is_sent = || {
         let response = team.owner().send("GET", "/dav/home/note", &[], b"");
@@ -744,10 +741,7 @@ fn unsent_change_survives_when_its_folder_becomes_a_project() {
         .run(&["conflicts", &dir], TIMEOUT_SECS)
         .ok()
         .stdout;
-    assert!(
-        conflicts.contains("moved to the project trip (admin)"),
-        "{conflicts}"
-    );
+    assert!(conflicts.contains("moved to trip (admin)"), "{conflicts}");
     assert!(
         eventually(|| read(&team.file("trip (admin)/plan")).as_deref() == Some("north")),
         "{}",
@@ -755,34 +749,6 @@ fn unsent_change_survives_when_its_folder_becomes_a_project() {
     );
     mounted.stop();
     team.shut_down();
-}
-
-#[test]
-#[should_panic(expected = "the file is in one of the projects")]
-fn known_fault_a_move_to_a_full_project_keeps_the_file_on_the_server() {
-    let team = Team::start().expect("this machine can mount");
-    team.owner().ok("PUT", "/dav/home/plan", &[], b"north");
-    let mounted = team.mount();
-    assert_eq!(read(&team.file("home/plan")).as_deref(), Some("north"));
-
-    team.run(&["pause"]).ok();
-    let [home, from, to] =
-        ["home", "home/plan", "photos"].map(|path| team.file(path).display().to_string());
-    process::ok("mv", &[&from, &to], TIMEOUT_SECS);
-    let set_quota = ["project", "change", &team.photos_id, "--quota", "1B"];
-    team.env.run(&set_quota, TIMEOUT_SECS).ok();
-    team.run(&["resume"]).ok();
-    team.run(&["push", &home, "--wait"]);
-    mounted.stop();
-
-    let has_plan = |path| {
-        let response = team.owner().send("GET", path, &[], b"");
-        response.expect("the server responds").body == b"north"
-    };
-    assert!(
-        has_plan("/dav/home/plan") || has_plan("/dav/photos/plan"),
-        "the file is in one of the projects"
-    );
 }
 
 #[test]

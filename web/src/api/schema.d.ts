@@ -1375,6 +1375,66 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/projects/{project}/move-back": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Moves a project's files back into the folder that it was made from, and deletes the project.
+         * @description Owners of the project, and admins.
+         */
+        post: operations["post_api_projects_project_move_back"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/projects/{project}/move-preview": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Tells how a move to another project would change who can read the files.
+         * @description Owners and editors of the project.
+         */
+        post: operations["post_api_projects_project_move_preview"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/projects/{project}/origin": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Describes the folder that a project was made from, if it can be moved back there.
+         * @description Owners of the project, and admins.
+         */
+        get: operations["get_api_projects_project_origin"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/projects/{project}/owner": {
         parameters: {
             query?: never;
@@ -3027,6 +3087,7 @@ export interface components {
              * @description When the content was last modified.
              */
             modified_at: string;
+            moved_out?: components["schemas"]["MovedOut"] | null;
             /** @description The last component of the path. */
             name: string;
             /** @description The path before deletion. */
@@ -3238,7 +3299,8 @@ export interface components {
          *     - `password-length`: A new password must be between `min` and `max` bytes long.
          *     - `password-guessable`: A new password must be neither a common password nor the user's name.
          *     - `name-taken`: Another project is already called `name`.
-         *     - `moved-to-project`: The folder has become a project. `name`, if present, is the new address: PROJECT/PATH.
+         *     - `moved-to-project`: The file or folder has moved to another project. `name`, if present, is the new address: PROJECT/PATH.
+         *     - `moved-from-project`: The file or folder was moved here from another project. Moving it back takes that change back.
          *     - `role-required`: The caller's role in the project does not allow this.
          *     - `user-not-found`: No user has this name.
          *     - `already-member`: The user is already a member of the project.
@@ -3263,7 +3325,7 @@ export interface components {
          *     - `interrupted`: Command line only: a signal stopped the command.
          * @enum {string}
          */
-        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "enrollment-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "password-guessable" | "name-taken" | "moved-to-project" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "link-traffic-limit" | "server-restored" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted";
+        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "enrollment-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "password-guessable" | "name-taken" | "moved-to-project" | "moved-from-project" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "link-traffic-limit" | "server-restored" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted";
         /** @description An audit log event. */
         Event: {
             /**
@@ -3343,7 +3405,7 @@ export interface components {
             /** @enum {string|null} */
             on_conflict?: "fail" | "replace" | "keep_both" | null;
             /** @enum {string} */
-            op: "add" | "update" | "delete" | "rename" | "mkdir" | "copy";
+            op: "add" | "update" | "delete" | "rename" | "mkdir" | "copy" | "undo_move";
             /** @description Whether to create any missing parent folders of the new path. */
             parents?: boolean | null;
             /** @description The path in the project. */
@@ -3502,6 +3564,8 @@ export interface components {
             change_token?: number | null;
             /** @description The file's ID among the deleted files, which can be used to restore it. */
             deleted_id?: string | null;
+            /** @description True if `undo_move` has left behind what was changed, added or deleted after the move. */
+            has_left_changes?: boolean;
             /** @description The ID of the file or folder. */
             id?: string | null;
             /** @description The path of the file or folder after the change, or before it was deleted. */
@@ -3962,6 +4026,34 @@ export interface components {
             count: number;
             /** @description The month in UTC, such as `2019-07`. */
             month: string;
+        };
+        /** @description How a move to another project changes who can read the files. */
+        MoveEffects: {
+            /**
+             * Format: u-int64
+             * @description The number of share links to the files that stop working.
+             */
+            ended_links: number;
+            /**
+             * Format: u-int64
+             * @description The number of share links in the destination whose visitors will see the files.
+             */
+            exposing_links: number;
+            /**
+             * @description The members of the source who are not members of the destination. They can still restore the
+             *     files from the source's history.
+             */
+            former_readers: string[];
+            /** @description The members of the destination who are not members of the source. */
+            new_readers: string[];
+        };
+        /** @description Where a file or folder has gone that was moved to another project. */
+        MovedOut: {
+            /**
+             * @description The new address, `PROJECT/PATH`. Null if the caller is not a member of that project, in
+             *     which case the caller may restore the entry.
+             */
+            to?: string | null;
         };
         /** @description The credentials for a new account. A user who is already logged in omits all fields. */
         NewAccount: {
@@ -4500,6 +4592,15 @@ export interface components {
             /** @description The ID or name of the project. Defaults to `home`. */
             project?: string | null;
         };
+        /** @description A move that the caller considers. */
+        PlannedMove: {
+            /** @description The paths of up to 1,000 files and folders in the project. */
+            paths: string[];
+            /** @description The path of the folder there that the files would be moved into. */
+            to_folder: string;
+            /** @description The ID or name of the destination project. */
+            to_project: string;
+        };
         Problem: {
             code: components["schemas"]["ErrorCode"];
             /** @description What went wrong */
@@ -4645,6 +4746,15 @@ export interface components {
              *     WebSocket: a plain request gets status 409 instead.
              */
             resync: boolean;
+        };
+        /** @description The folder that a project was made from, and that it can become again. */
+        ProjectOrigin: {
+            /** @description How moving the files back changes who can read them. */
+            effects: components["schemas"]["MoveEffects"];
+            /** @description The path of the folder. It is at the top of the project if its former parent is gone. */
+            path: string;
+            /** @description The name of the folder's project. */
+            project: string;
         };
         /** @description A request to turn a folder into a project. */
         ProjectSplit: {
@@ -9077,6 +9187,115 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["FolderMoments"];
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_projects_project_move_back: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description With `respond-async`, a request that takes longer than a second continues as a background job. */
+                Prefer?: string;
+            };
+            path: {
+                project: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ProjectOrigin"];
+                };
+            };
+            /** @description The request continues as a background job */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JobState"];
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_projects_project_move_preview: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                project: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["PlannedMove"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MoveEffects"];
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_projects_project_origin: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                project: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ProjectOrigin"];
                 };
             };
             /** @description A problem. `kind` is for applications, and `detail` is for people */

@@ -382,9 +382,7 @@ fn format_conflicts(conflicts: &[ListedConflict]) -> String {
         };
         let note = match &conflict.project {
             Some(NewPlace::Hidden) => " (moved to another project, which lacks this change)",
-            Some(NewPlace::Named(name)) => {
-                &format!(" (moved to the project {name}, which lacks this change)")
-            }
+            Some(NewPlace::Named(name)) => &format!(" (moved to {name}, which lacks this change)"),
             None if conflict.copy.is_none() => " (kept, although one side deleted or moved it)",
             None => "",
         };

@@ -42,6 +42,9 @@ pub struct PushArgs {
     /// Drop those changes instead, and return their files to the server's state
     #[arg(long, conflicts_with = "send_held")]
     discard_held: bool,
+    /// Restore the files that were moved to another project, but have not been uploaded there yet
+    #[arg(long)]
+    put_back: bool,
 }
 
 impl PushArgs {
@@ -60,6 +63,9 @@ impl PushArgs {
         target::for_each_drive(drives, |(store, dir)| {
             if self.send_held || self.discard_held {
                 end_hold(&store, self.discard_held)?;
+            }
+            if self.put_back {
+                progress::send_request(&store, ControlRequest::PutBack)?;
             }
             if self.wait && !context.options.json {
                 announce_wait(&store)?;

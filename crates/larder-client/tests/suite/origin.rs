@@ -563,7 +563,8 @@ fn report_last_node_as_split(mut peer: TcpStream) {
     let last = body["nodes"]
         .as_array()
         .and_then(|ids| ids.last()?.as_str());
-    let response = json!({ "projects": { last.expect("there is a node"): "hidden" } });
+    let departure = json!({ "place": "hidden", "with_folder": true });
+    let response = json!({ "moved": { last.expect("there is a node"): departure } });
     write!(
         peer,
         "HTTP/1.1 200 OK\r\nContent-Type: {JSON}\r\nConnection: close\r\n\r\n{response}"
@@ -587,7 +588,7 @@ fn splits_are_collected_from_every_batch() {
     let max = MAX_QUERY_NODES as u64;
     let nodes: Vec<_> = (1..=max + 1).map(NodeId).collect();
 
-    let projects = origin.new_places(&nodes).expect("the server responds");
-    let split: BTreeSet<_> = projects.into_keys().collect();
+    let departures = origin.departures(&nodes).expect("the server responds");
+    let split: BTreeSet<_> = departures.into_keys().collect();
     assert_eq!(split, [NodeId(max), NodeId(max + 1)].into());
 }

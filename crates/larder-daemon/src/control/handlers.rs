@@ -156,6 +156,7 @@ impl RequestHandler {
             ControlRequest::IsSent { path } => {
                 encode(self.is_sent(&project()?, &DrivePath::from_text(&path)?))
             }
+            ControlRequest::PutBack => encode(self.put_back(selected)),
             ControlRequest::EndHold { discard } => encode(self.end_hold(selected, discard)),
             ControlRequest::Fetch {
                 path,

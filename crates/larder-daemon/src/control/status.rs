@@ -546,6 +546,14 @@ impl RequestHandler {
         problems::list(device, only)
     }
 
+    /// Restores the files whose move to another project has not been uploaded yet.
+    pub fn put_back(&self, selected: Option<&str>) -> Result<PushResponse> {
+        for session in self.sessions(selected)? {
+            session.put_back()?;
+        }
+        self.push(selected, Duration::ZERO)
+    }
+
     /// Sends or discards a device's held changes, and then pushes without waiting.
     pub fn end_hold(&self, selected: Option<&str>, discard: bool) -> Result<PushResponse> {
         for session in self.sessions(selected)? {

@@ -18,6 +18,7 @@ pub mod instance_lock;
 mod lease;
 pub mod mount_table;
 pub mod mounts;
+mod mover;
 pub mod open_drive;
 pub mod projects;
 pub mod shown_folders;

@@ -1,10 +1,12 @@
 //! Selects the projects of an open drive: the one that a command is about, and those that a mount
 //! shows. On a device, these are its mirrors. On a server, they are the projects of its owner.
 
+use super::mover::ServerMover;
 use super::open_drive::OpenDrive;
 use larder_core::{ErrorKind, Name, ProjectNumber, Result, Role};
 use larder_device::desktop_thumbnails::{DesktopThumbnails, record_mount_point};
 use larder_device::device::Device;
+use larder_device::moves::DeviceMover;
 use larder_device::session::RemoteSession;
 use larder_drive::Drive;
 use larder_fuse::{FuseOptions, MountContent, ProjectFolder};
@@ -142,6 +144,10 @@ impl OpenDrive {
                 return Ok(MountContent::Projects {
                     settings: self.drive.clone(),
                     folders: self.project_folders(dir)?,
+                    mover: match self.shared_device() {
+                        Some(device) => Arc::new(DeviceMover::new(device)),
+                        None => Arc::new(ServerMover(self.services()?)),
+                    },
                 });
             }
             Scope::Project(project) => self.project(Some(project))?,

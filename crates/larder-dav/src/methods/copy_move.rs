@@ -1,32 +1,25 @@
 //! COPY and MOVE. The result appears in a single commit, which also replaces any existing
 //! destination. See RFC 4918 § 9.8 and § 9.9.
 //!
-//! COPY works across projects. MOVE does not, because the file would lose its history. The
-//! exception is Nextcloud clients, which are unaware of projects: for them, a cross-project MOVE
-//! copies the source and then deletes it.
+//! Both methods work across projects. The server performs such a move, through [`DavMover`].
 
-use crate::Service;
 use crate::body::Body;
 use crate::call::{DavCall, Depth, read_only_error};
 use crate::failure::Failure;
 use crate::methods::get::header_value;
 use crate::methods::mkcol::reject_trash;
 use crate::path::{self, FinalSymlink, FoundNode, ParsedUrl, Resolved};
+use crate::{DavMover, Service};
 use http::header;
 use http::{Response, StatusCode, Uri};
-use larder_core::{Error, ErrorKind, Location, Node, Result, Role};
+use larder_core::{Error, ErrorKind, Location, Result, Role};
 use larder_drive::{
-    Actor, Copier, CopyDepth, Destination, NodeSnapshot, check_overwrite, is_within,
+    Actor, Copier, CopyDepth, Destination, MoveRequest, check_overwrite, is_within,
     retry_on_conflict,
 };
 use larder_store::Expect;
 use larder_store::catalog::Replace;
-use std::cell::Cell;
 use std::sync::Arc;
-
-/// The maximum number of attempts at a cross-project move whose source keeps changing. Each
-/// discarded copy ends up in the trash.
-const MAX_MOVE_ATTEMPTS: u32 = 10;
 
 /// Handles COPY and MOVE.
 pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Failure> {
@@ -42,11 +35,6 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
     // A copy modifies only the destination project.
     if is_move || !is_cross_project {
         call.check_writable()?;
-    }
-    if is_move && is_cross_project && !call.service.is_nextcloud() {
-        let message =
-            "files cannot be moved to another project: copy them there, and then delete them here";
-        return Err(Failure::new(StatusCode::BAD_GATEWAY, message));
     }
     if is_cross_project && to_service.role(&call.user) == Role::Viewer {
         return Err(read_only_error(&to_service.drive));
@@ -86,12 +74,14 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
         // A large copy can take minutes, during which the user may lose access.
         let permission = || call.queue.check_account();
         if is_move && to.is_cross_project {
-            let attempts_left = Cell::new(MAX_MOVE_ATTEMPTS);
-            let may_retry =
-                |failure: &Failure| failure.is_concurrent_change() && attempts_left.get() > 0;
-            return retry_on_conflict(may_retry, || {
-                attempts_left.set(attempts_left.get() - 1);
-                move_across_projects(&call, &to, &actor, &permission)
+            let mover = call
+                .service
+                .settings
+                .mover
+                .as_deref()
+                .ok_or_else(other_server)?;
+            return retry_on_conflict(Failure::is_concurrent_change, || {
+                move_across_projects(&call, &to, mover)
             });
         }
 
@@ -123,6 +113,10 @@ struct Target {
     is_cross_project: bool,
 }
 
+fn other_server() -> Failure {
+    Failure::new(StatusCode::BAD_GATEWAY, "Destination is not on this server")
+}
+
 /// Parses the Destination header.
 fn destination(call: &DavCall) -> Result<ParsedUrl, Failure> {
     let text = call
@@ -139,8 +133,6 @@ fn destination(call: &DavCall) -> Result<ParsedUrl, Failure> {
         .parse()
         .map_err(|_| Failure::bad_request("invalid Destination header: expected a URL"))?;
 
-    let other_server =
-        || Failure::new(StatusCode::BAD_GATEWAY, "Destination is not on this server");
     if uri
         .authority()
         .is_some_and(|authority| !call.is_own_authority(authority))
@@ -168,8 +160,7 @@ struct Endpoints {
     to: Location,
     /// True if the destination already exists.
     replaces: bool,
-    /// The expectations to attach to the commit, so that the preconditions still hold at commit
-    /// time. A commit in another project cannot have expectations about the source.
+    /// The expectations about the source, so that the preconditions still hold at commit time.
     expect: Vec<Expect>,
 }
 
@@ -181,11 +172,7 @@ fn resolve_endpoints(
     call.lookup_budget.reset();
     let resolved = call.resolve(final_symlink)?;
     call.conditions.check(call, &resolved)?;
-    let expect = if to.is_cross_project {
-        Vec::new()
-    } else {
-        call.conditions.expectations(&resolved)
-    };
+    let expect = call.conditions.expectations(&resolved);
     let Resolved::Found(source) = resolved else {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
@@ -281,85 +268,50 @@ fn copy(
     depth: CopyDepth,
     copier: &mut Copier<'_>,
 ) -> Result<Response<Body>, Failure> {
-    let (endpoints, _) = make_copy(call, to, depth, copier)?;
-    response(
-        call,
-        &to.url,
-        endpoints.replaces,
-        endpoints.source.node.is_folder(),
-    )
-}
-
-/// Copies a resource. Returns the resolved source and destination, and the new node.
-fn make_copy(
-    call: &DavCall,
-    to: &Target,
-    depth: CopyDepth,
-    copier: &mut Copier<'_>,
-) -> Result<(Endpoints, Node), Failure> {
-    let mut endpoints = resolve_endpoints(call, to, FinalSymlink::Follow)?;
-    let expect = std::mem::take(&mut endpoints.expect);
+    let endpoints = resolve_endpoints(call, to, FinalSymlink::Follow)?;
     let destination = Destination {
-        to: endpoints.to.clone(),
+        to: endpoints.to,
         replace: to.replace,
-        expect,
+        // A commit in another project cannot have expectations about the source.
+        expect: if to.is_cross_project {
+            Vec::new()
+        } else {
+            endpoints.expect
+        },
     };
-    let copied = copier.copy(endpoints.source.node.id, depth, destination);
-    Ok((
-        endpoints,
-        copied.map_err(|error| map_error(error, to.replace))?,
-    ))
+    let source = endpoints.source.node;
+    let copied = copier.copy(source.id, depth, destination);
+    copied.map_err(|error| map_error(error, to.replace))?;
+    response(call, &to.url, endpoints.replaces, source.is_folder())
 }
 
-/// Copies a resource to another project and then deletes the source. If the source has changed in
-/// the meantime, it is kept and the copy is removed. `actor` is the user as an actor in the
-/// destination project.
 fn move_across_projects(
     call: &DavCall,
     to: &Target,
-    actor: &Actor,
-    permission: &dyn Fn() -> Result<()>,
+    mover: &dyn DavMover,
 ) -> Result<Response<Body>, Failure> {
-    call.lookup_budget.reset();
-    let drive = &call.service.drive;
-    let Resolved::Found(FoundNode { node, entry }) = call.resolve(FinalSymlink::Keep)? else {
-        return Err(Error::not_found(call.head.uri.path()).into());
+    let endpoints = resolve_endpoints(call, to, FinalSymlink::Keep)?;
+    let FoundNode { node, entry } = endpoints.source;
+    let request = MoveRequest {
+        node: node.id,
+        from: entry
+            .ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "projects cannot be moved"))?,
+        expect: endpoints.expect,
+        to: Destination {
+            to: endpoints.to,
+            replace: to.replace,
+            expect: Vec::new(),
+        },
     };
-    let (parent, name) =
-        entry.ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "projects cannot be moved"))?;
 
-    // Check the locks on the source and its parent first. Otherwise they would be noticed only
-    // after the copy has been made.
-    for (changed, is_recursive) in [(parent, false), (node.id, true)] {
-        drive.locks().check(&call.actor(), changed, is_recursive)?;
-    }
-
-    let source = NodeSnapshot::new(drive, node, (parent, name))?;
-    // The copier of an earlier attempt could publish a copy that is older than this snapshot.
-    let copier = to.service.drive.copier_from(drive, actor);
-    let mut copier = copier.with_permission_check(permission);
-    let (endpoints, copy) = make_copy(call, to, CopyDepth::Infinity, &mut copier)?;
-    let copy = NodeSnapshot::new(&to.service.drive, copy, endpoints.to);
-    if let Err(error) = source.remove(&call.actor()) {
-        // Remove the copy, because with `Overwrite: F` the next attempt needs the destination to be
-        // free. Check that the source still exists first, because after some errors it may have
-        // been deleted anyway.
-        if !endpoints.replaces
-            && source.still_exists()
-            && let Ok(copy) = copy
-        {
-            // The copy is kept if another user has changed it in the meantime.
-            let _ = copy.remove(actor);
+    match mover.move_entry(&call.actor(), &request) {
+        // The folder contains something that the rules of this client hide.
+        Err(error) if error.kind() == ErrorKind::Unsupported => {
+            return Err(Failure::new(StatusCode::CONFLICT, error.to_string()));
         }
-        return Err(error.into());
+        moved => moved.map_err(|error| map_error(error, to.replace))?,
     }
-
-    response(
-        call,
-        &to.url,
-        endpoints.replaces,
-        endpoints.source.node.is_folder(),
-    )
+    response(call, &to.url, endpoints.replaces, node.is_folder())
 }
 
 fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {

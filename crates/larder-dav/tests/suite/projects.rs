@@ -5,13 +5,11 @@ use crate::support::{Server, noise};
 use larder_core::{Name, NodeId, ProjectNumber, Role};
 use larder_dav::{DavService, DavSettings, ProjectView};
 use larder_drive::{
-    Actor, Audience, Clock, CommitEvent, Drive, DriveDeps, Frontend, ProjectSettings, WriteTarget,
+    Actor, Audience, Clock, Drive, DriveDeps, Frontend, ProjectSettings, WriteTarget,
 };
-use larder_store::catalog::Unlink;
 use larder_store::memory::{MemoryChunks, MemoryKv};
-use larder_store::{Commit, Durability, KvCatalog, Op, ProjectStore, Projects};
+use larder_store::{KvCatalog, ProjectStore, Projects};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 const PROPERTIES: &str = "<D:propfind xmlns:D='DAV:'><D:prop><D:quota-used-bytes/><D:lockdiscovery/>\
     <permissions xmlns='http://owncloud.org/ns'/><x xmlns='urn:x'/></D:prop></D:propfind>";
@@ -223,7 +221,7 @@ fn a_copy_to_another_project_moves_no_bytes() {
 }
 
 #[test]
-fn a_move_between_projects_is_rejected() {
+fn a_move_between_projects_needs_a_mover() {
     let world = World::new(Role::Owner);
     world.server.put("/dav/home/f", "here");
     for to in ["work/f", "work/", "other/f"] {
@@ -234,35 +232,11 @@ fn a_move_between_projects_is_rejected() {
 }
 
 #[test]
-fn nextcloud_clients_can_move_files_between_projects() {
+fn nextcloud_file_ids_are_unique_across_projects() {
     let world = World::new(Role::Editor);
-    world.server.status("MKCOL", "/dav/home/d", &[]);
-    world.server.put("/dav/home/d/f", "inside");
-    world.server.put("/dav/home/g", "alone");
     let service = world.service.for_nextcloud("/files/ann".to_owned(), "");
     let server = Server::with_service(service, world.server.drive.clone(), Role::Owner);
-    for name in ["d", "g"] {
-        let to = format!("/files/ann/work/{name}");
-        assert_eq!(
-            server.status(
-                "MOVE",
-                &format!("/files/ann/home/{name}"),
-                &[("Destination", &to)]
-            ),
-            201
-        );
-        assert_eq!(
-            world
-                .server
-                .status("PROPFIND", &format!("/dav/home/{name}"), &[("Depth", "0")]),
-            404
-        );
-    }
-    assert_eq!(
-        (world.text("work/d/f"), world.text("work/g")),
-        ("inside".to_owned(), "alone".to_owned())
-    );
-    // File IDs are unique across projects. The project list has the ID 0.
+    // The project list has the ID 0.
     let ids = "<D:propfind xmlns:D='DAV:'><D:prop><fileid xmlns='http://owncloud.org/ns'/></D:prop></D:propfind>";
     let id = |path: &str| {
         server
@@ -272,66 +246,6 @@ fn nextcloud_clients_can_move_files_between_projects() {
     };
     assert_eq!(id("/files/ann/"), "0");
     assert_eq!(id("/files/ann/home/"), "1");
-}
-
-/// Moves a file to another project the way Nextcloud clients do. Another user replaces the source
-/// after each of the first `changes` commits in the destination project. Returns the status.
-fn move_during_changes(world: &World, changes: usize) -> u16 {
-    world.server.put("/dav/home/f", "old");
-    let home = world.server.drive.clone();
-    let commits = AtomicUsize::new(0);
-    let change = move |_: &CommitEvent<'_>| {
-        if commits.fetch_add(1, Ordering::Relaxed) < changes {
-            let mut upload = home.upload();
-            upload.write(b"newer").expect("the content is stored");
-            let name = Name::new("f").expect("the name is valid");
-            let target = WriteTarget {
-                parent: NodeId::ROOT,
-                name,
-                expect: Vec::new(),
-                mtime: None,
-                mode: 0o644,
-            };
-            upload
-                .finish(&Actor::new(Frontend::Dav, 0, 0, "ben"), target)
-                .expect("the file is replaced");
-        }
-    };
-    let _subscription = world.work.subscribers().subscribe(Box::new(change), None);
-    let service = world.service.for_nextcloud("/files/ann".to_owned(), "");
-    let server = Server::with_service(service, world.server.drive.clone(), Role::Owner);
-    server.status(
-        "MOVE",
-        "/files/ann/home/f",
-        &[("Destination", "/files/ann/work/f"), ("Overwrite", "F")],
-    )
-}
-
-#[test]
-fn a_move_does_not_fail_because_of_its_own_first_copy() {
-    let world = World::new(Role::Editor);
-    assert_eq!(move_during_changes(&world, 1), 201);
-    assert_eq!(world.text("work/f"), "newer");
-    assert_eq!(world.server.get("/dav/home/f").status, 404);
-}
-
-#[test]
-fn move_gives_up_if_the_source_keeps_changing() {
-    let world = World::new(Role::Editor);
-    assert_eq!(move_during_changes(&world, usize::MAX), 412);
-    assert_eq!(world.text("home/f"), "newer");
-    assert_eq!(world.server.get("/dav/work/f").status, 404);
-    let deleted = world
-        .work
-        .history()
-        .all_deleted(None, 1000)
-        .expect("the deleted files are listed")
-        .entries;
-    assert!(
-        (1..=10).contains(&deleted.len()),
-        "{} copies",
-        deleted.len()
-    );
 }
 
 #[test]
@@ -386,52 +300,6 @@ fn cross_project_copy_respects_destination_locks() {
             &[("If", &format!("(<{token}>)"))]
         ),
         412
-    );
-}
-
-#[test]
-fn a_retried_move_does_not_publish_an_outdated_copy() {
-    let world = World::new(Role::Editor);
-    let actor = Actor::new(Frontend::Dav, 0, 0, "ben");
-    let make = move |drive: &Drive, parent, text: &str| {
-        let name = Name::new(text).expect("the name is valid");
-        drive
-            .make_folder(&actor, parent, name, 0o755)
-            .expect("the folder is created")
-            .id
-    };
-    // A folder of this size is copied in several commits.
-    let home = world.server.drive.clone();
-    let source = make(&home, NodeId::ROOT, "big");
-    for number in 0..1100 {
-        make(&home, source, &format!("n{number}"));
-    }
-
-    // During the copy, the source gets a new entry, and a change at the destination forces a retry.
-    let work = world.work.clone();
-    let commits = AtomicUsize::new(0);
-    let change = move |_: &CommitEvent<'_>| {
-        if commits.fetch_add(1, Ordering::Relaxed) == 0 {
-            make(&home, source, "late");
-            let unlink = Op::Unlink {
-                parent: NodeId::ROOT,
-                name: Name::new("big").expect("the name is valid"),
-                mode: Unlink::Tree,
-            };
-            let commit = Commit::new(work.now(), vec![unlink], Durability::Process);
-            work.catalog().commit(commit).expect("it is deleted");
-        }
-    };
-    world.server.put("/dav/work/big", "in the way");
-    let _subscription = world.work.subscribers().subscribe(Box::new(change), None);
-
-    let service = world.service.for_nextcloud("/files/ann".to_owned(), "");
-    let server = Server::with_service(service, world.server.drive.clone(), Role::Owner);
-    let to = [("Destination", "/files/ann/work/big")];
-    assert_eq!(server.status("MOVE", "/files/ann/home/big", &to), 201);
-    assert_eq!(
-        server.status("PROPFIND", "/files/ann/work/big/late", &[("Depth", "0")]),
-        207
     );
 }
 

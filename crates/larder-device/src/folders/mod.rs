@@ -23,6 +23,7 @@ pub use list::{
     Approval, FOLDERS_FILE, Folder, FolderMode, PublishOptions, StoredPath, SyncOptions, stored,
 };
 pub use published::read_only_error;
+pub use runner::describe_moved_out;
 pub(crate) use runner::{FolderEnv, PublishMirrors};
 pub use runner::{MachineSettings, RunEvent, Runner};
 pub use schedules::fetch_unapproved;

@@ -10,12 +10,14 @@ use crate::session::RemoteSession;
 use larder_bandwidth::limiter::Limiter;
 use larder_client::ApiClient;
 use larder_core::{DrivePath, Error, Result};
+use larder_device_proto::NewPlace;
 use larder_drive::maintenance::TaskProgress;
 use larder_rest_proto::RunOutcome;
 use larder_store::ChunkStore;
 use larder_store::workers::WaitQueue;
 use larder_sync::folder::{OwnFiles, SyncSummary};
 use larder_sync::{FolderChanges, LocalTransfers};
+use larder_system::shell::shell_quote;
 use parking_lot::Mutex;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -155,6 +157,27 @@ impl From<&Error> for Outcome {
     }
 }
 
+/// Returns what has happened to an entry of [`SyncSummary::moved_out`], and what the user can do.
+pub fn describe_moved_out(path: &str, place: &NewPlace) -> (String, String) {
+    let (place, follow) = match place {
+        NewPlace::Named(address) => (
+            format!("{address}, in another project"),
+            format!(
+                "to follow it, move it out of the synced folder and run `larder sync --keep NEW_PATH {}`",
+                shell_quote(address)
+            ),
+        ),
+        NewPlace::Hidden => (
+            "a project that you cannot see".to_owned(),
+            "to get it back, restore it from the deleted files".to_owned(),
+        ),
+    };
+    (
+        format!("{path} has moved to {place}, so this copy is no longer synced"),
+        format!("{follow}; to let it go, delete this copy"),
+    )
+}
+
 impl From<&SyncSummary> for Outcome {
     fn from(summary: &SyncSummary) -> Self {
         if let Some(warning) = summary.warnings.first() {
@@ -167,6 +190,10 @@ impl From<&SyncSummary> for Outcome {
                 reason: format!("{path} was not synced: {reason}"),
                 hint: Some("if it need not be synced, add it to .larderignore".to_owned()),
             })
+        } else if let Some((path, place)) = summary.moved_out.first_key_value() {
+            let (reason, hint) = describe_moved_out(path, place);
+            let hint = Some(hint);
+            Self::Failed(Failure { reason, hint })
         } else if let Some(path) = summary.mounted.first() {
             Self::Failed(Failure {
                 reason: format!("{path} is a mount point, and was skipped"),

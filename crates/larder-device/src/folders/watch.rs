@@ -63,6 +63,7 @@ pub(super) fn run(
     let mut last_output = LastOutput {
         sink,
         warnings: Vec::new(),
+        moved_out_count: 0,
         transferring: BTreeSet::new(),
         error_text: String::new(),
     };
@@ -166,6 +167,7 @@ pub(super) fn run(
 struct LastOutput<'a> {
     sink: &'a EventSink,
     warnings: Vec<String>,
+    moved_out_count: usize,
     transferring: BTreeSet<String>,
     error_text: String,
 }
@@ -173,11 +175,13 @@ struct LastOutput<'a> {
 impl LastOutput<'_> {
     fn send_summary(&mut self, summary: &SyncSummary, is_first: bool) {
         let has_news = summary.warnings != self.warnings
+            || summary.moved_out.len() > self.moved_out_count
             || !summary.transferring.is_subset(&self.transferring);
         if is_first || !summary.is_empty() || has_news {
             (self.sink)(RunEvent::Summary(Box::new(summary.clone())));
         }
         self.warnings.clone_from(&summary.warnings);
+        self.moved_out_count = summary.moved_out.len();
         self.transferring.clone_from(&summary.transferring);
         self.error_text.clear();
     }

@@ -8,6 +8,7 @@
 //! - `path` computes the path of a node, and `rule_changes` finds the names affected by a rule
 //!   change.
 //! - `anchors` lets rules follow moved items, and `stored_rules` stores the result on a server.
+//!   `moved_rules` lets rules follow an item into another project.
 //! - `removed_folders`, `folder_move` and `carried` let a device remove or replace a folder whose
 //!   excluded files have to stay on the server.
 //!
@@ -18,6 +19,7 @@ mod carried;
 mod filtered_catalog;
 mod folder_move;
 mod match_cache;
+mod moved_rules;
 mod name_check;
 mod path;
 mod removed_folders;
@@ -27,6 +29,7 @@ mod stored_rules;
 pub use anchors::unmoved_rules;
 pub use carried::was_carried;
 pub use filtered_catalog::FilteredCatalog;
+pub use moved_rules::MovedPath;
 pub use path::NodePath;
 pub(crate) use removed_folders::RemovedFolders;
 pub use stored_rules::StoredRules;

@@ -1,6 +1,7 @@
 //! Stores the rules of all devices on a server, and keeps their paths current.
 
 use super::anchors::{Dependencies, carry_over, follow};
+use super::moved_rules::MovedPath;
 use crate::{Clock, DriveDeps, Subscribers};
 use larder_core::{Error, ErrorKind, Result};
 use larder_device_proto::RulesRecord;
@@ -58,6 +59,52 @@ impl StoredRules {
         Ok(record)
     }
 
+    /// Returns the IDs of the devices that have rules.
+    pub fn devices(&self) -> Vec<Vec<u8>> {
+        self.devices.lock().keys().cloned().collect()
+    }
+
+    /// Lets the rules of `device` follow a file or folder that `user` has moved into this project
+    /// from the project of `source`. The changes survive a process crash.
+    ///
+    /// # Errors
+    /// `Conflict` if the rules are edited meanwhile; catalog errors.
+    pub fn adopt(&self, source: &Self, device: &[u8], user: &str, moved: &MovedPath) -> Result<()> {
+        let source_stored = source.catalog.record(RawTable::Rules, device)?;
+        let source_rules = RulesRecord::decode(source_stored.as_deref())?;
+        let stored = self.catalog.record(RawTable::Rules, device)?;
+
+        let own_rules = RulesRecord::decode(stored.as_deref())?;
+        if let Some(extended) = moved.extend(&source_rules, &own_rules)? {
+            self.replace(device, stored, extended, user)?;
+        }
+        if let Some(reduced) = moved.reduce(&source_rules) {
+            source.replace(device, source_stored, reduced, user)?;
+        }
+        Ok(())
+    }
+
+    /// Stores `record` in place of `stored` as an edit by `user`, unless it is too large.
+    fn replace(
+        &self,
+        device: &[u8],
+        stored: Option<Vec<u8>>,
+        mut record: RulesRecord,
+        user: &str,
+    ) -> Result<()> {
+        let now = self.clock.now();
+        record.version += 1;
+        record.by = user.to_owned();
+        record.on = String::new();
+        record.changed = now.0.to_string();
+        let mut record = follow(&*self.catalog, &record, Some(now))?.record;
+        if record.shrink_to(MAX_RECORD_BYTES) {
+            self.store(device, stored, &record)?;
+            self.watch(device);
+        }
+        Ok(())
+    }
+
     /// Starts following the rules that are stored under the ID `device`.
     pub fn watch(&self, device: &[u8]) {
         let mut devices = self.devices.lock();
@@ -90,8 +137,7 @@ impl StoredRules {
     }
 
     fn update(&self, device: &[u8]) -> Result<Dependencies> {
-        let table = RawTable::Rules;
-        let stored = self.catalog.record(table, device)?;
+        let stored = self.catalog.record(RawTable::Rules, device)?;
         let mut unchanged = RulesRecord::decode(stored.as_deref())?;
         unchanged.version += 1;
 
@@ -103,15 +149,22 @@ impl StoredRules {
             return Ok(followed.dependencies);
         }
 
+        self.store(device, stored, &record)?;
+        Ok(followed.dependencies)
+    }
+
+    /// Replaces the `stored` rules of a device, and notifies the device.
+    fn store(&self, device: &[u8], stored: Option<Vec<u8>>, record: &RulesRecord) -> Result<()> {
+        let table = RawTable::Rules;
         let key = device.to_vec();
         let preconditions = vec![Expect::Record(table, key.clone(), stored)];
         let value = Some(record.encode());
         let ops = vec![Op::SetRecord { table, key, value }];
         self.catalog.commit(Commit {
             preconditions,
-            ..Commit::new(now, ops, Durability::Process)
+            ..Commit::new(self.clock.now(), ops, Durability::Process)
         })?;
         self.subscribers.notify_records();
-        Ok(followed.dependencies)
+        Ok(())
     }
 }

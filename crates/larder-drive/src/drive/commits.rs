@@ -3,6 +3,7 @@
 
 use super::attribute_limit;
 use super::losses::{LossObserver, Losses};
+use super::quota::QuotaScope;
 use super::shared_time::SharedTime;
 use crate::actor::Authors;
 use crate::device_rules::{Placements, RemovedFolders, StoredRules};
@@ -14,10 +15,15 @@ use crate::{
 };
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, Node, NodeId, OpId, Result, Timestamp};
+use larder_store::catalog::Author;
+use larder_store::catalog::moves::Forwarding;
 use larder_store::{Catalog, CatalogChange, ChunkStore, Commit, Committed, Durability, Expect, Op};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
+
+/// Returns true if the user with this name finds moved files at their forwarding address.
+pub type ForwardingProbe = Box<dyn Fn(&str, &Forwarding) -> Result<bool> + Send + Sync>;
 
 /// Checks, applies and announces the commits of a drive.
 #[derive(Clone)]
@@ -45,6 +51,9 @@ pub struct Commits {
     pub(crate) trash_lock: Arc<Mutex<()>>,
     /// Folders and the change tokens that they must still have. See [`Commits::if_unchanged`].
     expected_tokens: Option<(Vec<NodeId>, Vec<u64>)>,
+    /// The quotas that commits have to stay within.
+    quota_scope: QuotaScope,
+    forwarding_probe: Arc<RwLock<Option<ForwardingProbe>>>,
 }
 
 /// The components that take part in every commit.
@@ -82,6 +91,8 @@ impl Commits {
             pending_rollbacks: Arc::default(),
             trash_lock: Arc::default(),
             expected_tokens: None,
+            quota_scope: QuotaScope::All,
+            forwarding_probe: Arc::default(),
         }
     }
 
@@ -115,6 +126,40 @@ impl Commits {
             expected_tokens: (!folders.is_empty()).then_some((folders, tokens)),
             ..self.clone()
         }
+    }
+
+    /// Returns a clone for files that already count against the shared quota in another project.
+    pub(crate) fn ignoring_shared_quota(self) -> Self {
+        Self {
+            quota_scope: QuotaScope::Own,
+            ..self
+        }
+    }
+
+    /// Like [`Quota::check_room`], for the quotas that apply to these commits.
+    pub(crate) fn check_room(&self, len: u64) -> Result<()> {
+        match self.quota.excess_in(self.quota_scope, len)? {
+            Some(excess) => Err(excess.rejection),
+            None => Ok(()),
+        }
+    }
+
+    /// Sets how restores learn whether a user can reach files that have left this project.
+    pub fn set_forwarding_probe(&self, probe: ForwardingProbe) {
+        *self.forwarding_probe.write() = Some(probe);
+    }
+
+    /// Returns true if `actor` finds moved files at `forwarding`, or if nothing can tell.
+    pub(crate) fn can_follow(&self, actor: &Actor, forwarding: &Forwarding) -> Result<bool> {
+        match (&*self.forwarding_probe.read(), self.author(actor).user) {
+            (Some(probe), Some(user)) => probe(&user, forwarding),
+            _ => Ok(true),
+        }
+    }
+
+    /// Returns the author that the history records for `actor`.
+    pub fn author(&self, actor: &Actor) -> Author {
+        self.authors.get(actor)
     }
 
     pub(super) fn locks(&self) -> &Locks {
@@ -250,24 +295,76 @@ impl Commits {
         Ok(())
     }
 
-    /// Commits one batch of a copy or restore, without waiting for the disk or for mounts.
-    pub(super) fn commit_copies(&self, actor: &Actor, ops: Vec<Op>) -> Result<Committed> {
-        self.hosted
-            .with_host_records(Vec::new(), ops, |expect, ops| {
-                self.commit_checked(actor, None, expect, ops)
-            })
+    /// Commits one batch of a copy, move or restore, without waiting for the disk or for mounts.
+    pub(crate) fn commit_batch(
+        &self,
+        actor: &Actor,
+        expect: Vec<Expect>,
+        ops: Vec<Op>,
+    ) -> Result<()> {
+        self.hosted.with_host_records(expect, ops, |expect, ops| {
+            self.commit_checked(actor, None, expect, ops)
+        })?;
+        Ok(())
+    }
+
+    /// Checks that `expect` holds, and that no lock or open file keeps `actor` from committing
+    /// `ops`.
+    ///
+    /// # Errors
+    /// `Conflict`; `Locked`; catalog errors.
+    pub(crate) fn check(&self, actor: &Actor, expect: Vec<Expect>, ops: &[Op]) -> Result<()> {
+        self.check_preconditions(expect)?;
+        self.locks.check_early(actor, ops)
+    }
+
+    fn check_preconditions(&self, preconditions: Vec<Expect>) -> Result<()> {
+        let empty = Commit::new(self.now(), Vec::new(), Durability::Process);
+        self.catalog.commit(Commit {
+            preconditions,
+            ..empty
+        })?;
+        Ok(())
+    }
+
+    /// Blocks all other commits, checks that `ops` can be committed, runs `first`, and then commits
+    /// `ops`, which must add no content. Waits neither for the disk nor for mounts.
+    ///
+    /// # Errors
+    /// Errors from `first`, which must not commit to this drive; same as [`Commits::commit`].
+    pub(crate) fn commit_after(
+        &self,
+        actor: &Actor,
+        expect: Vec<Expect>,
+        ops: Vec<Op>,
+        first: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        self.commit_with(actor, actor.op_id, expect, ops, Some(Box::new(first)))?;
+        Ok(())
+    }
+
+    fn commit_checked(
+        &self,
+        actor: &Actor,
+        op_id: Option<OpId>,
+        expect: Vec<Expect>,
+        ops: Vec<Op>,
+    ) -> Result<Committed> {
+        self.commit_with(actor, op_id, expect, ops, None)
     }
 
     /// Checks `ops` against locks, privileges and limits, commits them, and notifies all mounts.
-    fn commit_checked(
+    /// See [`Commits::commit_after`] for `first`.
+    fn commit_with(
         &self,
         actor: &Actor,
         op_id: Option<OpId>,
         mut expect: Vec<Expect>,
         ops: Vec<Op>,
+        first: Option<Box<dyn FnOnce() -> Result<()> + '_>>,
     ) -> Result<Committed> {
         // Slow checks run before any lock is taken.
-        expect.extend(self.quota.size_precondition(&ops)?);
+        expect.extend(self.quota.size_precondition(self.quota_scope, &ops)?);
         self.catalog.prepare(&ops)?;
         self.subscribers.expect_attrs(actor.mount, &ops);
         attribute_limit::check(&*self.catalog, actor, &ops)?;
@@ -276,13 +373,21 @@ impl Commits {
 
         // The permit blocks lock requests until the commit is applied. It is released before the
         // commit becomes durable.
-        let permit = self.locks.permit(actor, &ops)?;
+        let permit = match first {
+            Some(_) => self.locks.exclusive_permit(actor, &ops)?,
+            None => self.locks.permit(actor, &ops)?,
+        };
         if let Some((folders, tokens)) = &self.expected_tokens
             && self.catalog.change_tokens(folders, self.now())? != *tokens
         {
             return Err(Error::conflict(
                 "something in the folder has changed since it was read",
             ));
+        }
+        if let Some(first) = first {
+            self.check_preconditions(expect.clone())?;
+            permit.check_locks(actor, &ops)?;
+            first()?;
         }
         expect.extend(permit.precondition(actor));
 
@@ -343,7 +448,7 @@ impl Commits {
         ops: Vec<Op>,
         durability: Durability,
     ) -> Result<Committed> {
-        expect.extend(self.quota.size_precondition(&ops)?);
+        expect.extend(self.quota.size_precondition(self.quota_scope, &ops)?);
         self.subscribers.expect_attrs(actor.mount, &ops);
         let losses = self.find_overwrites(actor, &ops);
         let commit = |expect, ops| {

@@ -4,10 +4,11 @@
 use super::cross_project::SharedChunks;
 use super::draft_folder::DraftFolder;
 use super::hashes::store_hash_op;
+use crate::conflict::CONFLICT_XATTR;
 use crate::{Actor, Commits, Destination, Drive, KeyedLock, Tree, acl, is_within};
-use larder_core::{Error, Location, Node, NodeId, Result, existing, stop};
-use larder_store::catalog::record_keys::settings;
-use larder_store::catalog::{Attrs, NewNode, RawTable, Replace, Unlink, XattrMode};
+use larder_core::{Error, Location, Node, NodeId, ProjectNumber, Result, existing, stop};
+use larder_store::catalog::moves::{MoveDetails, MoveRole, Provenance};
+use larder_store::catalog::{Attrs, NewNode, Replace, Unlink, XattrMode};
 use larder_store::{Catalog, ChunkStore, Expect, Op};
 use std::collections::HashMap;
 use std::ops::Range;
@@ -32,9 +33,9 @@ pub struct Copier<'a> {
     /// For a cross-project copy: the source drive and the destination's chunk store.
     cross_project: Option<(&'a Drive, &'a dyn ChunkStore)>,
     actor: &'a Actor,
-    /// True if the copy is part of a move ([`Drive::fill_from`]), and therefore keeps owners, ACLs,
-    /// times and hard links.
-    is_move: bool,
+    /// The source project, if the copy is part of a move. Such a copy keeps owners, ACLs, times and
+    /// hard links, and records the provenance of each node.
+    moved_from: Option<ProjectNumber>,
     /// Optional permission check that runs before each commit.
     permission_check: Option<&'a dyn Fn() -> Result<()>>,
     /// A large copy that has been built but not yet published.
@@ -43,6 +44,9 @@ pub struct Copier<'a> {
 
 /// The source, destination and depth of a copy.
 type CopyRequest = (NodeId, Location, CopyDepth);
+
+/// The name and the value of an extended attribute.
+type Xattr = (Vec<u8>, Vec<u8>);
 
 /// A copy in progress.
 struct CopyJob<'a> {
@@ -56,6 +60,30 @@ struct CopyJob<'a> {
     /// The user's large-copy lock, held from the first commit until the copy completes or is
     /// removed.
     lock: Option<KeyedLock<'a>>,
+}
+
+/// The complete but hidden copy of a move between projects. Dropping it removes the copy.
+pub(crate) struct MoveCopy<'a> {
+    job: CopyJob<'a>,
+    /// `None` if the copy has filled the root of a hidden project.
+    to: Option<Location>,
+}
+
+impl MoveCopy<'_> {
+    /// Returns the top node of the copy.
+    pub(crate) fn id(&self) -> NodeId {
+        self.job.draft.root()
+    }
+
+    /// Makes the copy visible with one commit that begins with `leading_ops`. Waits neither for the
+    /// disk nor for mounts.
+    pub(crate) fn publish(mut self, leading_ops: Vec<Op>, expect: Vec<Expect>) -> Result<()> {
+        let draft = &mut self.job.draft;
+        match self.to {
+            Some(to) => draft.publish_without_waiting(to, leading_ops, expect),
+            None => Ok(()),
+        }
+    }
 }
 
 impl Drive {
@@ -77,70 +105,6 @@ impl Drive {
             cross_project,
             ..Copier::new(self.tree(), self.commits(), actor)
         }
-    }
-
-    /// Durably copies `folder` in `from` onto the root of this drive, as part of a move. Owners,
-    /// modes, times, ACLs, extended attributes and hard links within the folder are kept. The copy
-    /// is not atomic, so the project must be new and still hidden. The actor did not write the
-    /// files, so the copies have no author, and no undo takes them back.
-    ///
-    /// # Errors
-    /// `Unsupported` for device-hosted content, because its device serves only the original
-    /// project; store errors.
-    pub fn fill_from(&self, actor: &Actor, from: &Drive, folder: NodeId) -> Result<()> {
-        let _pin = from.commits().pin_snapshot();
-        // Content and owners stay the same, so nobody gains a privilege.
-        let actor = Actor {
-            keeps_privileges: true,
-            user: String::new(),
-            device: None,
-            ..actor.clone()
-        };
-        let copier = Copier {
-            is_move: true,
-            ..self.copier_from(from, &actor)
-        };
-        let default_acl = None;
-        let mut copy = copier.new_job(NodeId::ROOT, default_acl);
-
-        let folder = from.node(folder)?;
-        let attrs = Attrs {
-            mode: Some(folder.mode),
-            uid: Some(folder.uid),
-            gid: Some(folder.gid),
-            ..Attrs::default()
-        };
-        copy.draft.push(Op::SetAttrs {
-            node: NodeId::ROOT,
-            attrs,
-        });
-        for name in from.catalog().xattrs(folder.id)? {
-            let value = Some(from.catalog().xattr(folder.id, &name)?);
-            copy.draft.push(Op::SetXattr {
-                node: NodeId::ROOT,
-                name,
-                value,
-                mode: XattrMode::Any,
-            });
-        }
-
-        copier.add_members(&mut copy, &folder, |node| {
-            match from.hosted().record(node)? {
-                Some(_) => Err(Error::unsupported(
-                    "the folder contains files that a device has published",
-                )),
-                None => Ok(()),
-            }
-        })?;
-        copy.commit_batch()?;
-
-        copy.draft.push(Op::SetRecord {
-            table: RawTable::Settings,
-            key: settings::FILLED_AT.to_vec(),
-            value: Some(self.now().0.to_be_bytes().to_vec()),
-        });
-        copy.commit_batch()?;
-        self.commits().wait_durable()
     }
 
     /// Runs [`Copier::copy`] once, without retrying.
@@ -200,7 +164,7 @@ impl<'a> Copier<'a> {
             source_tree: tree,
             cross_project: None,
             actor,
-            is_move: false,
+            moved_from: None,
             permission_check: None,
             unfinished: None,
         }
@@ -296,6 +260,79 @@ impl<'a> Copier<'a> {
         self.tree.node(copy.draft.root())
     }
 
+    /// Copies the node `source` of the project `from` as part of a move, through `commits`. Without
+    /// a location, a folder is copied onto the root, so the project must be new and still hidden.
+    pub(crate) fn copy_for_move(
+        mut self,
+        commits: &'a Commits,
+        (from, source): (ProjectNumber, &Node),
+        to: Option<Location>,
+        details: MoveDetails,
+    ) -> Result<MoveCopy<'a>> {
+        self.commits = commits;
+        self.moved_from = Some(from);
+
+        let root = match to {
+            Some(_) => self.tree.catalog().new_id()?,
+            None => NodeId::ROOT,
+        };
+        let default_acl = None;
+        let mut job = self.new_job(root, default_acl);
+        match to.clone() {
+            Some(to) => self.add_node(&mut job, source, root, to)?,
+            None => self.add_root(&mut job, source)?,
+        }
+        let provenance = Provenance {
+            project: from,
+            node: source.id,
+            role: MoveRole::Top(details),
+        };
+        job.draft.push(provenance.record_op(root));
+        if source.is_folder() {
+            self.add_members(&mut job, source)?;
+        }
+
+        // Leave little for the final commit, during which the source project is blocked.
+        if job.draft.is_hidden() || to.is_none() {
+            job.commit_batch()?;
+        }
+        job.record_possession()?;
+        self.check_permission()?;
+        Ok(MoveCopy { job, to })
+    }
+
+    /// Adds the operations that give the root the attributes of the folder `source`.
+    fn add_root(&self, copy: &mut CopyJob<'_>, source: &Node) -> Result<()> {
+        let attrs = Attrs {
+            mode: Some(source.mode),
+            uid: Some(source.uid),
+            gid: Some(source.gid),
+            ..Attrs::default()
+        };
+        let node = NodeId::ROOT;
+        copy.draft.push(Op::SetAttrs { node, attrs });
+        for xattr in self.read_xattrs(copy, source.id)? {
+            copy.draft.push(set_xattr_op(node, xattr));
+        }
+        Ok(())
+    }
+
+    fn read_xattrs(&self, copy: &mut CopyJob<'_>, source: NodeId) -> Result<Vec<Xattr>> {
+        let catalog = &**self.source_tree.catalog();
+        let mut xattrs = Vec::new();
+        for name in copy.xattr_names(source, catalog)? {
+            // A conflict record refers to the nodes of its own project.
+            if self.cross_project.is_some() && name == CONFLICT_XATTR {
+                continue;
+            }
+            // The attribute may have been removed since it was listed.
+            if let Some(value) = existing(catalog.xattr(source, &name))? {
+                xattrs.push((name, value));
+            }
+        }
+        Ok(xattrs)
+    }
+
     /// Rejects copying a folder into itself, or over a folder that contains the source.
     fn check_no_overlap(
         &self,
@@ -321,7 +358,7 @@ impl<'a> Copier<'a> {
         let mut copy = self.new_job(root, acl::default_acl(&**self.tree.catalog(), to.0)?);
         self.add_node(&mut copy, source, root, to)?;
         if depth == CopyDepth::Infinity && source.is_folder() {
-            self.add_members(&mut copy, source, |_| Ok(()))?;
+            self.add_members(&mut copy, source)?;
         }
         copy.record_possession()?;
         Ok(copy)
@@ -341,20 +378,14 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Copies everything below the folder `source`, and stops if `check` rejects a node.
-    fn add_members(
-        &self,
-        copy: &mut CopyJob<'a>,
-        source: &Node,
-        check: impl Fn(&Node) -> Result<()>,
-    ) -> Result<()> {
+    /// Copies everything below the folder `source`.
+    fn add_members(&self, copy: &mut CopyJob<'a>, source: &Node) -> Result<()> {
         let mut folders = vec![(source.id, times_of(source), copy.draft.root())];
         // In a move, maps each hard-linked source file to its copy, which gets the other names too.
         let mut linked: HashMap<NodeId, NodeId> = HashMap::new();
         while let Some((source_folder, times, to)) = folders.pop() {
             for entry in self.source_tree.entries(source_folder) {
                 let entry = entry?;
-                check(&entry.node)?;
                 self.commit_if_full(copy)?;
 
                 if let Some(&node) = linked.get(&entry.node.id) {
@@ -368,21 +399,24 @@ impl<'a> Copier<'a> {
 
                 let id = self.tree.catalog().new_id()?;
                 self.add_node(copy, &entry.node, id, (to, entry.name))?;
+                if let Some(project) = self.moved_from {
+                    let provenance = Provenance {
+                        project,
+                        node: entry.node.id,
+                        role: MoveRole::Inside,
+                    };
+                    copy.draft.push(provenance.record_op(id));
+                }
+
                 if entry.node.is_folder() {
                     folders.push((entry.node.id, times_of(&entry.node), id));
-                } else if self.is_move {
-                    copy.draft.push(Op::SetAttrs {
-                        node: id,
-                        attrs: times_of(&entry.node),
-                    });
-                    if entry.node.nlink > 1 {
-                        linked.insert(entry.node.id, id);
-                    }
+                } else if self.moved_from.is_some() && entry.node.nlink > 1 {
+                    linked.insert(entry.node.id, id);
                 }
             }
 
             // A folder's times come last, because adding entries changes them.
-            if self.is_move {
+            if self.moved_from.is_some() {
                 self.commit_if_full(copy)?;
                 copy.draft.push(Op::SetAttrs {
                     node: to,
@@ -417,15 +451,7 @@ impl<'a> Copier<'a> {
             shared_chunks.add(source)?;
         }
 
-        let catalog = &**self.source_tree.catalog();
-        let mut xattrs = Vec::new();
-        for name in copy.xattr_names(source.id, catalog)? {
-            // The attribute may have been removed since it was listed.
-            if let Some(value) = existing(catalog.xattr(source.id, &name))? {
-                xattrs.push((name, value));
-            }
-        }
-
+        let mut xattrs = self.read_xattrs(copy, source.id)?;
         let node = NewNode {
             id,
             kind: source.kind,
@@ -436,7 +462,7 @@ impl<'a> Copier<'a> {
             mtime: Some(source.mtime),
             draft: false,
         };
-        if self.is_move {
+        if self.moved_from.is_some() {
             let node = Box::new(NewNode {
                 uid: source.uid,
                 gid: source.gid,
@@ -447,6 +473,10 @@ impl<'a> Copier<'a> {
                 name: to.1,
                 node,
             });
+            if !source.is_folder() {
+                let attrs = times_of(source);
+                copy.draft.push(Op::SetAttrs { node: id, attrs });
+            }
         } else {
             // Every node in the copy inherits the same default ACL.
             let creation =
@@ -456,13 +486,8 @@ impl<'a> Copier<'a> {
             }
         }
 
-        for (name, value) in xattrs {
-            copy.draft.push(Op::SetXattr {
-                node: id,
-                name,
-                value: Some(value),
-                mode: XattrMode::Any,
-            });
+        for xattr in xattrs {
+            copy.draft.push(set_xattr_op(id, xattr));
         }
 
         // Within a project the stored content hash is already shared, so only cross-project copies
@@ -478,6 +503,15 @@ impl<'a> Copier<'a> {
     }
 }
 
+fn set_xattr_op(node: NodeId, (name, value): Xattr) -> Op {
+    Op::SetXattr {
+        node,
+        name,
+        value: Some(value),
+        mode: XattrMode::Any,
+    }
+}
+
 fn times_of(node: &Node) -> Attrs {
     Attrs {
         atime: Some(node.atime),
@@ -488,7 +522,11 @@ fn times_of(node: &Node) -> Attrs {
 }
 
 /// Returns the operation that removes `replaced`, which the copy replaces.
-fn removal_op(replaced: &Node, (parent, name): &Location, replace: Replace) -> Result<Op> {
+pub(crate) fn removal_op(
+    replaced: &Node,
+    (parent, name): &Location,
+    replace: Replace,
+) -> Result<Op> {
     let mode = match replace {
         Replace::Nothing => return Err(Error::exists(format!("{name} already exists"))),
         Replace::Tree => Unlink::Tree,

@@ -71,8 +71,7 @@ impl<'a> DraftFolder<'a> {
         if !self.is_hidden {
             // A root folder cannot be a draft. The caller hides the whole project instead.
             if self.root == NodeId::ROOT {
-                self.commits.commit_copies(self.actor, ops)?;
-                return Ok(());
+                return self.commits.commit_batch(self.actor, Vec::new(), ops);
             }
             // The first operation either creates the folder or restores it from the history.
             match &mut ops[0] {
@@ -81,7 +80,7 @@ impl<'a> DraftFolder<'a> {
             }
         }
 
-        if let Err(error) = self.commits.commit_copies(self.actor, ops) {
+        if let Err(error) = self.commits.commit_batch(self.actor, Vec::new(), ops) {
             self.discard();
             return Err(error);
         }
@@ -106,9 +105,31 @@ impl<'a> DraftFolder<'a> {
     pub(crate) fn publish(
         &mut self,
         to: Location,
-        mut leading_ops: Vec<Op>,
+        leading_ops: Vec<Op>,
         expect: Vec<Expect>,
     ) -> Result<()> {
+        let ops = self.final_ops(to, leading_ops)?;
+        self.commits
+            .commit(self.actor, expect, ops, Durability::Power)?;
+        self.is_hidden = false;
+        Ok(())
+    }
+
+    /// Like [`DraftFolder::publish`], but waits neither for the disk nor for mounts.
+    pub(crate) fn publish_without_waiting(
+        &mut self,
+        to: Location,
+        leading_ops: Vec<Op>,
+        expect: Vec<Expect>,
+    ) -> Result<()> {
+        let ops = self.final_ops(to, leading_ops)?;
+        self.commits.commit_batch(self.actor, expect, ops)?;
+        self.is_hidden = false;
+        Ok(())
+    }
+
+    /// Returns `leading_ops`, followed by the operations that make the folder visible at `to`.
+    fn final_ops(&mut self, to: Location, mut leading_ops: Vec<Op>) -> Result<Vec<Op>> {
         if self.is_hidden {
             self.commit_batch()?;
             leading_ops.push(Op::Link {
@@ -119,10 +140,7 @@ impl<'a> DraftFolder<'a> {
         } else {
             leading_ops.append(&mut self.ops);
         }
-        self.commits
-            .commit(self.actor, expect, leading_ops, Durability::Power)?;
-        self.is_hidden = false;
-        Ok(())
+        Ok(leading_ops)
     }
 }
 

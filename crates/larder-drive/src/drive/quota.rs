@@ -59,6 +59,15 @@ pub enum Audience {
     Payer,
 }
 
+/// The quotas that a change has to stay within.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum QuotaScope {
+    /// The project's own quota, and the [`SharedQuota`].
+    All,
+    /// Only the project's own quota.
+    Own,
+}
+
 /// A quota shared between several projects.
 pub trait SharedQuota: Send + Sync {
     /// Returns true if a limit may apply. Reads at most a few records, so it is cheap enough to
@@ -255,10 +264,14 @@ impl Quota {
 
     /// Returns by how much `len` more bytes would exceed the quota, or `None` if they fit.
     pub fn excess(&self, len: u64) -> Result<Option<QuotaExcess>> {
+        self.excess_in(QuotaScope::All, len)
+    }
+
+    pub(super) fn excess_in(&self, scope: QuotaScope, len: u64) -> Result<Option<QuotaExcess>> {
         if len == 0 || !self.may_limit() {
             return Ok(None);
         }
-        let limit = self.limit_for(len)?;
+        let limit = self.limit_for(scope, len)?;
         // The estimate is a cheap upper bound, whereas the exact size may need a scan.
         if self.catalog.estimate_size()?.used_bytes.saturating_add(len) <= limit {
             return Ok(None);
@@ -337,7 +350,11 @@ impl Quota {
 
     /// Returns the quota precondition for committing `ops`. Can take minutes, so callers must not
     /// hold locks.
-    pub(super) fn size_precondition(&self, ops: &[Op]) -> Result<Option<Expect>> {
+    pub(super) fn size_precondition(
+        &self,
+        scope: QuotaScope,
+        ops: &[Op],
+    ) -> Result<Option<Expect>> {
         if !self.may_limit() {
             return Ok(None);
         }
@@ -366,14 +383,17 @@ impl Quota {
         if growth_bytes == 0 {
             return Ok(None);
         }
-        let limit = self.limit_for(growth_bytes)?;
+        let limit = self.limit_for(scope, growth_bytes)?;
         Ok((limit != NO_QUOTA).then_some(Expect::WithinQuota(limit)))
     }
 
     /// Returns the limit to enforce for a growth of up to `growth_bytes`. If the growth certainly
     /// fits, this is the project's own quota. Otherwise the relevant files are counted now, because
     /// counting during the commit would block other commits.
-    fn limit_for(&self, growth_bytes: u64) -> Result<u64> {
+    fn limit_for(&self, scope: QuotaScope, growth_bytes: u64) -> Result<u64> {
+        if scope == QuotaScope::Own {
+            return Ok(self.own_limit());
+        }
         let lower_bound = self.size_limit_lower_bound(Audience::Payer)?;
         if lower_bound == NO_QUOTA {
             return Ok(self.own_limit());

@@ -1,45 +1,46 @@
-//! Keeps restores and undos from reaching behind a split, which turned a folder into a project.
+//! Keeps restores and undos from duplicating or losing files that have moved between projects.
 
 use super::saves::{MAX_SAVES, Saves};
-use crate::History;
+use crate::{Actor, History};
 use larder_core::{Error, ErrorCode, NodeId, Result, Timestamp};
+use larder_store::catalog::moves::{self, Forwarding, MoveRole, Provenance};
 use larder_store::catalog::record_keys::settings;
-use larder_store::catalog::{RawTable, moves};
+use larder_store::catalog::{PastChange, PastChangeKind, RawTable};
 use std::collections::HashSet;
 
 impl History<'_> {
-    /// Checks that a node has not moved to another project. Back at its old path, the node would
-    /// look like the shared original, and changes to it would reach nobody.
-    pub(super) fn check_not_moved(&self, node: NodeId) -> Result<()> {
-        if !self.has_moved_to_project(node)? {
+    /// Checks that `actor` cannot find a node in another project. Back at its old path, the node
+    /// would look like the moved one, and changes to it would reach nobody. Anyone else may restore
+    /// the node, because a move must not be a way to destroy files.
+    pub(super) fn check_not_moved(&self, actor: &Actor, node: NodeId) -> Result<()> {
+        let Some(forwarding) = self.forwarding(node)? else {
+            return Ok(());
+        };
+        if !self.commits.can_follow(actor, &forwarding)? {
             return Ok(());
         }
         Err(
             Error::invalid("it was not deleted, but has moved to another project")
                 .with_code(ErrorCode::MovedToProject)
-                .with_hint("to get a separate copy, choose another path with --to"),
+                .with_hint("move it back, or choose another path with --to for a separate copy"),
         )
     }
 
-    /// Returns true if a node, or a file that replaced it in a save, has moved to another project.
-    fn has_moved_to_project(&self, id: NodeId) -> Result<bool> {
+    /// Returns where a node, or a file that replaced it in a save, has moved to.
+    fn forwarding(&self, id: NodeId) -> Result<Option<Forwarding>> {
         let catalog = self.catalog();
-        if moves::project_of(catalog, id)?.is_some() {
-            return Ok(true);
+        if let Some(forwarding) = moves::forwarding(catalog, id)? {
+            return Ok(Some(forwarding));
         }
-
-        // Following saves is expensive, so first check that the folder may have moved. A folder
-        // that came back as the path to a late change has passed its split record to its entries.
-        let Some(node) = self.find_node(id)? else {
-            return Ok(false);
+        let Some(node) = self.find_node(id)?.filter(|node| node.nlink == 0) else {
+            return Ok(None);
         };
-        if node.nlink > 0 {
-            return Ok(false);
-        }
-        let has_folder_moved = moves::project_of(catalog, node.parent)?.is_some();
-        let revival = catalog.record(RawTable::Settings, &settings::revived_at(node.parent))?;
-        if !has_folder_moved && revival.is_none() {
-            return Ok(false);
+        // Following saves is expensive, and few projects have had a move.
+        if catalog
+            .records_page(RawTable::Forwardings, None, 1)?
+            .is_empty()
+        {
+            return Ok(None);
         }
 
         // Check every version, because a late save may have replaced the version that moved.
@@ -47,16 +48,49 @@ impl History<'_> {
         let mut seen = HashSet::new();
         let mut current = id;
         while let Some(successor) = saves.successor_of(current)? {
-            if moves::project_of(catalog, successor)?.is_some() {
-                return Ok(true);
+            if let Some(forwarding) = moves::forwarding(catalog, successor)? {
+                return Ok(Some(forwarding));
             }
             let is_cycle = !seen.insert(successor);
             if is_cycle || seen.len() == MAX_SAVES {
-                return Ok(has_folder_moved);
+                return moves::forwarding(catalog, node.parent);
             }
             current = successor;
         }
-        Ok(false)
+        Ok(None)
+    }
+
+    /// Returns how many of a node's `changes`, which are sorted by time, have brought it here from
+    /// another project, and the node's part in that move. Taking those changes back would leave the
+    /// node in neither project.
+    pub(super) fn arrival(&self, changes: &[PastChange]) -> Result<Option<(usize, MoveRole)>> {
+        // A rename also adds a name, but removes another one in the same commit.
+        let is_addition = |commit: &&[PastChange]| {
+            commit.iter().all(|change| {
+                matches!(
+                    change.kind,
+                    PastChangeKind::Created | PastChangeKind::Linked(_)
+                )
+            })
+        };
+        let commits = changes.chunk_by(|one, next| one.at == next.at);
+        let count: usize = commits.take_while(is_addition).map(<[_]>::len).sum();
+        if count == 0 {
+            return Ok(None);
+        }
+        let Some(Provenance { role, .. }) = Provenance::read(self.catalog(), changes[0].node)?
+        else {
+            return Ok(None);
+        };
+
+        let is_created = changes[0].kind == PastChangeKind::Created;
+        let is_arrival = match role {
+            // A large copy is created some time before it gets its name.
+            MoveRole::Top(_) => true,
+            MoveRole::Inside => is_created,
+            MoveRole::Returned => !is_created,
+        };
+        Ok(is_arrival.then_some((count, role)))
     }
 
     /// Returns the time of the earliest change that an undo may take back.

@@ -443,7 +443,7 @@ impl History<'_> {
             state, point, to, ..
         } = *request;
         if to.is_none() {
-            self.check_not_moved(state.node.id)?;
+            self.check_not_moved(tree.batches.actor(), state.node.id)?;
         }
 
         let current = self.catalog().node(state.node.id)?;

@@ -200,7 +200,7 @@ impl Rollback<'_, '_> {
     fn check_recreatable(&self, folder: &FolderPair, at: &Location, state: &Node) -> Result<()> {
         let history = self.restore.history;
         if folder.origin != Origin::Copy {
-            history.check_not_moved(state.id)?;
+            history.check_not_moved(self.restore.batches.actor(), state.id)?;
         }
         if folder.origin == Origin::Existing {
             let undelete = Op::Undelete {
@@ -290,7 +290,7 @@ impl Rollback<'_, '_> {
             ));
         }
         let history = self.restore.history;
-        history.check_not_moved(state.id)?;
+        history.check_not_moved(self.restore.batches.actor(), state.id)?;
         history
             .commits
             .check_locks(self.restore.batches.actor(), std::slice::from_ref(change))?;

@@ -176,7 +176,8 @@ impl<'a> TreeRestore<'a> {
             .history
             .still_deleted(deletion)?
             .ok_or_else(not_found)?;
-        self.history.check_not_moved(node.id)?;
+        self.history
+            .check_not_moved(self.batches.actor(), node.id)?;
         let scope = if node.is_folder() {
             Some(self.history.deletion_run(&node)?)
         } else {
@@ -257,8 +258,8 @@ impl<'a> TreeRestore<'a> {
 
         let finished_journals = self.finished_journals(&to_restore);
         for (deletion, node) in to_restore {
-            let is_split = moves::project_of(self.history.catalog(), node.id)?.is_some();
-            if is_split || finished_journals.contains(&node.id) {
+            let has_moved = moves::forwarding(self.history.catalog(), node.id)?.is_some();
+            if has_moved || finished_journals.contains(&node.id) {
                 continue;
             }
             if self.restore_name(deletion, node, folders)? {

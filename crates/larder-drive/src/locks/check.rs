@@ -37,6 +37,15 @@ impl Permit<'_> {
         }
         Some(Expect::Unlocked(self.locks.holder(actor)))
     }
+
+    /// Checks the lock precondition of `ops` ahead of their commit.
+    pub(crate) fn check_locks(&self, actor: &Actor, ops: &[Op]) -> Result<()> {
+        let catalog = &*self.locks.catalog;
+        if catalog.locks().is_empty() {
+            return Ok(());
+        }
+        self.locks.holder(actor).check_commit(catalog, ops)
+    }
 }
 
 impl Locks {
@@ -46,15 +55,25 @@ impl Locks {
     /// # Errors
     /// `Locked`; catalog errors.
     pub(crate) fn permit(&self, actor: &Actor, ops: &[Op]) -> Result<Permit<'_>> {
-        let guard = if self.removes_tree(actor, ops) {
-            CommitGuard::Exclusive {
-                _guard: self.commit_lock.write(),
-            }
-        } else {
-            CommitGuard::Shared {
-                _guard: self.commit_lock.read(),
-            }
-        };
+        if self.removes_tree(actor, ops) {
+            return self.exclusive_permit(actor, ops);
+        }
+        let _guard = self.commit_lock.read();
+        self.grant(CommitGuard::Shared { _guard }, actor, ops)
+    }
+
+    /// Like [`Locks::permit`], and blocks all other commits while the permit is held.
+    pub(crate) fn exclusive_permit(&self, actor: &Actor, ops: &[Op]) -> Result<Permit<'_>> {
+        let _guard = self.commit_lock.write();
+        self.grant(CommitGuard::Exclusive { _guard }, actor, ops)
+    }
+
+    fn grant<'a>(
+        &'a self,
+        guard: CommitGuard<'a>,
+        actor: &Actor,
+        ops: &[Op],
+    ) -> Result<Permit<'a>> {
         if actor.frontend != Frontend::Mount && !self.files_in_use.is_empty() {
             self.check_files(ops)?;
         }
@@ -70,14 +89,8 @@ impl Locks {
     /// # Errors
     /// `Locked`; catalog errors.
     pub(crate) fn check_early(&self, actor: &Actor, ops: &[Op]) -> Result<()> {
-        // Getting a permit checks that no mount is using the files. The permit itself is not used.
-        let permit = self.permit(actor, ops)?;
-        drop(permit);
-
-        if self.catalog.locks().is_empty() {
-            return Ok(());
-        }
-        self.holder(actor).check_commit(&*self.catalog, ops)
+        // Getting a permit checks that no mount is using the files.
+        self.permit(actor, ops)?.check_locks(actor, ops)
     }
 
     /// Checks that no lock prevents `actor` from changing `node` and, if `deep`, everything below

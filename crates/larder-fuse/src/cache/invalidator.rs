@@ -56,6 +56,8 @@ struct InvalidatorState {
     commits_seen: u64,
     commits_sent: u64,
     is_shut_down: bool,
+    /// The number of [`BlockedFolders`].
+    blocking_requests: usize,
     /// The number of open handles of each inode.
     open: RefCounts<Inode>,
     /// Folders that have been opened since their entries last changed.
@@ -73,6 +75,15 @@ pub(crate) struct Invalidator {
     notifier: OnceLock<KernelNotifier>,
     /// The files whose pages a separate task has to drop.
     pub(crate) pages: Arc<PageDropQueue>,
+}
+
+/// Marks a request that waits for commits of other frontends while the kernel holds its folders.
+pub(crate) struct BlockedFolders<'a>(&'a Invalidator);
+
+impl Drop for BlockedFolders<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().blocking_requests -= 1;
+    }
 }
 
 /// The parts of the drive that the notifying task needs.
@@ -222,6 +233,14 @@ impl Invalidator {
         self.state.lock().open.contains(&inode)
     }
 
+    /// Makes [`Invalidator::flush`] give up at once while the result exists, because the kernel
+    /// cannot take notifications for the folders of the current request.
+    pub(crate) fn block(&self) -> BlockedFolders<'_> {
+        self.state.lock().blocking_requests += 1;
+        self.changed.notify_all();
+        BlockedFolders(self)
+    }
+
     /// Waits until the kernel has been notified of everything recorded so far, except for pages
     /// held by reads. Waits up to `timeout` for names and attributes, and up to `timeout` again for
     /// pages. Returns false on timeout.
@@ -229,11 +248,11 @@ impl Invalidator {
         let mut state = self.state.lock();
         let commits_seen = state.commits_seen;
         let is_behind =
-            |state: &mut InvalidatorState| state.commits_sent < commits_seen && !state.is_shut_down;
-        let timed_out = self
-            .changed
-            .wait_while_for(&mut state, is_behind, timeout)
-            .timed_out();
+            |state: &InvalidatorState| state.commits_sent < commits_seen && !state.is_shut_down;
+        let must_wait =
+            |state: &mut InvalidatorState| is_behind(state) && state.blocking_requests == 0;
+        self.changed.wait_while_for(&mut state, must_wait, timeout);
+        let timed_out = is_behind(&state);
         drop(state);
         if timed_out {
             return false;

@@ -106,7 +106,7 @@ fn list_recursive(call: &ApiCall, query: &Query<'_>) -> HandlerResult {
         Ok(RecordPage { items, next })
     };
 
-    let describer = DeletionDescriber::new(&call.services, &handle)?;
+    let describer = DeletionDescriber::new(&call.services, &handle, call.require_caller()?)?;
     let to_entry = |found: DeletionMatch| describer.file(&found.path, &found.entry, found.author);
     // Allow extra bytes per entry, because the listed paths are longer than the folder's own path.
     let max_entries = MAX_PAGE_TEXT_BYTES / (folder_text.len() + 2 * ENTRY_BYTES);

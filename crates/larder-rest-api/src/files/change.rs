@@ -11,11 +11,11 @@ use larder_core::{
     DrivePath, Error, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing,
 };
 use larder_drive::{
-    Actor, CopyDepth, Destination, Drive, NodeSnapshot, WriteTarget, check_overwrite,
+    Actor, CopyDepth, Destination, Drive, MoveRequest, WriteTarget, check_overwrite,
     expect_unchanged, is_within, retry_on_conflict,
 };
 use larder_rest_proto::time;
-use larder_services::{Caller, ProjectAction, ProjectHandle, Services, UploadDestination};
+use larder_services::{Caller, Mover, ProjectAction, ProjectHandle, Services, UploadDestination};
 use larder_store::catalog::{Replace, Unlink};
 use larder_store::{Expect, Op};
 use std::sync::Arc;
@@ -61,6 +61,7 @@ pub(super) struct AppliedChange {
     pub(super) path: Option<String>,
     pub(super) id: Option<NodeId>,
     pub(super) deleted_id: Option<String>,
+    pub(super) has_left_changes: bool,
 }
 
 impl AppliedChange {
@@ -72,6 +73,7 @@ impl AppliedChange {
             path: Some(path.to_text()),
             id: Some(id),
             deleted_id: None,
+            has_left_changes: false,
         }
     }
 
@@ -80,7 +82,7 @@ impl AppliedChange {
     pub(super) fn already_applied(request: &FileChange) -> Self {
         let status = match request.op {
             Operation::Add | Operation::Mkdir | Operation::Copy => 201,
-            Operation::Update | Operation::Rename => 200,
+            Operation::Update | Operation::Rename | Operation::UndoMove => 200,
             Operation::Delete => 204,
         };
         Self {
@@ -90,6 +92,7 @@ impl AppliedChange {
             path: None,
             id: None,
             deleted_id: None,
+            has_left_changes: false,
         }
     }
 
@@ -146,6 +149,18 @@ impl NewLocation {
                 .as_ref()
                 .map(|existing_node| existing_node.id),
         )
+    }
+
+    /// Returns the location as the destination of a copy or a move.
+    fn destination(&self) -> Destination {
+        Destination {
+            to: self.location.clone(),
+            replace: match self.existing_node {
+                Some(_) => Replace::Tree,
+                None => Replace::Nothing,
+            },
+            expect: vec![self.precondition()],
+        }
     }
 
     /// Returns the status of a change that creates something here.
@@ -254,18 +269,27 @@ impl<'a> Change<'a> {
             Operation::Mkdir => self.make_folder(&path),
             Operation::Rename | Operation::Copy => {
                 let to = self.new_path()?;
-                if let Some(project) = &self.request.to_project {
-                    let dest_project = self.open_destination_project(project)?;
-                    if dest_project.number != self.writer.handle.number {
-                        // Across projects, a rename is a copy that then deletes its source.
-                        return self.copy(&path, &dest_project, &to);
-                    }
-                }
-                if self.request.op == Operation::Rename {
+                let other_project = match &self.request.to_project {
+                    Some(project) => Some(self.open_destination_project(project)?),
+                    None => None,
+                };
+                let dest_project = other_project.as_ref().unwrap_or(self.writer.handle);
+                if self.request.op == Operation::Copy {
+                    self.copy(&path, dest_project, &to)
+                } else if dest_project.number == self.writer.handle.number {
                     self.commit(self.plan_rename(path, &to)?)
                 } else {
-                    self.copy(&path, self.writer.handle, &to)
+                    self.move_out(&path, dest_project, &to)
                 }
+            }
+            Operation::UndoMove => {
+                let (location, _) = self.resolve_existing(&path)?;
+                let moves = self.writer.services.moves();
+                let moved = moves.undo(self.mover(), self.writer.handle, &location)?;
+                Ok(AppliedChange {
+                    has_left_changes: moved.left_changes_since.is_some(),
+                    ..AppliedChange::new(200, &path, moved.node)
+                })
             }
         }
     }
@@ -453,41 +477,17 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Copies to a path in the project `dest_project`. For a `rename`, the source is then deleted.
+    /// Copies to a path in the project `dest_project`.
     fn copy(
         &self,
         path: &DrivePath,
         dest_project: &ProjectHandle,
         to: &DrivePath,
     ) -> Result<AppliedChange> {
-        let (from, node) = self.resolve_existing(path)?;
-        let is_move = self.request.op == Operation::Rename;
-        if is_move {
-            // Check the locks up front. Otherwise, a lock on the source would only be noticed after
-            // copying. The parent folder is checked alone, and the node with its descendants.
-            let (source_folder, _) = from;
-            self.drive.locks().check(self.actor, source_folder, false)?;
-            self.drive.locks().check(self.actor, node.id, true)?;
-        }
-
-        let source = NodeSnapshot::new(self.drive, node.clone(), from)?;
+        let (_, node) = self.resolve_existing(path)?;
         let dest = self.new_location(dest_project, to)?;
-        let replace = if dest.existing_node.is_some() {
-            Replace::Tree
-        } else {
-            Replace::Nothing
-        };
-        let destination = Destination {
-            to: dest.location.clone(),
-            replace,
-            expect: vec![dest.precondition()],
-        };
-
-        // The operation ID (the idempotency key) goes on a change's last commit. For a move, that
-        // is the commit that deletes the source, not the copy.
-        let op_id = if is_move { None } else { self.actor.op_id };
         let dest_actor = Actor {
-            op_id,
+            op_id: self.actor.op_id,
             ..actor(dest_project, self.writer.caller)
         };
         let dest_actor = with_root_owner(&dest_project.drive, &dest_actor)?;
@@ -497,21 +497,40 @@ impl<'a> Change<'a> {
             .drive
             .copier_from(self.drive, &dest_actor)
             .with_permission_check(&permission);
-        let copy = copier.copy(node.id, CopyDepth::Infinity, destination)?;
-        let applied = AppliedChange::new(if is_move { 200 } else { 201 }, &dest.path, copy.id);
+        let copy = copier.copy(node.id, CopyDepth::Infinity, dest.destination())?;
+        Ok(AppliedChange::new(201, &dest.path, copy.id).with_current_version(&dest_project.drive))
+    }
 
-        if is_move {
-            let copied = NodeSnapshot::new(&dest_project.drive, copy, dest.location)?;
-            if let Err(error) = source.remove(self.actor) {
-                // Roll back the copy, unless it replaced something or the source is gone despite
-                // the error. If someone has changed the copy since, `remove` fails and keeps it.
-                if dest.existing_node.is_none() && source.still_exists() {
-                    let _ = copied.remove(&dest_actor);
-                }
-                return Err(error);
-            }
+    /// Moves to a path in the other project `dest_project`.
+    fn move_out(
+        &self,
+        path: &DrivePath,
+        dest_project: &ProjectHandle,
+        to: &DrivePath,
+    ) -> Result<AppliedChange> {
+        let (from, node) = self.resolve_existing(path)?;
+        let dest = self.new_location(dest_project, to)?;
+        let request = MoveRequest {
+            node: node.id,
+            expect: self.preconditions(&from, &node),
+            from,
+            to: dest.destination(),
+        };
+
+        let projects = (self.writer.handle, dest_project);
+        let moves = self.writer.services.moves();
+        let moved = moves.move_entry(self.mover(), projects, &request)?;
+        Ok(AppliedChange::new(200, &dest.path, moved.node)
+            .with_current_version(&dest_project.drive))
+    }
+
+    fn mover(&self) -> Mover<'_> {
+        Mover {
+            caller: self.writer.caller,
+            actor: self.actor,
+            may_fetch: true,
+            check: &|| Ok(()),
         }
-        Ok(applied.with_current_version(&dest_project.drive))
     }
 
     /// Opens the destination project.
@@ -643,6 +662,7 @@ impl<'a> Change<'a> {
                 path: Some(path.to_text()),
                 id: current.map(|current| current.id),
                 deleted_id: None,
+                has_left_changes: false,
                 change_token: None,
             });
         }

@@ -7,7 +7,7 @@ use utoipa::openapi::schema::ObjectBuilder;
 
 /// The kind of change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 pub(super) enum Operation {
     /// Creates a file.
     Add,
@@ -21,10 +21,20 @@ pub(super) enum Operation {
     Mkdir,
     /// Copies a file, or a folder with its contents.
     Copy,
+    /// Takes back the move that has brought a file or folder here from another project.
+    UndoMove,
 }
 
 /// The wire names of the [`Operation`] variants.
-const OPERATIONS: [&str; 6] = ["add", "update", "delete", "rename", "mkdir", "copy"];
+const OPERATIONS: [&str; 7] = [
+    "add",
+    "update",
+    "delete",
+    "rename",
+    "mkdir",
+    "copy",
+    "undo_move",
+];
 
 /// What to do if a file or folder already exists at the new path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,9 +100,9 @@ mod tests {
 
     #[test]
     fn wire_names_match_the_serialized_values() {
-        use Operation::{Add, Copy, Delete, Mkdir, Rename, Update};
+        use Operation::{Add, Copy, Delete, Mkdir, Rename, UndoMove, Update};
         assert_eq!(
-            json!([Add, Update, Delete, Rename, Mkdir, Copy]),
+            json!([Add, Update, Delete, Rename, Mkdir, Copy, UndoMove]),
             json!(OPERATIONS)
         );
         assert_eq!(

@@ -161,6 +161,7 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let Ok(Some(address)) = call
         .services
+        .moves()
         .forwarding_address(caller, &handle.drive, &path)
     else {
         return listed;

@@ -4,6 +4,7 @@
 //! - `archives` keeps track of the files selected for a zip archive.
 //! - `update` applies batches of changes. `delta` is one change as clients send it, and `change`
 //!   applies it. `atomic` applies several in one commit, each as a `planned_change`.
+//! - `move_preview` tells whom a move to another project would affect.
 //! - `folder` lists a folder in any order.
 //! - `trash`, `bulk_restore`, `versions` and `past` expose the history.
 //! - `locks` takes locks for in-browser editors, and breaks any application's locks.
@@ -22,6 +23,7 @@ pub(crate) mod drive_call;
 pub(super) mod events;
 pub(super) mod folder;
 pub(super) mod locks;
+pub(super) mod move_preview;
 pub(crate) mod past;
 pub(super) mod photos;
 mod planned_change;

@@ -13,9 +13,10 @@ use crate::reply::{HandlerResult, Reply};
 use crate::values::author::change_author;
 use larder_api_common::{Failure, Query};
 use larder_core::{DeterministicCipher, DrivePath, Error, Name, NodeId, Result, Timestamp};
+use larder_device_proto::NewPlace;
 use larder_drive::{DeletedEntry, Drive, Restored};
-use larder_rest_proto::{DeletedFile, FileType, RestoredFile, time};
-use larder_services::{ProjectAction, ProjectHandle, RecordPage, Services};
+use larder_rest_proto::{DeletedFile, FileType, MovedOut, RestoredFile, time};
+use larder_services::{Caller, ProjectAction, ProjectHandle, RecordPage, Services};
 use larder_store::catalog::{Author, Deleted, RecordCursor};
 
 /// Maximum total length of the problems in the response to a restore, which is stored with its
@@ -59,13 +60,21 @@ pub(super) fn respond(
 /// Builds the descriptions of a project's deleted files.
 pub(super) struct DeletionDescriber<'a> {
     drive: &'a Drive,
+    services: &'a Services,
+    caller: &'a Caller,
     cipher: &'a DeterministicCipher,
     encryption_context: String,
 }
 
 impl<'a> DeletionDescriber<'a> {
-    pub(super) fn new(services: &'a Services, handle: &'a ProjectHandle) -> Result<Self> {
+    pub(super) fn new(
+        services: &'a Services,
+        handle: &'a ProjectHandle,
+        caller: &'a Caller,
+    ) -> Result<Self> {
         Ok(Self {
+            services,
+            caller,
             drive: &handle.drive,
             cipher: services.cipher()?,
             encryption_context: encryption_context(handle),
@@ -82,8 +91,14 @@ impl<'a> DeletionDescriber<'a> {
         let id = self
             .cipher
             .encrypt(&self.encryption_context, &encode_deletion(&entry.deletion));
+        let moves = self.services.moves();
+        let departure = moves.departure(self.caller, self.drive, entry.node.id)?;
         Ok(DeletedFile {
             id,
+            moved_out: departure.map(|departure| match departure.place {
+                NewPlace::Named(address) => MovedOut { to: Some(address) },
+                NewPlace::Hidden => MovedOut { to: None },
+            }),
             items: self.drive.history().deleted_child_count(&entry.node)?,
             ..deleted_file(path, entry, author)
         })
@@ -114,7 +129,7 @@ pub(crate) fn list(call: &DriveCall<'_>) -> HandlerResult {
     };
 
     let describer = match call.member {
-        Some((services, handle, _)) => Some(DeletionDescriber::new(services, handle)?),
+        Some((services, handle, caller)) => Some(DeletionDescriber::new(services, handle, caller)?),
         None => None,
     };
     let to_entry = |entry: DeletedEntry| {

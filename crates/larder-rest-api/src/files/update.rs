@@ -66,6 +66,10 @@ pub(crate) struct FileResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     change_token: Option<u64>,
+    /// True if `undo_move` has left behind what was changed, added or deleted after the move.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    has_left_changes: bool,
     /// Why the change was rejected.
     problem: Option<FileProblem>,
 }
@@ -92,6 +96,7 @@ impl FileResult {
                     id: applied.id.map(|id| id.to_string()),
                     deleted_id: applied.deleted_id,
                     change_token: applied.change_token,
+                    has_left_changes: applied.has_left_changes,
                     problem: None,
                 };
             }
@@ -109,6 +114,7 @@ impl FileResult {
             id: None,
             deleted_id: None,
             change_token: None,
+            has_left_changes: false,
             problem: Some(FileProblem {
                 kind: problem.kind,
                 code: problem.code,

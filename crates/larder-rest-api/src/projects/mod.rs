@@ -59,7 +59,8 @@ pub(crate) fn split(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let project = call.param("project");
 
-    // A split cannot be taken back, so reject it if the step that it prepares would fail.
+    // A split affects all members and their devices, so reject it if the step that it prepares
+    // would fail.
     let query = call.query()?;
     if query.flag("for_invite")? {
         call.services.invites().check_can_create(caller, project)?;
@@ -77,6 +78,24 @@ pub(crate) fn split(call: &ApiCall) -> HandlerResult {
             &describe(call.services.projects().info(caller, &id)?),
         ))
     })
+}
+
+/// Describes the folder that a project was made from.
+pub(crate) fn origin(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
+    let origin = call
+        .services
+        .project_origin(caller, call.param("project"))?;
+    Ok(Reply::ok(&origin))
+}
+
+/// Turns a project back into the folder that it was made from.
+pub(crate) fn move_back(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
+    let origin = call
+        .services
+        .move_project_back(caller, call.param("project"))?;
+    Ok(Reply::ok(&origin))
 }
 
 /// Updates a project.

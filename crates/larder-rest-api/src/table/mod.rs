@@ -17,7 +17,7 @@ mod sync;
 
 use crate::access::AccessRule::{self, *};
 use crate::endpoint::Endpoint;
-use crate::files::{self, archives, cross_project, events, folder, search, update};
+use crate::files::{self, archives, cross_project, events, folder, move_preview, search, update};
 use crate::parameters::ParameterFormat::{Count, Flag, OneOf, RequiredText, Text, Time};
 use crate::people::{audit, identities, second_factor, sessions, tokens, users};
 use crate::projects::{self, invites, members, shares};
@@ -31,6 +31,7 @@ use sync::SYNC_ENDPOINTS;
 
 const DESCRIBE: AccessRule = Project(ProjectAction::Describe);
 const READ: AccessRule = Project(ProjectAction::Read);
+const WRITE: AccessRule = Project(ProjectAction::Write);
 const STAR: AccessRule = Project(ProjectAction::Star);
 const RENAME: AccessRule = Project(ProjectAction::Rename);
 const MANAGE: AccessRule = Project(ProjectAction::Manage);
@@ -329,6 +330,17 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     )
     .summary("Restores a deleted project.")
     .returns::<messages::Project>(200),
+    Endpoint::new("GET", "/api/projects/{project}/origin", MANAGE, projects::origin)
+        .summary("Describes the folder that a project was made from, if it can be moved back there.")
+        .returns::<messages::ProjectOrigin>(200),
+    Endpoint::new("POST", "/api/projects/{project}/move-back", MANAGE, projects::move_back)
+        .summary("Moves a project's files back into the folder that it was made from, and deletes the project.")
+        .returns::<messages::ProjectOrigin>(200).as_job(),
+    Endpoint::new("POST", "/api/projects/{project}/move-preview", WRITE, move_preview::preview)
+        .summary("Tells how a move to another project would change who can read the files.")
+        .takes::<move_preview::PlannedMove>()
+        .body_limit(update::BODY_BYTES, update::MEMORY_BYTES)
+        .returns::<messages::MoveEffects>(200),
     Endpoint::new(
         "POST",
         "/api/projects/{project}/split",

@@ -43,7 +43,7 @@ enum RequestBody {
 }
 
 /// The endpoints, spelled as in `PROTOCOL.md`. The last one changes the owner's password.
-const EXPECTED: [(&str, RequestBody, Row); 32] = [
+const EXPECTED: [(&str, RequestBody, Row); 33] = [
     ("GET /projects/PROJECT", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", RequestBody::Nothing, READ),
     (
@@ -131,6 +131,11 @@ const EXPECTED: [(&str, RequestBody, Row); 32] = [
     // callers get an error.
     (
         "POST /projects/PROJECT/held",
+        RequestBody::Json("{}"),
+        [401, 403, 400, 400, 404, 404, 401, 401, 403, 400, 401],
+    ),
+    (
+        "POST /projects/PROJECT/moves",
         RequestBody::Json("{}"),
         [401, 403, 400, 400, 404, 404, 401, 401, 403, 400, 401],
     ),

@@ -442,7 +442,7 @@ fn requests_and_responses_for_subtrees_are_bounded() {
 }
 
 #[test]
-fn one_request_finds_the_split_projects_of_many_nodes() {
+fn one_request_finds_the_new_places_of_many_nodes() {
     let world = World::new();
     let ann = world.device("ann");
     let folder = world.folder(NodeId::ROOT, "trip").id;
@@ -453,8 +453,12 @@ fn one_request_finds_the_split_projects_of_many_nodes() {
         name: name("trip"),
         mode: Unlink::Tree,
     }];
-    let location = (NodeId::ROOT, name("trip"));
-    ops.extend(moves::record_ops(folder, &location, ProjectNumber(7)));
+    let forwarding = moves::Forwarding {
+        project: ProjectNumber(7),
+        top: folder,
+        copy: NodeId::ROOT,
+    };
+    ops.push(forwarding.record_op(folder));
     world.commit(ops);
 
     let request = |nodes: &[&str]| {
@@ -462,9 +466,10 @@ fn one_request_finds_the_split_projects_of_many_nodes() {
         world.post(&ann, "/moved", "application/json", body.as_bytes())
     };
     let [folder, file] = [folder, file].map(|id| id.to_string());
+    let hidden = json!({ "place": "hidden", "with_folder": true });
     assert_eq!(
         request(&["1", &folder, &file, "999"]).json(),
-        json!({ "projects": { folder: "hidden", file: "hidden" } })
+        json!({ "moved": { folder: hidden, file: hidden } })
     );
 
     assert_eq!(request(&["18446744073709551615"; 1024]).status, 200);

@@ -9,9 +9,12 @@ use crate::cache::Cache;
 use crate::callers::SERVER;
 use crate::hosts::HostDevices;
 use crate::records::{ProjectRecord, Records, Versioned, unknown_project};
-use larder_core::{ChunkId, DAY_NS, DrivePath, NodeId, ProjectNumber, Result};
+use larder_core::{ChunkId, DAY_NS, DrivePath, NodeId, ProjectNumber, Result, Role, existing};
 use larder_drive::desktop_trash::{Trash, convert_old_folders};
-use larder_drive::{Actor, Clock, Drive, DriveDeps, Frontend, Losses, NO_QUOTA, ProjectSettings};
+use larder_drive::{
+    Actor, Clock, Drive, DriveDeps, Frontend, Losses, NO_QUOTA, ProjectSettings, is_in_tree,
+};
+use larder_store::catalog::moves::{self, Forwarding};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{HostedContent, RawTable, records};
 use larder_store::{Durability, Op, ProjectStore};
@@ -19,6 +22,9 @@ use parking_lot::Mutex;
 use quota::{PayerQuota, QuotaShare};
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock, Weak};
+
+/// The maximum number of successive moves through which a restore follows a file.
+const MAX_FOLLOWED_MOVES: usize = 8;
 
 /// Like [`larder_drive::LossObserver`], for all projects.
 type ProjectLossObserver = Arc<dyn Fn(ProjectNumber, Losses) + Send + Sync>;
@@ -49,7 +55,7 @@ impl Drives {
         hosts: &Arc<HostDevices>,
     ) -> Arc<Self> {
         tidy_trash(&deps.home);
-        Arc::new_cyclic(|this| Self {
+        let drives = Arc::new_cyclic(|this| Self {
             this: this.clone(),
             records: records.clone(),
             store: deps.store.clone(),
@@ -61,7 +67,9 @@ impl Drives {
             open_drives: Mutex::default(),
             quota_shares: Cache::default(),
             loss_observer: OnceLock::new(),
-        })
+        });
+        drives.attach_forwarding_probe(&deps.home);
+        drives
     }
 
     /// Returns the drive of a project if it is open and available without waiting.
@@ -113,6 +121,7 @@ impl Drives {
 
         self.apply_settings(&drive, &project);
         self.attach_loss_observer(number, &drive);
+        self.attach_forwarding_probe(&drive);
         if !project.is_deleted() {
             self.hosts.attach_drive(number, &drive)?;
         } else if HostedContent::any_exists(drive.catalog())? {
@@ -144,6 +153,41 @@ impl Drives {
                 .commits()
                 .observe_losses(Box::new(move |losses| observer(number, losses)));
         }
+    }
+
+    fn attach_forwarding_probe(&self, drive: &Drive) {
+        let drives = self.this.clone();
+        let probe = move |user: &str, forwarding: &Forwarding| match drives.upgrade() {
+            Some(drives) => drives.can_follow(user, *forwarding),
+            None => Ok(true),
+        };
+        drive.commits().set_forwarding_probe(Box::new(probe));
+    }
+
+    /// Returns true if `user` can edit moved files at their address, or wherever they went from
+    /// there.
+    fn can_follow(&self, user: &str, mut forwarding: Forwarding) -> Result<bool> {
+        // Whoever has no account works on the server's own machine.
+        let has_account = self.records.account(user)?.is_some();
+        for _ in 0..MAX_FOLLOWED_MOVES {
+            let project = existing(self.records.project(forwarding.project))?;
+            if project.is_none_or(|project| project.record.is_deleted()) {
+                break;
+            }
+
+            let drive = self.open(forwarding.project)?;
+            if is_in_tree(drive.catalog(), forwarding.copy)? {
+                let member = self.records.member(forwarding.project, user)?;
+                return Ok(
+                    !has_account || member.is_some_and(|member| member.record.role != Role::Viewer)
+                );
+            }
+            match moves::forwarding(drive.catalog(), forwarding.copy)? {
+                Some(next) => forwarding = next,
+                None => break,
+            }
+        }
+        Ok(false)
     }
 
     /// Repairs a damaged chunk from one of the project's devices, if any of them has it.

@@ -4,7 +4,7 @@ use super::{ShareLinks, incoming, secret_context};
 use crate::access::{ProjectAction, authorize};
 use crate::callers::Caller;
 use crate::records::{LinkVisits, MemberRecord, RecordPage, ShareLink, Versioned, project_range};
-use larder_core::{DrivePath, NodeId, Result, Role, existing, stop};
+use larder_core::{DrivePath, NodeId, ProjectNumber, Result, Role, existing, stop};
 use larder_drive::{desktop_trash, is_in_tree};
 use larder_rest_proto::{Share, time};
 use larder_store::Catalog;
@@ -77,6 +77,20 @@ impl ShareLinks {
             _ => None,
         };
         Ok(RecordPage { items, next })
+    }
+
+    /// Returns the links of a project that are neither expired nor used up.
+    pub(crate) fn active_in(&self, project: ProjectNumber) -> Result<Vec<ShareLink>> {
+        let all: Vec<Versioned<ShareLink>> = self
+            .records
+            .all(Some(ShareLink::BY_CREATOR), &project_range(project))?;
+        let mut links = Vec::new();
+        for Versioned { record: link, .. } in all {
+            if self.is_active(&link)? {
+                links.push(link);
+            }
+        }
+        Ok(links)
     }
 
     /// Returns true if a new visitor can use the link, provided that its target exists.

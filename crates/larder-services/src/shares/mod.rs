@@ -302,8 +302,9 @@ impl ShareLinks {
         self.remove_range(project, &project_range(project))
     }
 
-    /// Moves links to the project `to`, if `find_copy` returns a copy of their target there. The
-    /// caller must make the change durable.
+    /// Moves the links that `follows` accepts to the project `to`, if `find_copy` returns a copy of
+    /// their target there and the project has room for them. The caller must make the change
+    /// durable.
     ///
     /// # Errors
     /// `Conflict` if a link was changed concurrently, in which case a retry moves the rest; catalog
@@ -312,6 +313,7 @@ impl ShareLinks {
         &self,
         from: ProjectNumber,
         to: ProjectNumber,
+        follows: impl Fn(&ShareLink) -> Result<bool>,
         find_copy: impl Fn(NodeId) -> Result<Option<Node>>,
     ) -> Result<()> {
         let links: Vec<Versioned<ShareLink>> = self
@@ -325,9 +327,15 @@ impl ShareLinks {
             record: link,
         } in links
         {
+            if !follows(&link)? {
+                continue;
+            }
             let Some(copy) = find_copy(link.current_node(&*old_catalog)?)? else {
                 continue;
             };
+            if self.records.guard(&guard_name(to))?.record.count >= MAX_SHARES_PER_PROJECT {
+                break;
+            }
             self.copy_counters(&link, to)?;
 
             let mut moved = ShareLink {

@@ -10,6 +10,7 @@ mod idle;
 mod invites;
 mod labels;
 mod members;
+mod moves;
 mod names;
 mod private_projects;
 mod projects;

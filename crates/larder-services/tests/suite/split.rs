@@ -281,10 +281,14 @@ fn folder_is_in_exactly_one_project_after_a_crash_at_any_commit() -> Result<()> 
 fn concurrent_write_is_kept_and_fails_the_split() -> Result<()> {
     let (services, store, day) = filled_home()?;
     let home = services.home().clone();
-    store.faults.before_next_commit(Box::new(move || {
+    let write = Box::new(move || {
         home.make_folder(&actor(), day, name("late"), 0o755)
             .expect("the folder is created");
-    }));
+    });
+    // The first commit creates the hidden project, before the folder is read.
+    let faults = store.faults.clone();
+    let wait = Box::new(move || faults.before_next_commit(write));
+    store.faults.before_next_commit(wait);
     let ann = Caller::operator("ann");
     assert_eq!(
         error_kind(split(&services, &ann, HOME)),
@@ -471,7 +475,7 @@ fn old_address_leads_only_members_to_the_new_project() -> Result<()> {
     services.accounts().add_with_hash("ben", Role::Editor, "")?;
 
     let address = |user: &str, path: &str| {
-        services.forwarding_address(
+        services.moves().forwarding_address(
             &Caller::operator(user),
             services.home(),
             &DrivePath::parse(path)?,

@@ -1,23 +1,87 @@
-//! Forwarding records for folders that have become projects. Such a folder stays in the history
-//! like a deleted one, but restoring it would create a second copy that diverges from the project.
+//! The records that a move between projects leaves in both catalogs.
+//!
+//! The source keeps the moved nodes in its history, with a [`Forwarding`] address. Each node that
+//! the move creates in the destination has a [`Provenance`].
+//!
+//! See `docs/decisions/0880-moves-between-projects.md`.
 
 use super::{Catalog, Location, Op, RawTable};
 use larder_core::name::MAX_PATH_DEPTH;
-use larder_core::{ChunkId, Error, NodeId, ProjectNumber, Result, existing};
+use larder_core::{ChunkId, DrivePath, Error, NodeId, ProjectNumber, Result, Timestamp, existing};
+use serde::{Deserialize, Serialize};
 
-/// Returns the operations that record that `folder`, which the same commit removes from `location`,
-/// has become `project`.
-pub fn record_ops(folder: NodeId, location: &Location, project: ProjectNumber) -> [Op; 2] {
-    [folder.0.to_be_bytes().to_vec(), location_key(location)].map(|key| Op::SetRecord {
-        table: RawTable::Forwardings,
-        key,
-        value: Some(project.0.to_be_bytes().to_vec()),
-    })
+/// Where a file or folder went when it left a project.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Forwarding {
+    /// The destination.
+    pub project: ProjectNumber,
+    /// The node that was moved, with everything below it.
+    pub top: NodeId,
+    /// The node that stands for `top` in the destination.
+    pub copy: NodeId,
 }
 
-/// Returns the project that a node has moved to. Returns `None` for a node that is in the tree, or
-/// that left the tree through an ordinary deletion.
-pub fn project_of(catalog: &dyn Catalog, node: NodeId) -> Result<Option<ProjectNumber>> {
+impl Forwarding {
+    /// Returns the operation that records this address for `node`, which the same commit deletes.
+    pub fn record_op(&self, node: NodeId) -> Op {
+        self.op(node.0.to_be_bytes().to_vec())
+    }
+
+    /// Returns the operation that records this address for a folder's former location.
+    pub fn location_op(&self, location: &Location) -> Op {
+        self.op(location_key(location))
+    }
+
+    fn op(&self, key: Vec<u8>) -> Op {
+        let mut value = self.project.0.to_be_bytes().to_vec();
+        value.extend(self.top.0.to_be_bytes());
+        value.extend(self.copy.0.to_be_bytes());
+        Op::SetRecord {
+            table: RawTable::Forwardings,
+            key,
+            value: Some(value),
+        }
+    }
+
+    /// Reads the record under `key`. Older builds stored only the project that a folder had become,
+    /// in which case `node` is taken for that folder.
+    fn read(catalog: &dyn Catalog, key: &[u8], node: NodeId) -> Result<Option<Self>> {
+        let Some(value) = catalog.record(RawTable::Forwardings, key)? else {
+            return Ok(None);
+        };
+        let invalid = || Error::corrupt("invalid forwarding record");
+        let (project, ids) = value.split_first_chunk().ok_or_else(invalid)?;
+        let [top, copy] = match ids.as_chunks() {
+            ([], []) => [node, NodeId::ROOT],
+            ([top, copy], []) => [top, copy].map(|id| NodeId(u64::from_be_bytes(*id))),
+            _ => return Err(invalid()),
+        };
+        let project = ProjectNumber(u32::from_be_bytes(*project));
+        Ok(Some(Self { project, top, copy }))
+    }
+
+    /// Returns the path of `node` below [`Forwarding::top`], unless the history has lost it.
+    pub fn path_of(&self, catalog: &dyn Catalog, node: NodeId) -> Result<Option<DrivePath>> {
+        let mut names = Vec::new();
+        let mut current = node;
+        while current != self.top {
+            let Some(found) = existing(catalog.node(current))? else {
+                return Ok(None);
+            };
+            let Some(name) = found.name.filter(|_| names.len() < MAX_PATH_DEPTH) else {
+                return Ok(None);
+            };
+            names.push(name);
+            current = found.parent;
+        }
+        names.reverse();
+        Ok(Some(names.into()))
+    }
+}
+
+/// Returns where a node has moved to. Returns `None` for a node that is in the tree, or that left
+/// the tree through an ordinary deletion.
+pub fn forwarding(catalog: &dyn Catalog, node: NodeId) -> Result<Option<Forwarding>> {
     let mut current = node;
     for _ in 0..MAX_PATH_DEPTH {
         if current == NodeId::ROOT {
@@ -25,15 +89,24 @@ pub fn project_of(catalog: &dyn Catalog, node: NodeId) -> Result<Option<ProjectN
         }
         match existing(catalog.node(current))? {
             Some(node) if node.nlink > 0 => current = node.parent,
-            _ => return read(catalog, &current.0.to_be_bytes()),
+            _ => return Forwarding::read(catalog, &current.0.to_be_bytes(), current),
         }
     }
     Ok(None)
 }
 
-/// Returns the last project that was made from a folder at `location`.
-pub fn project_at(catalog: &dyn Catalog, location: &Location) -> Result<Option<ProjectNumber>> {
-    read(catalog, &location_key(location))
+/// Returns where the last folder went that was moved away from `location`.
+pub fn forwarding_at(catalog: &dyn Catalog, location: &Location) -> Result<Option<Forwarding>> {
+    Forwarding::read(catalog, &location_key(location), NodeId::NOWHERE)
+}
+
+/// Returns the operation that removes the record of [`Forwarding::location_op`].
+pub fn clear_location_op(location: &Location) -> Op {
+    Op::SetRecord {
+        table: RawTable::Forwardings,
+        key: location_key(location),
+        value: None,
+    }
 }
 
 fn location_key((parent, name): &Location) -> Vec<u8> {
@@ -42,12 +115,61 @@ fn location_key((parent, name): &Location) -> Vec<u8> {
     [&parent.0.to_be_bytes()[..], &name_hash.0].concat()
 }
 
-fn read(catalog: &dyn Catalog, key: &[u8]) -> Result<Option<ProjectNumber>> {
-    let Some(value) = catalog.record(RawTable::Forwardings, key)? else {
-        return Ok(None);
-    };
-    let bytes = value
-        .try_into()
-        .map_err(|_| Error::corrupt("invalid split record"))?;
-    Ok(Some(ProjectNumber(u32::from_be_bytes(bytes))))
+/// The node in another project that a node was moved from. The record is purged with its node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Provenance {
+    /// The source of the move.
+    pub project: ProjectNumber,
+    /// The node in that project.
+    pub node: NodeId,
+    /// The node's part in the move.
+    pub role: MoveRole,
+}
+
+/// The part that a node has had in a move.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveRole {
+    /// The node is the file or folder that was moved.
+    Top(MoveDetails),
+    /// The node came along in a folder.
+    Inside,
+    /// The node had moved out, and an undo has brought it back.
+    Returned,
+}
+
+/// What it takes to undo a move.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveDetails {
+    /// The user who made the move.
+    pub user: String,
+    /// The time of the move.
+    pub at: Timestamp,
+    /// The former location, or `None` if the node was the root of its project.
+    pub from: Option<Location>,
+    /// The node that the move has replaced in the destination.
+    pub replaced: Option<NodeId>,
+}
+
+impl Provenance {
+    /// Returns the provenance of `node`, if a move has brought it into this project.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn read(catalog: &dyn Catalog, node: NodeId) -> Result<Option<Self>> {
+        let Some(value) = catalog.record(RawTable::Provenances, &node.0.to_be_bytes())? else {
+            return Ok(None);
+        };
+        postcard::from_bytes(&value)
+            .map_err(|error| Error::corrupt("invalid provenance record").with_source(error))
+            .map(Some)
+    }
+
+    /// Returns the operation that records this provenance for `node`.
+    pub fn record_op(&self, node: NodeId) -> Op {
+        Op::SetRecord {
+            table: RawTable::Provenances,
+            key: node.0.to_be_bytes().to_vec(),
+            value: Some(postcard::to_stdvec(self).expect("plain records always encode")),
+        }
+    }
 }

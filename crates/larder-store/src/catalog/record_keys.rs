@@ -19,7 +19,8 @@ pub mod settings {
     pub const KNOWN_UPTIME: &[u8] = b"known-uptime";
     /// The latest cutoff of a purge that removed history, in nanoseconds, as 8 big-endian bytes.
     pub const PURGED_BEFORE: &[u8] = b"purged-before";
-    /// When a split finished filling this project, in nanoseconds, as 8 big-endian bytes.
+    /// When a split finished filling this project, in nanoseconds, as 8 big-endian bytes. Only
+    /// older builds wrote this, in place of a provenance for each node.
     pub const FILLED_AT: &[u8] = b"filled-at";
     /// The epochs of the change feed, in JSON.
     pub const EPOCHS: &[u8] = b"epochs";

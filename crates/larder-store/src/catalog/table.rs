@@ -55,13 +55,17 @@ pub enum RawTable {
     /// Cached metadata of photos and videos, keyed by the digest of the manifest root. It can be
     /// extracted from the files again.
     Media = 17,
-    /// The projects that deleted nodes have moved to, keyed by node id and by former location. The
+    /// The addresses that deleted nodes have moved to, keyed by node id and by former location. The
     /// records outlive the history. See [`moves`](super::moves).
     Forwardings = 18,
     /// The files that were recently opened on a device, keyed by folder and name.
     Opened = 19,
     /// The files that editors have replaced. See [`saves`](crate::kv_catalog::saves).
     Saves = 20,
+    /// The nodes that were moved here from other projects, by node id. See [`moves`](super::moves).
+    Provenances = 21,
+    /// In `home`, the moves between projects that have not been completed yet.
+    PendingMoves = 22,
 }
 
 /// The records of a [`Catalog`](super::Catalog): raw ones, and versioned ones.

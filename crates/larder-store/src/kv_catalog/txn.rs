@@ -445,6 +445,10 @@ impl<'a> Txn<'a> {
             self.write(keys::change_token(id), None);
             self.write(keys::record(RawTable::Restores, &id.0.to_be_bytes()), None);
         }
+        let provenance = keys::record(RawTable::Provenances, &id.0.to_be_bytes());
+        if !self.keys_with_prefix(&provenance, 1)?.is_empty() {
+            self.write(provenance, None);
+        }
         if let Some(hooks) = self.hooks {
             hooks.forget(self, node)?;
         }

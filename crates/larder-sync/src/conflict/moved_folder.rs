@@ -155,7 +155,7 @@ fn moves(step: &OutboxStep, folder: NodeId) -> bool {
 /// Returns the steps that restore the descendants that `folder` had when this device moved it,
 /// parents first. A step has no effect if the server still has its node in the tree.
 ///
-/// Descendants that a split has moved to another project are left out.
+/// Descendants that have moved to another project are left out.
 pub(super) fn restore_steps(
     store: &MirrorStore,
     origin: &dyn Origin,
@@ -168,7 +168,7 @@ pub(super) fn restore_steps(
     let moved_at = move_time(store, &top)?;
 
     let ids: Vec<_> = descendants.iter().map(|found| found.node).collect();
-    let split = origin.new_places(&ids)?;
+    let moved_out = origin.departures(&ids)?;
 
     let mut restored = HashSet::from([folder]);
     let mut steps = Vec::new();
@@ -179,7 +179,7 @@ pub(super) fn restore_steps(
     } in descendants
     {
         let was_deleted_earlier = deleted_at.is_some_and(|time| time < moved_at);
-        if !restored.contains(&at.0) || was_deleted_earlier || split.contains_key(&node) {
+        if !restored.contains(&at.0) || was_deleted_earlier || moved_out.contains_key(&node) {
             continue;
         }
 

@@ -532,11 +532,11 @@ impl Mirror {
             OutboxStep::Undelete { node, to } if !remote.exists(node) => {
                 let is_folder =
                     local::local_node(self.local(), node)?.is_some_and(|node| node.is_folder());
-                let is_split = is_folder && self.origin.new_place(node)?.is_some();
-                if is_split {
+                let has_moved = is_folder && self.origin.new_place(node)?.is_some();
+                if has_moved {
                     replacement.kept.push(node);
                 }
-                self.resolve_undelete(node, to, is_split, remote, replacement)?;
+                self.resolve_undelete(node, to, has_moved, remote, replacement)?;
             }
             OutboxStep::UndeleteEmpty { node, to } if !remote.exists(node) => {
                 let is_empty = true;

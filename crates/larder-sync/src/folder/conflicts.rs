@@ -352,11 +352,12 @@ impl Round<'_> {
         }
 
         let nodes: Vec<NodeId> = survivors.values().copied().collect();
-        let projects = self.origin.new_places(&nodes)?;
+        let departures = self.origin.departures(&nodes)?;
         for (path, node) in survivors {
             let disk_path = self.root.disk_path(path);
+            let place = departures.get(&node).map(|moved| moved.place.clone());
             let conflict = FolderConflict {
-                kind: FolderConflictKind::Deleted(projects.get(&node).cloned()),
+                kind: FolderConflictKind::Deleted(place),
                 ..FolderConflict::new(&disk_path, &disk_path, (self.now)())
             };
             conflict.save(self.conflicts_dir)?;

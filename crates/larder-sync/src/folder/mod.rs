@@ -35,6 +35,7 @@ mod in_use;
 mod journal;
 mod location;
 mod marker;
+mod moved_out;
 mod names;
 mod originals;
 mod own_files;

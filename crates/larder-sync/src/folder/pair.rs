@@ -166,11 +166,14 @@ impl FolderDeps {
     /// Returns the error for a server folder that has disappeared since the last run.
     pub(super) fn remote_missing_error(&self, journal: &Journal) -> Error {
         let folder = NodeId(journal.pair().folder.number);
-        if let Ok(Some(NewPlace::Named(project))) = self.origin.new_place(folder) {
-            let message = format!("{} has moved to the project {project}", self.remote);
+        if let Ok(Some(NewPlace::Named(place))) = self.origin.new_place(folder) {
+            let message = format!("{} has moved to {place}, in another project", self.remote);
+            let hint = "to follow it, sync once with --start-over and the new place; if this \
+                folder is kept in sync, first run `larder folders remove` on it, and afterward \
+                `larder sync --keep` with the new place";
             return Error::not_found(message)
                 .with_code(ErrorCode::MovedToProject)
-                .with_hint(format!("sync with that project instead; {START_OVER_HINT}"));
+                .with_hint(hint);
         }
 
         Error::not_found(format!(

@@ -156,6 +156,7 @@ impl FolderSync {
                 };
                 let (mut plan, _) = planner.plan(&mut rows)?;
                 relocate_git_copies(root, &mut plan);
+                super::moved_out::hold_back(&*self.deps.origin, &rows, &mut plan)?;
                 warnings = self.settings.max_delete.hold_back(
                     &rows,
                     &mut plan,

@@ -11,6 +11,7 @@ use super::in_use::{Databases, Planner, contested_files};
 use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
 use super::location::{PairLocation, RemotePaths};
 use super::marker;
+use super::moved_out;
 use super::pair::{FolderDeps, FolderSettings, check_marker};
 use super::published;
 use super::remote::{RemoteState, RemoteTree};
@@ -349,6 +350,7 @@ impl FolderSync {
             drop(journal);
 
             relocate_git_copies(round.root, &mut plan);
+            let moved = moved_out::hold_back(round.origin, rows, &mut plan)?;
             let mut warnings = Vec::new();
             if !comparison.rows.is_empty() {
                 let rows = &comparison.rows;
@@ -393,6 +395,7 @@ impl FolderSync {
             if !round.tracker.take_round_request() {
                 round.tracker.update(|summary| {
                     summary.kept = kept;
+                    summary.moved_out = moved;
                     summary.warnings.extend(warnings);
                 });
                 round.exchange_conflicts(&self.deps.data_dir)?;

@@ -3,6 +3,7 @@
 
 use crate::local_transfers::is_interrupted;
 use larder_core::{Error, ErrorKind, Result};
+use larder_device_proto::NewPlace;
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::TreePath;
@@ -47,6 +48,10 @@ pub struct SyncSummary {
     pub paused: BTreeSet<String>,
     /// Issues that need the user's attention: deletions and uploads that were held back.
     pub warnings: Vec<String>,
+    /// The local items that are no longer synced, because their folder has moved to another
+    /// project. Keyed by path, with the new place.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub moved_out: BTreeMap<String, NewPlace>,
     /// Local items excluded by patterns. A folder counts as one item.
     pub excluded: u64,
     /// Local mount points, which are not synced.
@@ -81,7 +86,10 @@ impl SyncSummary {
 
     /// Returns true if there is a problem that another run will not fix without the user.
     pub fn needs_user(&self) -> bool {
-        !self.failed.is_empty() || !self.warnings.is_empty() || !self.mounted.is_empty()
+        !self.failed.is_empty()
+            || !self.warnings.is_empty()
+            || !self.mounted.is_empty()
+            || !self.moved_out.is_empty()
     }
 }
 

@@ -8,7 +8,9 @@ use super::reconcile_progress::PendingFolders;
 use super::single_flight::{FlightGuard, SingleFlight};
 use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::{self, KnownEntries, MirrorStore, QueuedRemovals, databases};
-use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, existing};
+use larder_core::{
+    Error, ErrorKind, Name, Node, NodeId, ProjectNumber, Result, Timestamp, existing,
+};
 use larder_device_proto::{FolderPage, Origin, RemoteChange, RemoteLock};
 use larder_drive::Drive;
 use larder_store::catalog::record_keys::mirror::CURSOR;
@@ -21,7 +23,7 @@ use larder_store::kv_catalog::{Transactional, Txn};
 use larder_store::locks::LockTable;
 use larder_store::{Durability, Op};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -92,12 +94,34 @@ pub struct Mirror {
     /// Serializes storing the server's state.
     pub(super) store_lock: Mutex<()>,
     pub(super) ids: IdAllocator,
+    pub(super) moves: MoveState,
     /// A random id for this session of the mirror.
     pub(super) session_id: u64,
     pub(super) on_queued: OnceLock<Box<dyn Fn() + Send + Sync>>,
     on_changed: OnceLock<ChangeListener>,
     /// The locks of other clients, as of the last time that the feed was read to its end.
     pub(crate) remote_locks: Mutex<Vec<RemoteLock>>,
+}
+
+/// The open mirrors of a device. Clones share the list.
+#[derive(Clone, Default)]
+pub struct Siblings(pub(super) Arc<Mutex<HashMap<ProjectNumber, Weak<Mirror>>>>);
+
+/// What a mirror knows about moves into other projects, which `moves` carries out.
+#[derive(Default)]
+pub(super) struct MoveState {
+    pub(super) siblings: OnceLock<Siblings>,
+    pub(super) copied: Mutex<CopiedSources>,
+    /// True if deletions were held when the outbox was last examined.
+    pub(super) is_waiting: AtomicBool,
+}
+
+/// The files and folders that a program is about to copy to another project and then delete.
+#[derive(Default)]
+pub(super) struct CopiedSources {
+    pub(super) destinations: HashMap<NodeId, (ProjectNumber, Location)>,
+    /// The keys of `destinations`, oldest first.
+    pub(super) order: VecDeque<NodeId>,
 }
 
 impl Mirror {
@@ -133,6 +157,7 @@ impl Mirror {
             is_crawled: AtomicBool::new(false),
             store_lock: Mutex::new(()),
             ids: IdAllocator::pending(),
+            moves: MoveState::default(),
             session_id,
             on_queued: OnceLock::new(),
             on_changed: OnceLock::new(),
@@ -528,7 +553,7 @@ impl Catalog for Mirror {
         self.local().prepare(ops)
     }
 
-    fn commit(&self, commit: Commit) -> Result<Committed> {
+    fn commit(&self, mut commit: Commit) -> Result<Committed> {
         if commit.ops.is_empty() {
             return Ok(Committed::default());
         }
@@ -536,6 +561,7 @@ impl Catalog for Mirror {
             return self.store.commit(commit);
         }
         self.check_ids(&commit.ops)?;
+        commit.ops.extend(self.hold_ops(&commit.ops)?);
         let committed = self.store.commit(commit)?;
         if let Some(notify) = self.on_queued.get() {
             notify();

@@ -11,6 +11,7 @@
 //! - `reconcile` compares the entire mirror with the server, and `reconcile_progress` tracks its
 //!   progress. `acknowledged` detects when a restored server makes that necessary.
 //! - `databases` updates a database and its journals together, once they are no longer in use.
+//! - `moves` moves files to another project, or holds their deletion until their copies are sent.
 //! - `trash` finds out which items of the desktop's trash the server has purged.
 //!
 //! [`crate::outbox`] implements what happens inside a commit. [`crate::Pusher`] decides when
@@ -25,6 +26,7 @@ mod databases;
 mod exchange;
 mod hold;
 pub(crate) mod ids;
+mod moves;
 mod reconcile;
 mod reconcile_progress;
 mod refresh;
@@ -35,7 +37,8 @@ mod trash;
 mod update;
 
 pub(crate) use acknowledged::is_same_session;
-pub use catalog::Mirror;
+pub use catalog::{Mirror, Siblings};
 pub(crate) use exchange::HELD_REASON;
 pub use exchange::MirrorPush;
+pub use moves::HeldDeletions;
 pub(crate) use reconcile::none_if_gone;

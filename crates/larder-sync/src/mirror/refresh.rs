@@ -46,8 +46,14 @@ impl Mirror {
         Ok(!self.store.needs_refresh()?)
     }
 
-    /// Fetches `names` and `nodes`, which are the first items in `due`.
-    fn refresh_states(&self, names: &[Location], nodes: &[NodeId], due: &[DueItem]) -> Result<()> {
+    /// Fetches `names` and `nodes`, which are the first items in `due` unless that is empty. The
+    /// caller must hold `server_request_lock`.
+    pub(super) fn refresh_states(
+        &self,
+        names: &[Location],
+        nodes: &[NodeId],
+        due: &[DueItem],
+    ) -> Result<()> {
         let page = self.origin.states(names, nodes)?;
         let has_server_restarted = !is_same_session(&self.cursor()?, &page.cursor);
         if has_server_restarted {
@@ -60,7 +66,7 @@ impl Mirror {
             records: Vec::new(),
         };
         self.store_server_state(update, |txn| {
-            for DueItem { item, .. } in &due[..page.done] {
+            for DueItem { item, .. } in due.iter().take(page.done) {
                 outdated::remove(txn, item)?;
             }
             Ok(())

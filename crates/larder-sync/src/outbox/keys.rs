@@ -63,6 +63,9 @@ pub(crate) const HELD_BELOW: &[u8] = b"held-below";
 /// Record key for the ids of the files that were being written when the hold began, in JSON.
 pub(crate) const HELD_FILES: &[u8] = b"held-files";
 
+/// The start of the record key for what a held deletion waits for, in JSON. The node id follows.
+pub(crate) const HELD_DELETION_PREFIX: &[u8] = b"awaits/";
+
 /// Returns the key of a raw record about a node.
 pub(crate) fn node_record(id: NodeId) -> Vec<u8> {
     id.0.to_be_bytes().to_vec()

@@ -55,6 +55,10 @@ const UNSAVED_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often an unreachable server is tried while a writer waits for disk space.
 const URGENT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest wait of [`Pusher::await_progress`], which may have just missed a request.
+const MAX_PROGRESS_WAIT: Duration = Duration::from_millis(100);
+/// Why the deletions that end a move have not been sent.
+const AWAITS_COPIES_REASON: &str = "moved files are still being uploaded to their new project";
 
 static POOL: Pool = Pool::new("larder-push", 4, 64);
 
@@ -220,6 +224,8 @@ impl Pusher {
             (None, Some(HELD_REASON.to_owned()))
         } else if let Some(reason) = self.uploads().pause_reason()? {
             (None, Some(reason))
+        } else if self.uploads().awaits_copies()? {
+            (None, Some(AWAITS_COPIES_REASON.to_owned()))
         } else {
             let stall = state.stall.as_ref();
             stall
@@ -298,11 +304,21 @@ impl Pusher {
         }
     }
 
+    /// Sends the outbox without the usual delays, and waits for the next request, or for 100 ms.
+    pub fn await_progress(&self) {
+        let mut state = self.shared.state.lock();
+        state.flush_requested = true;
+        self.shared.task.wake();
+        let deadline = Instant::now() + MAX_PROGRESS_WAIT;
+        self.shared.wakeup.wait_until(&mut state, deadline);
+    }
+
     /// Sends the outbox without the usual delays, because a writer is waiting for its disk space.
     /// Returns how the upload is going.
     pub fn expedite(&self) -> Result<UploadOutlook> {
         let is_sent = self.shared.mirror.queue_state()?.len == 0;
-        if is_sent || self.shared.chunk_upload.hold().is_some() || self.needs_user()? {
+        let is_waiting = self.needs_user()? || self.uploads().awaits_copies()?;
+        if is_sent || self.shared.chunk_upload.hold().is_some() || is_waiting {
             return Ok(UploadOutlook::Stopped);
         }
 

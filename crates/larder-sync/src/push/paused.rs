@@ -1,5 +1,6 @@
 //! Finds the entries that wait because of a paused file or folder. A paused file holds up the same
 //! changes as a [long upload](larder_policy::overtaking), and everything else is sent as usual.
+//! The [held deletions](crate::Mirror::held_deletions) of a move wait in the same way.
 //!
 //! See `docs/decisions/0840-paused-and-deleted-uploads.md`.
 
@@ -19,6 +20,8 @@ const MAX_OPEN_ENTRIES: usize = 512;
 pub(super) enum Wait {
     /// The entry has content at or below this paused node.
     Paused(NodeId),
+    /// The entry deletes something whose copy in another project has not been sent yet.
+    Copy,
     /// The entry must not arrive ahead of another waiting entry.
     Behind,
 }
@@ -36,19 +39,31 @@ pub(super) struct PausedEntries {
 }
 
 impl PausedEntries {
-    /// Examines the outbox. Reads no entries unless something is paused.
+    /// Examines the outbox. Reads no entries unless something is paused or held.
     pub(super) fn read(mut facts: EntryFacts<'_>) -> Result<Self> {
         let paths = PausedPaths::load(facts.mirror.local())?;
-        if paths.0.is_empty() {
-            return Ok(Self::default());
+        // A deletion that is queued from now on may be held, although `held` lacks it.
+        let end = facts.mirror.queue_state()?.next_number;
+        let held = facts.mirror.held_deletions()?;
+        if paths.0.is_empty() && held.is_empty() {
+            return Ok(Self {
+                end: facts.mirror.expects_copies().then_some(end),
+                ..Self::default()
+            });
         }
-        let outbox: Vec<QueuedEntry> = facts.mirror.store.entries().collect::<Result<_>>()?;
-        let end = outbox.last().map_or(0, |last| last.number + 1);
+        let mut outbox: Vec<QueuedEntry> = facts.mirror.store.entries().collect::<Result<_>>()?;
+        outbox.retain(|entry| entry.number < end);
 
         let mut paused = BTreeMap::new();
         let mut abandoned = Vec::new();
         for entry in &outbox {
-            if let Some(wait) = own_wait(&facts, &paths, entry)? {
+            let is_held = |step: &OutboxStep| match step {
+                OutboxStep::Unlink { node, .. } => held.contains_key(node),
+                _ => false,
+            };
+            if entry.steps.iter().any(is_held) {
+                paused.insert(entry.number, Wait::Copy);
+            } else if let Some(wait) = own_wait(&facts, &paths, entry)? {
                 paused.insert(entry.number, wait);
                 if facts.mirror.store.is_abandoned(entry)? {
                     abandoned.push(entry.number);
@@ -149,7 +164,9 @@ fn find_waiting(
         }
 
         let wait = paused.get(&entry.number).copied().unwrap_or(Wait::Behind);
-        let waits_alone = if wait != Wait::Behind {
+        let waits_alone = if wait == Wait::Copy {
+            true
+        } else if wait != Wait::Behind {
             let files = entry.steps.iter().filter_map(OutboxStep::subject);
             paused_files.extend(files);
             facts.writes_self_contained_file(entry)?

@@ -1,7 +1,7 @@
 //! Summarizes the unsent changes for the user when a project is unmounted or its outbox is held.
 
 use super::Pusher;
-use super::paused::PausedEntries;
+use super::paused::{PausedEntries, Wait};
 use crate::Mirror;
 use larder_core::{NodeId, OutboxStep, Result};
 use larder_device_proto::MAX_PUSH_ENTRIES;
@@ -114,9 +114,10 @@ impl Pusher {
             changes,
             files: sizes.len() as u64,
             bytes: sizes.values().sum(),
-            has_paused: !PausedEntries::read(self.uploads().facts())?
+            has_paused: PausedEntries::read(self.uploads().facts())?
                 .waiting
-                .is_empty(),
+                .values()
+                .any(|wait| matches!(wait, Wait::Paused(_))),
         })
     }
 }

@@ -9,8 +9,8 @@ use super::chunk_upload::ChunkUploader;
 use super::entry_facts::{changed_folders, contents};
 use super::paused::PausedEntries;
 use super::uploads::Uploads;
-use crate::outbox::Rewrite;
 use crate::outbox::databases::TrackedDatabase;
+use crate::outbox::{QueueState, Rewrite};
 use crate::{ConflictPolicy, LabelFn, Mirror, MirrorPush, ResolveOptions, RetryStage, SyncDeps};
 use larder_core::{ChunkId, Error, ErrorKind, FailedStep, QueuedEntry, Result};
 use larder_device_proto::{LaterConflict, MAX_PUSH_ENTRIES, PushRejection, RemoteChange};
@@ -109,6 +109,8 @@ pub struct Uploader {
     max_batch_len: usize,
     /// The number of entries that have been rewritten since the last cut was finished.
     rewritten_in_cut: u32,
+    /// The state of the outbox after the last step.
+    last_queue: Option<QueueState>,
 }
 
 impl Uploader {
@@ -143,6 +145,7 @@ impl Uploader {
             rejections: BTreeMap::new(),
             max_batch_len: MAX_PUSH_ENTRIES,
             rewritten_in_cut: 0,
+            last_queue: None,
         }
     }
 
@@ -178,6 +181,12 @@ impl Uploader {
             self.report(PushEvent::Reopened);
             self.was_overtaken = false;
             outcome = self.uploads.save_progress().map(|()| StepOutcome::Skipped);
+        }
+
+        // Held deletions in other projects may wait for the entries that have just left.
+        let queue = self.mirror.queue_state().ok();
+        if std::mem::replace(&mut self.last_queue, queue) != queue {
+            self.mirror.wake_siblings();
         }
 
         self.uploads.progress.lock().active.clear();

@@ -63,6 +63,8 @@ pub struct Uploads {
     last_scan: Mutex<Option<Scan>>,
     /// The last state in which all entries were waiting for a pause, and the reason to show.
     all_paused: Mutex<Option<(OutboxState, String)>>,
+    /// The last state in which all entries were waiting, and some of them were held deletions.
+    all_held: Mutex<Option<QueueState>>,
 }
 
 type OutboxState = (QueueState, PausedPaths);
@@ -88,6 +90,7 @@ impl Uploads {
             request: Mutex::default(),
             last_scan: Mutex::default(),
             all_paused: Mutex::default(),
+            all_held: Mutex::default(),
         }
     }
 
@@ -147,7 +150,7 @@ impl Uploads {
             let entry = entry?;
             let state = match paused.waiting.get(&entry.number) {
                 Some(Wait::Paused(_)) => UploadState::Paused,
-                Some(Wait::Behind) => UploadState::BehindPaused,
+                Some(Wait::Copy | Wait::Behind) => UploadState::BehindPaused,
                 None => UploadState::Queued,
             };
             for (node, content) in contents(&entry) {
@@ -313,7 +316,7 @@ impl Uploads {
         };
         let reason = paused.waiting.values().find_map(|wait| match *wait {
             Wait::Paused(id) => Some(format!("{} is paused: run `larder resume`", path(id))),
-            Wait::Behind => None,
+            Wait::Copy | Wait::Behind => None,
         });
 
         let queue = self.mirror.queue_state()?;
@@ -322,10 +325,18 @@ impl Uploads {
             Some(reason) if is_all_waiting => Some(((queue, paused.paths.clone()), reason)),
             _ => None,
         };
+        let awaits_copies =
+            is_all_waiting && paused.waiting.values().any(|wait| *wait == Wait::Copy);
+        *self.all_held.lock() = awaits_copies.then_some(queue);
         if queue.len == 0 {
             *self.progress.lock() = Progress::default();
         }
-        Ok(())
+        self.mirror.drop_finished_holds()
+    }
+
+    /// Returns true if all unsent changes wait, some of them for uploads in another project.
+    pub(super) fn awaits_copies(&self) -> Result<bool> {
+        Ok(*self.all_held.lock() == Some(self.mirror.queue_state()?))
     }
 
     /// Returns the reason if all unsent changes wait for paused files.

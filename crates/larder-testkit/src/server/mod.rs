@@ -8,9 +8,9 @@ use larder_core::{
     NodeWithXattrs, ProjectNumber, Result, Timestamp,
 };
 use larder_device_proto::{
-    FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, NewPlace, Origin, PushOutcome,
-    PushRejection, QuotaSpace, RemoteChange, RemoteProject, RulesRecord, SliceProver, StatePage,
-    TreePage,
+    Departure, FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, NewPlace, Origin,
+    PushOutcome, PushRejection, QuotaSpace, RemoteChange, RemoteProject, RulesRecord, SliceProver,
+    StatePage, TreePage,
 };
 use larder_store::catalog::{CatalogFeed, Cursor, NewNode, OutboxEntry, Unlink, moves};
 use larder_store::memory::MemoryKv;
@@ -189,9 +189,13 @@ impl Server {
             .lookup(parent, &name)
             .expect("the folder exists");
         self.remove(parent, text);
-        for op in moves::record_ops(folder.id, &(parent, name), ProjectNumber(7)) {
-            self.run(op).expect("the change is committed");
-        }
+        let forwarding = moves::Forwarding {
+            project: ProjectNumber(7),
+            top: folder.id,
+            copy: NodeId::ROOT,
+        };
+        self.run(forwarding.record_op(folder.id))
+            .expect("the change is committed");
     }
 
     /// Purges up to `limit` old versions and deleted nodes: the versions first, then the deepest
@@ -338,14 +342,16 @@ impl Origin for Server {
         })
     }
 
-    fn new_places(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, NewPlace>> {
-        let mut projects = HashMap::new();
+    fn departures(&self, nodes: &[NodeId]) -> Result<HashMap<NodeId, Departure>> {
+        let mut departures = HashMap::new();
         for &node in nodes {
-            if let Some(number) = moves::project_of(&self.catalog, node)? {
-                projects.insert(node, NewPlace::Named(format!("project {}", number.0)));
+            if let Some(forwarding) = moves::forwarding(&self.catalog, node)? {
+                let place = NewPlace::Named(format!("project {}", forwarding.project.0));
+                let with_folder = true;
+                departures.insert(node, Departure { place, with_folder });
             }
         }
-        Ok(projects)
+        Ok(departures)
     }
 
     fn tree(&self, folders: &[NodeId]) -> Result<TreePage> {

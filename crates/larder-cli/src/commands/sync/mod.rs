@@ -14,7 +14,9 @@ use larder_daemon::config::options::ConflictMode;
 use larder_daemon::control::client;
 use larder_daemon::control::folders::SyncEvent;
 use larder_daemon::control::protocol::ControlRequest;
-use larder_device::folders::{FolderMode, RunKind, RunOptions, StoredPath, SyncOptions};
+use larder_device::folders::{
+    FolderMode, RunKind, RunOptions, StoredPath, SyncOptions, describe_moved_out,
+};
 use larder_rest_proto::Resolution;
 use larder_sync::folder::{OwnFiles, SyncSummary};
 use serde_json::Value;
@@ -247,6 +249,7 @@ fn format_summary(summary: &SyncSummary) -> String {
     } else if waiting.is_empty()
         && summary.paused.is_empty()
         && summary.warnings.is_empty()
+        && summary.moved_out.is_empty()
         && summary.transferring.is_empty()
     {
         lines.push("Nothing to do".to_owned());
@@ -294,6 +297,10 @@ fn format_summary(summary: &SyncSummary) -> String {
 
     for warning in &summary.warnings {
         lines.push(format!("Warning: {warning}"));
+    }
+    for (path, place) in &summary.moved_out {
+        let (reason, hint) = describe_moved_out(path, place);
+        lines.push(format!("Kept: {reason}; {hint}"));
     }
     for path in &summary.mounted {
         lines.push(format!(

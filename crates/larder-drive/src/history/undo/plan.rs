@@ -14,7 +14,9 @@ use crate::history::filter::ChangeFilter;
 use crate::history::problems::{MAX_LISTED, Problems, purged_version_error};
 use crate::{Actor, History, is_in_tree};
 use larder_core::name::MAX_PATH_DEPTH;
-use larder_core::{DrivePath, Error, Location, Node, NodeId, Result, Timestamp, existing, stop};
+use larder_core::{
+    DrivePath, Error, ErrorCode, Location, Node, NodeId, Result, Timestamp, existing, stop,
+};
 use larder_store::Op;
 use larder_store::catalog::Unlink;
 use larder_store::kv_catalog::saves;
@@ -71,6 +73,7 @@ impl<'a> Plan<'a> {
         let Changes {
             reversals,
             overtaken,
+            arrived,
             changed_by_others,
             removed_by_others,
         } = history.read_changes(filter, since)?;
@@ -88,7 +91,8 @@ impl<'a> Plan<'a> {
         plan.report_overtaken(&overtaken, filter)?;
         plan.drop_names_in_deleted_folders()?;
         plan.restrict_to_path(filter)?;
-        plan.drop_moved()?;
+        plan.report_arrived(&arrived, filter)?;
+        plan.drop_moved(actor)?;
 
         stop::start_phase("checking", plan.reversals.len());
         for id in plan.ids() {
@@ -136,6 +140,20 @@ impl<'a> Plan<'a> {
                 && filter.matches_path(&path)
             {
                 self.problems.add(path, changed_by_others())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports the nodes that a selected change has moved here from another project.
+    fn report_arrived(&mut self, arrived: &[NodeId], filter: &ChangeFilter) -> Result<()> {
+        for id in arrived {
+            if let Some(path) = existing(self.history.tree.path_of(*id))?
+                && filter.matches_path(&path)
+            {
+                let message = "it was moved here from another project: move it back instead";
+                let error = Error::invalid(message).with_code(ErrorCode::MovedFromProject);
+                self.problems.add(path, error)?;
             }
         }
         Ok(())
@@ -194,11 +212,11 @@ impl<'a> Plan<'a> {
     }
 
     /// Gives up on the nodes that have moved to another project, so that they stay deleted here.
-    fn drop_moved(&mut self) -> Result<()> {
+    fn drop_moved(&mut self, actor: &Actor) -> Result<()> {
         for id in self.ids() {
             stop::check()?;
             if self.reversals[&id].node.nlink == 0
-                && let Err(error) = self.history.check_not_moved(id)
+                && let Err(error) = self.history.check_not_moved(actor, id)
             {
                 self.give_up(id, error)?;
             }

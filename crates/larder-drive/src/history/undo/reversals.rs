@@ -3,6 +3,7 @@
 use crate::History;
 use crate::history::filter::ChangeFilter;
 use larder_core::{Error, Location, Node, NodeId, Result, Timestamp, existing, stop};
+use larder_store::catalog::moves::MoveRole;
 use larder_store::catalog::{OldVersion, PastChange, PastChangeKind, versions};
 use std::collections::{BTreeMap, HashMap};
 
@@ -46,13 +47,15 @@ pub(super) fn name_count(node: &Node) -> usize {
 
 /// The changes since the start of the undo's period. A change is *selected* if its author and time
 /// match the filter. All remaining changes count as made by *others*, including the same author's
-/// changes after the end of the period.
+/// changes after the end of the period, and the arrival of files from another project.
 #[derive(Default)]
 pub(super) struct Changes {
     /// The nodes whose last change is selected.
     pub(super) reversals: BTreeMap<NodeId, Reversal>,
     /// The nodes that have selected changes, but that others have changed since.
     pub(super) overtaken: Vec<NodeId>,
+    /// The files and folders that a selected change has moved here from another project.
+    pub(super) arrived: Vec<NodeId>,
     /// The last time at which others changed each node.
     pub(super) changed_by_others: HashMap<NodeId, Timestamp>,
     /// The last time at which others removed each name.
@@ -82,9 +85,22 @@ impl History<'_> {
             let mut has_selected = false;
             // The index of the first change after the last one that is not selected.
             let mut run_start = 0;
+            let mut arrival_len = 0;
+            if let Some((len, role)) = self.arrival(node_changes)? {
+                arrival_len = len;
+                let arrived_at = node_changes[len - 1].at;
+                if role != MoveRole::Inside
+                    && self.is_selected(filter, arrived_at, &mut selected_times)?
+                {
+                    changes.arrived.push(id);
+                }
+            }
+
             for (index, change) in node_changes.iter().enumerate() {
                 stop::step()?;
-                if self.is_selected(filter, change.at, &mut selected_times)? {
+                if index >= arrival_len
+                    && self.is_selected(filter, change.at, &mut selected_times)?
+                {
                     has_selected = true;
                     continue;
                 }

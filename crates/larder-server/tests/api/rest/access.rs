@@ -36,6 +36,8 @@ const RECENT_ADMIN: Row = [401, 403, 403, 403, 403, 403, 0, 403, 403, 403, 403, 
 const DESCRIBE: Row = [401, 0, 0, 0, 0, 0, 0, 404, 0, 0, 0, 0];
 const RENAME: Row = [401, 403, 403, 0, 0, 0, 0, 404, 0, 403, 0, 0];
 const MANAGE: Row = [401, 403, 403, 403, 403, 0, 0, 404, 0, 403, 0, 0];
+/// An admin may manage every project, but only members can reach its files.
+const MOVE_BACK: Row = [401, 403, 403, 403, 403, 0, 404, 404, 404, 403, 404, 404];
 const RECENT_OWNER: Row = [401, 403, 403, 403, 403, 0, 0, 404, 403, 403, 403, 0];
 const SHARE: Row = [401, 403, 403, 403, 0, 0, 404, 404, 404, 404, 404, 404];
 const READ_FILES: Row = [401, 0, 0, 0, 0, 0, 404, 404, 404, 404, 404, 404];
@@ -98,6 +100,9 @@ const EXPECTED: &[(&str, Row)] = &[
     ("DELETE /api/projects/{project}", MANAGE),
     ("POST /api/projects/{project}/restore", MANAGE),
     ("POST /api/projects/{project}/split", MANAGE),
+    ("GET /api/projects/{project}/origin", MOVE_BACK),
+    ("POST /api/projects/{project}/move-back", MOVE_BACK),
+    ("POST /api/projects/{project}/move-preview", WRITE_FILES),
     ("POST /api/projects/{project}/owner", MANAGE),
     ("GET /api/projects/{project}/members", DESCRIBE),
     ("POST /api/projects/{project}/members", MANAGE),

@@ -29,6 +29,9 @@ const TESTED_ELSEWHERE: [&str; 5] = [
 const NON_CREATING_ENDPOINTS: &[&str] = &[
     // Guests share one name, so a key could return another guest's upload.
     "/api/guest/{token}/tus",
+    // A project that has been moved back is deleted, so a repeated request finds nothing.
+    "/api/projects/{project}/move-back",
+    "/api/projects/{project}/move-preview",
     // In rooms, clients choose the ids.
     "/api/rooms",
     "/api/rooms/{room_id}/join",

@@ -43,12 +43,13 @@ fn misformatted_times(value: &Value) -> Vec<&Value> {
     }
 }
 
-/// Endpoints that are not checked: the API description itself, and endpoints whose data only a
-/// running server has.
+/// Endpoints that are not checked: the API description itself, a project's origin, which has no
+/// times, and endpoints whose data only a running server has.
 const UNCHECKED_ENDPOINTS: &[&str] = &[
     "/api/jobs/{id}",
     "/api/openapi.json",
     "/api/people",
+    "/api/projects/{project}/origin",
     "/api/server",
     "/api/server/status",
     "/api/sync/bandwidth/limit",

@@ -34,8 +34,8 @@ impl Txn<'_> {
                 .push(first_change..self.committed.changes.len());
 
             let now = self.at.0.to_be_bytes().to_vec();
-            let is_split = self.read(&forwarding_key(deleted.id))?.is_some();
-            let marker = if is_split { None } else { Some(now.clone()) };
+            let has_moved = self.read(&forwarding_key(deleted.id))?.is_some();
+            let marker = if has_moved { None } else { Some(now.clone()) };
             self.relink(id, to)?;
             self.put_xattr(id, REVIVED_XATTR, marker);
             return self.set_record(RawTable::Settings, &settings::revived_at(id), Some(now));
@@ -52,7 +52,7 @@ impl Txn<'_> {
             let message = format!("the deleted folder has more than {limit} entries");
             return Err(Error::new(ErrorKind::TooLarge, message));
         }
-        let split = self.read(&forwarding_key(deleted.id))?;
+        let forwarding = self.read(&forwarding_key(deleted.id))?;
         let is_expired = self.is_expired(folder)?;
 
         // Use the time of the original deletion, which also determines its author and its expiry.
@@ -65,8 +65,8 @@ impl Txn<'_> {
             let is_last_name = node.is_folder() || node.nlink == 1;
             self.detach(folder, name, node)?;
 
-            if is_last_name && split.is_some() {
-                self.write(forwarding_key(id), split.clone());
+            if is_last_name && forwarding.is_some() {
+                self.write(forwarding_key(id), forwarding.clone());
             }
             if is_last_name && is_expired {
                 self.expire(id)?;

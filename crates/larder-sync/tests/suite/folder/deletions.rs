@@ -163,9 +163,10 @@ fn late_edit_in_a_split_folder_is_a_conflict_that_names_the_project() {
     one.write("trip/plan", "south");
     server.split(remote_root(&server), "trip");
     assert_eq!(Vec::from_iter(one.sync().revived), ["trip", "trip/plan"]);
-    other.sync();
+    let kept = other.sync().moved_out;
     assert_eq!(other.read("trip/plan"), "south");
-    assert!(!other.path("trip/photo").exists());
+    assert_eq!(Vec::from_iter(kept.keys()), ["trip/photo"]);
+    assert!(other.path("trip/photo").exists());
 
     let conflicts = one.conflicts();
     let listed = conflicts

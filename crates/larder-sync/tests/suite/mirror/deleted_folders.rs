@@ -369,7 +369,7 @@ fn late_changes_after_a_split_name_the_project_and_copy_nothing_else() {
 
     world.server.remove(world.old, "photo");
     let is_split = |node| {
-        moves::project_of(&world.server.catalog, node)
+        moves::forwarding(&world.server.catalog, node)
             .expect("records are readable")
             .is_some()
     };

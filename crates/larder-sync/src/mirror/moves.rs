@@ -1,0 +1,324 @@
+//! Moves files between the projects of a device.
+//!
+//! A connected device asks the server to move them. Otherwise `mv` copies the files and then
+//! deletes the source. Each project has its own outbox, so that deletion would reach the server
+//! long before the uploads. It is therefore *held* until the uploads that were queued before it
+//! have been sent.
+//!
+//! See `docs/decisions/0880-moves-between-projects.md`.
+
+use super::catalog::{Mirror, Siblings};
+use crate::outbox::keys;
+use larder_core::name::MAX_PATH_DEPTH;
+use larder_core::{ErrorKind, Location, Name, NodeId, OutboxStep, ProjectNumber, Result, existing};
+use larder_device_proto::{WireLocation, WireMove};
+use larder_drive::MoveRequest;
+use larder_store::catalog::{Outbox, RawTable, paginate};
+use larder_store::{Durability, Op};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+/// The maximum number of files and folders that are remembered as being copied.
+const MAX_COPIED_SOURCES: usize = 65_536;
+/// The number of records that are read at once.
+const RECORDS_PER_PAGE: usize = 1024;
+
+impl Siblings {
+    /// Adds the mirror of `project`.
+    pub fn add(&self, project: ProjectNumber, mirror: &Arc<Mirror>) {
+        self.0.lock().insert(project, Arc::downgrade(mirror));
+        mirror.moves.siblings.get_or_init(|| self.clone());
+        self.wake_waiting();
+    }
+
+    fn get(&self, project: ProjectNumber) -> Option<Arc<Mirror>> {
+        self.0.lock().get(&project)?.upgrade()
+    }
+
+    /// Makes the projects with held deletions look at the other outboxes again.
+    fn wake_waiting(&self) {
+        let mirrors: Vec<_> = self.0.lock().values().filter_map(Weak::upgrade).collect();
+        for mirror in mirrors {
+            if mirror.moves.is_waiting.load(Ordering::SeqCst)
+                && let Some(notify) = mirror.on_queued.get()
+            {
+                notify();
+            }
+        }
+    }
+}
+
+/// What a held deletion waits for. It is stored with the deletion, under the id of its node.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct AwaitedUploads {
+    project: ProjectNumber,
+    /// The number of the next entry in that project's outbox at the time of the deletion.
+    queued_below: u64,
+}
+
+/// The deleted nodes whose copies are not on the server yet, each with the project of its copy.
+pub type HeldDeletions = HashMap<NodeId, ProjectNumber>;
+
+impl Mirror {
+    /// Has the server move a file or folder to the project `to_id`, which `to` mirrors. Both
+    /// mirrors show the result on return, unless the connection has failed since. Returns the new
+    /// node.
+    ///
+    /// Neither end may have unsent changes. `replaced` is the node that has the new name now.
+    ///
+    /// # Errors
+    /// Errors from [`Origin::move_out`](larder_device_proto::Origin::move_out).
+    pub fn move_to(
+        &self,
+        (to, to_id): (&Mirror, &str),
+        request: &MoveRequest,
+        replaced: Option<NodeId>,
+    ) -> Result<NodeId> {
+        let target = &request.to.to;
+        let moved = self.origin.move_out(&WireMove {
+            from: WireLocation::with_node(&request.from, request.node),
+            project: to_id.to_owned(),
+            to: match replaced {
+                Some(node) => WireLocation::with_node(target, node),
+                None => WireLocation::new(target),
+            },
+        });
+        if moved.as_ref().is_err_and(|error| error.is_transient()) {
+            return moved;
+        }
+
+        // A rejection may mean that a mirror is out of date. The destination comes first, so that
+        // the files are never missing from both projects.
+        let refreshed = to
+            .refresh_name(target, replaced)
+            .and_then(|()| self.refresh_name(&request.from, Some(request.node)));
+        if let Err(error) = refreshed {
+            tracing::debug!(%error, "the change feed will report the move");
+        }
+        moved
+    }
+
+    /// Fetches a name, its folder, and the node that has had the name.
+    fn refresh_name(&self, location: &Location, node: Option<NodeId>) -> Result<()> {
+        let nodes = Vec::from_iter(node.into_iter().chain([location.0]));
+        let _request_guard = self.server_request_lock.lock();
+        self.refresh_states(std::slice::from_ref(location), &nodes, &[])
+    }
+
+    /// Records that a program is about to copy `source` to the name `to` in `project`, and then to
+    /// delete it.
+    pub fn expect_copy(&self, source: NodeId, project: ProjectNumber, to: Location) {
+        let mut copied = self.moves.copied.lock();
+        if copied.destinations.insert(source, (project, to)).is_none() {
+            copied.order.push_back(source);
+        }
+        if copied.order.len() > MAX_COPIED_SOURCES
+            && let Some(oldest) = copied.order.pop_front()
+        {
+            copied.destinations.remove(&oldest);
+        }
+    }
+
+    /// Returns true if the next deletion may be held.
+    pub(crate) fn expects_copies(&self) -> bool {
+        !self.moves.copied.lock().order.is_empty()
+    }
+
+    /// Returns the records that hold the deletions among `ops`, if those end a move.
+    pub(super) fn hold_ops(&self, ops: &[Op]) -> Result<Vec<Op>> {
+        let mut records = Vec::new();
+        for op in ops {
+            let Op::Unlink { parent, name, .. } = op else {
+                continue;
+            };
+            if self.expects_copies()
+                && let Some(node) = existing(self.local().lookup(*parent, name))?
+                && let Some(project) = self.project_of_copy(node.id, (*parent, name.clone()))?
+                && let Some(other) = self.sibling(project)
+            {
+                let queue = other.queue_state()?;
+                let awaited = AwaitedUploads {
+                    project,
+                    queued_below: queue.next_number,
+                };
+                if queue.len > 0 {
+                    records.push(hold_op(node.id, Some(awaited)));
+                }
+            }
+        }
+        Ok(records)
+    }
+
+    /// Returns the project that has a copy of `node` at `location`, because the node or a folder
+    /// above it was to be moved there.
+    fn project_of_copy(&self, node: NodeId, location: Location) -> Result<Option<ProjectNumber>> {
+        let destination = |id| self.moves.copied.lock().destinations.get(&id).cloned();
+        let (mut current, mut location) = (node, location);
+        let mut names = Vec::new();
+        while names.len() < MAX_PATH_DEPTH {
+            if let Some((project, (folder, name))) = destination(current) {
+                names.push(name);
+                return Ok(self.has_copy(project, folder, &names)?.then_some(project));
+            }
+
+            names.push(location.1);
+            let folder = self.local().node(location.0)?;
+            let Some(name) = folder.name.filter(|_| folder.id != NodeId::ROOT) else {
+                break;
+            };
+            (current, location) = (folder.id, (folder.parent, name));
+        }
+        Ok(None)
+    }
+
+    /// Returns true if `project` has an entry below `folder`. Its path is `names`, last name first.
+    fn has_copy(&self, project: ProjectNumber, mut folder: NodeId, names: &[Name]) -> Result<bool> {
+        let Some(other) = self.sibling(project) else {
+            return Ok(false);
+        };
+        for name in names.iter().rev() {
+            match other.local().lookup(folder, name) {
+                Ok(node) => folder = node.id,
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+                {
+                    return Ok(false);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    fn sibling(&self, project: ProjectNumber) -> Option<Arc<Mirror>> {
+        self.moves.siblings.get()?.get(project)
+    }
+
+    /// Returns the deletions that have to wait. A project that is not open counts as not sent.
+    pub fn held_deletions(&self) -> Result<HeldDeletions> {
+        let holds = self.holds()?;
+        // Set this first, so that a change in another outbox from now on is noticed.
+        let is_waiting = !holds.is_empty();
+        self.moves.is_waiting.store(is_waiting, Ordering::SeqCst);
+
+        let mut oldest_uploads = HashMap::new();
+        let projects: BTreeSet<_> = holds.iter().map(|(_, awaited)| awaited.project).collect();
+        for project in projects {
+            let oldest = match self.sibling(project) {
+                Some(other) => other.oldest_upload()?,
+                None => 0,
+            };
+            oldest_uploads.insert(project, oldest);
+        }
+
+        let mut held = HeldDeletions::new();
+        for (node, awaited) in holds {
+            if oldest_uploads[&awaited.project] < awaited.queued_below && self.is_queued(node)? {
+                held.insert(node, awaited.project);
+            }
+        }
+        Ok(held)
+    }
+
+    /// Returns the lowest number under which an unsent file, folder or content was first queued.
+    fn oldest_upload(&self) -> Result<u64> {
+        let is_upload = |step: &OutboxStep| {
+            matches!(step, OutboxStep::Create { .. } | OutboxStep::Content { .. })
+        };
+        let mut oldest = u64::MAX;
+        for entry in self.store.entries() {
+            let entry = entry?;
+            if entry.steps.iter().any(is_upload) {
+                // An entry that gets newer content moves to the end, but keeps its first number as
+                // the lower half of its operation id.
+                oldest = oldest.min(entry.number).min(entry.op_id.0 as u64);
+            }
+        }
+        Ok(oldest)
+    }
+
+    fn holds(&self) -> Result<Vec<(NodeId, AwaitedUploads)>> {
+        let prefix = keys::HELD_DELETION_PREFIX;
+        let records = paginate(|last: Option<&(Vec<u8>, Vec<u8>)>| {
+            let after = last.map_or(prefix, |(key, _)| key);
+            // Most outboxes have no such record.
+            let limit = if last.is_some() { RECORDS_PER_PAGE } else { 1 };
+            let mut page = self
+                .local()
+                .records_page(RawTable::PushState, Some(after), limit)?;
+            page.retain(|(key, _)| key.starts_with(prefix));
+            Ok(page)
+        });
+
+        let mut holds = Vec::new();
+        for record in records {
+            let (key, value) = record?;
+            if let Some(id) = key[prefix.len()..].first_chunk()
+                && let Some(awaited) = keys::from_json(Some(value))?
+            {
+                holds.push((NodeId(u64::from_be_bytes(*id)), awaited));
+            }
+        }
+        Ok(holds)
+    }
+
+    /// Drops the records of the deletions that have left the outbox.
+    pub(crate) fn drop_finished_holds(&self) -> Result<()> {
+        let mut ops = Vec::new();
+        for (node, _) in self.holds()? {
+            if !self.is_queued(node)? {
+                ops.push(hold_op(node, None));
+            }
+        }
+        if !ops.is_empty() {
+            self.store.edit((self.now)(), Durability::Process, |txn| {
+                ops.into_iter().try_for_each(|op| txn.apply(op))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Tells the other projects that this outbox has changed.
+    pub(crate) fn wake_siblings(&self) {
+        if let Some(siblings) = self.moves.siblings.get() {
+            siblings.wake_waiting();
+        }
+    }
+
+    /// Returns the operations that restore the files and folders whose deletions are held, from the
+    /// top down. The server receives the deletions and their reversal together.
+    pub(crate) fn put_back_ops(&self) -> Result<Vec<Op>> {
+        let held = self.held_deletions()?;
+        let mut unlinked = Vec::new();
+        for entry in self.store.entries() {
+            for step in entry?.steps {
+                if let OutboxStep::Unlink { at, node, .. } = step
+                    && held.contains_key(&node)
+                {
+                    unlinked.push((node, at));
+                }
+            }
+        }
+
+        let mut ops = Vec::new();
+        let mut taken = BTreeSet::new();
+        for (node, to) in unlinked.into_iter().rev() {
+            // A new file may have the name by now. The old file then stays held.
+            let is_free = existing(self.local().lookup(to.0, &to.1))?.is_none();
+            if is_free && self.local().node(node)?.nlink == 0 && taken.insert(node) {
+                ops.extend([Op::Undelete { node, to }, hold_op(node, None)]);
+            }
+        }
+        Ok(ops)
+    }
+}
+
+fn hold_op(node: NodeId, awaited: Option<AwaitedUploads>) -> Op {
+    Op::SetRecord {
+        table: RawTable::PushState,
+        key: [keys::HELD_DELETION_PREFIX, &node.0.to_be_bytes()].concat(),
+        value: awaited.as_ref().map(keys::to_json),
+    }
+}
