@@ -14,12 +14,13 @@ use larder_drive::MountGroup;
 use larder_drive::maintenance::Maintenance;
 use larder_store::capacity::CapacityStore;
 use larder_store::{Capacity, ChunkStore, workers};
-use larder_sync::{CachedProject, Evictor, evictor};
+use larder_sync::{CachedProject, Evictor, Siblings, evictor};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub struct Device {
     pub mounts: MountGroup,
+    pub mirrors: Siblings,
     /// The store, and the drive that holds the device's settings.
     pub cache: Maintenance,
     pub connections: SharedConnections,
@@ -58,6 +59,7 @@ impl Device {
         client.set_addresses(addresses);
         Ok(Self {
             mounts: MountGroup::new(&cache.drive),
+            mirrors: Siblings::default(),
             cache,
             connections: SharedConnections::default(),
             client,

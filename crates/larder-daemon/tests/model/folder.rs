@@ -119,7 +119,7 @@ impl Folder {
     /// Syncs the folder. `is_restored` says whether either side has come from a backup since the
     /// last sync.
     pub fn sync(&mut self, server: &Server, is_restored: bool) -> Result<SyncSummary> {
-        let summary = match self.run(false) {
+        let mut summary = match self.run(false) {
             // The error tells the user to start over.
             Err(error) if is_restored && error.kind() == ErrorKind::Conflict => self.run(true)?,
             // A folder has to give up its path, but only that path excludes its keys.
@@ -129,9 +129,40 @@ impl Folder {
             }
             summary => summary?,
         };
+        if !summary.moved_out.is_empty() {
+            self.let_go(&summary)?;
+            summary = self.run(false)?;
+        }
 
         self.ids = server.tree()?.folders;
         Ok(summary)
+    }
+
+    /// Deletes what the sync has kept of the folders that have moved to other projects. The user's
+    /// excluded files stay.
+    fn let_go(&mut self, summary: &SyncSummary) -> Result<()> {
+        let tree = self.tree();
+        for kept in summary.moved_out.keys() {
+            let kept = format!("home/{kept}");
+            for (file, _) in tree
+                .files_in(&kept)
+                .filter(|(file, _)| !(is_secret(file) && self.excludes(file)))
+            {
+                fs::remove_file(self.local(file)).map_err(io_error)?;
+            }
+            for folder in tree
+                .folders
+                .keys()
+                .rev()
+                .filter(|own| is_within(own, &kept))
+            {
+                match fs::remove_dir(self.local(folder)) {
+                    Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
+                    removed => removed.map_err(io_error)?,
+                }
+            }
+        }
+        Ok(())
     }
 
     fn run(&self, start_over: bool) -> Result<SyncSummary> {

@@ -32,6 +32,8 @@ enum Feature {
     Crashes,
     Revocation,
     Transfers,
+    /// Anna moves files between projects on the server, and often takes a move back.
+    Moves,
     Trash,
     /// Both laptops work on the same files, and hear of each other late.
     Races,
@@ -60,6 +62,13 @@ const SERVER_FEATURES: &[&[Feature]] = &[
     &[Feature::Links, Feature::Mishaps],
     &[Feature::Purge, Feature::Restore, Feature::Mishaps],
     &[Feature::Splits],
+    &[Feature::Moves, Feature::Moves],
+    &[
+        Feature::Moves,
+        Feature::Moves,
+        Feature::Undo,
+        Feature::Links,
+    ],
     &[Feature::Undo],
     &[Feature::Restore],
     &[Feature::Purge],
@@ -382,9 +391,12 @@ impl Generator {
             Feature::Quotas => Command::Limit(project, self.random.below(2)),
             Feature::Backups if world.has_backup() => Command::RestoreServer,
             Feature::Backups => Command::BackUp,
-            Feature::Transfers if tree.folders.keys().all(|path| is_within(path, "home")) => {
+            Feature::Transfers | Feature::Moves
+                if tree.folders.keys().all(|path| is_within(path, "home")) =>
+            {
                 Command::Split(self.folder(tree)?)
             }
+            Feature::Moves => self.move_on_server(world, &project)?,
             Feature::Transfers => return self.transfer(world, user, &project),
             Feature::Races => return self.race(world),
             Feature::Trash => return self.use_trash(world, user),
@@ -480,6 +492,24 @@ impl Generator {
         self.focus = (device, document.path.clone());
         self.planned.push_back(Operation::Sync(device));
         self.edit(world, Client::Phone(User::Ben))
+    }
+
+    fn move_on_server(&mut self, world: &World, to_project: &str) -> Option<Command> {
+        let tree = &world.tree;
+        if let Some((_, (from, to))) = world.moves.last_key_value()
+            && to.contains('/')
+            && self.random.one_in(2)
+        {
+            return Some(Command::Move(to.clone(), from.clone()));
+        }
+
+        let from = self.file_or_folder(tree)?;
+        let to = self.target(tree, to_project, names_like(tree, &from))?;
+        if project(&from) == to_project || tree.has_path(&to) || !tree.has_path(parent(&to)) {
+            return None;
+        }
+        self.focus.1 = from.clone();
+        Some(Command::Move(from, to))
     }
 
     fn transfer(&mut self, world: &World, user: User, to_project: &str) -> Option<Operation> {

@@ -6,10 +6,11 @@ use crate::disk::LaptopDisk;
 use crate::operation::{Fullness, User};
 use crate::replica::Replica;
 use crate::server::Server;
-use crate::tree::{Content, FolderId, Tree, in_project, overlap, project};
-use larder_core::{ErrorKind, NodeId, ProjectNumber, Result};
+use crate::tree::{Content, FolderId, Tree, file_name, in_project, overlap, parent, project};
+use larder_core::{ErrorKind, Name, NodeId, ProjectNumber, Result};
+use larder_device_proto::Origin;
 use larder_drive::desktop_trash::{Trash, TrashItem};
-use larder_drive::{Handle, Placement};
+use larder_drive::{Handle, MoveRequest, Placement};
 use larder_policy::NetworkMode;
 use larder_store::Capacity;
 use larder_sync::StepOutcome;
@@ -33,7 +34,7 @@ pub struct Recording {
     handle: Handle,
 }
 
-/// A selective sync rule for a path in `home`.
+/// A selective sync rule. Users write them for `home`, from where they follow moves.
 pub enum Rule {
     Hide(String),
     Pin(String),
@@ -104,7 +105,18 @@ impl Laptop {
         }
     }
 
-    pub fn set_rule(&mut self, rule: Option<Rule>) -> Result<()> {
+    /// Replaces the rules of all projects with `rule`.
+    pub fn set_rule(&mut self, rule: Option<Rule>, server: &Server, token: &str) -> Result<()> {
+        for (name, handle) in server.projects.iter().filter(|(name, _)| *name != "home") {
+            let origin = server.connect(token, &handle.id)?;
+            let rules = origin.rules(None)?;
+            if let Some(replica) = self.replicas.get(name) {
+                replica.set_rules("")?;
+            } else if !rules.text.is_empty() {
+                origin.set_rules(None, rules.version, "")?;
+            }
+        }
+
         let text = match &rule {
             Some(Rule::Hide(path)) => format!("exclude \"{}\"\n", in_project(path)),
             Some(Rule::Pin(path)) => format!("pin \"{}\"\n", in_project(path)),
@@ -114,26 +126,93 @@ impl Laptop {
         self.replicas["home"].set_rules(&text)
     }
 
-    /// Returns the rule that `larder rules` lists.
+    /// Returns the rules that `larder rules` lists, starting with those of `home`.
+    fn rules(&self) -> Vec<Rule> {
+        let mut rules = Vec::new();
+        for (name, replica) in &self.replicas {
+            let placements = replica
+                .deps
+                .drive
+                .placements()
+                .expect("the drive has rules");
+            for rule in placements.current().rules.rules() {
+                let path = format!("{name}{}", rule.path().expect("the rule names a path"));
+                let path = path.trim_end_matches('/').to_owned();
+                rules.push(match rule.placement {
+                    Placement::Pinned => Rule::Pin(path),
+                    _ => Rule::Hide(path),
+                });
+            }
+        }
+        rules
+    }
+
+    /// Returns the rule that the user has written.
     pub fn rule(&self) -> Option<Rule> {
-        let rules = self
-            .replicas
-            .get("home")?
-            .deps
-            .drive
-            .placements()?
-            .current();
-        let rule = rules.rules.rules().first()?;
-        let path = format!("home{}", rule.path()?);
-        Some(match rule.placement {
-            Placement::Pinned => Rule::Pin(path),
-            _ => Rule::Hide(path),
-        })
+        self.rules().into_iter().next()
     }
 
     /// Returns true if a rule hides `path`, or something in it.
     pub fn hides_part_of(&self, path: &str) -> bool {
-        matches!(&self.rule(), Some(Rule::Hide(hidden)) if overlap(hidden, path))
+        let is_hiding = |rule: &Rule| matches!(rule, Rule::Hide(hidden) if overlap(hidden, path));
+        self.rules().iter().any(is_hiding)
+    }
+
+    pub fn hides_anything(&self) -> bool {
+        self.replicas.keys().any(|name| self.hides_part_of(name))
+    }
+
+    /// Returns what the laptop knows about the projects in which its rules hide something.
+    pub fn unfiltered_tree(&self) -> Result<Tree> {
+        let mut tree = Tree::default();
+        for (name, replica) in &self.replicas {
+            if self.hides_part_of(name) {
+                tree.add_project(replica.deps.mirror.local(), name)?;
+            }
+        }
+        Ok(tree)
+    }
+
+    /// Asks the server to move `from` to a free path in another project.
+    pub fn move_on_server(&self, from: &str, to: &str) -> Result<()> {
+        let [source, target] = [from, to].map(|path| &self.replicas[project(path)]);
+        let node = source.node(from)?;
+        let request = MoveRequest {
+            node: node.id,
+            from: (source.node(parent(from))?.id, Name::new(file_name(from))?),
+            expect: Vec::new(),
+            to: (target.node(parent(to))?.id, Name::new(file_name(to))?).into(),
+        };
+        let destination = (&*target.deps.mirror, &*target.key.1);
+        source
+            .deps
+            .mirror
+            .move_to(destination, &request, None)
+            .map(drop)
+    }
+
+    /// Does what a mount does before it answers a rename between projects with EXDEV.
+    pub fn expect_copy(&self, from: &str, to: &str) -> Result<()> {
+        let [source, target] = [from, to].map(|path| &self.replicas[project(path)]);
+        let location = (target.node(parent(to))?.id, Name::new(file_name(to))?);
+        source
+            .deps
+            .mirror
+            .expect_copy(source.node(from)?.id, target.key.0, location);
+        Ok(())
+    }
+
+    /// Runs `larder push --put-back` if files were moved to a project that no longer exists.
+    pub fn put_back_blocked_moves(&mut self) -> Result<()> {
+        let gone = self.replicas.values().filter(|replica| replica.is_gone());
+        let gone: Vec<_> = gone.map(|replica| replica.key.0).collect();
+        for replica in self.replicas.values() {
+            let held = replica.deps.mirror.held_deletions()?;
+            if held.values().any(|project| gone.contains(project)) {
+                replica.deps.put_back()?;
+            }
+        }
+        Ok(())
     }
 
     pub fn evict(&self) -> Result<()> {
@@ -244,6 +323,14 @@ impl Laptop {
 
     /// Sends changes until none are left, or the rest have to wait.
     pub fn push(&mut self) {
+        self.push_each_project();
+        // The deletion that ends a move has waited for the uploads in another project.
+        if self.replicas.len() > 1 {
+            self.push_each_project();
+        }
+    }
+
+    fn push_each_project(&mut self) {
         'replicas: for replica in self.replicas.values_mut() {
             replica.retry_now();
             for _ in 0..MAX_UPLOAD_STEPS {

@@ -134,6 +134,8 @@ pub enum DesktopAction {
 pub enum Command {
     Share(String),
     Split(String),
+    /// Moves a file or folder to another project. Moving it straight back is an undo.
+    Move(String, String),
     Undo(String, User, u32),
     RestoreAt(String, u32),
     Undelete(String),
@@ -294,6 +296,7 @@ impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Share(path) => write!(f, "creates a link to {path}"),
+            Self::Move(from, to) => write!(f, "moves {from} to {to}"),
             Self::Split(path) => write!(f, "turns {path} into a project"),
             Self::Undo(project, user, since) => {
                 write!(f, "undoes {user:?}'s changes in {project} from #{since} on")

@@ -83,6 +83,7 @@ impl Replica {
         let session = u64::from_be_bytes(session);
         let mirror = Arc::new(Mirror::open(local.clone(), origin.clone(), now, session)?);
 
+        device.mirrors.add(number, &mirror);
         mirror.set_device(&server.device_id(token)?.expect("the device is logged in"))?;
 
         let placements = Arc::new(Placements::load(local.clone())?);
@@ -176,7 +177,10 @@ impl Replica {
     pub fn has_upload_problem(&self) -> Result<bool> {
         let is_paused = self.uploader.uploads.pause_reason()?.is_some();
         let is_rejected = self.uploader.schedule.deferral_reason().is_some();
+        // The project that a move waits for has to give its own reason.
+        let awaits_copies = !self.deps.mirror.held_deletions()?.is_empty();
         Ok(self.is_stalled
+            || awaits_copies
             || is_rejected
             || is_paused
             || self.is_gone()
@@ -311,6 +315,9 @@ impl Replica {
     }
 
     pub fn node(&self, path: &str) -> Result<Node> {
+        if !path.contains('/') {
+            return self.deps.drive.node(NodeId::ROOT);
+        }
         let (folder, name) = self.location(path)?;
         self.mount.lookup(folder, &name)
     }

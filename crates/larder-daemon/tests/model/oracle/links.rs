@@ -66,8 +66,8 @@ pub struct Links {
     /// representative.
     documents: BTreeMap<Content, Content>,
     vacated: Vec<Vacated>,
-    /// The names of the folders that each client has moved away since it last sent everything.
-    moved_folders: BTreeSet<(Client, String)>,
+    /// The folders that each client has moved away since it last sent everything.
+    moved_folders: BTreeSet<(Client, Option<FolderId>)>,
     /// The files that each laptop has put into or below a folder, and may not have sent yet. They
     /// arrive there even if the laptop no longer shows them.
     unsent: BTreeSet<(Client, FolderId, Content)>,
@@ -187,7 +187,7 @@ impl Links {
         match edit {
             Edit::Move(from, _) if before.folders.contains_key(from) => {
                 self.moved_folders
-                    .insert((client, file_name(from).to_owned()));
+                    .insert((client, before.folders[from].clone()));
             }
             Edit::Copy(from, _) => {
                 self.copied.insert(before.files[from]);
@@ -282,11 +282,10 @@ impl Links {
                 let name = file_name(path);
                 let is_new = !server.folders.values().any(|known| known == id);
                 let is_merged = is_new
-                    && server
-                        .folders
-                        .iter()
-                        .any(|(path, id)| file_name(path) == name && is_shared(id))
-                    && !self.moved_folders.contains(&(client, name.to_owned()));
+                    && server.folders.iter().any(|(path, id)| {
+                        let is_moved = self.moved_folders.contains(&(client, id.clone()));
+                        file_name(path) == name && is_shared(id) && !is_moved
+                    });
                 // A user who starts over asks for all folders to be matched by path.
                 let is_matched = starts_over && server.folders.get(path).is_some_and(is_shared);
                 if !is_shared(id) && !is_merged && !is_matched {
@@ -304,15 +303,16 @@ impl Links {
         }
     }
 
-    /// Records that `folder` has become the project `project`, in which its folders have new ids.
-    pub fn split(&mut self, folder: &str, project: &str, before: &Tree, after: &Tree) {
+    /// Records a move to another project, in which the folders have new ids.
+    pub fn moved_out(&mut self, from: &str, to: &str, before: &Tree, after: &Tree) {
         for link in self.links.values_mut() {
             // The link has moved too, so a file that turns up at its old path is not its file.
-            link.served.retain(|(path, _)| !is_within(path, folder));
+            link.served.retain(|(path, _)| !is_within(path, from));
             for (path, id) in &before.folders {
-                if id.as_ref().is_some_and(|id| link.folders.contains(id)) {
+                if is_within(path, from) && id.as_ref().is_some_and(|id| link.folders.contains(id))
+                {
                     link.folders
-                        .extend(after.folders[&moved(path, folder, project)].clone());
+                        .extend(after.folders[&moved(path, from, to)].clone());
                 }
             }
         }

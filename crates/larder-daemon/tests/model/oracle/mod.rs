@@ -49,7 +49,7 @@ invariants! {
     RestoreReturnsThePast,
     /// An undo or a restore right after a change brings back every file.
     ReversalsAreComplete,
-    /// No undo or restore brings back a folder that has become a project.
+    /// No undo or restore brings back a folder that has moved to another project.
     SplitsAreFinal,
     /// If a device says that all changes were sent, the server has them.
     AllSentIsTrue,

@@ -24,7 +24,7 @@ pub enum Excuse {
     OverQuota,
     /// Other programs have left no room for the content on the laptop's disk.
     DiskFull,
-    /// The path is in a folder that has become a project.
+    /// The path, or a folder above it, has moved to another project.
     Split,
     /// The path's folder no longer exists, or the path itself has moved.
     Displaced,

@@ -181,6 +181,22 @@ impl Work {
         self.claim(Claim::new(client, path, content, Reason::Transferred));
     }
 
+    /// Records that the server has moved `content` from another project to `path`.
+    pub fn moved_in(&mut self, client: Client, path: &str, content: Content) {
+        // Only a file's last move counts.
+        self.claims.retain(|claim| {
+            claim.content != content
+                || claim.reason != Reason::Transferred
+                || claim.known_to.is_empty()
+        });
+        // An undo brings back the original, to which an unsent deletion or save still applies.
+        let is_removal =
+            |(old, root): &(Content, String)| *old == content && project(root) == project(path);
+        if !self.removals.iter().any(is_removal) {
+            self.transferred(client, path, content);
+        }
+    }
+
     /// Records that `client` has moved `entry` from its trash to `path`, and shows `view` now.
     pub fn put_back(&mut self, client: Client, view: &Tree, entry: &str, path: &str) {
         self.contest(client, view, path);

@@ -5,7 +5,6 @@ use crate::clock;
 use crate::operation::{Client, User};
 use crate::oracle::{Checked, check_files};
 use crate::server::Server;
-use crate::tree::Tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -40,7 +39,7 @@ impl World {
         self.split_folders.clear();
         self.revived_folders.clear();
         self.purges.retain(|step, _| *step < backup.step);
-        self.splits.retain(|step, _| *step < backup.step);
+        self.moves.retain(|step, _| *step < backup.step);
         self.quotas.limits = backup.limits;
         self.links.server_restored(&backup.links);
         let mut lost = BTreeSet::new();
@@ -54,9 +53,8 @@ impl World {
 
         // A laptop also recovers the cached files that its rules hide.
         for (user, laptop) in &self.laptops {
-            if laptop.hides_part_of("home") {
-                let mut mirror = Tree::default();
-                mirror.add_project(laptop.replicas["home"].deps.mirror.local(), "home")?;
+            if laptop.hides_anything() {
+                let mirror = laptop.unfiltered_tree()?;
                 for content in mirror.contents() {
                     self.work.may_send(Client::Laptop(*user), content);
                 }

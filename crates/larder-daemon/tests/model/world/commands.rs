@@ -19,18 +19,16 @@ impl World {
             Command::Split(path) if before.has_path(path) => {
                 let name = format!("project{number}");
                 self.server.split(path, &name)?;
-                self.look_at(ADMIN)?;
-                check_files(&self.tree, &before.files_after_move(path, &name))?;
-
-                let moved = self.versions_in(&before, path);
-                self.split_folders
-                    .insert(before.folders[path].clone(), moved);
+                self.check_move(path, &name, &before)?;
                 if let Some(&limit) = self.quotas.limits.get(project(path)) {
-                    self.quotas.limits.insert(name.clone(), limit);
+                    self.quotas.limits.insert(name, limit);
                 }
-                self.splits.insert(number, path.clone());
-                self.links.split(path, &name, &before, &self.tree);
                 true
+            }
+            Command::Move(from, to)
+                if before.has_path(from) && before.has_path(parent(to)) && !before.has_path(to) =>
+            {
+                self.move_on_server(ADMIN, from, to)?
             }
             Command::Undo(project, user, since) if before.has_path(project) => {
                 comeback = Comeback::Undo(project);
@@ -74,9 +72,8 @@ impl World {
                 self.links.created(self.server.share(path)?, path, tree);
                 // A laptop's rules may hide a file that its user has already put into the folder.
                 for (user, laptop) in &self.laptops {
-                    if laptop.hides_part_of("home") {
-                        let mut view = Tree::default();
-                        view.add_project(laptop.replicas["home"].deps.mirror.local(), "home")?;
+                    if laptop.hides_anything() {
+                        let view = laptop.unfiltered_tree()?;
                         self.links
                             .observe(Client::Laptop(*user), &view, tree, false);
                     }
@@ -114,22 +111,6 @@ impl World {
         }
     }
 
-    /// Returns the contents that the files in `folder` have had since their paths were last vacant.
-    fn versions_in(&self, tree: &Tree, folder: &str) -> BTreeSet<Content> {
-        let mut versions = BTreeSet::new();
-        for (path, content) in tree.files_in(folder) {
-            versions.insert(content);
-
-            let earlier = self
-                .past
-                .values()
-                .rev()
-                .map_while(|(_, past)| past.files.get(path));
-            versions.extend(earlier);
-        }
-        versions
-    }
-
     /// Returns the time and the server's files before `step`, or before the next step that exists.
     fn before_step(&self, step: u32) -> (Timestamp, Tree) {
         let (_, past) = self
@@ -156,7 +137,12 @@ impl World {
         self.check_change(ADMIN, &attempt, undone.map(drop))?;
 
         for (path, content) in &before.files {
-            let mut trees = self.past.range(since..).map(|(_, (_, tree))| tree);
+            // Taking back the arrival of a file would leave it in neither project.
+            let mut moves = self.moves.range(since..);
+            let arrival = moves.rfind(|(_, (_, to))| is_within(path, to));
+            let first_step = arrival.map_or(since, |(step, _)| step + 1);
+
+            let mut trees = self.past.range(first_step..).map(|(_, (_, tree))| tree);
             let is_older = trees.all(|tree| tree.files.get(path) == Some(content));
             if is_older || !is_within(path, project) {
                 Invariant::RequestsDoWhatTheySay.check(self.tree.count(*content) > 0, || {
@@ -200,7 +186,7 @@ impl World {
             return Some(Excuse::Displaced);
         }
 
-        // Purges and splits can only take what has left its place.
+        // Purges and moves can only take what has left its place.
         let folders: Vec<_> = past.folders_above(path).collect();
         let departure = self.past.range(step..).find(|(_, (_, tree))| {
             tree.files.get(path) != past.files.get(path)
@@ -214,7 +200,7 @@ impl World {
         {
             return Some(Excuse::Purged);
         }
-        for (number, split) in self.splits.range(step..) {
+        for (number, (split, _)) in self.moves.range(step..) {
             let (_, tree) = &self.past[number];
             let document = past.files.get(path).map(|own| self.links.document(*own));
             let has_file = tree

@@ -46,12 +46,17 @@ impl World {
         Ok(had_effect)
     }
 
-    /// Does what `mv` does after EXDEV: copies everything, and then deletes the source.
+    /// Does what `mv` does. Unless the server moves the files, it copies them and deletes the
+    /// source.
     fn transfer(&mut self, user: User, from: &str, to: &str, before: &Tree) -> Checked<bool> {
         let client = Client::Laptop(user);
         let open = self.open_content(client);
         if before.files_in(from).any(|(_, own)| Some(own) == open) {
             return Ok(false);
+        }
+
+        if self.can_ask_server(user, from, to)? && !self.documents.contains_key(&client) {
+            return self.move_on_server(client, from, to);
         }
 
         let outcome = self.copy_tree(user, from, to, before);
@@ -80,6 +85,7 @@ impl World {
     fn copy_tree(&mut self, user: User, from: &str, to: &str, view: &Tree) -> Result<()> {
         let laptop = self.laptop_mut(user);
         make_folders(laptop.replica(to), view, parent(to))?;
+        laptop.expect_copy(from, to)?;
         for folder in view.folders.keys().filter(|path| is_within(path, from)) {
             laptop.replica(to).make_folder(&moved(folder, from, to))?;
         }

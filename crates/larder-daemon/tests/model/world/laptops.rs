@@ -7,7 +7,6 @@ use crate::laptop::{Laptop, Rule};
 use crate::operation::{Client, Edit, Fullness, LaptopEvent, SaveStyle, User};
 use crate::oracle::{Checked, Excuse, Invariant};
 use crate::tree::{Content, parent};
-use larder_core::NodeId;
 use larder_policy::NetworkMode;
 use larder_sync::StepOutcome;
 use std::time::Duration;
@@ -57,13 +56,13 @@ impl World {
             LaptopEvent::GoOffline if is_online => laptop.set_network_mode(NetworkMode::Paused),
             LaptopEvent::GoOnline if !is_online => laptop.go_online(&self.server),
             LaptopEvent::Hide(path) if is_online => {
-                laptop.set_rule(Some(Rule::Hide(path.clone())))?;
+                laptop.set_rule(Some(Rule::Hide(path.clone())), &self.server, token)?;
                 self.check_exchange(client)?;
                 return Ok(before != self.views[&client]);
             }
             LaptopEvent::Pin(path) if is_online => {
                 laptop.resume()?;
-                laptop.set_rule(Some(Rule::Pin(path.clone())))?;
+                laptop.set_rule(Some(Rule::Pin(path.clone())), &self.server, token)?;
                 // The server resolves the path, so both sides have to mean the same folder.
                 let folder = before.folders.get(path);
                 if folder == self.tree.folders.get(path) {
@@ -72,7 +71,7 @@ impl World {
                 self.check_exchange(client)?;
             }
             LaptopEvent::ClearRules if is_online && laptop.rule().is_some() => {
-                laptop.set_rule(None)?;
+                laptop.set_rule(None, &self.server, token)?;
                 self.check_exchange(client)?;
             }
             // The oracle expects pinned files to arrive with each sync.
@@ -80,11 +79,7 @@ impl World {
                 if before.has_path(path) && !matches!(laptop.rule(), Some(Rule::Pin(_))) =>
             {
                 let replica = laptop.replica(path);
-                let node = if path.contains('/') {
-                    replica.node(path)?.id
-                } else {
-                    NodeId::ROOT
-                };
+                let node = replica.node(path)?.id;
                 replica.uploader.uploads.pause(node)?;
                 return Ok(!replica.uploader.uploads.list(node)?.is_empty());
             }

@@ -7,6 +7,7 @@ mod desktop;
 mod documents;
 mod errors;
 mod laptops;
+mod moves;
 mod uncontested;
 
 use crate::clock;
@@ -78,7 +79,7 @@ pub struct World {
     unsent_trash: BTreeSet<(User, Content)>,
     /// The laptops that had unsent changes when they were revoked.
     pub held: BTreeMap<User, Held>,
-    /// The folders that have become projects, unless a late change has brought back their path.
+    /// The folders that have left their projects, unless a late change has brought back their path.
     /// Each has the versions of the files that moved with it.
     split_folders: BTreeMap<Option<FolderId>, BTreeSet<Content>>,
     /// The split folders that a single sync may have brought back and deleted again.
@@ -90,8 +91,8 @@ pub struct World {
     previous_step: Option<Step>,
     /// The project that each step has purged.
     purges: BTreeMap<u32, String>,
-    /// The folder that each step has turned into a project.
-    splits: BTreeMap<u32, String>,
+    /// The old and the new path of what the server has moved to another project in each step.
+    pub moves: BTreeMap<u32, (String, String)>,
 
     directory: TempDir,
     _turn: MutexGuard<'static, ()>,
@@ -141,7 +142,7 @@ impl World {
             uncontested: BTreeSet::new(),
             previous_step: None,
             purges: BTreeMap::new(),
-            splits: BTreeMap::new(),
+            moves: BTreeMap::new(),
             directory,
             _turn: turn,
         })
@@ -446,6 +447,7 @@ impl World {
                             .kept_on_device(client, name, &replica.cached_contents()?);
                     }
                 }
+                laptop.put_back_blocked_moves()?;
                 if laptop.unsent_projects()?.is_empty() {
                     None
                 } else {

@@ -49,7 +49,7 @@ impl World {
         }
 
         let hides_files =
-            matches!(client, Client::Laptop(user) if self.laptops[&user].hides_part_of("home"));
+            matches!(client, Client::Laptop(user) if self.laptops[&user].hides_anything());
         if !hides_files
             && self.open_content(client).is_none()
             && !self.documents.contains_key(&client)
