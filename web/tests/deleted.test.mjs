@@ -213,6 +213,78 @@ test("a folder with someone else's unseen file is deleted only on the second try
   await expect(row).toBeHidden();
 });
 
+/** Adds files as admin, and lets Ben move them to his own project. */
+async function moveOut(server, ben, paths) {
+  for (const path of paths) await server.put(path);
+  const deltas = paths.map((path) => ({ op: "rename", path, to: path, to_project: "Rowing club" }));
+  await server.change(deltas, ben);
+}
+
+test("moved files are listed apart, and lead members to their new place", async ({
+  server,
+  ben,
+  openDeleted,
+}) => {
+  await deleteAll(server, ben, ["Old.txt"]);
+  await moveOut(server, ben, ["Boats.txt", "Oars.txt"]);
+  const page = await openDeleted(ben);
+  const moved = page.getByRole("region", { name: "2 files moved out by you" });
+  await expect(moved.getByText("from home to Rowing club")).toHaveCount(2);
+  await expect(moved.getByRole("button", { name: /Restore|Undo/ })).toHaveCount(0);
+  await expect(page.getByRole("region", { name: "1 file deleted by you" })).toBeVisible();
+  await expectAccessible(page);
+
+  await moved.getByRole("button", { name: "Delete Oars.txt forever" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Delete forever" }).click();
+  await expect(page.getByRole("region", { name: "1 file moved out by you" })).toBeVisible();
+  await page.getByRole("link", { name: "Show Boats.txt in Rowing club" }).click();
+  await expect(page).toHaveURL(/\/p\/Rowing%20club$/);
+  await expect(page.getByRole("row", { name: /Oars/ })).toBeVisible();
+  expectNoFaults(page);
+});
+
+test("files that moved out of reach can be restored, and the restore undone", async ({
+  server,
+  anna,
+  ben,
+  openDeleted,
+}) => {
+  await moveOut(server, ben, ["Boats.txt", "Oars.txt"]);
+  const page = await openDeleted(anna);
+  const moved = page.getByRole("region", { name: "2 files moved out by ben" });
+  await expect(moved.getByRole("button", { name: "Restore Boats.txt" })).toBeVisible();
+  await expect(moved.getByRole("link")).toHaveCount(0);
+  await moved.getByRole("button", { name: "Restore", exact: true }).click();
+  await expect(page.getByText("Restored 2 items")).toBeVisible();
+  expect(await server.text("Boats.txt")).toBe("Boats.txt");
+
+  await page.getByRole("button", { name: "Undo", exact: true }).click();
+  await expect(page.getByRole("region", { name: "2 files deleted by you" })).toBeVisible();
+  await server.send("GET", "/dav/Rowing%20club/Boats.txt", { by: ben });
+  expectNoFaults(page);
+});
+
+test("undoing a person's changes skips the files that they moved in or out", async ({
+  server,
+  ben,
+  openDeleted,
+}) => {
+  await moveOut(server, ben, ["Boats.txt"]);
+  const page = await openDeleted(ben);
+  await page.getByRole("button", { name: "Undo changes" }).click();
+  for (const [project, reason] of [
+    ["home", "It has moved to another project"],
+    ["Rowing club", "It was moved here from another project"],
+  ]) {
+    await page.getByRole("dialog").getByLabel("Project").selectOption({ label: project });
+    await page.getByLabel("Person").selectOption("ben");
+    await page.getByRole("button", { name: "Preview" }).click();
+    await expect(page.getByRole("list", { name: "1 item skipped" })).toContainText(reason);
+    await page.getByRole("button", { name: "Back", exact: true }).click();
+  }
+  expectNoFaults(page);
+});
+
 test("the old address of a folder that became a project leads only members there", async ({
   server,
   ben,

@@ -1,15 +1,27 @@
-// Sharing a folder with a person, and managing the project that it becomes.
+// Sharing a folder with a person, managing the project that it becomes, and moving files between projects.
 
 import { expect } from "@playwright/test";
 import { expectAccessible, expectNoFaults } from "./assertions.mjs";
 import { closeWithEscape, routeFirst } from "./browser.mjs";
 import { test as base } from "./fixtures.mjs";
-import { button, link } from "./locators.mjs";
+import { button, link, row } from "./locators.mjs";
 
 const test = base.extend({
   asAnna: ({ server, anna }, use) =>
     use(async (method, path, body) => (await server.send(method, path, { by: anna, body })).json()),
+
+  /** The ID of a project that Anna shares with Cleo, who is not a member of `home`. */
+  club: async ({ server, asAnna }, use) => {
+    const { id } = await asAnna("POST", "/api/projects", { name: "Club" });
+    await server.addUser("cleo");
+    await asAnna("POST", `/api/projects/${id}/members`, { user: "cleo", role: "editor" });
+    await server.send("DELETE", "/api/projects/home/members/cleo");
+    await use(id);
+  },
 });
+
+/** Returns the HTTP status that a visitor of a share link gets. */
+const linkStatus = async (server, share) => (await fetch(new URL(share.link, server.url))).status;
 
 // `home` has three members in all tests: the admin, Anna and Ben.
 test.beforeEach(async ({ server, anna: _anna, ben }) => {
@@ -125,7 +137,8 @@ test("the project page asks before it changes rights, and renames and deletes", 
   await expect(link(page, "Club")).toHaveCount(0);
   await page.getByRole("button", { name: "Undo" }).click();
   await expect(link(page, "Club")).toBeVisible();
-  expectNoFaults(page);
+  // The project was not made from a folder, so it has no origin.
+  expectNoFaults(page, { except: /status of 404/ });
 
   const admin = await openAs(server.admin, "/server");
   await expect(admin.getByText("anna removed Ben Berg (ben) from a project")).toBeVisible();
@@ -161,6 +174,125 @@ test("a viewer renames a project without affecting its owner", async ({ ben, ope
   await expect(link(page, "Rowing")).toBeVisible();
   await expect.poll(async () => (await asAnna("GET", `/api/projects/${id}`)).name).toBe("Club");
   expectNoFaults(page);
+});
+
+test("a move to another project says who is affected, and its undo brings back a link", async ({
+  server,
+  anna,
+  ben,
+  club,
+  openAs,
+  asAnna,
+}) => {
+  await server.put("plan.txt");
+  const body = { path: "plan.txt" };
+  const share = await (await server.send("POST", "/api/projects/home/shares", { by: ben, body })).json();
+  await asAnna("POST", `/api/projects/${club}/shares`, { path: "" });
+  const page = await openAs(anna, "/p/home");
+  await row(page, "plan.txt").dragTo(link(page, "Club"));
+  const dialog = page.getByRole("dialog", { name: "Move to another project?" });
+  await expect(dialog.getByRole("listitem")).toHaveText([
+    "cleo will gain access.",
+    "The destination is shared with a link, whose visitors will see the files.",
+    /^admin and Ben Berg will lose access\. They can still restore .* deleted files of “home”\.$/,
+    "1 link will stop working.",
+  ]);
+  await expectAccessible(page);
+
+  await button(dialog, "Move").click();
+  await expect(page.getByText("Moved to “Club”")).toBeVisible();
+  await expect.poll(() => linkStatus(server, share)).not.toBe(200);
+  await button(page, "Undo").click();
+  await expect(row(page, "plan.txt")).toBeVisible();
+  await expect.poll(() => linkStatus(server, share)).toBe(200);
+  expect((await asAnna("GET", `/api/projects/${club}/trash`)).items).toEqual([]);
+  expectNoFaults(page);
+});
+
+test("a canceled move can be pasted again, and its undo reports the changes that stay", async ({
+  server,
+  anna,
+  club: _club,
+  openAs,
+}) => {
+  await server.send("MKCOL", "/dav/home/Trip");
+  await server.put("Trip/plan.txt", "north");
+  const page = await openAs(anna, "/p/home");
+  await expect(row(page, "Trip")).toBeVisible();
+  await page.keyboard.press("Control+a");
+  await expect(row(page, "Trip")).toHaveAttribute("aria-selected", "true");
+  await page.keyboard.press("Control+x");
+  await link(page, "Club").click();
+  await expect(page.getByRole("heading", { level: 1, name: "Club" })).toBeVisible();
+  await page.keyboard.press("Control+v");
+  await expect(page.getByText("cleo will gain access.")).toBeVisible();
+  await button(page.getByRole("dialog"), "Close").click();
+  await expect(page.locator("dialog")).toHaveCount(0);
+  expect(await server.text("Trip/plan.txt")).toBe("north");
+
+  await page.keyboard.press("Control+v");
+  await button(page.getByRole("dialog"), "Move").click();
+  await expect(page.getByText("Moved to “Club”")).toBeVisible();
+  await server.send("PUT", "/dav/Club/Trip/new.txt", { by: anna, body: "new" });
+  await page.keyboard.press("Control+z");
+  await expect(page.getByText("added since the move stay in “Club”")).toBeVisible();
+  expect(await server.text("Trip/plan.txt")).toBe("north");
+  await server.send("GET", "/dav/Club/Trip/new.txt", { by: anna });
+  expectNoFaults(page);
+});
+
+test("a move that affects nobody does not ask, and its undo keeps a new file with the old name", async ({
+  server,
+  anna,
+  openAs,
+  asAnna,
+}) => {
+  await asAnna("POST", "/api/projects", { name: "Notes" });
+  await server.send("PUT", "/dav/private/plan.txt", { by: anna, body: "north" });
+  const page = await openAs(anna, "/p/private");
+  await button(page, "More for plan.txt").click();
+  await page.getByRole("menuitem", { name: "Move to" }).click();
+  await button(page.getByRole("dialog"), "Up").click();
+  await button(page.getByRole("dialog"), "Notes").click();
+  await button(page, "Move here").click();
+  await expect(page.getByText("Moved to “Notes”")).toBeVisible();
+
+  await server.send("PUT", "/dav/private/plan.txt", { by: anna, body: "south" });
+  await page.keyboard.press("Control+z");
+  await expect(page.getByText("another file or folder has the old name now")).toBeVisible();
+  await server.send("GET", "/dav/Notes/plan.txt", { by: anna });
+  expectNoFaults(page);
+});
+
+test("the owner moves a project back into the folder that it was made from", async ({
+  server,
+  anna,
+  openAs,
+  asAnna,
+}) => {
+  for (const path of ["2026", "2026/Trip"]) await server.send("MKCOL", `/dav/private/${path}`, { by: anna });
+  await server.send("PUT", "/dav/private/2026/Trip/plan.txt", { by: anna, body: "north" });
+  const { id } = await asAnna("POST", "/api/projects/private/split", { path: "2026/Trip" });
+  await asAnna("POST", `/api/projects/${id}/members`, { user: "ben", role: "editor" });
+  await server.send("PUT", "/dav/Trip/photo.jpg", { by: anna, body: "new" });
+  await server.send("MKCOL", "/dav/private/2026/Trip", { by: anna });
+  const page = await openAs(anna, `/projects/${id}`);
+  const dialog = page.getByRole("dialog");
+  await button(page, "Move back").click();
+  await expect(dialog.getByRole("listitem")).toHaveText(["Ben Berg will lose access."]);
+  await expectAccessible(page);
+  await button(dialog, "Move back").click();
+  await expect(page.getByText("“private › 2026 › Trip” already exists.")).toBeVisible();
+
+  await server.send("DELETE", "/dav/private/2026/Trip", { by: anna });
+  await button(page, "Move back").click();
+  await button(dialog, "Move back").click();
+  await expect(page).toHaveURL(/\/p\/private\/2026\/Trip$/);
+  await expect(row(page, "plan.txt")).toBeVisible();
+  await expect(row(page, "photo.jpg")).toBeVisible();
+  await expect(page.getByText("Moved “Trip” back")).toBeVisible();
+  expect((await asAnna("GET", "/api/projects")).items.map((project) => project.id)).not.toContain(id);
+  expectNoFaults(page, { except: /status of 409/ });
 });
 
 test("only owners are offered to manage a project", async ({ ben, openAs }) => {

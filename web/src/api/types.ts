@@ -19,6 +19,8 @@ export type Project = Schemas["Project"];
 export type Link = Schemas["Share"];
 export type Member = Schemas["Member"];
 export type Role = Member["role"];
+/** How a move to another project changes who can read the files. */
+export type MoveEffects = Schemas["MoveEffects"];
 
 /** A device, or an app password. */
 export type Token = Schemas["TokenEntry"];

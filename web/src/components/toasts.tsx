@@ -9,9 +9,12 @@ const TOAST_MS = 10_000;
 
 const texts = () => coreTexts().components.toasts;
 
+/** Reverts a change. It can return a notice, which replaces the usual “Undone”. */
+export type Undo = () => Promise<string | void>;
+
 interface Toast {
   text: string;
-  undo?: () => Promise<void>;
+  undo?: Undo;
   /** Cancels the operation that the toast describes. */
   cancel?: () => void;
   isError?: boolean;
@@ -22,7 +25,7 @@ let timer: number | undefined;
 let lastUndo: Toast["undo"];
 
 /** Shows a toast for 10 seconds. `undo` reverts the reported change. */
-export function showToast(text: string, undo?: () => Promise<void>) {
+export function showToast(text: string, undo?: Undo) {
   lastUndo = undo;
   show({ text, undo });
 }
@@ -63,8 +66,8 @@ export function undoLast() {
   lastUndo = undefined;
   if (!undo) return;
   attempt(async () => {
-    await undo();
-    show({ text: texts().undone });
+    const notice = await undo();
+    show({ text: notice ?? texts().undone });
   });
 }
 

@@ -20,7 +20,7 @@ export interface Deletion extends DeletedFile {
   project: string;
 }
 
-/** An uninterrupted run of deletions by one user on one device, newest first. */
+/** An uninterrupted run of deletions, or of moves to other projects, by one user on one device, newest first. */
 export type Group = [Deletion, ...Deletion[]];
 
 export interface DeletionFilter {
@@ -71,16 +71,16 @@ async function loadProject(project: string, filter: DeletionFilter, pages: numbe
 /** Groups deletions by user and time. Within a day, the largest group comes first. */
 function groupDeletions(deletions: Deletion[]): Group[] {
   const groups: Group[] = [];
-  const latestGroupByAuthor = new Map<string, Group>();
+  const latestGroups = new Map<string, Group>();
   for (const deletion of deletions) {
-    const author = JSON.stringify(deletion.by);
-    const group = latestGroupByAuthor.get(author);
+    const key = JSON.stringify([deletion.by, Boolean(deletion.moved_out)]);
+    const group = latestGroups.get(key);
     if (group && Date.parse(group.at(-1)!.deleted_at) - Date.parse(deletion.deleted_at) < GROUP_GAP_MS) {
       group.push(deletion);
       continue;
     }
     const next: Group = [deletion];
-    latestGroupByAuthor.set(author, next);
+    latestGroups.set(key, next);
     groups.push(next);
   }
   const day = ([newest]: Group) => new Date(newest.deleted_at).setHours(0, 0, 0, 0);

@@ -1,6 +1,7 @@
-// Shows one group of deletions.
+// Shows one group of deletions, or of moves to other projects.
 
 import { For, Show, createSignal } from "solid-js";
+import { pageUrl } from "../router";
 import { iconOf } from "../files/kinds";
 import { parentOf, displayName } from "../files/paths";
 import { formatLocation } from "../files/locations";
@@ -38,10 +39,13 @@ const ROWS_PER_CLICK = 100;
 const hasRole = (role: "owner" | "viewer") => (deletion: Deletion) =>
   findProject(deletion.project)?.role === role;
 
+/** Members of the project that an entry has moved to find it there, and cannot restore it. */
+const isRestorable = (deletion: Deletion) => !hasRole("viewer")(deletion) && !deletion.moved_out?.to;
+
 function confirmPurge(deletions: Deletion[], onPurged: () => void) {
   const options = {
     title: texts().purgeTitle,
-    text: texts().purgeWarning,
+    text: deletions[0]!.moved_out ? texts().purgeMovedWarning : texts().purgeWarning,
     confirmLabel: texts().button,
     isDangerous: true,
   };
@@ -62,7 +66,7 @@ export function GroupCard(props: CardProps) {
     commonLocation(props.group),
     bytes() ? formatSize(bytes()) : "",
   ];
-  const restorable = () => props.group.filter((item) => !hasRole("viewer")(item));
+  const restorable = () => props.group.filter(isRestorable);
   return (
     <section class="card" aria-label={title(props.group)}>
       <header>
@@ -89,8 +93,11 @@ export function GroupCard(props: CardProps) {
         <Show when={restorable().length > 0}>
           <button class="btn" onClick={() => attempt(() => restore(restorable()))}>
             <Icon name="back" />
-            <span class="desktop-only">{texts().undo}</span>
-            <span class="phone-only">{texts().undoShort}</span>
+            {/* Restoring does not undo a move, because the files also stay in the other project. */}
+            <Show when={!props.group[0].moved_out} fallback={texts().restoreAll}>
+              <span class="desktop-only">{texts().undo}</span>
+              <span class="phone-only">{texts().undoShort}</span>
+            </Show>
           </button>
         </Show>
       </header>
@@ -118,7 +125,8 @@ function DeletedRow(props: { item: Deletion; onPurged: () => void }) {
     <li>
       <Icon {...iconOf(kind())} />
       <span class="grow truncate">
-        {displayName(props.item.name)} <small class="muted">{texts().from(folderOf(props.item))}</small>
+        {displayName(props.item.name)}{" "}
+        <small class="muted">{texts().from(folderOf(props.item), newFolder(props.item)?.[0])}</small>
       </span>
       <small class="muted desktop-only">{sizeText()}</small>
       <Show when={hasRole("owner")(props.item)}>
@@ -131,7 +139,19 @@ function DeletedRow(props: { item: Deletion; onPurged: () => void }) {
           <Icon name="trash" />
         </button>
       </Show>
-      <Show when={!hasRole("viewer")(props.item)}>
+      <Show when={newFolder(props.item)}>
+        {(folder) => (
+          <a
+            class="btn icon"
+            href={pageUrl("p", ...folder())}
+            aria-label={texts().show(props.item.name, folder()[0]!)}
+            title={texts().show(props.item.name, folder()[0]!)}
+          >
+            <Icon name="right" />
+          </a>
+        )}
+      </Show>
+      <Show when={isRestorable(props.item)}>
         <button
           class="btn icon"
           aria-label={texts().restore(props.item.name)}
@@ -156,10 +176,19 @@ function title(group: Group): string {
       : texts().files(group.length);
   const { user, device } = group[0].by;
   const deviceText = device ? texts().on(device) : "";
-  if (!user) return texts().deleted(countText);
+  const titles = group[0].moved_out ? texts().moved : texts().deleted;
+  if (!user) return titles.anonymous(countText);
   return user === me()?.user && !device
-    ? texts().you(countText)
-    : texts().by(countText, personName(user) + deviceText);
+    ? titles.you(countText)
+    : titles.by(countText, personName(user) + deviceText);
+}
+
+/** Returns the project and path segments of the folder that shows a moved entry, if the user can open it. */
+function newFolder({ type, moved_out }: Deletion): string[] | undefined {
+  const address = moved_out?.to;
+  if (!address) return undefined;
+  // The address is only the project if the entry has left that project again.
+  return (type === "folder" ? address : parentOf(address) || address).split("/");
 }
 
 /** Returns the name of the folder that contained an entry. */

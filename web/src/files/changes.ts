@@ -3,11 +3,12 @@
 import { api, Problem } from "../api/client";
 import { refresh, refreshNow } from "../api/events";
 import type { Entry, Schemas } from "../api/types";
-import { showToast } from "../components/toasts";
+import { showToast, type Undo } from "../components/toasts";
 import { coreTexts } from "../i18n";
 import { joinPath, nameOf, parentOf, projectOf } from "./paths";
 
 const texts = () => coreTexts().files.changes;
+const projectMoves = () => import("../sharing/moves");
 
 /** The maximum number of changes per request. */
 const MAX_BATCH_SIZE = 1000;
@@ -21,7 +22,7 @@ export interface Target {
 }
 
 export interface Change {
-  op: "add" | "mkdir" | "rename" | "copy" | "delete";
+  op: "add" | "mkdir" | "rename" | "copy" | "delete" | "undo_move";
   path: string;
   /** For `add`: the content in base64. */
   content?: string;
@@ -82,62 +83,71 @@ export async function remove(currentProject: string, entries: Entry[]) {
   showToast(texts().deleted(entries.length, entries[0]!.name), undo);
 }
 
-/** Moves or copies entries into a folder. If a name is taken there, both files are kept. */
+/**
+ * Moves or copies entries into a folder. If a name is taken there, both files are kept. Returns false if the
+ * user cancels a move to another project.
+ */
 export async function moveOrCopy(
   op: "rename" | "copy",
   currentProject: string,
   entries: Entry[],
   target: Target,
-) {
+): Promise<boolean> {
   const isInTarget = (entry: Entry) =>
     target.project === projectOf(entry, currentProject) && parentOf(entry.path) === target.path;
   const affected = op === "copy" ? entries : entries.filter((entry) => !isInTarget(entry));
-  if (affected.length === 0) return;
+  if (affected.length === 0) return true;
+
+  const leavesProject = (project: string) => op === "rename" && project !== target.project;
+  if (affected.some((entry) => leavesProject(projectOf(entry, currentProject)))) {
+    const { confirmMove } = await projectMoves();
+    if (!(await confirmMove(currentProject, affected, target))) return false;
+  }
+
   const undo = await forEachProject(currentProject, affected, async (project, group) => {
     const results = await applyChanges(
       project,
       group.map((entry) => moveOrCopyChange(op, entry.path, project, target)),
     );
+    if (leavesProject(project)) {
+      const paths = results.map((result) => result.path!);
+      return async () => (await projectMoves()).undoMoves(target.project, paths);
+    }
+
     const undoChanges = results.map((result, index): Change => {
       if (op === "copy") return deletion(result);
-      const origin = { project, path: parentOf(group[index]!.path), name: "" };
-      return moveOrCopyChange("rename", result.path!, target.project, origin, group[index]!.path);
+      return { op, path: result.path!, to: group[index]!.path, on_conflict: "keep_both" };
     });
-    return () => applyChanges(target.project, undoChanges);
+    return () => applyChanges(target.project, undoChanges).then(() => {});
   });
   showToast(op === "copy" ? texts().copied(target.name) : texts().moved(target.name), undo);
+  return true;
 }
-
-type Undo = () => Promise<unknown>;
 
 /** Applies `run` to the entries of each project in turn. Returns a function that undoes everything. */
 async function forEachProject(
   currentProject: string,
   entries: Entry[],
   run: (project: string, entries: Entry[]) => Promise<Undo>,
-): Promise<() => Promise<void>> {
+): Promise<Undo> {
   const undos: Undo[] = [];
   for (const project of new Set(entries.map((entry) => projectOf(entry, currentProject)))) {
     const group = entries.filter((entry) => projectOf(entry, currentProject) === project);
     undos.push(await run(project, group));
   }
   return async () => {
-    for (const undo of undos) await undo();
+    let notice: string | undefined;
+    for (const undo of undos) notice = (await undo()) ?? notice;
+    return notice;
   };
 }
 
-function moveOrCopyChange(
-  op: "rename" | "copy",
-  path: string,
-  from: string,
-  target: Target,
-  to?: string,
-): Change {
+function moveOrCopyChange(op: "rename" | "copy", path: string, from: string, target: Target): Change {
   const toProject = target.project === from ? undefined : target.project;
   return {
     op,
     path,
-    to: to ?? joinPath(target.path, nameOf(path)),
+    to: joinPath(target.path, nameOf(path)),
     to_project: toProject,
     on_conflict: "keep_both",
   };

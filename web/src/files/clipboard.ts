@@ -44,9 +44,13 @@ export function handleClipboard(
       event.clipboardData?.getData("text/plain") !== clipboard.names
     )
       return;
-    const { op, project, entries } = clipboard;
+    const pasted = clipboard;
+    const { op, project, entries } = pasted;
     if (op === "rename") clipboard = undefined;
-    attempt(() => moveOrCopy(op, project, entries, to));
+    attempt(async () => {
+      const isDone = await moveOrCopy(op, project, entries, to);
+      if (!isDone) clipboard ??= pasted;
+    });
   }
 
   addEventListener("copy", copyOrCut, { signal });

@@ -633,14 +633,23 @@ export const features: FeatureTexts = {
       },
     },
     groupCard: {
-      you: (what) => `${what} von dir gelöscht`,
-      by: (what, who) => `${what} von ${who} gelöscht`,
-      deleted: (what) => `${what} gelöscht`,
+      deleted: {
+        you: (what) => `${what} von dir gelöscht`,
+        by: (what, who) => `${what} von ${who} gelöscht`,
+        anonymous: (what) => `${what} gelöscht`,
+      },
+      moved: {
+        you: (what) => `${what} von dir in ein anderes Projekt verschoben`,
+        by: (what, who) => `${what} von ${who} in ein anderes Projekt verschoben`,
+        anonymous: (what) => `${what} in ein anderes Projekt verschoben`,
+      },
       on: (device) => ` auf ${device}`,
       files: (n) => (n === 1 ? "1 Datei" : `${formatNumber(n)} Dateien`),
       folders: (n) => `${formatNumber(n)} Ordner`,
       items: (n) => (n === 1 ? "1 Element" : `${formatNumber(n)} Elemente`),
-      from: (place) => `aus ${place}`,
+      from: (place, to) => `aus ${place}${to ? ` nach ${to}` : ""}`,
+      show: (name, project) => `${name} in ${project} zeigen`,
+      restoreAll: "Zurückholen",
       undo: "Rückgängig machen",
       undoShort: "Zurück",
       restore: (name) => `${name} wiederherstellen`,
@@ -649,6 +658,8 @@ export const features: FeatureTexts = {
       purgeAll: "Alles davon endgültig löschen",
       purgeTitle: "Endgültig löschen?",
       purgeWarning: "Auch alle Versionen gehen verloren. Das lässt sich nicht rückgängig machen.",
+      purgeMovedWarning:
+        "Was beim Verschieben zurückblieb, geht mit allen früheren Versionen verloren. Das lässt sich nicht rückgängig machen. Die Dateien im anderen Projekt bleiben.",
       button: "Endgültig löschen",
     },
   },
@@ -1045,6 +1056,7 @@ export const features: FeatureTexts = {
       takeBack: "Rückgängig machen",
       reasons: {
         "moved-to-project": "Wurde in ein anderes Projekt verschoben",
+        "moved-from-project": "Kam aus einem anderen Projekt, verschiebe es stattdessen zurück",
         conflict: "Hat neuere Änderungen, die erhalten bleiben",
         exists: "Unter diesem Pfad liegt jetzt etwas anderes",
         "not-found": "Der Ordner oder die frühere Version existiert nicht mehr",
@@ -1080,8 +1092,9 @@ export const features: FeatureTexts = {
         "Sterne und Links funktionieren weiter, aber ein Link zu einem übergeordneten Ordner enthält diesen nicht mehr.",
       needsLogin: "Nichts wurde geändert. Versuche es noch einmal und bestätige, dass du es bist.",
       devices: (project) =>
-        `In ~/Larder liegt der Ordner dann neben „${project}“. Er verschwindet von Geräten und Apps, die nur „${project}“ nutzen. Füge dort das neue Projekt hinzu.`,
+        `In ~/Larder liegt der Ordner dann neben „${project}“ und behält seine Einstellungen auf jedem Gerät. Der Ordnerabgleich behält die lokalen Dateien und fragt nach. Füge in Apps, die nur „${project}“ nutzen, das neue Projekt hinzu.`,
       history: (project) => `Frühere Versionen bleiben im Verlauf von „${project}“.`,
+      moveBack: "Auf der Seite des neuen Projekts kannst du den Ordner später zurückverschieben.",
       everything: (project) => `Wen du hinzufügst, sieht alles in „${project}“.`,
       share: "Teilen",
       moving: "Der Ordner wird zum Projekt …",
@@ -1153,6 +1166,13 @@ export const features: FeatureTexts = {
         "Andere bisherige Mitglieder behalten den alten Namen, damit ihre abgeglichenen Ordner nicht umziehen.",
       settings: "Verlauf und Geräte",
       change: "Einstellungen",
+      moveBack: "Zurückverschieben",
+      moveBackRow: (project) => `War ein Ordner in „${project}“`,
+      moveBackTitle: (project) => `„${project}“ zurückverschieben?`,
+      moveBackText: (place) =>
+        `Die Dateien kommen in den Ordner „${place}“. Danach wird dieses Projekt gelöscht, mit den früheren Versionen, die darin gespeichert wurden.`,
+      moveBackTaken: (place) => `„${place}“ gibt es schon. Benenne es um und versuche es noch einmal.`,
+      movedBack: (project) => `„${project}“ zurückverschoben`,
       leave: "Verlassen",
       leaveRow: "Dieses Projekt verlassen",
       leaveTitle: (project) => `„${project}“ verlassen?`,
@@ -1491,6 +1511,27 @@ export const features: FeatureTexts = {
   },
 
   sharing: {
+    moves: {
+      title: "In ein anderes Projekt?",
+      intro: (what, project) =>
+        `Wenn du ${what} in das Projekt „${project}“ verschiebst, ändert sich, wer Zugriff hat.`,
+      gain: (names) => `Neuer Zugriff für ${names}.`,
+      lose: (names) => `Kein Zugriff mehr für ${names}.`,
+      quoted: (project) => `„${project}“`,
+      canRestore: (projects) =>
+        `Wer den Zugriff verliert, kann die Dateien samt früheren Versionen weiterhin aus den gelöschten Dateien von ${projects} wiederherstellen.`,
+      endedLinks: (n) =>
+        n === 1
+          ? "1 Link funktioniert dann nicht mehr."
+          : `${formatNumber(n)} Links funktionieren dann nicht mehr.`,
+      exposingLinks: (n) =>
+        `Das Ziel ist über ${n === 1 ? "einen Link" : `${formatNumber(n)} Links`} geteilt. Auch Gäste sehen dann die Dateien.`,
+      move: "Verschieben",
+      leftChanges: (project) =>
+        `Zurückverschoben. Seitdem geänderte oder hinzugefügte Dateien bleiben in „${project}“.`,
+      nameTaken: "Nicht alles ist zurück, weil der frühere Name inzwischen vergeben ist.",
+      cannotUndo: "Das lässt sich nicht mehr rückgängig machen. Verschiebe die Dateien stattdessen zurück.",
+    },
     address: {
       local: (host) =>
         `Die Adresse ${host} funktioniert nur auf diesem Computer. Damit andere Personen und Geräte den Server erreichen, starte ihn neu mit:`,

@@ -636,14 +636,23 @@ export const features = {
       },
     },
     groupCard: {
-      you: (what: string) => `${what} deleted by you`,
-      by: (what: string, who: string) => `${what} deleted by ${who}`,
-      deleted: (what: string) => `${what} deleted`,
+      deleted: {
+        you: (what: string) => `${what} deleted by you`,
+        by: (what: string, who: string) => `${what} deleted by ${who}`,
+        anonymous: (what: string) => `${what} deleted`,
+      },
+      moved: {
+        you: (what: string) => `${what} moved out by you`,
+        by: (what: string, who: string) => `${what} moved out by ${who}`,
+        anonymous: (what: string) => `${what} moved out`,
+      },
       on: (device: string) => ` on ${device}`,
       files: (n: number) => (n === 1 ? "1 file" : `${formatNumber(n)} files`),
       folders: (n: number) => (n === 1 ? "1 folder" : `${formatNumber(n)} folders`),
       items: (n: number) => (n === 1 ? "1 item" : `${formatNumber(n)} items`),
-      from: (place: string) => `from ${place}`,
+      from: (place: string, to?: string) => `from ${place}${to ? ` to ${to}` : ""}`,
+      show: (name: string, project: string) => `Show ${name} in ${project}`,
+      restoreAll: "Restore",
       undo: "Undo this",
       undoShort: "Undo",
       restore: (name: string) => `Restore ${name}`,
@@ -652,6 +661,8 @@ export const features = {
       purgeAll: "Delete all of this forever",
       purgeTitle: "Delete forever?",
       purgeWarning: "This also deletes all earlier versions and cannot be undone.",
+      purgeMovedWarning:
+        "This deletes what the move left behind, including all earlier versions, and cannot be undone. The files in the other project are kept.",
       button: "Delete forever",
     },
   },
@@ -1043,6 +1054,7 @@ export const features = {
       takeBack: "Take this back",
       reasons: {
         "moved-to-project": "It has moved to another project",
+        "moved-from-project": "It was moved here from another project, so move it back instead",
         conflict: "It has newer changes, which are kept",
         exists: "Another file or folder has this path now",
         "not-found": "Its folder or its earlier version no longer exists",
@@ -1078,8 +1090,9 @@ export const features = {
       links: "Stars and links keep working, but a link to a folder above no longer includes this one.",
       needsLogin: "Nothing was changed. To share this folder, try again and confirm that it’s you.",
       devices: (project: string) =>
-        `In ~/Larder, the folder will be next to “${project}”. It disappears from devices and apps that use only “${project}”, so add the new project there.`,
+        `In ~/Larder, the folder will be next to “${project}”, and keeps its settings on each device. Folder sync keeps the local files and asks what to do. In apps that use only “${project}”, add the new project.`,
       history: (project: string) => `Earlier versions stay in the history of “${project}”.`,
+      moveBack: "You can move the folder back later, on the new project’s page.",
       everything: (project: string) => `People you add will see everything in “${project}”.`,
       share: "Share",
       moving: "Turning the folder into a project …",
@@ -1147,6 +1160,13 @@ export const features = {
       renameNote: "Other current members keep the old name, so that their synced folders don’t move.",
       settings: "History and devices",
       change: "Settings",
+      moveBack: "Move back",
+      moveBackRow: (project: string) => `Made from a folder in “${project}”`,
+      moveBackTitle: (project: string) => `Move “${project}” back?`,
+      moveBackText: (place: string) =>
+        `The files will move to the folder “${place}”. This project will then be deleted, along with the earlier versions that were saved in it.`,
+      moveBackTaken: (place: string) => `“${place}” already exists. Rename it, and try again.`,
+      movedBack: (project: string) => `Moved “${project}” back`,
       leave: "Leave",
       leaveRow: "Leave this project",
       leaveTitle: (project: string) => `Leave “${project}”?`,
@@ -1478,6 +1498,25 @@ export const features = {
   },
 
   sharing: {
+    moves: {
+      title: "Move to another project?",
+      intro: (what: string, project: string) =>
+        `Moving ${what} to the project “${project}” changes who has access.`,
+      gain: (names: string) => `${names} will gain access.`,
+      lose: (names: string) => `${names} will lose access.`,
+      quoted: (project: string) => `“${project}”`,
+      canRestore: (projects: string) =>
+        `They can still restore the files, and their earlier versions, from the deleted files of ${projects}.`,
+      endedLinks: (n: number) =>
+        n === 1 ? "1 link will stop working." : `${formatNumber(n)} links will stop working.`,
+      exposingLinks: (n: number) =>
+        `The destination is shared with ${n === 1 ? "a link" : `${formatNumber(n)} links`}, whose visitors will see the files.`,
+      move: "Move",
+      leftChanges: (project: string) =>
+        `Moved back. Files that were changed or added since the move stay in “${project}”.`,
+      nameTaken: "Not everything was moved back, because another file or folder has the old name now.",
+      cannotUndo: "This move can no longer be undone. Move the files back instead.",
+    },
     address: {
       local: (host: string) =>
         `The address ${host} only works on this computer. To let other people and devices in, restart the server with:`,

@@ -135,6 +135,10 @@ function InviteDialog(props: { project: Project; path: string; onClose: () => vo
             <Icon name="back" small />
             <span class="grow">{texts().history(props.project.name)}</span>
           </li>
+          <li>
+            <Icon name="move" small />
+            <span class="grow">{texts().moveBack}</span>
+          </li>
         </ul>
       </Show>
       <form class="stack" onSubmit={add}>

@@ -2,7 +2,7 @@
 
 import { For, Show, createEffect, createResource, type JSX } from "solid-js";
 import { folderUrl, navigate, pageUrl, route } from "../router";
-import { api } from "../api/client";
+import { api, type Problem } from "../api/client";
 import type { Member, Project, Role } from "../api/types";
 import { Card } from "../components/card";
 import { confirm } from "../components/confirm";
@@ -11,11 +11,14 @@ import { Icon } from "../components/icon";
 import { latestValue } from "../components/latest-value";
 import { openMenu, type Command } from "../components/menu";
 import { EmptyState } from "../components/states";
-import { showToast } from "../components/toasts";
+import { attempt, showToast } from "../components/toasts";
+import { displayName, joinPath } from "../files/paths";
 import { findProject, loadProjects } from "../layout/projects";
 import { me } from "../session/session";
 import { LinksCard } from "../sharing/links-card";
+import { EffectList } from "../sharing/moves";
 import { fetchLinks, linksVersion } from "../sharing/project-links";
+import { loadStars } from "../starred/stars";
 import { featureTexts } from "../i18n/features";
 import { Avatar } from "./avatar";
 import { openInviteDialog } from "./invite-dialog";
@@ -128,6 +131,8 @@ function SettingsCard(props: { project: Project }) {
   const isHome = () => props.project.id === "home";
   const openSettings = () =>
     openDialog((close) => <ProjectSettings project={props.project} onClose={close} />);
+  const mayHaveOrigin = () => isOwner() && !isHome() && !props.project.private && !props.project.in_place;
+  const [origin] = createResource(() => mayHaveOrigin() && props.project.id, loadOrigin);
   return (
     <Card
       title={texts().project}
@@ -152,6 +157,15 @@ function SettingsCard(props: { project: Project }) {
             {texts().change}
           </button>
         </Row>
+      </Show>
+      <Show when={mayHaveOrigin() && origin.state === "ready" && origin()}>
+        {(origin) => (
+          <Row text={texts().moveBackRow(origin().project)}>
+            <button class="btn" onClick={() => attempt(() => moveBack(props.project))}>
+              {texts().moveBack}
+            </button>
+          </Row>
+        )}
       </Show>
       <Show when={props.project.members > 1 && props.project.payer !== me()?.user}>
         <Row text={texts().leaveRow}>
@@ -252,6 +266,32 @@ function rename(project: Project) {
       // The current URL may contain the old name.
       navigate(pageUrl("projects", project.id), { replace: true });
       await loadProjects();
+    },
+  });
+}
+
+/** Loads the folder that a project was made from. Fails if there is no such folder to go back to. */
+function loadOrigin(project: string) {
+  return api.get("/api/projects/{project}/origin", { params: { project } });
+}
+
+async function moveBack(project: Project) {
+  // Members and links may have changed since the page was opened.
+  const origin = await loadOrigin(project.id);
+  const place = displayName(joinPath(origin.project, origin.path)).replaceAll("/", " › ");
+  confirm({
+    title: texts().moveBackTitle(project.name),
+    text: texts().moveBackText(place),
+    details: () => <EffectList effects={origin.effects} />,
+    confirmLabel: texts().moveBack,
+    run: async () => {
+      const request = { params: { project: project.id } };
+      const moved = await api.post("/api/projects/{project}/move-back", request).catch((problem: Problem) => {
+        throw problem.code === "exists" ? new Error(texts().moveBackTaken(place)) : problem;
+      });
+      navigate(folderUrl(moved.project, moved.path));
+      await Promise.all([loadProjects(), loadStars()]);
+      showToast(texts().movedBack(project.name));
     },
   });
 }
