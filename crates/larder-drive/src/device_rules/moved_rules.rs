@@ -170,3 +170,56 @@ fn with_text(record: &RulesRecord, text: String) -> RulesRecord {
         ..record.clone()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(text: &str) -> RulesRecord {
+        RulesRecord {
+            text: text.to_owned(),
+            ..RulesRecord::default()
+        }
+    }
+
+    fn folder_move(from: &str, to: &str) -> Result<MovedPath> {
+        Ok(MovedPath {
+            from: DrivePath::parse(from)?,
+            to: DrivePath::parse(to)?,
+            kind: NodeKind::Folder,
+            is_undo: false,
+        })
+    }
+
+    #[test]
+    fn a_folder_keeps_its_placements() -> Result<()> {
+        let source = record("pin /docs\nexclude /docs/school/videos\nexclude *.iso\npin /other\n");
+        let extended = folder_move("docs/school", "class")?.extend(&source, &record(""))?;
+        let rules = Rules::parse_stored(&extended.expect("rules follow").text)?;
+
+        for (path, placement) in [
+            ("class/essay", Placement::Pinned),
+            ("class/videos/film", Placement::Excluded),
+            ("class/old/linux.iso", Placement::Excluded),
+        ] {
+            let found = rules.placement(&DrivePath::parse(path)?, NodeKind::File);
+            assert_eq!(found.placement, placement, "{path}");
+        }
+        for path in ["linux.iso", "other/file"] {
+            let found = rules.placement(&DrivePath::parse(path)?, NodeKind::File);
+            assert!(found.rule.is_none(), "{path}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn only_rules_that_came_with_a_folder_leave_with_it() -> Result<()> {
+        let arrival = folder_move("trip", "rome")?;
+        let extended = arrival.extend(&record("pin /trip\n"), &record("exclude /rome/raw\n"))?;
+        let extended = extended.expect("the pin follows");
+
+        let reduced = folder_move("rome", "trip")?.reduce(&extended);
+        assert_eq!(reduced.expect("the pin leaves").text, "exclude /rome/raw\n");
+        Ok(())
+    }
+}

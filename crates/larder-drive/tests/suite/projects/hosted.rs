@@ -2,10 +2,13 @@
 
 use super::{ROOT, SECOND, Server, name, read};
 use larder_core::{
-    ChunkId, DrivePath, Error, ErrorKind, KeepHosted, NodeId, Result, Stop, Timestamp,
+    ChunkId, DrivePath, Error, ErrorKind, KeepHosted, NodeId, ProjectNumber, Result, Stop,
+    Timestamp,
 };
 use larder_device_proto::{Cancel, ChunkCallback};
-use larder_drive::{ChunkSource, CopyDepth, RestorePoint, WriteTarget};
+use larder_drive::{
+    ChunkSource, CopyDepth, MoveEnd, MoveRoute, MoveTarget, ProjectMove, RestorePoint, WriteTarget,
+};
 use larder_store::catalog::{HostDevice, HostedContent};
 use larder_store::{Durability, ProjectStore};
 use larder_testkit::{Random, million};
@@ -198,6 +201,39 @@ fn a_large_copy_from_another_project_needs_no_device() {
         .expect("the history is purged");
     server.collect_garbage();
     assert_eq!(read(home, "/copy/film"), b"film");
+}
+
+#[test]
+fn undoing_a_move_keeps_the_stored_copy_of_a_published_file() -> Result<()> {
+    let server = Server::new();
+    let video = server.put(&server.home, (ROOT, "film"), b"film")?;
+    mark_hosted(&server, video, &["laptop"]);
+    let [home, photos] = [(0, &server.home), (7, &server.photos)].map(|(number, drive)| MoveEnd {
+        project: ProjectNumber(number),
+        drive,
+    });
+    let location = (ROOT, name("film"));
+    let run = |from, to, node, target| -> Result<NodeId> {
+        let route = MoveRoute {
+            from,
+            to,
+            actor: &server.actor,
+            shares_quota: false,
+            may_fetch: true,
+            names_mover: true,
+        };
+        let project_move = ProjectMove::begin(route, node, Some(location.clone()), Vec::new())?;
+        let prepared = project_move.prepare(target, &|| Ok(()))?;
+        let arrived = prepared.outcome.node;
+        prepared.commit(|| Ok(()))?;
+        Ok(arrived)
+    };
+
+    let destination = location.clone().into();
+    let copy = run(home, photos, video, MoveTarget::Entry(&destination))?;
+    assert_eq!(run(photos, home, copy, MoveTarget::Back)?, video);
+    assert_eq!(read(&server.photos, "/film"), b"film");
+    Ok(())
 }
 
 #[test]
