@@ -9,7 +9,7 @@ use larder_core::{
 use larder_device_proto::{
     Cancel, ChunkCallback, Departure, FeedPage, FileChunk, FolderPage, HostedFile, Origin,
     PushOutcome, ReadHostedChunk, RemoteProject, RulesRecord, SendingPause, StatePage, TreePage,
-    WantedSlices, WireMove,
+    WantedSlices, WireCopies, WireMove,
 };
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -128,6 +128,10 @@ impl Origin for CountedOrigin {
 
     fn move_out(&self, request: &WireMove) -> Result<NodeId> {
         self.count(Call::Push, |origin| origin.move_out(request))
+    }
+
+    fn report_copies(&self, copies: &WireCopies) -> Result<()> {
+        self.count(Call::Push, |origin| origin.report_copies(copies))
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

@@ -17,8 +17,8 @@ use larder_core::{
 use larder_device_proto::{
     Cancel, ChunkCallback, Departure, FeedPage, FileChunk, FolderPage, HostedFile, MAX_QUERY_NODES,
     Origin, PushOutcome, ReadHostedChunk, RemoteChange, RemoteProject, RulesRecord, SendingPause,
-    StatePage, TreePage, WantedSlices, WireChange, WireChanges, WireDepartures, WireEntry,
-    WireLocation, WireLock, WireLockedFiles, WireMove, WireMoved, WireNodeIds, WirePage,
+    StatePage, TreePage, WantedSlices, WireChange, WireChanges, WireCopies, WireDepartures,
+    WireEntry, WireLocation, WireLock, WireLockedFiles, WireMove, WireMoved, WireNodeIds, WirePage,
     WireProject, WireResolvedPath, WireRulesUpdate, WireSpace, WireStatePage, WireStateRequest,
     WireTreePage, WireTreeRequest, encode_cursor, escape_bytes, parse_cursor, parse_name,
     parse_number,
@@ -391,6 +391,12 @@ impl Origin for HttpOrigin {
         let body = serde_json::to_vec(request).expect("plain values always serialize");
         let moved: WireMoved = self.json(Method::POST, "/moves", body)?;
         Ok(NodeId(parse_number(&moved.node)?))
+    }
+
+    fn report_copies(&self, copies: &WireCopies) -> Result<()> {
+        let body = serde_json::to_vec(copies).expect("plain values always serialize");
+        let _: serde::de::IgnoredAny = self.json(Method::POST, "/copies", body)?;
+        Ok(())
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

@@ -230,6 +230,7 @@ impl DeviceApi {
             Route::States => states::states(service, head, body).await,
             Route::Departures => moves::departures(service, caller, head, body).await,
             Route::Move => moves::move_out(service, caller, head, body).await,
+            Route::Copies => moves::follow_copies(service, caller, head, body).await,
             Route::Chunks(id) => {
                 chunks::send_batch(service, chunks::read_wanted(id, head, body).await?).await
             }

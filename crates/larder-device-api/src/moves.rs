@@ -5,17 +5,21 @@ use crate::tree::read_nodes;
 use crate::{Service, device_id};
 use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, response, rules};
-use larder_core::{Result, Role, stop};
-use larder_device_proto::{WireDepartures, WireMove, WireMoved};
+use larder_core::{NodeId, Result, Role, stop};
+use larder_device_proto::{
+    MAX_REPORTED_COPIES, WireCopies, WireDepartures, WireMove, WireMoved, parse_number,
+};
 use larder_drive::{Destination, MoveRequest};
 use larder_services::{Caller, Mover, ProjectAction, ProjectHandle};
 use larder_store::Expect;
 use larder_store::catalog::Replace;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// Maximum size of a request to move, in bytes. Two names fit even if every byte is escaped.
 const MAX_BODY_BYTES: usize = 4096;
+/// Maximum size of a report of copies, in bytes. A pair of node ids takes at most 46.
+const MAX_COPIES_BYTES: usize = 64 * MAX_REPORTED_COPIES;
 
 /// Returns where the requested nodes have moved to.
 pub(crate) async fn departures(
@@ -83,6 +87,41 @@ pub(crate) async fn move_out(
     };
     let moved = service.queue.call_checked(job).await?;
     Ok(response::json(StatusCode::OK, &moved))
+}
+
+/// Lets stars and rules follow the files that a device has moved by copying them.
+pub(crate) async fn follow_copies(
+    service: Arc<Service>,
+    caller: Caller,
+    head: &request::Parts,
+    body: Incoming,
+) -> Result<Response<Body>, Failure> {
+    let wire: WireCopies = response::read_json(&head.headers, body, MAX_COPIES_BYTES).await?;
+    let invalid = || {
+        let expected = format_args!("expected at most {MAX_REPORTED_COPIES} pairs of node IDs");
+        Failure::invalid("copies", expected)
+    };
+    if wire.copies.len() > MAX_REPORTED_COPIES {
+        return Err(invalid());
+    }
+    let parse = |id| parse_number(id).map(NodeId).map_err(|_| invalid());
+    let mut copies = HashMap::new();
+    for (source, copy) in &wire.copies {
+        copies.insert(parse(source)?, parse(copy)?);
+    }
+
+    let shared = service.clone();
+    let job = move || -> Result<()> {
+        let services = shared.api.services();
+        let access = services.access();
+        let open = |project| access.open_project(&caller, project, ProjectAction::Write);
+        let (from, to) = (open(&shared.project_id)?, open(&wire.project)?);
+        services
+            .moves()
+            .follow_copies(&caller, (&from, &to), &copies)
+    };
+    service.queue.call_checked(job).await?;
+    Ok(response::json(StatusCode::OK, &serde_json::json!({})))
 }
 
 fn decode(wire: &WireMove) -> Result<MoveRequest> {

@@ -39,6 +39,7 @@ pub(crate) enum Route {
     States,
     Departures,
     Move,
+    Copies,
     Chunks(NodeId),
     Chunk(NodeId, ChunkId),
     FileChunks,
@@ -91,6 +92,7 @@ impl Route {
             ["states"] => Route::States,
             ["moved"] => Route::Departures,
             ["moves"] => Route::Move,
+            ["copies"] => Route::Copies,
             ["changes"] => Route::Changes,
             ["news"] => Route::Notifications,
             ["chunks", "read"] => Route::FileChunks,
@@ -126,9 +128,11 @@ impl Route {
             // A request for the root node can read any chunk of the project. Writers may do that,
             // because they could also read any chunk by committing a file that refers to it.
             Route::Chunks(NodeId::ROOT) => Some(ProjectAction::Write),
-            Route::RegisterHosted | Route::HostSocket | Route::Locks | Route::Move => {
-                Some(ProjectAction::Write)
-            }
+            Route::RegisterHosted
+            | Route::HostSocket
+            | Route::Locks
+            | Route::Move
+            | Route::Copies => Some(ProjectAction::Write),
             _ => Some(ProjectAction::Read),
         }
     }
@@ -185,6 +189,7 @@ impl Route {
             | Route::States
             | Route::Departures
             | Route::Move
+            | Route::Copies
             | Route::HostedOnly
             | Route::FileChunks
             | Route::Locks

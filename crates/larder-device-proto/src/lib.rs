@@ -77,7 +77,9 @@ pub use messages::{
     WireRejection, WireResolvedPath, WireRulesUpdate, WireSpace, WireStatePage, WireStateRequest,
     WireTreeFolder, WireTreePage, WireTreeRequest, WireUnchanged,
 };
-pub use moves::{Departure, NewPlace, WireDepartures, WireMove, WireMoved};
+pub use moves::{
+    Departure, MAX_REPORTED_COPIES, NewPlace, WireCopies, WireDepartures, WireMove, WireMoved,
+};
 pub use node::{WireEntry, WireManifestRoot, WireNode};
 pub use origin::{
     ChunkCallback, FeedPage, FolderPage, LaterConflict, Origin, PushOutcome, PushRejection,

@@ -4,6 +4,9 @@ use crate::step::WireLocation;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// Maximum number of copies in one [`WireCopies`].
+pub const MAX_REPORTED_COPIES: usize = 256;
+
 /// Where a file or folder is after a move to another project.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -46,4 +49,13 @@ pub struct WireMove {
 pub struct WireMoved {
     /// The id of the node in the destination, as a decimal string.
     pub node: String,
+}
+
+/// The request of [`Origin::report_copies`](crate::Origin::report_copies).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WireCopies {
+    /// The ID of the project that has the copies.
+    pub project: String,
+    /// The node id of each copy, by the node id of its source. At most [`MAX_REPORTED_COPIES`].
+    pub copies: BTreeMap<String, String>,
 }

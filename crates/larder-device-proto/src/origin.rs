@@ -5,7 +5,7 @@
 
 use crate::{
     Cancel, Departure, FileChunk, HostedFile, NewPlace, RemoteLock, RulesRecord, SendingPause,
-    WantedSlices, WireMove,
+    WantedSlices, WireCopies, WireMove,
 };
 use bytes::Bytes;
 use larder_core::{
@@ -227,6 +227,15 @@ pub trait Origin: Send + Sync {
         Err(Error::unsupported(
             "the server does not move files between projects",
         ))
+    }
+
+    /// Reports the files and folders that have moved to another project as copies, so that stars
+    /// and rules follow. Repeating a report does no harm.
+    ///
+    /// # Errors
+    /// `NotFound` or `Denied` unless the user may write in both projects.
+    fn report_copies(&self, _copies: &WireCopies) -> Result<()> {
+        Ok(())
     }
 
     /// Fetches chunks of the file `file` in a single request.

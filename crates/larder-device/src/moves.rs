@@ -8,6 +8,7 @@ use larder_drive::Drive;
 use larder_fuse::{MountMove, ProjectMover};
 use larder_policy::NetworkMode;
 use larder_store::catalog::{Outbox, entries};
+use larder_sync::CopyTarget;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -89,8 +90,12 @@ impl ProjectMover for DeviceMover {
             return Err(Error::unavailable("the files are not on this device"));
         }
 
-        let target = request.to.to.clone();
-        from.mirror().expect_copy(request.node, moved.to, target);
+        let target = CopyTarget {
+            project: moved.to,
+            project_id: to.id.to_string(),
+            location: request.to.to.clone(),
+        };
+        from.mirror().expect_copy(request.node, target);
         Ok(None)
     }
 }

@@ -77,7 +77,7 @@ pub use last_copies::find_last_copy;
 pub use local_transfers::{
     ControlListener, LocalTransfer, LocalTransfers, TransferControl, is_interrupted,
 };
-pub use mirror::{Mirror, MirrorPush, Siblings};
+pub use mirror::{CopyTarget, Mirror, MirrorPush, Siblings};
 pub use parallel::{group_by_size, parallel_for_each};
 pub use part_file::{PartFile, supports_syncfs};
 pub use pinner::Pinner;

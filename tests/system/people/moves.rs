@@ -520,6 +520,37 @@ fn pins_and_exclusions_follow_for_other_devices() {
 }
 
 #[test]
+fn pins_follow_a_folder_that_an_offline_device_has_copied() {
+    let Some(mut household) = Household::start(Frontend::DeviceMount) else {
+        return;
+    };
+    household.make_folder("home/trip");
+    household.put("home/trip/plan", "north");
+    for device in [&household.laptop, &household.tablet] {
+        assert!(eventually(
+            || fs::read(device.file("home/trip/plan")).is_ok()
+        ));
+        device.run(&["pin", &device.argument("home/trip")]).ok();
+    }
+
+    let laptop = &household.laptop;
+    laptop.run(&["pause"]).ok();
+    fs::write(laptop.file("home/trip/map"), "roads").expect("the file is written");
+    laptop.mv("home/trip", "photos/rome");
+    household.laptop.mount.stop();
+    household.laptop.mount = Device::mount(&household.laptop.env, &household.laptop.proxy);
+    household.laptop.run(&["resume"]).ok();
+
+    for device in [&household.laptop, &household.tablet] {
+        let project = device.argument("photos");
+        let rules = || device.run(&["rules", "list", "--in", &project]).stdout;
+        let has_followed = || rules().contains("pin") && rules().contains("/rome");
+        assert!(eventually(has_followed), "{}", rules());
+    }
+    household.shut_down();
+}
+
+#[test]
 fn the_server_keeps_the_source_of_a_copy_until_the_copy_arrives() {
     let Some(mut household) = Household::start(Frontend::DeviceMount) else {
         return;

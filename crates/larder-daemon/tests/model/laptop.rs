@@ -13,7 +13,7 @@ use larder_drive::desktop_trash::{Trash, TrashItem};
 use larder_drive::{Handle, MoveRequest, Placement};
 use larder_policy::NetworkMode;
 use larder_store::Capacity;
-use larder_sync::StepOutcome;
+use larder_sync::{CopyTarget, StepOutcome};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -194,11 +194,15 @@ impl Laptop {
     /// Does what a mount does before it answers a rename between projects with EXDEV.
     pub fn expect_copy(&self, from: &str, to: &str) -> Result<()> {
         let [source, target] = [from, to].map(|path| &self.replicas[project(path)]);
-        let location = (target.node(parent(to))?.id, Name::new(file_name(to))?);
+        let target = CopyTarget {
+            project: target.key.0,
+            project_id: target.key.1.clone(),
+            location: (target.node(parent(to))?.id, Name::new(file_name(to))?),
+        };
         source
             .deps
             .mirror
-            .expect_copy(source.node(from)?.id, target.key.0, location);
+            .expect_copy(source.node(from)?.id, target);
         Ok(())
     }
 

@@ -43,7 +43,7 @@ enum RequestBody {
 }
 
 /// The endpoints, spelled as in `PROTOCOL.md`. The last one changes the owner's password.
-const EXPECTED: [(&str, RequestBody, Row); 33] = [
+const EXPECTED: [(&str, RequestBody, Row); 34] = [
     ("GET /projects/PROJECT", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", RequestBody::Nothing, READ),
     (
@@ -136,6 +136,11 @@ const EXPECTED: [(&str, RequestBody, Row); 33] = [
     ),
     (
         "POST /projects/PROJECT/moves",
+        RequestBody::Json("{}"),
+        [401, 403, 400, 400, 404, 404, 401, 401, 403, 400, 401],
+    ),
+    (
+        "POST /projects/PROJECT/copies",
         RequestBody::Json("{}"),
         [401, 403, 400, 400, 404, 404, 401, 401, 403, 400, 401],
     ),

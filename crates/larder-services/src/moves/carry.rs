@@ -2,14 +2,16 @@
 //! can be repeated after a crash.
 
 use super::{Moves, PendingMove};
-use crate::access::ProjectAction;
+use crate::access::{ProjectAction, ProjectHandle};
+use crate::callers::Caller;
 use crate::drives::server_actor;
 use crate::records::{ShareLink, Token};
 use crate::retry;
-use larder_core::{DrivePath, ErrorKind, Node, NodeId, Result, existing};
-use larder_drive::{Drive, MovedPath, is_in_tree, is_within};
+use larder_core::{DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, existing, stop};
+use larder_drive::{Drive, MoveEnd, MovedPath, is_in_tree, is_within};
 use larder_store::Durability;
 use larder_store::catalog::moves::{self, Provenance};
+use std::collections::HashMap;
 
 /// The two projects of a move whose commits have been made.
 struct Ends<'a> {
@@ -19,15 +21,68 @@ struct Ends<'a> {
 }
 
 impl Moves {
+    /// Lets stars and rules follow the files that the caller has moved by copying and deleting
+    /// them. `copies` maps each source to its copy, and pairs that the server lacks are skipped.
+    ///
+    /// Share links do not follow, because the server cannot tell that a copy is the same file. The
+    /// caller must be allowed to write in both projects, whose drives must not be filtered.
+    ///
+    /// # Errors
+    /// `Invalid` if both projects are the same; catalog errors.
+    pub fn follow_copies(
+        &self,
+        caller: &Caller,
+        (from, to): (&ProjectHandle, &ProjectHandle),
+        copies: &HashMap<NodeId, NodeId>,
+    ) -> Result<()> {
+        if from.number == to.number {
+            return Err(Error::invalid("the files are already in this project"));
+        }
+        let [from, to] = [from, to].map(|handle| MoveEnd {
+            project: handle.number,
+            drive: &handle.drive,
+        });
+
+        let mut moved = Vec::new();
+        let mut known_copies = HashMap::new();
+        for (&source, &copy) in copies {
+            if let Some(node) = existing(from.drive.catalog().node(source))?
+                && let Some(name) = node.name
+                && let Some(path) = moved_path((from, Some(&(node.parent, name))), (to, copy))?
+                && !path.to.is_root()
+            {
+                moved.push(path);
+                known_copies.insert(source, copy);
+            }
+        }
+        self.carry_rules((from, to), &caller.user, &moved)?;
+
+        self.carry_stars((from, to), |node| {
+            let is_top = |id| known_copies.contains_key(&id);
+            match moves::path_below(from.drive.catalog(), node, is_top)? {
+                Some((top, path)) => find_below(to.drive, known_copies[&top], &path),
+                None => Ok(None),
+            }
+        })?;
+        to.drive.commits().wait_durable()
+    }
+
     pub(super) fn carry(&self, pending: &PendingMove) -> Result<()> {
         let ends = Ends {
             pending,
             from: &*self.drives.open(pending.from)?,
             to: &*self.drives.open(pending.to)?,
         };
+        let [from, to] = [(pending.from, ends.from), (pending.to, ends.to)]
+            .map(|(project, drive)| MoveEnd { project, drive });
 
         // Rules come first, because devices are already hearing of the new files.
-        self.carry_rules(&ends)?;
+        if let Some(mut moved) =
+            moved_path((from, pending.location.as_ref()), (to, pending.arrived))?
+        {
+            moved.is_undo = pending.is_undo;
+            self.carry_rules((from, to), &pending.user, &[moved])?;
+        }
 
         let follows = |link: &ShareLink| {
             // A link that was made for changed files must not serve their originals.
@@ -42,91 +97,103 @@ impl Moves {
                 .move_to_project(pending.from, pending.to, follows, |id| ends.counterpart(id))
         })?;
 
-        for user in self.members_of(pending.from)? {
-            if self.records.member(pending.to, &user)?.is_some() {
-                ends.carry_stars(&user)?;
-            }
-        }
-        Ok(())
+        self.carry_stars((from, to), |node| ends.counterpart(node))
     }
 
-    fn carry_rules(&self, ends: &Ends<'_>) -> Result<()> {
-        let Ends { pending, from, to } = *ends;
-        let source_rules = from.commits().stored_rules();
-        let devices = source_rules.devices();
-        if devices.is_empty() {
-            return Ok(());
-        }
-        let Some(moved) = ends.moved_path()? else {
-            return Ok(());
-        };
-
-        for device in devices {
+    fn carry_rules(
+        &self,
+        (from, to): (MoveEnd<'_>, MoveEnd<'_>),
+        mover: &str,
+        paths: &[MovedPath],
+    ) -> Result<()> {
+        let source_rules = from.drive.commits().stored_rules();
+        for device in source_rules.devices() {
             let Some(token) = self.records.find_in::<Token>(Some(Token::BY_ID), &device)? else {
                 continue;
             };
             let Token {
                 user, only_project, ..
             } = token.record;
-            if only_project.is_none()
-                && self
+            if only_project.is_some()
+                || !self
                     .access
-                    .permits_user(&user, pending.to, ProjectAction::Read)?
+                    .permits_user(&user, to.project, ProjectAction::Read)?
             {
-                let rules = to.commits().stored_rules();
-                retry(|| rules.adopt(source_rules, &device, &pending.user, &moved))?;
+                continue;
+            }
+
+            let rules = to.drive.commits().stored_rules();
+            for moved in paths {
+                stop::check()?;
+                retry(|| rules.adopt(source_rules, &device, mover, moved))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stars the `counterpart` of each starred node, for the members of both projects.
+    fn carry_stars(
+        &self,
+        (from, to): (MoveEnd<'_>, MoveEnd<'_>),
+        counterpart: impl Fn(NodeId) -> Result<Option<Node>>,
+    ) -> Result<()> {
+        for user in self.members_of(from.project)? {
+            if self.records.member(to.project, &user)?.is_none() {
+                continue;
+            }
+            for starred in from.drive.favorites().list(&user)? {
+                if let Some(node) = counterpart(starred)?
+                    && node.id != NodeId::ROOT
+                {
+                    add_star(to.drive, &user, node.id)?;
+                }
             }
         }
         Ok(())
     }
 }
 
-impl Ends<'_> {
-    /// Returns both paths of the moved node, unless one of them has been deleted since.
-    fn moved_path(&self) -> Result<Option<MovedPath>> {
-        let from = match &self.pending.location {
-            Some((parent, name)) => {
-                existing(self.from.path_of(*parent))?.map(|folder| folder.join(name.clone()))
-            }
-            None => Some(DrivePath::default()),
-        };
-        let (Some(from), Some(to)) = (from, existing(self.to.path_of(self.pending.arrived))?)
-        else {
-            return Ok(None);
-        };
-        Ok(Some(MovedPath {
-            from,
-            to,
-            kind: self.to.node(self.pending.arrived)?.kind,
-            is_undo: self.pending.is_undo,
-        }))
-    }
-
-    fn carry_stars(&self, user: &str) -> Result<()> {
-        for starred in self.from.favorites().list(user)? {
-            let Some(node) = self
-                .counterpart(starred)?
-                .filter(|node| node.id != NodeId::ROOT)
-            else {
-                continue;
-            };
-            let starred = self
-                .to
-                .favorites()
-                .set_ops(user, node.id, true)
-                .and_then(|ops| {
-                    self.to
-                        .commit(&server_actor(), Vec::new(), ops, Durability::Process)
-                });
-            match starred {
-                // The user has too many stars, or the file has just been renamed.
-                Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Conflict) => {}
-                starred => drop(starred?),
-            }
+/// Returns both paths of a node that has left `location`, or the root, and `arrived` in the
+/// destination. Returns `None` if one of the paths no longer exists.
+fn moved_path(
+    (from, location): (MoveEnd<'_>, Option<&Location>),
+    (to, arrived): (MoveEnd<'_>, NodeId),
+) -> Result<Option<MovedPath>> {
+    let old_path = match location {
+        Some((parent, name)) => {
+            existing(from.drive.path_of(*parent))?.map(|folder| folder.join(name.clone()))
         }
-        Ok(())
-    }
+        None => Some(DrivePath::default()),
+    };
+    let (Some(old_path), Some(new_path)) = (old_path, existing(to.drive.path_of(arrived))?) else {
+        return Ok(None);
+    };
+    Ok(Some(MovedPath {
+        from: old_path,
+        to: new_path,
+        kind: to.drive.node(arrived)?.kind,
+        is_undo: false,
+    }))
+}
 
+fn add_star(drive: &Drive, user: &str, node: NodeId) -> Result<()> {
+    let ops = drive.favorites().set_ops(user, node, true);
+    let actor = server_actor();
+    match ops.and_then(|ops| drive.commit(&actor, Vec::new(), ops, Durability::Process)) {
+        // The user has too many stars, or the file has just been renamed.
+        Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Conflict) => Ok(()),
+        starred => starred.map(drop),
+    }
+}
+
+fn find_below(drive: &Drive, top: NodeId, path: &DrivePath) -> Result<Option<Node>> {
+    match drive.tree().resolve_below(top, path) {
+        Err(error) if error.kind() == ErrorKind::NotADirectory => Ok(None),
+        found => existing(found),
+    }
+}
+
+impl Ends<'_> {
     /// Returns the node in the destination that this move has put in place of the source's `node`.
     fn counterpart(&self, node: NodeId) -> Result<Option<Node>> {
         if self.pending.is_undo {
@@ -153,11 +220,9 @@ impl Ends<'_> {
         let Some(path) = forwarding.path_of(catalog, node)? else {
             return Ok(None);
         };
-        let copy = match self.to.tree().resolve_below(arrived, &path) {
-            Err(error) if error.kind() == ErrorKind::NotADirectory => None,
-            found => existing(found)?,
+        let Some(copy) = find_below(self.to, arrived, &path)? else {
+            return Ok(None);
         };
-        let Some(copy) = copy else { return Ok(None) };
         // Another file may have taken the path by now, and must not become public.
         let provenance = Provenance::read(self.to.catalog(), copy.id)?;
         let is_copy = provenance.is_some_and(|provenance| {

@@ -13,8 +13,8 @@ use larder_services::{
 use larder_store::catalog::Replace;
 use larder_store::{Durability, Op};
 use larder_testkit::faulty::StoreCall;
-use std::collections::HashSet;
-use std::sync::Arc;
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, mpsc};
 
 const WORK: &str = "work";
 
@@ -215,6 +215,35 @@ fn stars_and_the_links_of_the_mover_follow() -> Result<()> {
 }
 
 #[test]
+fn stars_follow_a_copy_but_links_do_not() -> Result<()> {
+    let family = Family::with_trip_in(HOME)?;
+    let (home, work) = (family.open(HOME)?, family.open(WORK)?);
+    let photo = family.node(HOME, "trip/photo").expect("the file exists");
+    for user in ["ben", "vic"] {
+        let ops = home.drive.favorites().set_ops(user, photo, true)?;
+        home.drive
+            .commit(&actor(user), Vec::new(), ops, Durability::Process)?;
+    }
+    let link = family.share("ann", HOME, "trip/photo")?;
+    work.drive
+        .make_folder(&actor("ann"), NodeId::ROOT, name("trip"), 0o755)?;
+    family.save(WORK, "photo", 5)?;
+
+    let [source, copy] =
+        [HOME, WORK].map(|project| family.node(project, "trip").expect("the folder exists"));
+    let unknown = NodeId(1 << 40);
+    let copies = HashMap::from([(source, copy), (unknown, copy), (photo, unknown)]);
+    let moves = family.services.moves();
+    moves.follow_copies(&Caller::operator("ann"), (&home, &work), &copies)?;
+
+    let starred = Vec::from_iter(family.node(WORK, "trip/photo"));
+    assert_eq!(work.drive.favorites().list("ben")?, starred);
+    assert_eq!(work.drive.favorites().list("vic")?, []);
+    assert!(!family.leads_to_photo(&link, WORK)?);
+    Ok(())
+}
+
+#[test]
 fn the_mover_must_be_allowed_to_write_in_both_projects() -> Result<()> {
     for (from, to) in [(HOME, WORK), (WORK, HOME)] {
         let family = Family::with_trip_in(from)?;
@@ -288,6 +317,14 @@ fn only_members_who_cannot_follow_may_restore_the_source() -> Result<()> {
     let before = RestorePoint::At(home.now());
     family.store.clock.advance(SECOND_NS);
     family.move_trip("ann", HOME, WORK)?;
+    // A viewer cannot move the files back.
+    set_role(
+        &family.services,
+        &Caller::operator("ann"),
+        WORK,
+        "vic",
+        Role::Viewer,
+    )?;
 
     let path = DrivePath::parse("trip")?;
     let restore = |user| home.history().restore(&actor(user), &path, before, None);
@@ -493,5 +530,30 @@ fn an_undo_keeps_the_history_of_files_that_passed_through_the_folder() -> Result
 
     family.undo("ann", WORK)?;
     assert!(!is_purged(work.catalog(), &work.node(copy)?)?);
+    Ok(())
+}
+
+#[test]
+fn files_that_a_move_replaces_count_as_lost() -> Result<()> {
+    let family = Family::with_trip_in(WORK)?;
+    add_project(&family.services, &Caller::operator("ann"), "archive");
+    family.move_trip("ann", WORK, "archive")?;
+    write(&family.drive(WORK)?, "trip", 4)?;
+    family.store.clock.advance(30 * DAY_NS);
+    let (sender, losses) = mpsc::channel();
+    family
+        .services
+        .drives()
+        .observe_losses(Arc::new(move |project, lost| {
+            let count = lost.files.len();
+            sender
+                .send((project, count))
+                .expect("the test is listening");
+        }));
+
+    // The files stay with their owner and their members, so the source loses nothing.
+    family.move_trip("ann", "archive", WORK)?;
+    let lost = Vec::from_iter(losses.try_iter().filter(|(_, count)| *count > 0));
+    assert_eq!(lost, [(family.open(WORK)?.number, 1)]);
     Ok(())
 }

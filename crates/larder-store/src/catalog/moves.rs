@@ -62,21 +62,32 @@ impl Forwarding {
 
     /// Returns the path of `node` below [`Forwarding::top`], unless the history has lost it.
     pub fn path_of(&self, catalog: &dyn Catalog, node: NodeId) -> Result<Option<DrivePath>> {
-        let mut names = Vec::new();
-        let mut current = node;
-        while current != self.top {
-            let Some(found) = existing(catalog.node(current))? else {
-                return Ok(None);
-            };
-            let Some(name) = found.name.filter(|_| names.len() < MAX_PATH_DEPTH) else {
-                return Ok(None);
-            };
-            names.push(name);
-            current = found.parent;
-        }
-        names.reverse();
-        Ok(Some(names.into()))
+        let found = path_below(catalog, node, |id| id == self.top)?;
+        Ok(found.map(|(_, path)| path))
     }
+}
+
+/// Returns the nearest node at or above `node` for which `is_top` is true, and the path from there
+/// to `node`. A deleted node counts as being where it was last.
+pub fn path_below(
+    catalog: &dyn Catalog,
+    node: NodeId,
+    is_top: impl Fn(NodeId) -> bool,
+) -> Result<Option<(NodeId, DrivePath)>> {
+    let mut names = Vec::new();
+    let mut current = node;
+    while !is_top(current) {
+        let Some(found) = existing(catalog.node(current))? else {
+            return Ok(None);
+        };
+        let Some(name) = found.name.filter(|_| names.len() < MAX_PATH_DEPTH) else {
+            return Ok(None);
+        };
+        names.push(name);
+        current = found.parent;
+    }
+    names.reverse();
+    Ok(Some((current, names.into())))
 }
 
 /// Returns where a node has moved to. Returns `None` for a node that is in the tree, or that left

@@ -119,9 +119,20 @@ pub(super) struct MoveState {
 /// The files and folders that a program is about to copy to another project and then delete.
 #[derive(Default)]
 pub(super) struct CopiedSources {
-    pub(super) destinations: HashMap<NodeId, (ProjectNumber, Location)>,
+    pub(super) destinations: HashMap<NodeId, CopyTarget>,
     /// The keys of `destinations`, oldest first.
     pub(super) order: VecDeque<NodeId>,
+}
+
+/// Where a program is about to copy a file or folder.
+#[derive(Clone)]
+pub struct CopyTarget {
+    /// The number of the destination project.
+    pub project: ProjectNumber,
+    /// The ID of that project.
+    pub project_id: String,
+    /// The name that the copy will have there.
+    pub location: Location,
 }
 
 impl Mirror {
@@ -561,7 +572,7 @@ impl Catalog for Mirror {
             return self.store.commit(commit);
         }
         self.check_ids(&commit.ops)?;
-        commit.ops.extend(self.hold_ops(&commit.ops)?);
+        commit.ops.extend(self.move_records(&commit.ops)?);
         let committed = self.store.commit(commit)?;
         if let Some(notify) = self.on_queued.get() {
             notify();

@@ -37,7 +37,7 @@ mod trash;
 mod update;
 
 pub(crate) use acknowledged::is_same_session;
-pub use catalog::{Mirror, Siblings};
+pub use catalog::{CopyTarget, Mirror, Siblings};
 pub(crate) use exchange::HELD_REASON;
 pub use exchange::MirrorPush;
 pub use moves::HeldDeletions;

@@ -3,20 +3,21 @@
 //! A connected device asks the server to move them. Otherwise `mv` copies the files and then
 //! deletes the source. Each project has its own outbox, so that deletion would reach the server
 //! long before the uploads. It is therefore *held* until the uploads that were queued before it
-//! have been sent.
+//! have been sent. The device then reports the copy, so that stars and rules follow.
 //!
 //! See `docs/decisions/0880-moves-between-projects.md`.
 
-use super::catalog::{Mirror, Siblings};
+use super::catalog::{CopyTarget, Mirror, Siblings};
 use crate::outbox::keys;
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{ErrorKind, Location, Name, NodeId, OutboxStep, ProjectNumber, Result, existing};
-use larder_device_proto::{WireLocation, WireMove};
+use larder_device_proto::{MAX_REPORTED_COPIES, WireCopies, WireLocation, WireMove};
 use larder_drive::MoveRequest;
 use larder_store::catalog::{Outbox, RawTable, paginate};
 use larder_store::{Durability, Op};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
@@ -56,6 +57,14 @@ struct AwaitedUploads {
     project: ProjectNumber,
     /// The number of the next entry in that project's outbox at the time of the deletion.
     queued_below: u64,
+}
+
+/// The copy of a moved file or folder, until the server has heard of it. It is stored with the
+/// deletion of the source, under the id of that node.
+#[derive(Serialize, Deserialize)]
+struct UnreportedCopy {
+    project_id: String,
+    node: NodeId,
 }
 
 /// The deleted nodes whose copies are not on the server yet, each with the project of its copy.
@@ -107,11 +116,10 @@ impl Mirror {
         self.refresh_states(std::slice::from_ref(location), &nodes, &[])
     }
 
-    /// Records that a program is about to copy `source` to the name `to` in `project`, and then to
-    /// delete it.
-    pub fn expect_copy(&self, source: NodeId, project: ProjectNumber, to: Location) {
+    /// Records that a program is about to copy `source` to `target`, and then to delete it.
+    pub fn expect_copy(&self, source: NodeId, target: CopyTarget) {
         let mut copied = self.moves.copied.lock();
-        if copied.destinations.insert(source, (project, to)).is_none() {
+        if copied.destinations.insert(source, target).is_none() {
             copied.order.push_back(source);
         }
         if copied.order.len() > MAX_COPIED_SOURCES
@@ -126,8 +134,8 @@ impl Mirror {
         !self.moves.copied.lock().order.is_empty()
     }
 
-    /// Returns the records that hold the deletions among `ops`, if those end a move.
-    pub(super) fn hold_ops(&self, ops: &[Op]) -> Result<Vec<Op>> {
+    /// Returns the records for the deletions among `ops` that end a move.
+    pub(super) fn move_records(&self, ops: &[Op]) -> Result<Vec<Op>> {
         let mut records = Vec::new();
         for op in ops {
             let Op::Unlink { parent, name, .. } = op else {
@@ -135,32 +143,45 @@ impl Mirror {
             };
             if self.expects_copies()
                 && let Some(node) = existing(self.local().lookup(*parent, name))?
-                && let Some(project) = self.project_of_copy(node.id, (*parent, name.clone()))?
-                && let Some(other) = self.sibling(project)
+                && let Some((target, below)) = self.copy_target(node.id, (*parent, name.clone()))?
+                && let Some(other) = self.sibling(target.project)
+                && let Some(copy) = other.find_below(&target.location, &below)?
             {
                 let queue = other.queue_state()?;
                 let awaited = AwaitedUploads {
-                    project,
+                    project: target.project,
                     queued_below: queue.next_number,
                 };
                 if queue.len > 0 {
                     records.push(hold_op(node.id, Some(awaited)));
+                }
+                // The report of a folder covers its contents.
+                if below.is_empty() {
+                    let copy = UnreportedCopy {
+                        project_id: target.project_id,
+                        node: copy,
+                    };
+                    records.push(copy_op(node.id, Some(copy)));
                 }
             }
         }
         Ok(records)
     }
 
-    /// Returns the project that has a copy of `node` at `location`, because the node or a folder
-    /// above it was to be moved there.
-    fn project_of_copy(&self, node: NodeId, location: Location) -> Result<Option<ProjectNumber>> {
-        let destination = |id| self.moves.copied.lock().destinations.get(&id).cloned();
+    /// Returns where `node` at `location`, or a folder above it, was to be moved, and the path of
+    /// `node` below that.
+    fn copy_target(
+        &self,
+        node: NodeId,
+        location: Location,
+    ) -> Result<Option<(CopyTarget, Vec<Name>)>> {
+        let target_of = |id| self.moves.copied.lock().destinations.get(&id).cloned();
         let (mut current, mut location) = (node, location);
         let mut names = Vec::new();
         while names.len() < MAX_PATH_DEPTH {
-            if let Some((project, (folder, name))) = destination(current) {
-                names.push(name);
-                return Ok(self.has_copy(project, folder, &names)?.then_some(project));
+            if let Some(target) = target_of(current) {
+                names.reverse();
+                return Ok(Some((target, names)));
             }
 
             names.push(location.1);
@@ -173,23 +194,21 @@ impl Mirror {
         Ok(None)
     }
 
-    /// Returns true if `project` has an entry below `folder`. Its path is `names`, last name first.
-    fn has_copy(&self, project: ProjectNumber, mut folder: NodeId, names: &[Name]) -> Result<bool> {
-        let Some(other) = self.sibling(project) else {
-            return Ok(false);
-        };
-        for name in names.iter().rev() {
-            match other.local().lookup(folder, name) {
-                Ok(node) => folder = node.id,
+    /// Returns the node at the path `names` below `top`, if this device knows of one.
+    fn find_below(&self, top: &Location, names: &[Name]) -> Result<Option<NodeId>> {
+        let mut current = top.0;
+        for name in std::iter::once(&top.1).chain(names) {
+            match self.local().lookup(current, name) {
+                Ok(node) => current = node.id,
                 Err(error)
                     if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
                 {
-                    return Ok(false);
+                    return Ok(None);
                 }
                 Err(error) => return Err(error),
             }
         }
-        Ok(true)
+        Ok(Some(current))
     }
 
     fn sibling(&self, project: ProjectNumber) -> Option<Arc<Mirror>> {
@@ -240,7 +259,11 @@ impl Mirror {
     }
 
     fn holds(&self) -> Result<Vec<(NodeId, AwaitedUploads)>> {
-        let prefix = keys::HELD_DELETION_PREFIX;
+        self.node_records(keys::HELD_DELETION_PREFIX)
+    }
+
+    /// Returns the records whose keys consist of `prefix` and a node id.
+    fn node_records<T: DeserializeOwned>(&self, prefix: &[u8]) -> Result<Vec<(NodeId, T)>> {
         let records = paginate(|last: Option<&(Vec<u8>, Vec<u8>)>| {
             let after = last.map_or(prefix, |(key, _)| key);
             // Most outboxes have no such record.
@@ -252,16 +275,58 @@ impl Mirror {
             Ok(page)
         });
 
-        let mut holds = Vec::new();
+        let mut found = Vec::new();
         for record in records {
             let (key, value) = record?;
             if let Some(id) = key[prefix.len()..].first_chunk()
-                && let Some(awaited) = keys::from_json(Some(value))?
+                && let Some(value) = keys::from_json(Some(value))?
             {
-                holds.push((NodeId(u64::from_be_bytes(*id)), awaited));
+                found.push((NodeId(u64::from_be_bytes(*id)), value));
             }
         }
-        Ok(holds)
+        Ok(found)
+    }
+
+    /// Tells the server about the copies that have arrived there.
+    ///
+    /// # Errors
+    /// Transient errors from the server; catalog errors.
+    pub(crate) fn report_copies(&self) -> Result<()> {
+        let copies = self.node_records::<UnreportedCopy>(keys::UNREPORTED_COPY_PREFIX)?;
+        if copies.is_empty() {
+            return Ok(());
+        }
+
+        let held = self.held_deletions()?;
+        let mut by_project = BTreeMap::<_, Vec<_>>::new();
+        let mut finished = Vec::new();
+        for (source, copy) in copies {
+            if held.contains_key(&source) {
+                continue;
+            }
+            finished.push(copy_op(source, None));
+            let is_back = existing(self.local().node(source))?.is_some_and(|node| node.nlink > 0);
+            if !is_back {
+                let pair = (source.to_string(), copy.node.to_string());
+                by_project.entry(copy.project_id).or_default().push(pair);
+            }
+        }
+
+        for (project, pairs) in by_project {
+            for batch in pairs.chunks(MAX_REPORTED_COPIES) {
+                let report = WireCopies {
+                    project: project.clone(),
+                    copies: batch.iter().cloned().collect(),
+                };
+                match self.origin.report_copies(&report) {
+                    Err(error) if error.is_transient() => return Err(error),
+                    // For example, the user has lost access. That must not hold up the outbox.
+                    Err(error) => tracing::warn!(%error, "pins and stars have not followed a move"),
+                    Ok(()) => {}
+                }
+            }
+        }
+        self.store_records(finished)
     }
 
     /// Drops the records of the deletions that have left the outbox.
@@ -272,6 +337,10 @@ impl Mirror {
                 ops.push(hold_op(node, None));
             }
         }
+        self.store_records(ops)
+    }
+
+    fn store_records(&self, ops: Vec<Op>) -> Result<()> {
         if !ops.is_empty() {
             self.store.edit((self.now)(), Durability::Process, |txn| {
                 ops.into_iter().try_for_each(|op| txn.apply(op))
@@ -316,9 +385,17 @@ impl Mirror {
 }
 
 fn hold_op(node: NodeId, awaited: Option<AwaitedUploads>) -> Op {
+    node_record_op(keys::HELD_DELETION_PREFIX, node, awaited)
+}
+
+fn copy_op(source: NodeId, copy: Option<UnreportedCopy>) -> Op {
+    node_record_op(keys::UNREPORTED_COPY_PREFIX, source, copy)
+}
+
+fn node_record_op(prefix: &[u8], node: NodeId, value: Option<impl Serialize>) -> Op {
     Op::SetRecord {
         table: RawTable::PushState,
-        key: [keys::HELD_DELETION_PREFIX, &node.0.to_be_bytes()].concat(),
-        value: awaited.as_ref().map(keys::to_json),
+        key: [prefix, &node.0.to_be_bytes()].concat(),
+        value: value.as_ref().map(keys::to_json),
     }
 }

@@ -65,6 +65,9 @@ pub(crate) const HELD_FILES: &[u8] = b"held-files";
 
 /// The start of the record key for what a held deletion waits for, in JSON. The node id follows.
 pub(crate) const HELD_DELETION_PREFIX: &[u8] = b"awaits/";
+/// The start of the record key for the copy that a moved node has in another project, in JSON. The
+/// node id follows.
+pub(crate) const UNREPORTED_COPY_PREFIX: &[u8] = b"copied/";
 
 /// Returns the key of a raw record about a node.
 pub(crate) fn node_record(id: NodeId) -> Vec<u8> {

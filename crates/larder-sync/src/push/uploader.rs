@@ -225,7 +225,12 @@ impl Uploader {
 
         self.report_new_entries()?;
         let outcome = match self.schedule.next(self.now) {
-            PushAction::Send => self.send_batch()?,
+            PushAction::Send => {
+                if self.chunk_upload.check_pause().is_ok() {
+                    self.mirror.report_copies()?;
+                }
+                self.send_batch()?
+            }
             PushAction::AwaitQuiet => StepOutcome::Deferred(self.time_until_wake()),
             PushAction::BackOff => return Ok(StepOutcome::Deferred(self.time_until_wake())),
         };
