@@ -78,8 +78,8 @@ pub use cache::CacheCounts;
 pub use clock::Clock;
 pub use components::{DriveDeps, DriveSettings};
 pub use device_rules::{
-    DeviceRules, FilteredCatalog, MovedPath, NodePath, Placements, StoredRules, Subtree,
-    unmoved_rules, was_carried,
+    DeviceRules, FilteredCatalog, MoveMethod, MovedPath, NodePath, Placements, StoredRules,
+    Subtree, unmoved_rules, was_carried,
 };
 pub use drive::changes::Destination;
 pub use drive::commits::{Commits, ForwardingProbe};

@@ -526,6 +526,7 @@ fn pins_follow_a_folder_that_an_offline_device_has_copied() {
     };
     household.make_folder("home/trip");
     household.put("home/trip/plan", "north");
+    household.put("home/trip/video", "waves");
     for device in [&household.laptop, &household.tablet] {
         assert!(eventually(
             || fs::read(device.file("home/trip/plan")).is_ok()
@@ -533,7 +534,11 @@ fn pins_follow_a_folder_that_an_offline_device_has_copied() {
         device.run(&["pin", &device.argument("home/trip")]).ok();
     }
 
+    // The excluded file keeps the old folder on the server.
     let laptop = &household.laptop;
+    laptop
+        .run(&["exclude", &laptop.argument("home/trip/video")])
+        .ok();
     laptop.run(&["pause"]).ok();
     fs::write(laptop.file("home/trip/map"), "roads").expect("the file is written");
     laptop.mv("home/trip", "photos/rome");
@@ -591,6 +596,69 @@ fn the_server_keeps_the_source_of_a_copy_until_the_copy_arrives() {
         ("photos/trip/plan", Some("north")),
         ("photos/trip/map", Some("roads")),
     ]);
+    household.shut_down();
+}
+
+#[test]
+fn the_server_keeps_a_file_that_an_offline_device_has_moved_twice() {
+    let Some(household) = Household::start(Frontend::DeviceMount) else {
+        return;
+    };
+    let set_quota = |quota: Value| {
+        let body = json!({ "quota": quota }).to_string();
+        let mut admin = household.server.client();
+        admin.ok("PATCH", "/api/projects/photos", &[JSON], body.as_bytes());
+    };
+    add_project(
+        &mut household.server.client(),
+        "inbox",
+        &json!({ "user": "ben", "role": "editor" }),
+    );
+    household.put("home/plan", "north");
+    let laptop = &household.laptop;
+    assert!(eventually(|| fs::read_dir(laptop.file("inbox")).is_ok()));
+    assert!(eventually(|| fs::read(laptop.file("home/plan")).is_ok()));
+
+    // The second move cancels the upload to `inbox`.
+    laptop.run(&["pause"]).ok();
+    fs::write(laptop.file("home/plan"), "south").expect("the file is written");
+    laptop.mv("home/plan", "inbox");
+    laptop.mv("inbox/plan", "photos");
+    set_quota(json!(1));
+    laptop.run(&["resume"]).ok();
+    let status = || laptop.run(&["status", "--json"]).stdout;
+    assert!(
+        eventually(|| status().contains("move_blocked")),
+        "{}",
+        status()
+    );
+    assert!(household.get("home/plan").is_some());
+
+    set_quota(Value::Null);
+    assert!(eventually(|| laptop.run(&["push", "--wait"]).code() == 0));
+    household.assert_files(&[
+        ("home/plan", None),
+        ("inbox/plan", None),
+        ("photos/plan", Some("south")),
+    ]);
+    household.shut_down();
+}
+
+#[test]
+fn an_offline_device_can_move_a_file_and_move_it_back() {
+    let Some(household) = Household::start(Frontend::DeviceMount) else {
+        return;
+    };
+    household.put("home/plan", "north");
+    let laptop = &household.laptop;
+    laptop.run(&["pause"]).ok();
+    fs::write(laptop.file("home/plan"), "south").expect("the file is written");
+    laptop.mv("home/plan", "photos");
+    laptop.mv("photos/plan", "home");
+
+    laptop.run(&["resume"]).ok();
+    laptop.run(&["push", "--wait"]).ok();
+    household.assert_files(&[("home/plan", Some("south")), ("photos/plan", None)]);
     household.shut_down();
 }
 

@@ -29,7 +29,7 @@ mod stored_rules;
 pub use anchors::unmoved_rules;
 pub use carried::was_carried;
 pub use filtered_catalog::FilteredCatalog;
-pub use moved_rules::MovedPath;
+pub use moved_rules::{MoveMethod, MovedPath};
 pub use path::NodePath;
 pub(crate) use removed_folders::RemovedFolders;
 pub use stored_rules::StoredRules;

@@ -22,8 +22,19 @@ pub struct MovedPath {
     pub to: DrivePath,
     /// The type of the node.
     pub kind: NodeKind,
-    /// True if the node has returned to a project that still has the rules from before its move.
-    pub is_undo: bool,
+    /// How the node has got there.
+    pub method: MoveMethod,
+}
+
+/// How a node has got into another project.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MoveMethod {
+    /// The server has moved the node.
+    Move,
+    /// The node has returned to a project that still has the rules from before its move.
+    Undo,
+    /// A device has copied the node. Parts of the source may remain, so its rules stay as they are.
+    Copy,
 }
 
 impl MovedPath {
@@ -62,6 +73,10 @@ impl MovedPath {
     /// Returns the rules of the `source` without those that only an earlier move has brought there,
     /// or `None` if there are none.
     pub(super) fn reduce(&self, source: &RulesRecord) -> Option<RulesRecord> {
+        if self.method == MoveMethod::Copy {
+            return None;
+        }
+
         let mut text = String::new();
         for (index, line) in source.text.lines().enumerate() {
             let is_moved = parse(line).is_some_and(|rule| self.path_below(&rule).is_some());
@@ -76,19 +91,20 @@ impl MovedPath {
     /// Returns the rules that give the new path the placements that the old path had.
     fn following_rules(&self, source: &RulesRecord, destination: &Rules) -> Result<Vec<Rule>> {
         let is_folder = self.kind == NodeKind::Folder;
+        let is_undo = self.method == MoveMethod::Undo;
         let mut rules: Vec<Rule> = Vec::new();
         let mut is_only_inherited = true;
         for (index, line) in source.text.lines().enumerate() {
             let Some(rule) = parse(line) else { continue };
             if let Some(path) = self.path_below(&rule) {
-                if !(self.is_undo && has_followed_move(source, index)) {
+                if !(is_undo && has_followed_move(source, index)) {
                     is_only_inherited = false;
                     rules.extend(at_path(&rule, &path));
                 }
                 continue;
             }
             // A single file gets no rule of its own for having been in a pinned folder.
-            if self.is_undo || !is_folder {
+            if is_undo || !is_folder {
                 continue;
             }
 
@@ -187,7 +203,7 @@ mod tests {
             from: DrivePath::parse(from)?,
             to: DrivePath::parse(to)?,
             kind: NodeKind::Folder,
-            is_undo: false,
+            method: MoveMethod::Move,
         })
     }
 

@@ -8,7 +8,7 @@ use crate::drives::server_actor;
 use crate::records::{ShareLink, Token};
 use crate::retry;
 use larder_core::{DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, existing, stop};
-use larder_drive::{Drive, MoveEnd, MovedPath, is_in_tree, is_within};
+use larder_drive::{Drive, MoveEnd, MoveMethod, MovedPath, is_in_tree, is_within};
 use larder_store::Durability;
 use larder_store::catalog::moves::{self, Provenance};
 use std::collections::HashMap;
@@ -22,7 +22,8 @@ struct Ends<'a> {
 
 impl Moves {
     /// Lets stars and rules follow the files that the caller has moved by copying and deleting
-    /// them. `copies` maps each source to its copy, and pairs that the server lacks are skipped.
+    /// them. `copies` maps each source to its copy. A pair is skipped unless the caller has put the
+    /// copy in its place, so that nobody can apply other people's rules to existing files.
     ///
     /// Share links do not follow, because the server cannot tell that a copy is the same file. The
     /// caller must be allowed to write in both projects, whose drives must not be filtered.
@@ -46,13 +47,25 @@ impl Moves {
         let mut moved = Vec::new();
         let mut known_copies = HashMap::new();
         for (&source, &copy) in copies {
-            if let Some(node) = existing(from.drive.catalog().node(source))?
-                && let Some(name) = node.name
-                && let Some(path) = moved_path((from, Some(&(node.parent, name))), (to, copy))?
-                && !path.to.is_root()
-            {
-                moved.push(path);
-                known_copies.insert(source, copy);
+            let (Some(source), Some(copy)) = (
+                existing(from.drive.catalog().node(source))?,
+                existing(to.drive.catalog().node(copy))?,
+            ) else {
+                continue;
+            };
+            let author = to.drive.history().content_author(&copy)?;
+            let is_own_copy = copy.kind == source.kind
+                && copy.id != NodeId::ROOT
+                && author.user.as_ref() == Some(&caller.user);
+
+            if is_own_copy && let Some(name) = source.name {
+                let location = (source.parent, name);
+                moved.extend(moved_path(
+                    (from, Some(&location)),
+                    (to, copy.id),
+                    MoveMethod::Copy,
+                )?);
+                known_copies.insert(source.id, copy.id);
             }
         }
         self.carry_rules((from, to), &caller.user, &moved)?;
@@ -77,12 +90,17 @@ impl Moves {
             .map(|(project, drive)| MoveEnd { project, drive });
 
         // Rules come first, because devices are already hearing of the new files.
-        if let Some(mut moved) =
-            moved_path((from, pending.location.as_ref()), (to, pending.arrived))?
-        {
-            moved.is_undo = pending.is_undo;
-            self.carry_rules((from, to), &pending.user, &[moved])?;
-        }
+        let method = if pending.is_undo {
+            MoveMethod::Undo
+        } else {
+            MoveMethod::Move
+        };
+        let moved = moved_path(
+            (from, pending.location.as_ref()),
+            (to, pending.arrived),
+            method,
+        )?;
+        self.carry_rules((from, to), &pending.user, moved.as_slice())?;
 
         let follows = |link: &ShareLink| {
             // A link that was made for changed files must not serve their originals.
@@ -158,6 +176,7 @@ impl Moves {
 fn moved_path(
     (from, location): (MoveEnd<'_>, Option<&Location>),
     (to, arrived): (MoveEnd<'_>, NodeId),
+    method: MoveMethod,
 ) -> Result<Option<MovedPath>> {
     let old_path = match location {
         Some((parent, name)) => {
@@ -172,7 +191,7 @@ fn moved_path(
         from: old_path,
         to: new_path,
         kind: to.drive.node(arrived)?.kind,
-        is_undo: false,
+        method,
     }))
 }
 

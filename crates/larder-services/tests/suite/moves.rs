@@ -227,6 +227,7 @@ fn stars_follow_a_copy_but_links_do_not() -> Result<()> {
     let link = family.share("ann", HOME, "trip/photo")?;
     work.drive
         .make_folder(&actor("ann"), NodeId::ROOT, name("trip"), 0o755)?;
+    family.store.clock.advance(SECOND_NS);
     family.save(WORK, "photo", 5)?;
 
     let [source, copy] =
@@ -234,6 +235,8 @@ fn stars_follow_a_copy_but_links_do_not() -> Result<()> {
     let unknown = NodeId(1 << 40);
     let copies = HashMap::from([(source, copy), (unknown, copy), (photo, unknown)]);
     let moves = family.services.moves();
+    moves.follow_copies(&Caller::operator("ben"), (&home, &work), &copies)?;
+    assert_eq!(work.drive.favorites().list("ben")?, [], "Ann made the copy");
     moves.follow_copies(&Caller::operator("ann"), (&home, &work), &copies)?;
 
     let starred = Vec::from_iter(family.node(WORK, "trip/photo"));

@@ -57,12 +57,23 @@ struct AwaitedUploads {
     project: ProjectNumber,
     /// The number of the next entry in that project's outbox at the time of the deletion.
     queued_below: u64,
+    /// The number of the next entry in the deletion's own outbox at that time.
+    deleted_before: u64,
+}
+
+/// A deletion whose copy is not on the server yet.
+struct PendingHold {
+    node: NodeId,
+    awaited: AwaitedUploads,
+    /// The project that has to upload the copy.
+    uploader: ProjectNumber,
 }
 
 /// The copy of a moved file or folder, until the server has heard of it. It is stored with the
-/// deletion of the source, under the id of that node.
+/// deletions in the source, under the id of the moved node.
 #[derive(Serialize, Deserialize)]
 struct UnreportedCopy {
+    project: ProjectNumber,
     project_id: String,
     node: NodeId,
 }
@@ -143,45 +154,49 @@ impl Mirror {
             };
             if self.expects_copies()
                 && let Some(node) = existing(self.local().lookup(*parent, name))?
-                && let Some((target, below)) = self.copy_target(node.id, (*parent, name.clone()))?
+                && let Some((top, target, below)) =
+                    self.copy_target(node.id, (*parent, name.clone()))?
                 && let Some(other) = self.sibling(target.project)
-                && let Some(copy) = other.find_below(&target.location, &below)?
+                && let Some(copy) = other.find_below(&target.location, &[])?
+                && other.find_below(&target.location, &below)?.is_some()
             {
                 let queue = other.queue_state()?;
                 let awaited = AwaitedUploads {
                     project: target.project,
                     queued_below: queue.next_number,
+                    deleted_before: self.queue_state()?.next_number,
                 };
                 if queue.len > 0 {
                     records.push(hold_op(node.id, Some(awaited)));
                 }
-                // The report of a folder covers its contents.
-                if below.is_empty() {
-                    let copy = UnreportedCopy {
-                        project_id: target.project_id,
-                        node: copy,
-                    };
-                    records.push(copy_op(node.id, Some(copy)));
-                }
+
+                // Do not wait for the deletion of the top folder, which stays if it has excluded
+                // files.
+                let copy = UnreportedCopy {
+                    project: target.project,
+                    project_id: target.project_id,
+                    node: copy,
+                };
+                records.push(copy_op(top, Some(copy)));
             }
         }
         Ok(records)
     }
 
-    /// Returns where `node` at `location`, or a folder above it, was to be moved, and the path of
-    /// `node` below that.
+    /// Returns the nearest node at or above `node` at `location` that was to be moved, its target,
+    /// and the path from that node to `node`.
     fn copy_target(
         &self,
         node: NodeId,
         location: Location,
-    ) -> Result<Option<(CopyTarget, Vec<Name>)>> {
+    ) -> Result<Option<(NodeId, CopyTarget, Vec<Name>)>> {
         let target_of = |id| self.moves.copied.lock().destinations.get(&id).cloned();
         let (mut current, mut location) = (node, location);
         let mut names = Vec::new();
         while names.len() < MAX_PATH_DEPTH {
             if let Some(target) = target_of(current) {
                 names.reverse();
-                return Ok(Some((target, names)));
+                return Ok(Some((current, target, names)));
             }
 
             names.push(location.1);
@@ -222,23 +237,68 @@ impl Mirror {
         let is_waiting = !holds.is_empty();
         self.moves.is_waiting.store(is_waiting, Ordering::SeqCst);
 
-        let mut oldest_uploads = HashMap::new();
-        let projects: BTreeSet<_> = holds.iter().map(|(_, awaited)| awaited.project).collect();
-        for project in projects {
-            let oldest = match self.sibling(project) {
-                Some(other) => other.oldest_upload()?,
-                None => 0,
-            };
-            oldest_uploads.insert(project, oldest);
-        }
-
         let mut held = HeldDeletions::new();
-        for (node, awaited) in holds {
-            if oldest_uploads[&awaited.project] < awaited.queued_below && self.is_queued(node)? {
-                held.insert(node, awaited.project);
+        for hold in self.pending_holds(&holds, &[])? {
+            if self.is_queued(hold.node)? {
+                held.insert(hold.node, hold.uploader);
             }
         }
         Ok(held)
+    }
+
+    /// Returns those of `holds` whose copies are not on the server yet.
+    ///
+    /// A copy may move on before it is sent, which cancels its upload. For example, after
+    /// `mv a/x b; mv b/x c`, the deletion in `a` has to wait for `c`. The mirrors in `waiting` wait
+    /// for this one, so a copy that has returned to one of them holds nothing.
+    fn pending_holds(
+        &self,
+        holds: &[(NodeId, AwaitedUploads)],
+        waiting: &[&Mirror],
+    ) -> Result<Vec<PendingHold>> {
+        let mut pending = Vec::new();
+        let projects: BTreeSet<_> = holds.iter().map(|(_, awaited)| awaited.project).collect();
+        for project in projects {
+            let (oldest_upload, moved_on) = match self.sibling(project) {
+                None => (0, None),
+                Some(other) if waiting.iter().any(|mirror| std::ptr::eq(*mirror, &*other)) => {
+                    continue;
+                }
+                Some(other) => (
+                    other.oldest_upload()?,
+                    other.last_moved_on(&[waiting, &[self]].concat())?,
+                ),
+            };
+
+            for &(node, awaited) in holds.iter().filter(|(_, own)| own.project == project) {
+                let uploader = match &moved_on {
+                    _ if oldest_upload < awaited.queued_below => project,
+                    Some(next) if next.awaited.deleted_before >= awaited.queued_below => {
+                        next.uploader
+                    }
+                    _ => continue,
+                };
+                pending.push(PendingHold {
+                    node,
+                    awaited,
+                    uploader,
+                });
+            }
+        }
+        Ok(pending)
+    }
+
+    /// Returns the last file that has left this project unsent, and is still unsent.
+    fn last_moved_on(&self, waiting: &[&Mirror]) -> Result<Option<PendingHold>> {
+        let mut canceled = Vec::new();
+        for hold in self.pending_holds(&self.holds()?, waiting)? {
+            if !self.is_queued(hold.node)? {
+                canceled.push(hold);
+            }
+        }
+        Ok(canceled
+            .into_iter()
+            .max_by_key(|hold| hold.awaited.deleted_before))
     }
 
     /// Returns the lowest number under which an unsent file, folder or content was first queued.
@@ -297,43 +357,46 @@ impl Mirror {
             return Ok(());
         }
 
-        let held = self.held_deletions()?;
+        let uploading: BTreeSet<_> = self.held_deletions()?.into_values().collect();
         let mut by_project = BTreeMap::<_, Vec<_>>::new();
-        let mut finished = Vec::new();
         for (source, copy) in copies {
-            if held.contains_key(&source) {
-                continue;
-            }
-            finished.push(copy_op(source, None));
-            let is_back = existing(self.local().node(source))?.is_some_and(|node| node.nlink > 0);
-            if !is_back {
-                let pair = (source.to_string(), copy.node.to_string());
-                by_project.entry(copy.project_id).or_default().push(pair);
+            if !uploading.contains(&copy.project) {
+                let pairs = by_project.entry(copy.project_id).or_default();
+                pairs.push((source, copy.node));
             }
         }
 
         for (project, pairs) in by_project {
             for batch in pairs.chunks(MAX_REPORTED_COPIES) {
+                let copies = batch
+                    .iter()
+                    .map(|(source, copy)| (source.to_string(), copy.to_string()));
                 let report = WireCopies {
                     project: project.clone(),
-                    copies: batch.iter().cloned().collect(),
+                    copies: copies.collect(),
                 };
                 match self.origin.report_copies(&report) {
                     Err(error) if error.is_transient() => return Err(error),
-                    // For example, the user has lost access. That must not hold up the outbox.
+                    // For example, the user has lost access to the destination.
                     Err(error) => tracing::warn!(%error, "pins and stars have not followed a move"),
                     Ok(()) => {}
                 }
+                let finished = batch.iter().map(|(source, _)| copy_op(*source, None));
+                self.store_records(finished.collect())?;
             }
         }
-        self.store_records(finished)
+        Ok(())
     }
 
-    /// Drops the records of the deletions that have left the outbox.
+    /// Drops the records of the deletions that have left the outbox, and whose copies have arrived.
     pub(crate) fn drop_finished_holds(&self) -> Result<()> {
+        let holds = self.holds()?;
+        let pending = self.pending_holds(&holds, &[])?;
+        let pending: BTreeSet<_> = pending.iter().map(|hold| hold.node).collect();
+
         let mut ops = Vec::new();
-        for (node, _) in self.holds()? {
-            if !self.is_queued(node)? {
+        for (node, _) in holds {
+            if !pending.contains(&node) && !self.is_queued(node)? {
                 ops.push(hold_op(node, None));
             }
         }

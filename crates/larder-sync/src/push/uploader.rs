@@ -225,12 +225,7 @@ impl Uploader {
 
         self.report_new_entries()?;
         let outcome = match self.schedule.next(self.now) {
-            PushAction::Send => {
-                if self.chunk_upload.check_pause().is_ok() {
-                    self.mirror.report_copies()?;
-                }
-                self.send_batch()?
-            }
+            PushAction::Send => self.send_batch()?,
             PushAction::AwaitQuiet => StepOutcome::Deferred(self.time_until_wake()),
             PushAction::BackOff => return Ok(StepOutcome::Deferred(self.time_until_wake())),
         };
@@ -253,6 +248,7 @@ impl Uploader {
                     self.uploads.record_idle(&self.paused)?;
                     self.rejections.clear();
                     self.report(PushEvent::Emptied);
+                    self.mirror.report_copies()?;
                 }
             }
             _ => {}
