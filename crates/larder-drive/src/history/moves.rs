@@ -86,7 +86,7 @@ impl History<'_> {
         let is_created = changes[0].kind == PastChangeKind::Created;
         let is_arrival = match role {
             // A large copy is created some time before it gets its name.
-            MoveRole::Top(_) => true,
+            MoveRole::Top(_) | MoveRole::ReturnedInside => true,
             MoveRole::Inside => is_created,
             MoveRole::Returned => !is_created,
         };

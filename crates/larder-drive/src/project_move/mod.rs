@@ -302,14 +302,21 @@ impl<'a> ProjectMove<'a> {
             to: destination.to.clone(),
         });
         arrival.extend(details.from.as_ref().map(moves::clear_location_op));
-        if Provenance::read(to.drive.catalog(), original.id)?.is_none() {
-            let provenance = Provenance {
+
+        // An earlier arrival stays on record, because it may be undone next.
+        let provenance = match Provenance::read(to.drive.catalog(), original.id)? {
+            None => Provenance {
                 project: from.project,
                 node: self.source.id,
                 role: MoveRole::Returned,
-            };
-            arrival.push(provenance.record_op(original.id));
-        }
+            },
+            Some(earlier) if earlier.role == MoveRole::Inside => Provenance {
+                role: MoveRole::ReturnedInside,
+                ..earlier
+            },
+            Some(earlier) => earlier,
+        };
+        arrival.push(provenance.record_op(original.id));
 
         let outcome = Moved {
             node: original.id,

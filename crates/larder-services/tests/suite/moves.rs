@@ -363,6 +363,36 @@ fn undoing_the_changes_of_the_destination_leaves_the_files_there() -> Result<()>
 }
 
 #[test]
+fn undoing_the_changes_of_a_project_leaves_a_file_that_has_returned() -> Result<()> {
+    let family = Family::with_trip_in(HOME)?;
+    let folder = family.move_trip("ann", HOME, WORK)?.node;
+    let (home, work) = (family.open(HOME)?, family.open(WORK)?);
+    let request = MoveRequest {
+        node: family.node(WORK, "trip/photo").expect("the file exists"),
+        from: (folder, name("photo")),
+        expect: Vec::new(),
+        to: trip().into(),
+    };
+    as_mover("ann", |mover| {
+        let moves = family.services.moves();
+        moves.move_entry(mover, (&work, &home), &request)
+    })?;
+
+    family.store.clock.advance(SECOND_NS);
+    let filter = ChangeFilter {
+        since: Some(work.drive.now()),
+        ..ChangeFilter::default()
+    };
+    family.store.clock.advance(SECOND_NS);
+    family.undo("ann", HOME)?;
+    family.store.clock.advance(SECOND_NS);
+
+    work.drive.history().undo(&actor("ann"), &filter)?;
+    assert_eq!(family.node(WORK, "trip/photo"), Some(request.node));
+    Ok(())
+}
+
+#[test]
 fn a_rename_after_the_move_can_be_undone() -> Result<()> {
     let family = Family::with_trip_in(HOME)?;
     family.move_trip("ann", HOME, WORK)?;

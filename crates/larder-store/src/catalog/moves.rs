@@ -146,6 +146,8 @@ pub enum MoveRole {
     Inside,
     /// The node had moved out, and an undo has brought it back.
     Returned,
+    /// The node came along in a folder, and has since moved out on its own and returned.
+    ReturnedInside,
 }
 
 /// What it takes to undo a move.
