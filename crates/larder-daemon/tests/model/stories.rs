@@ -31,7 +31,7 @@ fn play(operations: impl IntoIterator<Item = Operation>) -> History {
 }
 
 /// Runs a shrunk random history, and checks the invariants.
-fn replay(operations: impl IntoIterator<Item = Operation>) {
+pub fn replay(operations: impl IntoIterator<Item = Operation>) {
     assert_eq!(tell_from_start(operations).violated_invariant(), None);
 }
 
@@ -1089,5 +1089,20 @@ fn a_failed_save_does_not_block_a_purged_folder_from_the_trash() {
         Operation::Desktop(Ben, DesktopAction::PutBack("home/a".into())),
         save(Client::Laptop(Ben), "home/a/x.txt", SaveStyle::Backup),
         save(Client::Laptop(Ben), "home/a/x.txt", SaveStyle::Backup),
+    ]);
+}
+
+#[test]
+fn an_undo_of_a_late_move_keeps_a_file_that_was_saved_meanwhile() {
+    replay([
+        sync(Anna),
+        delete(Client::Phone(Ben), "home/x.txt"),
+        Operation::Sync(Client::Folder(Ben)),
+        delete(Client::Phone(Ben), "home/a"),
+        rename(Anna, "home/x.txt", "home/a/z.txt"),
+        save(Client::Folder(Ben), "home/x.txt", SaveStyle::Replace),
+        Operation::Sync(Client::Folder(Ben)),
+        sync(Anna),
+        Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP)),
     ]);
 }

@@ -30,7 +30,7 @@ pub(super) fn accept(txn: &mut Txn<'_>, device_times: Vec<NodeTimes>) -> Result<
         if is_unchanged {
             txn.times.push(AcceptedTimes {
                 times,
-                version_before: before.map(|node| node.version),
+                before: before.map(|node| (node.version, node.ctime)),
             });
         }
     }
@@ -46,17 +46,15 @@ pub(super) fn describe_names(txn: &mut Txn<'_>, changes: Vec<NameChange>) {
     }
 }
 
-/// Applies the accepted timestamps to the nodes that the commit changed, and returns their ctimes.
+/// Applies the accepted timestamps to the nodes that the commit changed, and returns the ctimes
+/// that are new.
 pub(super) fn apply_accepted(txn: &mut Txn<'_>) -> Result<Vec<Timestamp>> {
     let mut ctimes = Vec::new();
-    for AcceptedTimes {
-        times,
-        version_before,
-    } in std::mem::take(&mut txn.times)
-    {
+    for AcceptedTimes { times, before } in std::mem::take(&mut txn.times) {
         let Some(mut node) = txn.find_node(times.node)? else {
             continue;
         };
+        let (version_before, ctime_before) = before.unzip();
         let is_unchanged = Some(node.version) == version_before;
         if is_unchanged {
             continue;
@@ -65,7 +63,10 @@ pub(super) fn apply_accepted(txn: &mut Txn<'_>) -> Result<Vec<Timestamp>> {
         node.ctime = times.ctime;
         node.mtime = times.mtime.unwrap_or(node.mtime);
         txn.save(&node);
-        ctimes.push(times.ctime);
+        // A device may repeat a ctime from the server, which is the time of someone else's commit.
+        if Some(times.ctime) != ctime_before {
+            ctimes.push(times.ctime);
+        }
     }
     Ok(ctimes)
 }

@@ -40,8 +40,8 @@ pub trait TxnHooks {
 /// Timestamps from a device that are applied to a node if the commit changes that node.
 pub(super) struct AcceptedTimes {
     pub(super) times: NodeTimes,
-    /// The version before the commit; `None` for a new node.
-    pub(super) version_before: Option<u64>,
+    /// The version and the ctime before the commit; `None` for a new node.
+    pub(super) before: Option<(u64, Timestamp)>,
 }
 
 /// What a device has reported about the time of a change.
