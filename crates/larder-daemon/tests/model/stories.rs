@@ -1106,3 +1106,15 @@ fn an_undo_of_a_late_move_keeps_a_file_that_was_saved_meanwhile() {
         Operation::Server(Command::Undo("home".into(), Anna, FIRST_STEP)),
     ]);
 }
+
+#[test]
+fn an_undo_can_revert_a_file_that_a_laptop_is_taking_out_of_its_trash() {
+    replay([
+        save(Client::Phone(Ben), "home/x.txt", SaveStyle::InPlace),
+        sync(Ben),
+        trash(Ben, "home/x.txt"),
+        sync(Ben),
+        Operation::Desktop(Ben, DesktopAction::PutBack("home/x.txt".into())),
+        Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP)),
+    ]);
+}

@@ -146,8 +146,11 @@ impl Work {
         if let Some(replaced) = last_content.filter(|last| *last != content) {
             self.removals.push((replaced, path.to_owned()));
         }
+        // Taking the file out of the trash is a move too.
+        let sources = [path.to_owned(), format!("trash/{path}")];
         self.claims.retain(|claim| {
-            let is_moved = matches!(&claim.reason, Reason::Moved { from } if from == path);
+            let is_moved =
+                matches!(&claim.reason, Reason::Moved { from } if sources.contains(from));
             !is_moved || !claim.known_to.is_empty() || claim.content == content
         });
     }
