@@ -386,23 +386,24 @@ fn owner_sends_nothing_while_the_rate_limit_is_zero() {
     clock.set(3 * DAY_SECS);
     let is_online = || sharing.video_meta()["held_by"][0]["online"] == true;
     assert!(eventually(|| !is_online()), "the pause does not begin");
-    let path = "/api/projects/home/files/shared/notes";
-    let rejected = sharing
-        .server
-        .client()
-        .send("GET", path, &[], b"")
-        .expect("the server responds");
+    let read = || {
+        let path = "/api/projects/home/files/shared/notes";
+        let response = sharing.server.client().send("GET", path, &[], b"");
+        response.expect("the server responds")
+    };
+    // A pause in the middle of a chunk ends the connection, and is announced on the next one.
+    assert!(
+        eventually(|| read().text().contains("paused sending until")),
+        "{}",
+        read().text()
+    );
+    let rejected = read();
     let wait_secs = rejected
         .header("retry-after")
         .and_then(|wait| wait.parse::<i64>().ok());
     assert!(
         rejected.status == 503 && wait_secs > Some(3600),
         "{wait_secs:?}"
-    );
-    assert!(
-        rejected.text().contains("paused sending until"),
-        "{}",
-        rejected.text()
     );
     clock.set(0);
     stream
