@@ -76,11 +76,20 @@ impl Connection {
     /// Connects to `server`. If `authorization` is given, it is sent as the Authorization header of
     /// every request.
     pub fn connect_with(server: &Server, authorization: Option<&str>) -> io::Result<Connection> {
-        let stream = TcpStream::connect(("127.0.0.1", server.port))?;
+        Self::open(server, server.port, authorization)
+    }
+
+    /// Connects to `server` through the link that listens on `port`.
+    pub fn connect_through(server: &Server, port: u16) -> io::Result<Connection> {
+        Self::open(server, port, server.authorization.as_deref())
+    }
+
+    fn open(server: &Server, port: u16, authorization: Option<&str>) -> io::Result<Connection> {
+        let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(IO_TIMEOUT))?;
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
-        let mut common_headers = format!("Host: 127.0.0.1:{}\r\n", server.port);
+        let mut common_headers = format!("Host: 127.0.0.1:{port}\r\n");
         if let Some(credentials) = authorization {
             common_headers += &format!("Authorization: {credentials}\r\n");
         }

@@ -1,5 +1,5 @@
-//! Measures what a device with many projects costs beside a device with one, and how its projects
-//! share a bandwidth limit.
+//! Measures what a device with many projects costs beside a device with one, how its projects
+//! share a bandwidth limit, and what a move between projects takes.
 
 use std::fs;
 use std::io;
@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 use crate::contender::{Server, ServerKind, output};
 use crate::device::{Device, LoggedInDevice};
 use crate::http::{Body, Connection};
-use crate::machine::{MIB, fresh_bytes, memory, sleep};
+use crate::machine::{MIB, fresh_bytes, memory, sleep, wait_until};
 use crate::options::Options;
+use crate::slow_link::SlowLink;
 use crate::table::Table;
 
 const PROJECTS: usize = 20;
@@ -24,11 +25,82 @@ const IDLE_TIME: Duration = Duration::from_secs(75);
 const FILE_BYTES: u64 = 32 * MIB;
 const LIMIT_MIB_PER_S: u64 = 16;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
+/// A moved folder has this many subfolders, each with as many files.
+const MOVED_FOLDERS: usize = 100;
+const MOVED_FILE_BYTES: u64 = 2_000_000;
+const HOME_RTT: Duration = Duration::from_millis(30);
+/// 50 Mbit/s down and 10 Mbit/s up.
+const HOME_BYTES_PER_S: [f64; 2] = [6.25e6, 1.25e6];
+/// A device has caught up once its link has been idle for this long.
+const QUIET_TIME: Duration = Duration::from_secs(2);
 
 /// Runs the `projects` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
+    measure_moves(options, table)?;
     measure_costs(options, table)?;
     measure_limits(options, table)
+}
+
+/// Moves online-only folders to another project over a home connection. The traffic includes what
+/// a connected device needs to catch up.
+fn measure_moves(options: &Options, table: &mut Table) -> io::Result<()> {
+    let mut server = start_server(options, "server-moves", 2)?;
+    server.url_prefix = "/dav".to_owned();
+    let mut owner = Connection::connect(&server)?;
+    for folder in ["/home/trip", "/home/trip/0"] {
+        let response = owner.request("MKCOL", folder, "", Body::Empty)?;
+        response.success("MKCOL")?;
+    }
+    for number in 0..MOVED_FOLDERS {
+        let path = format!("/home/trip/0/{number}.jpg");
+        let response = owner.put(&path, &fresh_bytes(MOVED_FILE_BYTES))?;
+        response.success("PUT")?;
+    }
+    for number in 1..MOVED_FOLDERS {
+        owner.copy_or_move("COPY", "/home/trip/0", &format!("/home/trip/{number}"))?;
+    }
+
+    let link = SlowLink::start(server.port, HOME_RTT, Some(HOME_BYTES_PER_S))?;
+    let device = Device::start(options, "mover", link.port)?;
+    let settled_traffic = || {
+        sleep(QUIET_TIME);
+        if !wait_until(TRANSFER_TIMEOUT, || link.idle_time() >= QUIET_TIME) {
+            return Err(io::Error::other("the device does not catch up"));
+        }
+        Ok(link.take_traffic())
+    };
+
+    for round in 0..options.rounds {
+        for frontend in ["mount", "WebDAV"] {
+            let [from, to] = [0, 1].map(|end| format!("{}/{frontend}-{round}", project_name(end)));
+            Connection::connect(&server)?.copy_or_move(
+                "COPY",
+                "/home/trip",
+                &format!("/{from}"),
+            )?;
+            settled_traffic()?;
+
+            let start = Instant::now();
+            if frontend == "mount" {
+                let mount_point = &device.mounted.mount_point;
+                fs::rename(mount_point.join(from), mount_point.join(to))?;
+            } else {
+                let mut client = Connection::connect_through(&server, link.port)?;
+                client.copy_or_move("MOVE", &format!("/{from}"), &format!("/{to}"))?;
+            }
+            let seconds = start.elapsed().as_secs_f64();
+
+            let traffic = settled_traffic()?;
+            let traffic_mib = (traffic.down_bytes + traffic.up_bytes) as f64 / MIB as f64;
+            let [time_row, traffic_row] = match frontend {
+                "mount" => ["projects_mv", "projects_mv_traffic"],
+                _ => ["projects_move", "projects_move_traffic"],
+            };
+            table.record(time_row, "larder", seconds);
+            table.record(traffic_row, "larder", traffic_mib);
+        }
+    }
+    Ok(())
 }
 
 fn measure_costs(options: &Options, table: &mut Table) -> io::Result<()> {

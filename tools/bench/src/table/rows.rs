@@ -768,4 +768,28 @@ pub const ROWS: &[Row] = &[
         "ratio",
         &[Goal::AtLeast(0.9)],
     ),
+    row(
+        "projects_mv",
+        "mv of 10,000 files to another project",
+        "s",
+        &[Goal::AtMost(10.0)],
+    ),
+    row(
+        "projects_mv_traffic",
+        "mv of 10,000 files to another project, traffic",
+        "MiB",
+        &[Goal::AtMost(8.0)],
+    ),
+    row(
+        "projects_move",
+        "WebDAV MOVE of 10,000 files to another project",
+        "s",
+        &[Goal::AtMost(10.0)],
+    ),
+    row(
+        "projects_move_traffic",
+        "WebDAV MOVE of 10,000 files to another project, traffic",
+        "MiB",
+        &[Goal::AtMost(8.0)],
+    ),
 ];
