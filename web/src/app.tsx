@@ -43,6 +43,7 @@ const PastPage = lazy(() => import("./history/history-page"));
 const pages: Record<string, Component> = {
   devices: lazy(() => import("./devices/devices-page")),
   deleted: lazy(() => import("./deleted/deleted-page")),
+  f: lazy(() => import("./files/file-link-page")),
   links: lazy(() => import("./sharing/links-page")),
   phone: lazy(() => import("./phone/phone-page")),
   photos: lazy(() => import("./photos/photos-page")),

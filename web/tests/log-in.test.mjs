@@ -95,3 +95,17 @@ test("after a session expires, work resumes where it stopped @gate", async ({ se
   await expect(file).toHaveCount(0);
   await expect(page.getByText("Deleted “a.txt”")).toBeVisible();
 });
+
+test("Open in browser of a Nextcloud client leads to the file after a login", async ({ server, open }) => {
+  const eva = await server.addUser("eva");
+  await server.put("plan.txt", "Paint the fence");
+  const body = `<propfind xmlns="DAV:"><prop><fileid xmlns="http://owncloud.org/ns"/></prop></propfind>`;
+  const request = { by: eva, body, headers: { Depth: "0" } };
+  const listed = await server.send("PROPFIND", "/remote.php/dav/files/eva/home/plan.txt", request);
+  const [, id] = (await listed.text()).match(/fileid[^>]*>(\d+)</);
+
+  const page = await open(`/index.php/f/${id}`, { hasEvents: false });
+  await logIn(page, eva);
+  await expect(page.locator("textarea")).toHaveValue("Paint the fence");
+  await expect(page).toHaveURL(/\/p\/home\?open=plan\.txt$/);
+});

@@ -59,6 +59,9 @@ impl DavCall {
             None => path::parse(&head.uri, &settings.prefix, &settings.projects)?,
         };
         let service = service.for_url(&url);
+        if service.is_nextcloud() {
+            Conditions::remove_user_lock_token(&mut head.headers);
+        }
         let conditions = Conditions::parse(&head.method, &head.headers)?;
 
         if matches!(head.method.as_str(), "COPY" | "MOVE")

@@ -75,6 +75,23 @@ impl Conditions {
         })
     }
 
+    /// Removes the If header in which a Nextcloud client submits the token of a user-owned lock,
+    /// because the holder of such a lock needs no token.
+    ///
+    /// The header is `<URL> (<opaquelocktoken:TOKEN>)`. It would never match, because this server's
+    /// tokens do not use that scheme, and on a Mac the URL is not even percent-encoded. Source:
+    /// nextcloud/desktop, `Item+Modify.swift`.
+    pub(crate) fn remove_user_lock_token(headers: &mut HeaderMap) {
+        let submits_only_token = headers.get(IF).is_some_and(|value| {
+            let text = String::from_utf8_lossy(value.as_bytes());
+            let token = text.rsplit_once("> (<opaquelocktoken:");
+            token.is_some_and(|(_, rest)| rest.ends_with(">)") && !rest.contains(' '))
+        });
+        if submits_only_token {
+            headers.remove(IF);
+        }
+    }
+
     /// Returns the state tokens (usually lock tokens) that the request submits in its If header.
     /// Source: RFC 4918 § 10.4.1.
     pub(crate) fn tokens(&self) -> impl Iterator<Item = &str> {

@@ -225,7 +225,7 @@ impl Service {
         node_from_file_id(file_id, self.id_offset())
     }
 
-    fn id_offset(&self) -> u64 {
+    pub(crate) fn id_offset(&self) -> u64 {
         self.settings
             .projects
             .get(self.project)

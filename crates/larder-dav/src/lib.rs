@@ -95,6 +95,7 @@ use larder_core::{AccountCheck, Name, NodeId, Role};
 use larder_drive::{Actor, Audience, Drive, MoveRequest};
 use larder_http::{BODY_WRITER_BYTES, FairPool, MemoryBudget};
 use larder_thumbnails::Thumbnails;
+pub use methods::nextcloud::folder_sizes::FolderSizeCache;
 use methods::nextcloud::user_lock;
 use methods::{copy_move, delete, get, locking, mkcol, options, propfind, proppatch, put, report};
 use path::ParsedUrl;
@@ -142,6 +143,8 @@ pub struct DavSettings {
     pub thumbnails: Option<Arc<Thumbnails>>,
     /// The cache of file checksums for zip archives.
     pub checksums: Arc<ChecksumCache>,
+    /// The cache of folder sizes for Nextcloud clients.
+    pub folder_sizes: Arc<FolderSizeCache>,
     /// Moves files from the project of a request to the project of its Destination header. Without
     /// it, such a MOVE is rejected like one to another server.
     pub mover: Option<Arc<dyn DavMover>>,
@@ -174,6 +177,7 @@ impl DavSettings {
             dialect: Dialect::default(),
             thumbnails: None,
             checksums: Arc::default(),
+            folder_sizes: Arc::default(),
             mover: None,
         }
     }

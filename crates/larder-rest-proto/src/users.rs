@@ -75,6 +75,29 @@ pub struct User {
     pub version: Option<u64>,
 }
 
+/// What a successor has taken over from a user who leaves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Handover {
+    /// The number of projects.
+    pub projects: u64,
+    /// The number of share links.
+    pub links: u64,
+}
+
+/// A user who is being removed.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct LeavingUser {
+    /// The user's name.
+    pub name: String,
+    #[serde(deserialize_with = "words::known")]
+    #[schema(schema_with = words::state)]
+    pub state: AccountState,
+    /// What the successor has taken over. Null without a successor.
+    pub handover: Option<Handover>,
+    /// The number of the user's share links that have ended.
+    pub ended_links: usize,
+}
+
 /// A request to create a user.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

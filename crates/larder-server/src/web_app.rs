@@ -7,9 +7,9 @@ use flate2::read::GzDecoder;
 use std::io::Read;
 
 /// The first path segments of the app's routes, which are defined in `web/src/app.tsx`.
-pub(crate) const PAGES: [&str; 13] = [
-    "deleted", "devices", "links", "p", "phone", "photos", "projects", "recent", "rooms", "search",
-    "server", "settings", "starred",
+pub(crate) const PAGES: [&str; 14] = [
+    "deleted", "devices", "f", "links", "p", "phone", "photos", "projects", "recent", "rooms",
+    "search", "server", "settings", "starred",
 ];
 
 /// The built files by their paths, compressed with gzip.

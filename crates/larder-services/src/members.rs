@@ -320,6 +320,45 @@ impl Members {
         })
     }
 
+    /// Makes `successor` an owner of a project, and its payer if that is the `leaving` user.
+    pub(crate) fn succeed(
+        &self,
+        caller: &Caller,
+        number: ProjectNumber,
+        leaving: &str,
+        successor: &str,
+    ) -> Result<()> {
+        retry(|| {
+            let account = self.records.user(successor)?;
+            let Versioned {
+                version,
+                record: mut project,
+            } = self.records.project(number)?;
+
+            let mut changes = RecordChanges::default();
+            self.upsert(
+                &mut changes,
+                &mut project,
+                &account,
+                Role::Owner,
+                added_by(caller),
+            )?;
+            if project.payer.as_deref() == Some(leaving) {
+                self.check_payer_quota(&account.record, number)?;
+                project.payer = Some(successor.to_owned());
+            }
+
+            changes.put(&project, Precondition::Version(version));
+            changes.audit(member_event(
+                &project,
+                caller,
+                "project-transferred",
+                successor,
+            ));
+            self.records.commit(changes)
+        })
+    }
+
     fn check_payer_quota(&self, account: &Account, project: ProjectNumber) -> Result<()> {
         let Account {
             name, quota_bytes, ..
@@ -452,6 +491,20 @@ impl Members {
             .member(number, &user)?
             .map(|stored| stored.record);
         Ok(Some(ChangedMember { user, current }))
+    }
+
+    /// Releases a user's locks in all projects. One failure does not stop the others.
+    pub(crate) fn release_locks(&self, user: &str) -> Result<()> {
+        let mut outcome = Ok(());
+        for member in self.records.memberships(user)? {
+            let project = self.records.project(member.record.project)?.record;
+            if !project.is_hidden() {
+                let drive = self.drives.open(project.number);
+                let released = drive.and_then(|drive| drive.locks().release_all_for_user(user));
+                outcome = outcome.and(released.map(drop));
+            }
+        }
+        outcome
     }
 
     /// Removes the locks and favorites of a user who has left a project.

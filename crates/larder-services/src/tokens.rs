@@ -38,6 +38,8 @@ pub struct NewToken {
     pub kind: TokenKind,
     /// The token's scope.
     pub scopes: Scopes,
+    /// See [`Token::may_share`].
+    pub may_share: bool,
     /// The project to restrict the token to, or `None` for all of the user's projects.
     pub only_project: Option<ProjectNumber>,
     /// When the token expires, or `None` if it is valid until revoked.
@@ -58,9 +60,19 @@ impl NewToken {
             name: name.into(),
             kind: TokenKind::Device,
             scopes: Scopes::Write,
+            may_share: false,
             only_project: None,
             expires: None,
             replaces: None,
+        }
+    }
+
+    /// Returns the parameters for the app password of an app that the user has logged in to.
+    pub fn approved_app(name: impl Into<String>) -> Self {
+        Self {
+            kind: TokenKind::App,
+            may_share: true,
+            ..Self::device(name)
         }
     }
 }
@@ -111,6 +123,7 @@ impl Tokens {
             name,
             kind,
             scopes,
+            may_share,
             only_project,
             expires,
             replaces,
@@ -160,6 +173,7 @@ impl Tokens {
             user,
             kind,
             scopes,
+            may_share,
             only_project,
             created_at,
             expires,

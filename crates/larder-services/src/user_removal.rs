@@ -3,8 +3,9 @@
 //! A single commit revokes all of the user's access. It fails if the server would lose its last
 //! admin, or a project its last owner. The user's data is then removed in steps, and the account
 //! goes last, so that the name only becomes available when there is nothing left for a new user to
-//! inherit.
+//! inherit. A successor gets the user's projects and share links before any of that.
 
+use crate::access::ProjectAction;
 use crate::accounts::home_event;
 use crate::callers::Caller;
 use crate::logins::{last_code_guard, remove_preferences};
@@ -15,7 +16,8 @@ use crate::records::{
     Versioned, unknown_user,
 };
 use crate::{Services, retry};
-use larder_core::{Result, Role};
+use larder_core::{Error, ProjectNumber, Result, Role};
+use larder_rest_proto::Handover;
 use std::cmp::Reverse;
 
 /// The number of projects whose ownership one commit revokes. Each uses two of the
@@ -25,6 +27,89 @@ const OWNERSHIP_BATCH_SIZE: usize = 25;
 const MAX_PROJECTS_IN_ERROR: usize = 10;
 
 impl Services {
+    /// Prepares the removal of the user `name`. The `successor` becomes an owner of the projects
+    /// that depend on the user, pays for those that the user has paid for, and gets the user's share
+    /// links. The private project and its links are not handed over.
+    ///
+    /// # Errors
+    /// `Denied` if `caller` is not a recently authenticated admin, the user is the last active
+    /// admin, or the successor is disabled or may not share in another project where the user has
+    /// links; `NotFound` for an unknown user; `Invalid` if both users are the same; `QuotaExceeded`.
+    /// The user loses nothing, so the call can be repeated after an error.
+    pub fn hand_over(&self, caller: &Caller, name: &str, successor: &str) -> Result<Handover> {
+        caller.require_admin()?;
+        self.callers.require_recent_login(caller)?;
+        let account = self.records.user(name)?.record;
+        if account.is_active_admin() {
+            let mut discarded = RecordChanges::default();
+            self.accounts.decrement_admins(&mut discarded, name)?;
+        }
+
+        let successor = &self.records.user_name(successor)?;
+        if successor == name {
+            return Err(Error::invalid("to: expected another user"));
+        }
+        if self.records.user(successor)?.record.state != AccountState::Active {
+            return Err(Error::denied(format!("user {successor} is disabled")));
+        }
+
+        let (dependent, with_links) = self.plan_handover(name, successor)?;
+        let mut handover = Handover::default();
+        for project in dependent {
+            self.members.succeed(caller, project, name, successor)?;
+            handover.projects += 1;
+        }
+        for project in with_links {
+            handover.links += self.shares.hand_over(caller, project, name, successor)?;
+        }
+        Ok(handover)
+    }
+
+    /// Returns the projects of which `user` is the last owner or the payer, and the projects in which
+    /// the user has links.
+    fn plan_handover(
+        &self,
+        user: &str,
+        successor: &str,
+    ) -> Result<(Vec<ProjectNumber>, Vec<ProjectNumber>)> {
+        let mut dependent = Vec::new();
+        let mut with_links = Vec::new();
+        for Versioned { record: member, .. } in self.records.memberships(user)? {
+            let project = self.records.project(member.project)?.record;
+            // A viewer's links do not work, and must not start working.
+            if project.is_private() || project.is_deleted() || member.role == Role::Viewer {
+                continue;
+            }
+
+            let is_last_owner = member.role == Role::Owner && project.owners == 1;
+            let depends_on_user = is_last_owner || project.payer.as_deref() == Some(user);
+            if depends_on_user {
+                dependent.push(project.number);
+            }
+            if self.shares.transferable(project.number, user)?.is_empty() {
+                continue;
+            }
+
+            // Who joins any other project is up to its owners.
+            let may_share =
+                self.access
+                    .permits_user(successor, project.number, ProjectAction::Share)?;
+            if !depends_on_user && !may_share {
+                let message = format!(
+                    "{user} has share links in {}, where {successor} may not share",
+                    project.name
+                );
+                let hint = format!(
+                    "make {successor} an editor of the project {}, or remove those links",
+                    project.id
+                );
+                return Err(Error::denied(message).with_hint(hint));
+            }
+            with_links.push(project.number);
+        }
+        Ok((dependent, with_links))
+    }
+
     /// Removes a user, along with their tokens, memberships, locks, favorites, uploads and
     /// schedules. The user loses all access immediately. Their private project is deleted, and an
     /// admin can restore it for 30 days.
@@ -87,7 +172,8 @@ impl Services {
         }
         if !solely_owned.is_empty() {
             solely_owned.truncate(MAX_PROJECTS_IN_ERROR);
-            return Err(last_owner_error(user, &solely_owned.join(", ")));
+            let hint = format!("`larder user remove {user} --to NAME` hands them to another user");
+            return Err(last_owner_error(user, &solely_owned.join(", ")).with_hint(hint));
         }
 
         // Only the first projects go into `changes`. Sort the private project among them, because

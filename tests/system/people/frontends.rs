@@ -58,7 +58,7 @@ const FILE_REQUESTS: [(&str, Row); 8] = [
     ),
 ];
 /// All other requests.
-const OTHER_REQUESTS: [(&str, Row); 33] = [
+const OTHER_REQUESTS: [(&str, Row); 34] = [
     (
         "PROPFIND /dav/",
         [401, 207, 207, 207, 207, 207, 401, 401, 207],
@@ -104,6 +104,8 @@ const OTHER_REQUESTS: [(&str, Row); 33] = [
     ("GET /invite/{ended}", [404; 9]),
     ("GET /status.php", [200; 9]),
     ("GET /index.php/204", [204; 9]),
+    // Only a session finds a file. Everyone else is sent to the login page.
+    ("GET /index.php/f/1", [303; 9]),
     ("POST /index.php/login/v2", [200; 9]),
     ("POST /index.php/login/v2/poll", [404; 9]),
     ("GET /index.php/login/v2/flow/{ended}", [404; 9]),

@@ -3714,6 +3714,19 @@ export interface components {
             /** @description The name of the shared file or folder. */
             name: string;
         };
+        /** @description What a successor has taken over from a user who leaves. */
+        Handover: {
+            /**
+             * Format: u-int64
+             * @description The number of share links.
+             */
+            links: number;
+            /**
+             * Format: u-int64
+             * @description The number of projects.
+             */
+            projects: number;
+        };
         /** @description A device that hosts the content of a file. */
         HoldingDevice: {
             /** @description The device ID. */
@@ -3834,6 +3847,9 @@ export interface components {
         };
         /** @description A user who is being removed. */
         LeavingUser: {
+            /** @description The number of the user's share links that have ended. */
+            ended_links: number;
+            handover?: components["schemas"]["Handover"] | null;
             /** @description The user's name. */
             name: string;
             /** @enum {string} */
@@ -12400,7 +12416,10 @@ export interface operations {
     };
     delete_api_users_name: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description The user who takes over the projects and share links. */
+                to?: string;
+            };
             header?: never;
             path: {
                 name: string;

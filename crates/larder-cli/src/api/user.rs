@@ -12,7 +12,9 @@ use larder_core::Result;
 use larder_core::percent::encoded;
 use larder_daemon::control::client::decode;
 use larder_rest_proto::words::json_name;
-use larder_rest_proto::{AccountState, AddedUser, NewUser, ServerRole, User, UserChange};
+use larder_rest_proto::{
+    AccountState, AddedUser, LeavingUser, NewUser, ServerRole, User, UserChange,
+};
 use larder_services::generate_password;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -103,9 +105,15 @@ enum UserCommand {
         revoke_devices: bool,
     },
     /// Remove a user and their private project
+    ///
+    /// The user's share links stop working, unless you name a successor with --to.
     Remove {
         /// User name
         name: String,
+        /// Hand the user's share links, and the projects that they alone own or that they pay for, to
+        /// this user
+        #[arg(long, value_name = "NAME")]
+        to: Option<String>,
     },
 }
 
@@ -240,15 +248,13 @@ impl UserArgs {
                     ));
                 }
             }
-            UserCommand::Remove { name } => {
-                let removed = server.request("DELETE", &user_path(&name), None)?;
-                context.show(&removed, |_: Value| {
-                    format!(
-                        "Removed {name} and deleted their private project, if they had one\n\
-                         To restore it within 30 days, find it with \
-                         `larder project list --deleted` and run `larder project restore`\n"
-                    )
-                })?;
+            UserCommand::Remove { name, to } => {
+                let mut path = user_path(&name);
+                if let Some(successor) = &to {
+                    path += &format!("?to={}", encoded(successor));
+                }
+                let removed = server.request("DELETE", &path, None)?;
+                context.show_entry(&removed, |user| format_removed(&user, to.as_deref()))?;
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -281,6 +287,32 @@ fn format_added(name: &str, role: Option<RoleArg>, is_admin: bool) -> String {
         "Added {name}{admin}, who can {access} everything in the home project\n\
          To add a user without this access, use --no-home"
     )
+}
+
+/// Says what has become of a removed user's projects and links.
+fn format_removed(user: &LeavingUser, successor: Option<&str>) -> String {
+    let name = &user.name;
+    let links = |count| output::count(count, "share link");
+    let mut text = format!(
+        "Removed {name} and deleted their private project, if they had one\n\
+         To restore it within 30 days, find it with \
+         `larder project list --deleted` and run `larder project restore`\n"
+    );
+
+    if let (Some(handover), Some(successor)) = (user.handover, successor) {
+        let projects = output::count(handover.projects, "project");
+        text += &format!(
+            "Handed {projects} and {} to {successor}\n",
+            links(handover.links)
+        );
+        if handover.links > 0 {
+            text += &format!("Note that {name} may still have the URLs of these links\n");
+        }
+    }
+    if user.ended_links > 0 {
+        text += &format!("Ended {}\n", links(user.ended_links as u64));
+    }
+    text
 }
 
 /// Returns `confirmation`, followed by the password if one was generated.

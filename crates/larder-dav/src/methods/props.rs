@@ -81,6 +81,7 @@ live! {
     InstanceId OWNCLOUD_NAMESPACE "O" "id";
     FileId OWNCLOUD_NAMESPACE "O" "fileid";
     Size OWNCLOUD_NAMESPACE "O" "size";
+    OwnerId OWNCLOUD_NAMESPACE "O" "owner-id";
     ShareTypes OWNCLOUD_NAMESPACE "O" "share-types";
     DataFingerprint OWNCLOUD_NAMESPACE "O" "data-fingerprint";
     Favorite OWNCLOUD_NAMESPACE "O" "favorite";
@@ -192,6 +193,7 @@ impl LiveProp {
             LiveProp::InstanceId,
             LiveProp::FileId,
             LiveProp::Size,
+            LiveProp::OwnerId,
             LiveProp::ShareTypes,
             LiveProp::DataFingerprint,
         ];
@@ -293,6 +295,7 @@ impl PropValue<'_> {
             | LiveProp::InstanceId
             | LiveProp::FileId
             | LiveProp::Size
+            | LiveProp::OwnerId
             | LiveProp::ShareTypes
             | LiveProp::DataFingerprint
             | LiveProp::Lock

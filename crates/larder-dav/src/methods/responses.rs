@@ -374,7 +374,8 @@ impl ResponseWriter {
             }
             PropItem::Live(live) => {
                 if !requested.names_only
-                    && let Some(text) = nextcloud::text(&self.service, *live, &entry.listed())?
+                    && let Some(text) =
+                        nextcloud::text(&self.service, self.locks.user(), *live, &entry.listed())?
                 {
                     self.open_ok_propstat(entry);
                     self.out.element(live.tag(), &text);

@@ -520,7 +520,7 @@ fn others_see_a_lock_without_downloading_the_file() {
     assert_eq!(permissions(), "RGDNVW");
     let lock = drive
         .locks()
-        .acquire_for_user(&other, file, 60)
+        .acquire_for_user(&other, file, "", 60)
         .expect("nothing else is locked");
     let locked = check(&unlocked_tags);
     assert_eq!(permissions(), "G");
@@ -569,4 +569,67 @@ fn desktop_clients_never_see_a_folder_that_accepts_no_files() {
         rejected.header("oc-errorstring"),
         Some("this user has read-only access")
     );
+}
+
+/// Returns one property of a resource. `name` has the prefix `d`, `oc` or `nc`.
+fn property(world: &World, path: &str, name: &str) -> Option<String> {
+    let body = format!(
+        r#"<d:propfind xmlns:d="DAV:" xmlns:oc="http://owncloud.org/ns" xmlns:nc="http://nextcloud.org/ns">
+        <d:prop><{name}/></d:prop></d:propfind>"#
+    );
+    let response = world.server.propfind(&format!("{FILES}{path}"), "0", &body);
+    response.element(name)
+}
+
+#[test]
+fn a_mac_can_save_the_document_that_it_has_locked() {
+    let world = World::new();
+    let path = "/home/Tax%20return.docx";
+    world.send("PUT", path, &[], "one");
+    let automatic = [("X-User-Lock", "1"), ("X-User-Lock-Type", "2")];
+    let locked = world.send("LOCK", path, &automatic, "");
+    let token = locked.element("nc:lock-token").expect("there is a token");
+
+    // Otherwise, File Provider marks the document as read-only.
+    let property = |name| property(&world, path, name).expect("the file has the property");
+    assert_eq!(property("nc:lock-owner-type"), "2");
+    assert_eq!(property("oc:owner-id"), property("nc:lock-owner"));
+
+    let url = format!("https://drive.example{FILES}/home/Tax return.docx");
+    let condition = format!("<{url}> (<opaquelocktoken:{token}>)");
+    let save = || world.send("PUT", path, &[("If", &condition)], "two").status;
+    assert_eq!(save(), 204);
+
+    // The old token is no way around somebody else's lock.
+    assert_eq!(world.send("UNLOCK", path, &automatic, "").status, 200);
+    let (other, file) = (world.server.actor(), world.server.node("Tax return.docx"));
+    let locks = world.server.drive.locks();
+    locks
+        .acquire_for_user(&other, file.id, "", 60)
+        .expect("nothing else is locked");
+    assert_eq!(save(), 423);
+    assert_eq!(property("nc:lock-owner-type"), "0");
+}
+
+#[test]
+fn folders_have_the_size_of_everything_below_them() {
+    let world = World::new();
+    for folder in ["/home/a", "/home/a/b", "/home/c"] {
+        world.send("MKCOL", folder, &[], "");
+    }
+    world.send("PUT", "/home/a/one", &[], "1");
+    world.send("PUT", "/home/a/b/two", &[], "22");
+    let sizes = || {
+        let paths = ["/", "/home", "/home/a", "/home/c"];
+        paths.map(|path| property(&world, path, "oc:size").expect("there is a size"))
+    };
+    assert_eq!(sizes(), ["3", "3", "3", "0"]);
+
+    world.send("PUT", "/home/a/b/two", &[], "4444");
+    assert_eq!(sizes(), ["5", "5", "5", "0"]);
+    let destination = format!("{FILES}/home/c/b");
+    world.send("MOVE", "/home/a/b", &[("Destination", &destination)], "");
+    assert_eq!(sizes(), ["5", "5", "1", "4"]);
+    world.send("DELETE", "/home/c/b", &[], "");
+    assert_eq!(sizes(), ["1", "1", "1", "0"]);
 }

@@ -137,8 +137,14 @@ impl Locks {
     ///
     /// # Errors
     /// Same as [`Locks::acquire`].
-    pub fn acquire_for_user(&self, actor: &Actor, file: NodeId, timeout_s: u64) -> Result<Lock> {
-        let owner_xml = String::new();
+    pub fn acquire_for_user(
+        &self,
+        actor: &Actor,
+        file: NodeId,
+        owner_xml: &str,
+        timeout_s: u64,
+    ) -> Result<Lock> {
+        let owner_xml = owner_xml.to_owned();
         let request = LockRequest {
             root: file,
             deep: false,
@@ -308,7 +314,7 @@ impl Locks {
         Ok(broken)
     }
 
-    /// Releases all locks of a user who is being removed, and returns how many there were.
+    /// Releases all locks of a user who has lost access, and returns how many there were.
     ///
     /// # Errors
     /// Catalog errors, in which case no lock is released.

@@ -374,7 +374,7 @@ fn user_lock_blocks_only_other_users() {
         .finish(&actor("ed"), target)
         .expect("the file is stored")
         .id;
-    let lock = f.drive.locks().acquire_for_user(&actor("ed"), file, 60);
+    let lock = f.drive.locks().acquire_for_user(&actor("ed"), file, "", 60);
     let lock = lock.expect("lock was acquired");
     let check = |f: &Fixture| {
         for (node, deep) in [(file, false), (folder, true)] {
@@ -522,7 +522,7 @@ fn lock_of_a_device_blocks_all_other_clients_until_it_expires() {
 
     // The lock of the web app's editor only blocks other users.
     locks
-        .acquire_for_user(&actor("ann"), node, 60)
+        .acquire_for_user(&actor("ann"), node, "", 60)
         .expect("the lock is acquired");
     assert!(!is_blocked("desk"));
     assert_eq!(locks.blocking_device("ed", "phone").len(), 1);

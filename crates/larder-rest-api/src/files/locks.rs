@@ -47,7 +47,7 @@ pub(crate) fn acquire(call: &ApiCall) -> HandlerResult {
     if !is_held {
         let acquired = drive
             .locks()
-            .acquire_for_user(&actor, file.id, LOCK_TIMEOUT_SECS);
+            .acquire_for_user(&actor, file.id, "", LOCK_TIMEOUT_SECS);
         // Ignore a failure if another of this user's tabs has just taken the lock.
         if let Err(error) = acquired
             && find_user_lock(drive, file.id, &caller.user).is_none()

@@ -59,6 +59,7 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
         name,
         kind: TokenKind::App,
         scopes,
+        may_share: false,
         only_project,
         expires,
         replaces: None,

@@ -8,7 +8,9 @@ use crate::reply::{HandlerResult, Reply};
 use crate::sync::bandwidth;
 use http::StatusCode;
 use larder_core::{ProjectNumber, Result, Role};
-use larder_rest_proto::{AddedUser, ChangedPassword, NewUser, User, UserChange, words};
+use larder_rest_proto::{
+    AddedUser, ChangedPassword, LeavingUser, NewUser, User, UserChange, words,
+};
 use larder_services::{
     Account, AccountState, BrowserSession, NewPassword, Scopes, ServerRole, Services, Versioned,
 };
@@ -65,15 +67,6 @@ pub(crate) struct Person {
     name: String,
     /// The name that other people see. It is the user name unless another one was chosen.
     display_name: String,
-}
-
-/// A user who is being removed.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct LeavingUser {
-    /// The user's name.
-    name: String,
-    #[schema(schema_with = words::state)]
-    state: AccountState,
 }
 
 /// A request to update the caller's own account.
@@ -246,16 +239,26 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     Ok(Reply::ok(&with_version(services, changed)?))
 }
 
-/// Removes a user.
+/// Removes a user, after handing the user's projects and links to any successor.
 pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
+    let (services, caller) = (&call.services, call.require_caller()?);
     let name = call.param("name");
-    call.services
-        .remove_user(call.require_caller()?, name)
+    let mut handover = None;
+    if let Some(successor) = call.query()?.text("to")? {
+        let handed_over = services.hand_over(caller, name, &successor);
+        handover = Some(handed_over.map_err(denied_as_conflict)?);
+    }
+
+    let ended_links = services.shares().count_created_by(name)?;
+    services
+        .remove_user(caller, name)
         .map_err(denied_as_conflict)?;
     bandwidth::prune_removed_users(call);
     let user = LeavingUser {
         name: name.to_owned(),
         state: AccountState::BeingRemoved,
+        handover,
+        ended_links,
     };
     Ok(Reply::json(StatusCode::ACCEPTED, &user))
 }

@@ -270,7 +270,8 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
             "Removes a user, who loses all access immediately. The server must keep an admin, and \
              each project an owner.",
         )
-        .returns::<users::LeavingUser>(202),
+        .query(&[("to", Text, "The user who takes over the projects and share links.")])
+        .returns::<messages::LeavingUser>(202),
     Endpoint::new("GET", "/api/tokens", User, tokens::list)
         .summary(
             "Lists devices and app passwords: the caller's own, or those of all users for an \

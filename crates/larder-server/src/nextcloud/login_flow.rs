@@ -65,11 +65,11 @@ impl ClientInfo {
             replaces,
             ..
         } = self.clone();
-        NewToken {
-            kind,
-            replaces,
-            ..NewToken::device(name)
-        }
+        let token = match kind {
+            TokenKind::App => NewToken::approved_app(name),
+            TokenKind::Device => NewToken::device(name),
+        };
+        NewToken { replaces, ..token }
     }
 }
 

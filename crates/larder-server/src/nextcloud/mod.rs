@@ -10,11 +10,13 @@
 //!   user has granted access in a browser. `envelope` is the format of their responses.
 //! - `shares` manages share links, and `search` finds files by name. `params` parses the parameters
 //!   for both.
+//! - `file_links` leads from a file's ID to its page in the web app.
 //! - `direct` issues URLs for media players, and `push` tells clients when files have changed.
 
 pub(crate) mod auto_upload;
 pub(crate) mod direct;
 pub(crate) mod envelope;
+pub(crate) mod file_links;
 pub(crate) mod login_flow;
 pub(crate) mod misplaced;
 pub mod pages;

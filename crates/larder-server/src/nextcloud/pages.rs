@@ -8,7 +8,7 @@ use super::NextcloudPages;
 use super::envelope::{self, response};
 use super::params::Params;
 use super::shares::{self, ShareCall};
-use super::{direct, login_flow, push, search};
+use super::{direct, file_links, login_flow, push, search};
 use crate::auth::rejection::rejection_response;
 use crate::auth::sender;
 use crate::proxy::Client;
@@ -22,7 +22,7 @@ use http::request::Parts;
 use http::{Method, StatusCode, header};
 use larder_api_common::Api;
 use larder_core::{Error, percent};
-use larder_services::{Account, Caller, NewToken, Scopes, Services, TokenKind};
+use larder_services::{Account, Caller, NewToken, Services};
 use serde_json::{Value, json};
 
 /// The version of Nextcloud whose interface clients may expect. Clients warn about versions that
@@ -44,6 +44,7 @@ pub fn router(pages: NextcloudPages) -> Router {
         .route("/status.php", get(status))
         // Clients request this to check their connectivity.
         .route("/index.php/204", get(StatusCode::NO_CONTENT))
+        .route("/index.php/f/{id}", get(file_links::open))
         .route("/ocs/{version}/{*call}", any(call))
         .route("/index.php/login/v2", post(login_flow::begin))
         .route("/index.php/login/v2/poll", post(login_flow::poll))
@@ -92,7 +93,7 @@ async fn call(
         let has_credentials = parts.headers.contains_key(header::AUTHORIZATION);
         let may_share = if has_credentials {
             let caller = sender::caller(&pages.auth, &parts.headers, client.address).await;
-            caller.is_ok_and(|caller| caller.scopes == Scopes::Admin)
+            caller.is_ok_and(|caller| caller.may_share())
         } else {
             false
         };
@@ -142,10 +143,7 @@ async fn user_call(
                 .headers
                 .get(header::USER_AGENT)
                 .and_then(|agent| agent.to_str().ok());
-            let token_request = NewToken {
-                kind: TokenKind::App,
-                ..NewToken::device(agent.unwrap_or_default())
-            };
+            let token_request = NewToken::approved_app(agent.unwrap_or_default());
             let secret = login_flow::new_token(api, caller, token_request).await?;
             json!({ "apppassword": secret })
         }
@@ -217,6 +215,7 @@ fn capabilities(may_share: bool, server_url: &str) -> Value {
                 "undelete": true,
                 "versioning": true,
                 "locking": "1.0",
+                "api-feature-lock-type": true,
             },
             "notify_push": { "type": ["files"], "endpoints": { "websocket": push_url } },
             "checksums": { "preferredUploadType": "SHA1", "supportedTypes": ["SHA1", "MD5"] },

@@ -4,10 +4,11 @@
 //! Sources: "Search" in Nextcloud's developer manual; nextcloud/NextcloudKit,
 //! `NextcloudKit+Search.swift`.
 
+use super::file_links::app_path;
 use super::params::Params;
 use crate::dav_projects::id_offset;
 use larder_api_common::rules;
-use larder_core::{Error, Result, percent};
+use larder_core::{Error, Result};
 use larder_dav::file_id_from_node;
 use larder_drive::SearchHit;
 use larder_services::{Caller, ProjectAction, ProjectHandle, Services};
@@ -90,15 +91,12 @@ fn entry_json(
 ) -> Value {
     let full_path = format!("/{}{path}", project.name);
     let (folder, name) = full_path.rsplit_once('/').unwrap_or_default();
-    let segments: Vec<String> = folder.split('/').map(percent::encoded).collect();
-    let name_prefix = if node.is_folder() { "/" } else { "?open=" };
-    let app_path = segments.join("/") + name_prefix + &percent::encoded(name);
     let id = file_id_from_node(node.id, id_offset(project));
 
     json!({
         "title": name,
         "subline": folder.trim_start_matches('/'),
-        "resourceUrl": format!("{server}/p{app_path}"),
+        "resourceUrl": format!("{server}{}", app_path(&project.name, path, node)),
         "thumbnailUrl": format!("{server}/index.php/core/preview?fileId={id}&x=64&y=64"),
         "icon": if node.is_folder() { "icon-folder" } else { "" },
         "rounded": false,

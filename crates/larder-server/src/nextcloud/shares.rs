@@ -213,8 +213,9 @@ impl ShareCall {
             "displayname_owner": by,
             "uid_file_owner": by,
             "displayname_file_owner": by,
-            "can_edit": true,
-            "can_delete": true,
+            // An app learns the secrets of exactly those links that it may change.
+            "can_edit": secret.is_some(),
+            "can_delete": secret.is_some(),
             "permissions": permissions,
             "stime": time::parse("created_at", &share.created_at).unwrap_or_default().secs(),
             "expiration": expiration,
@@ -224,7 +225,7 @@ impl ShareCall {
             "share_with": password,
             "token": secret,
             "url": secret.map(|secret| format!("{}/s/{secret}", self.server_url)),
-            "label": "",
+            "label": if secret.is_some() { "" } else { "Created elsewhere" },
             "note": "",
             "hide_download": 0,
         })

@@ -90,6 +90,7 @@ pub fn authorize(
     let scope = match action {
         ProjectAction::Describe | ProjectAction::Read => Scopes::Read,
         ProjectAction::Star | ProjectAction::Write => Scopes::Write,
+        ProjectAction::Share if caller.may_share() => Scopes::Write,
         ProjectAction::Share
         | ProjectAction::Rename
         | ProjectAction::Manage

@@ -321,7 +321,7 @@ impl Accounts {
     }
 
     /// Changes an account, with optimistic locking: `current` is the version that the caller has
-    /// read. Returns the new version.
+    /// read. Returns the new version. A user who is disabled loses all locks.
     ///
     /// # Errors
     /// Errors from [`Accounts::check_change`]; `Denied` if the change would leave no admin who can
@@ -384,6 +384,9 @@ impl Accounts {
         }
 
         self.records.commit(changes)?;
+        if change.disabled == Some(true) {
+            self.members.release_locks(&before.name)?;
+        }
         self.records.user(&before.name)
     }
 

@@ -163,6 +163,24 @@ impl Caller {
         }
     }
 
+    /// Returns the ID of the caller's token if it [may share](Token::may_share) only links of its own.
+    pub fn sharing_app(&self) -> Option<&str> {
+        let token = self.token().filter(|token| token.may_share)?;
+        Some(&token.id)
+    }
+
+    /// Returns true if the credentials allow creating share links.
+    pub fn may_share(&self) -> bool {
+        self.scopes == Scopes::Admin || self.sharing_app().is_some()
+    }
+
+    /// Returns false for an app that did not create `link`. Otherwise, whoever steals the app's
+    /// password could read or widen a link that outlives that password.
+    pub(crate) fn may_handle(&self, link: &ShareLink) -> bool {
+        self.sharing_app()
+            .is_none_or(|app| link.app.as_deref() == Some(app))
+    }
+
     /// Returns the name of the caller's device or app password, as shown in the history.
     pub fn device(&self) -> Option<String> {
         match &self.credentials {

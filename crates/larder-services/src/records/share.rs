@@ -28,6 +28,10 @@ pub struct ShareLink {
     /// files.
     #[serde(rename = "by")]
     pub creator: String,
+    /// The ID of the [app](Token::may_share) that created the link, which only works until that app
+    /// is revoked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<String>,
     /// The secret, encrypted for this link, so that its creator can copy it again.
     #[serde(rename = "sealed")]
     pub(crate) encrypted_secret: String,

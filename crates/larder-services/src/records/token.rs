@@ -32,6 +32,10 @@ pub struct Token {
     pub kind: TokenKind,
     /// The token's scope.
     pub scopes: Scopes,
+    /// True for an app that the user has approved in a browser. Without the `admin` scope, it may
+    /// still create share links, which end when the token is revoked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_share: bool,
     /// The project that the token is restricted to, or `None` for all of the user's projects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "only")]

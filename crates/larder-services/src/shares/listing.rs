@@ -218,6 +218,7 @@ impl ShareLinks {
 
         // A token that cannot create links must not learn a secret, which would outlive the token.
         let may_see_secret = link.creator == caller.user
+            && caller.may_handle(&link)
             && self
                 .access
                 .permits(caller, link.project, ProjectAction::Share)?;

@@ -4,8 +4,9 @@
 //! This module creates and removes links. `listing` lists them, `update` updates them, `target`
 //! resolves their targets, `incoming` publishes uploaded files, and `parcels` removes expired ones.
 //!
-//! A link only works while its creator may share the project's files. When a member leaves the
-//! project, their links are removed, so that a later user with the same name cannot inherit them.
+//! A link only works while its creator may share the project's files, and an app's link only until
+//! the app is revoked. When a member leaves the project, their links are removed, so that a later user
+//! with the same name cannot inherit them.
 //! See `docs/decisions/0192-share-links-follow-their-creator.md`.
 
 mod fetch_budget;
@@ -179,6 +180,7 @@ impl ShareLinks {
             node: document,
             kind,
             creator: caller.user.clone(),
+            app: caller.sharing_app().map(str::to_owned),
             created_at: self.clock.now(),
             expires,
             password_hash,
@@ -250,6 +252,11 @@ impl ShareLinks {
         if link.record.creator != caller.user {
             authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         }
+        if !caller.may_handle(&link.record) {
+            return Err(Error::denied(
+                "this link was created elsewhere: change it in a browser",
+            ));
+        }
         Ok(link)
     }
 
@@ -281,6 +288,56 @@ impl ShareLinks {
             }
         }
         Ok(())
+    }
+
+    /// Returns the links of `user` in a project that would work if another member had made them.
+    pub(crate) fn transferable(
+        &self,
+        project: ProjectNumber,
+        user: &str,
+    ) -> Result<Vec<Versioned<ShareLink>>> {
+        let range = RecordRange::Exact(MemberRecord::key_for(project, user));
+        let mut links = Vec::new();
+        for link in self
+            .records
+            .all::<ShareLink>(Some(ShareLink::BY_CREATOR), &range)?
+        {
+            if !self.records.has_expired(link.record.expires) && !self.is_revoked(&link.record)? {
+                links.push(link);
+            }
+        }
+        Ok(links)
+    }
+
+    /// Makes `successor` the creator of the [transferable](Self::transferable) links of `user`, and
+    /// returns their number.
+    pub(crate) fn hand_over(
+        &self,
+        caller: &Caller,
+        project: ProjectNumber,
+        user: &str,
+        successor: &str,
+    ) -> Result<u64> {
+        let mut count = 0;
+        retry(|| {
+            for Versioned { version, record } in self.transferable(project, user)? {
+                let member = self.records.member(project, successor)?;
+                let link = ShareLink {
+                    creator: successor.to_owned(),
+                    app: None,
+                    ..record
+                };
+
+                let mut changes = RecordChanges::default();
+                changes.require_unchanged(&member.ok_or_else(unknown_project)?);
+                changes.put(&link, Precondition::Version(version));
+                changes.audit(share_event(&link, caller, "share-changed"));
+                self.records.commit(changes)?;
+                count += 1;
+            }
+            Ok(())
+        })?;
+        Ok(count)
     }
 
     /// Removes all share links that a member of a project has made.

@@ -6,7 +6,7 @@ use super::{ShareLinks, fetch_budget};
 use crate::access::ProjectAction;
 use crate::passwords::verify_password;
 use crate::records::{
-    ABSENT_VERSION, LinkVisits, Precondition, RecordChanges, ShareLink, Versioned,
+    ABSENT_VERSION, LinkVisits, Precondition, RecordChanges, ShareLink, Token, Versioned,
 };
 use crate::{id_offset, retry};
 use larder_core::{Error, ErrorCode, Name, Node, NodeId, ProjectNumber, Result, existing};
@@ -153,8 +153,18 @@ impl ShareLinks {
         Ok(!has_expired && self.creator_may_share(link)?)
     }
 
+    /// Returns true if the app that created the link has been revoked.
+    pub(super) fn is_revoked(&self, link: &ShareLink) -> Result<bool> {
+        let Some(app) = &link.app else {
+            return Ok(false);
+        };
+        let token: Option<Versioned<Token>> =
+            self.records.find_in(Some(Token::BY_ID), app.as_bytes())?;
+        Ok(token.is_none_or(|token| self.records.has_expired(token.record.expires)))
+    }
+
     fn creator_may_share(&self, link: &ShareLink) -> Result<bool> {
-        if self.callers.active_account(&link.creator)?.is_none() {
+        if self.callers.active_account(&link.creator)?.is_none() || self.is_revoked(link)? {
             return Ok(false);
         }
         self.access

@@ -1238,3 +1238,123 @@ fn a_change_of_access_signals_only_the_projects_that_it_can_affect() -> Result<(
     assert_eq!(signaled(), [true, false, false]);
     Ok(())
 }
+
+fn disable(services: &Services, name: &str) -> Result<()> {
+    let change = UserChange {
+        disabled: Some(true),
+        ..UserChange::default()
+    };
+    let account = services.records().user(name)?;
+    services
+        .accounts()
+        .change(&operator(), &account, change)
+        .map(drop)
+}
+
+/// Logs in an app of `user`, and returns its token's ID and the app as a caller.
+fn approve_app(services: &Services, user: &Caller) -> Result<(String, Caller)> {
+    let new_token = NewToken::approved_app("phone");
+    let (token, secret) = services.tokens().create(user, new_token)?.commit()?;
+    let app = services.callers().token_caller(&secret)?;
+    Ok((token.id, app.expect("the token is valid")))
+}
+
+#[test]
+fn an_app_handles_only_its_own_links_and_they_end_with_it() -> Result<()> {
+    let Fixture {
+        services,
+        ann,
+        project,
+        ..
+    } = fixture();
+    let (app_id, app) = approve_app(&services, &ann)?;
+    let (own, own_secret) = create_link(&services, &app, &project, &new_share("a"))?;
+    let (other, other_secret) = create_link(&services, &ann, &project, &new_share("b"))?;
+
+    let shares = services.shares();
+    assert!(shares.describe(&app, own.clone())?.link.is_some());
+    assert!(shares.describe(&app, other.clone())?.link.is_none());
+    let change = |id| shares.change(&app, &project, id, &ShareUpdate::default());
+    change(&own.id)?;
+    assert_eq!(error_kind(change(&other.id)), ErrorKind::Denied);
+    open(&services, &own_secret)?;
+
+    services.tokens().remove(&ann, &app_id)?;
+    assert_eq!(
+        error_kind(open(&services, &own_secret)),
+        ErrorKind::NotFound
+    );
+    assert!(!shares.is_still_valid(&own));
+    open(&services, &other_secret).map(drop)
+}
+
+#[test]
+fn a_successor_gets_the_projects_and_the_working_links_but_nothing_private() -> Result<()> {
+    let Fixture {
+        services,
+        ann,
+        project,
+        ..
+    } = fixture();
+    let [ben] = users(&services, ["ben"]);
+    write_files(&services, &ann, "private");
+    let link = |by, project| create_link(&services, by, project, &new_share("a"));
+    let (_, app) = approve_app(&services, &ann)?;
+    let (lost_id, lost_app) = approve_app(&services, &ann)?;
+    let kept = [link(&ann, &project)?, link(&app, &project)?];
+    let ended = [link(&ann, "private")?, link(&lost_app, &project)?];
+    services.tokens().remove(&ann, &lost_id)?;
+    disable(&services, "ann")?;
+
+    let handover = services.hand_over(&operator(), "ann", "ben")?;
+    services.remove_user(&operator(), "ann")?;
+
+    assert_eq!((handover.projects, handover.links), (1, 2));
+    let info = services.projects().info(&ben, &project)?;
+    assert_eq!(info.role, Some(Role::Owner));
+    assert_eq!(info.project.record.payer.as_deref(), Some("ben"));
+    assert_eq!(services.access().visible_projects(&ben)?.len(), 2);
+    for (_, secret) in kept {
+        open(&services, &secret)?;
+    }
+    for (_, secret) in ended {
+        assert_eq!(error_kind(open(&services, &secret)), ErrorKind::NotFound);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_successor_does_not_join_other_peoples_projects() -> Result<()> {
+    let Fixture {
+        services,
+        ann,
+        project,
+        ..
+    } = fixture();
+    let [ed, _] = users(&services, ["ed", "ben"]);
+    set_role(&services, &ann, &project, "ed", Role::Editor)?;
+    let own_project = add_project(&services, &ed, "notes").number;
+    let (_, secret) = create_link(&services, &ed, &project, &new_share("a"))?;
+
+    let hand_over = || services.hand_over(&operator(), "ed", "ben");
+    assert_eq!(error_kind(hand_over()), ErrorKind::Denied);
+    assert_eq!(services.access().role_in(own_project, "ben")?, None);
+
+    set_role(&services, &ann, &project, "ben", Role::Editor)?;
+    hand_over()?;
+    services.remove_user(&operator(), "ed")?;
+    open(&services, &secret).map(drop)
+}
+
+#[test]
+fn disabling_a_user_releases_their_locks() -> Result<()> {
+    let Fixture {
+        services, drive, ..
+    } = fixture();
+    let file = drive.lookup(NodeId::ROOT, &name("a"))?.id;
+    drive.locks().acquire_for_user(&actor(), file, "", 3600)?;
+
+    disable(&services, "ann")?;
+    assert!(drive.locks().covering(file)?.is_empty());
+    Ok(())
+}

@@ -301,24 +301,31 @@ fn phones_create_update_and_delete_share_links() {
         );
     }
 
-    // An app password that was obtained through a browser login must not be able to create a link,
-    // because the link would outlive the password.
+    // The links of an app that has logged in end with its app password.
     let token = client.ok("GET", "/ocs/v2.php/core/getapppassword", &[OCS], b"");
     let mut app_client = Client::new(
         server.address(),
         "admin",
         &texts_after(&token, "<apppassword>")[0],
     );
-    assert_eq!(
-        send(
-            &mut app_client,
-            &add,
-            &[OCS, FORM],
-            "path=/home&shareType=3"
-        )
-        .status,
-        403
+    let created = send(
+        &mut app_client,
+        &add,
+        &[OCS, FORM],
+        "path=/home&shareType=3",
     );
+    let app_link = format!("GET /s/{}/b.png", texts_after(&created, "<token>")[0]);
+    assert_eq!(send(&mut anonymous, &app_link, &[], "").body, b"content");
+    let script = env.json(&["access", "create", "--scope", "write"], TIMEOUT_SECS);
+    let script_password = script["token"].as_str().expect("there is a token");
+    let mut script_client = Client::new(server.address(), "admin", script_password);
+    let denied = send(
+        &mut script_client,
+        &add,
+        &[OCS, FORM],
+        "path=/home&shareType=3",
+    );
+    assert_eq!(denied.status, 403);
     let is_offered = |client: &mut Client| {
         let response = client
             .ok(
@@ -331,9 +338,11 @@ fn phones_create_update_and_delete_share_links() {
         response["ocs"]["data"]["capabilities"]["files_sharing"]["api_enabled"] == true
     };
     assert_eq!(
-        [&mut client, &mut app_client].map(is_offered),
-        [true, false]
+        [&mut client, &mut app_client, &mut script_client].map(is_offered),
+        [true, true, false]
     );
+    app_client.ok("DELETE", "/ocs/v2.php/core/apppassword", &[OCS], b"");
+    assert_eq!(send(&mut anonymous, &app_link, &[], "").status, 404);
 
     assert_eq!(
         send(&mut client, &format!("DELETE {SHARES}/{id}"), &[OCS], "").status,

@@ -5,6 +5,7 @@
 //! Source: the "Basic APIs", "Trashbin" and "Chunked file upload" pages of Nextcloud's WebDAV
 //! documentation.
 
+pub(crate) mod folder_sizes;
 pub(crate) mod user_lock;
 
 use crate::body::Body;
@@ -60,6 +61,7 @@ pub(crate) struct Deletion {
 /// other property. May block.
 pub(crate) fn text(
     service: &Service,
+    user: &str,
     live: LiveProp,
     listed: &ListedResource<'_>,
 ) -> Result<Option<String>> {
@@ -97,7 +99,9 @@ pub(crate) fn text(
         // -3, which means unlimited, because clients would take a missing value to mean that the
         // server is full.
         LiveProp::QuotaAvailable if lacks_single_quota(service, list_kind) => "-3".to_owned(),
-        LiveProp::QuotaUsed if lacks_single_quota(service, list_kind) => "0".to_owned(),
+        LiveProp::QuotaUsed if lacks_single_quota(service, list_kind) => {
+            folder_sizes::of_all_projects(service)?.to_string()
+        }
         LiveProp::Etag if node.is_folder() => service.folder_tag(node.id, may_write)?,
         // Clients offer to create share links only if the R permission is present.
         LiveProp::Permissions if may_write && list_kind.is_none() => {
@@ -109,6 +113,15 @@ pub(crate) fn text(
             (node.is_file() && node.name.as_ref().is_some_and(has_preview)).to_string()
         }
         LiveProp::Size if node.is_file() => node.size_bytes().to_string(),
+        LiveProp::Size if list_kind == Some(ListKind::Projects) => {
+            folder_sizes::of_all_projects(service)?.to_string()
+        }
+        LiveProp::Size if node.is_folder() && service.history().is_none() => {
+            folder_sizes::of_folder(service, node.id)?.to_string()
+        }
+        // Files have no owner, but a Mac lets a user write to a locked file only if the lock is the
+        // owner's. Source: nextcloud/desktop, `Item.swift`.
+        LiveProp::OwnerId => user.to_owned(),
         // The Android client expects a number here even for folders.
         LiveProp::ContentLength if node.is_folder() => "0".to_owned(),
         // Clients request this on the folder that they sync, which can be any folder.

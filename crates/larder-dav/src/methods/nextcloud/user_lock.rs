@@ -18,6 +18,14 @@ use std::sync::Arc;
 
 /// The header that requests a user-owned lock.
 const HEADER: &str = "x-user-lock";
+/// The header with the type of the requested lock.
+const TYPE_HEADER: &str = "x-user-lock-type";
+/// The lock types for a lock that the user has asked for, and for one that a client takes while a
+/// document is open. Both work alike here, but a Mac lets only the holder of the second type write.
+const MANUAL_TYPE: &str = "0";
+const AUTOMATIC_TYPE: &str = "2";
+/// The description of the owner of an automatic lock.
+const AUTOMATIC_OWNER: &str = r#"<owner xmlns="DAV:">Nextcloud client</owner>"#;
 /// The lifetime of a lock, in seconds: a day. Clients do not refresh it, and may forget to unlock
 /// the file.
 const LIFETIME_S: u64 = 24 * 3600;
@@ -76,7 +84,13 @@ fn lock(call: &DavCall, file: &Node) -> Result<Response<Body>, Failure> {
         Some(own) if own.exempts_holder && own.user == actor.user => {
             drive.locks().refresh(&actor, &own.token, LIFETIME_S)
         }
-        _ => drive.locks().acquire_for_user(&actor, file.id, LIFETIME_S),
+        _ => {
+            let is_automatic = call.header_text(TYPE_HEADER)? == Some(AUTOMATIC_TYPE);
+            let owner_xml = if is_automatic { AUTOMATIC_OWNER } else { "" };
+            drive
+                .locks()
+                .acquire_for_user(&actor, file.id, owner_xml, LIFETIME_S)
+        }
     };
     let lock = match result {
         Ok(lock) => lock,
@@ -159,8 +173,11 @@ fn property_text(live: LiveProp, lock: Option<&Lock>) -> Option<String> {
     Some(match live {
         LiveProp::Lock => "1".to_owned(),
         LiveProp::LockOwner | LiveProp::LockOwnerName => lock.user.clone(),
-        // Type 0 is a user-owned lock. Ordinary WebDAV locks are reported as such too.
-        LiveProp::LockOwnerType => "0".to_owned(),
+        LiveProp::LockOwnerType if lock.exempts_holder && lock.owner_xml == AUTOMATIC_OWNER => {
+            AUTOMATIC_TYPE.to_owned()
+        }
+        // Ordinary WebDAV locks are reported as manual locks.
+        LiveProp::LockOwnerType => MANUAL_TYPE.to_owned(),
         LiveProp::LockTime => (lock.expires.secs() - lock.timeout_s as i64).to_string(),
         LiveProp::LockTimeout => lock.timeout_s.to_string(),
         LiveProp::LockToken => lock.token.clone(),

@@ -70,7 +70,7 @@ fn web_lock_does_not_affect_a_desktop_clients_lock() {
     let desktop = Actor::new(Frontend::Api, 0, 0, "ann");
     drive
         .locks()
-        .acquire_for_user(&desktop, file, 3600)
+        .acquire_for_user(&desktop, file, "", 3600)
         .expect("the file is free");
     ok(
         &world,
