@@ -84,8 +84,11 @@ impl Conditions {
     pub(crate) fn remove_user_lock_token(headers: &mut HeaderMap) {
         let submits_only_token = headers.get(IF).is_some_and(|value| {
             let text = String::from_utf8_lossy(value.as_bytes());
-            let token = text.rsplit_once("> (<opaquelocktoken:");
-            token.is_some_and(|(_, rest)| rest.ends_with(">)") && !rest.contains(' '))
+            let inner = text
+                .strip_prefix('<')
+                .and_then(|text| text.strip_suffix(">)"));
+            let parts = inner.and_then(|inner| inner.split_once("> (<opaquelocktoken:"));
+            parts.is_some_and(|(url, token)| !url.contains('>') && !token.contains('>'))
         });
         if submits_only_token {
             headers.remove(IF);

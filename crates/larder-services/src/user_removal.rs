@@ -12,8 +12,8 @@ use crate::logins::{last_code_guard, remove_preferences};
 use crate::members::{change_role, last_owner_error, remove_member};
 use crate::projects::RESTORE_WINDOW_NS;
 use crate::records::{
-    Account, AccountState, GuardRecord, MemberRecord, Precondition, RecordChanges, Stored,
-    Versioned, unknown_user,
+    Account, AccountState, GuardRecord, MemberRecord, Precondition, ProjectRecord, RecordChanges,
+    Stored, Versioned, unknown_user,
 };
 use crate::{Services, retry};
 use larder_core::{Error, ProjectNumber, Result, Role};
@@ -84,6 +84,7 @@ impl Services {
             let is_last_owner = member.role == Role::Owner && project.owners == 1;
             let depends_on_user = is_last_owner || project.payer.as_deref() == Some(user);
             if depends_on_user {
+                self.check_not_personal(&project, user, successor)?;
                 dependent.push(project.number);
             }
             if self.shares.transferable(project.number, user)?.is_empty() {
@@ -108,6 +109,26 @@ impl Services {
             with_links.push(project.number);
         }
         Ok((dependent, with_links))
+    }
+
+    /// Checks that `successor` would not gain the private project of `user`, which no longer counts
+    /// as private once somebody else has been added to it.
+    fn check_not_personal(
+        &self,
+        project: &ProjectRecord,
+        user: &str,
+        successor: &str,
+    ) -> Result<()> {
+        if project.created_for.as_deref() != Some(user)
+            || self.access.role_in(project.number, successor)?.is_some()
+        {
+            return Ok(());
+        }
+        let message = format!("{user} has shared their private project, but not with {successor}");
+        Err(Error::denied(message).with_hint(format!(
+            "make one of the members of the project {} its owner first",
+            project.id
+        )))
     }
 
     /// Removes a user, along with their tokens, memberships, locks, favorites, uploads and

@@ -599,6 +599,8 @@ fn a_mac_can_save_the_document_that_it_has_locked() {
     let condition = format!("<{url}> (<opaquelocktoken:{token}>)");
     let save = || world.send("PUT", path, &[("If", &condition)], "two").status;
     assert_eq!(save(), 204);
+    let stale = format!("<{FILES}{path}> ([\"stale\"]) <{FILES}{path}> (<opaquelocktoken:x>)");
+    assert_eq!(world.send("PUT", path, &[("If", &stale)], "").status, 412);
 
     // The old token is no way around somebody else's lock.
     assert_eq!(world.send("UNLOCK", path, &automatic, "").status, 200);

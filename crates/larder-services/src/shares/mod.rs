@@ -124,6 +124,12 @@ impl ShareLinks {
         if kind.allows_upload() || is_parcel {
             self.access.check(caller, project, ProjectAction::Write)?;
         }
+        if is_parcel && caller.sharing_app().is_some() {
+            // The file would be deleted for good, which requires the `admin` scope.
+            return Err(Error::denied(
+                "an app cannot create a link that deletes its file",
+            ));
+        }
         if is_parcel {
             parcels::check_parcel_file(&node, *downloads, self.clock.now())?;
         }
@@ -290,7 +296,8 @@ impl ShareLinks {
         Ok(())
     }
 
-    /// Returns the links of `user` in a project that would work if another member had made them.
+    /// Returns the links of `user` in a project that a successor gets. An app's link has to end with
+    /// the app, and a parcel would delete its file with the successor's rights.
     pub(crate) fn transferable(
         &self,
         project: ProjectNumber,
@@ -302,7 +309,9 @@ impl ShareLinks {
             .records
             .all::<ShareLink>(Some(ShareLink::BY_CREATOR), &range)?
         {
-            if !self.records.has_expired(link.record.expires) && !self.is_revoked(&link.record)? {
+            let record = &link.record;
+            let has_expired = self.records.has_expired(record.expires);
+            if record.app.is_none() && !record.is_parcel() && !has_expired {
                 links.push(link);
             }
         }
@@ -324,7 +333,6 @@ impl ShareLinks {
                 let member = self.records.member(project, successor)?;
                 let link = ShareLink {
                     creator: successor.to_owned(),
-                    app: None,
                     ..record
                 };
 

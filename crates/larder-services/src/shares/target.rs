@@ -154,7 +154,7 @@ impl ShareLinks {
     }
 
     /// Returns true if the app that created the link has been revoked.
-    pub(super) fn is_revoked(&self, link: &ShareLink) -> Result<bool> {
+    fn is_revoked(&self, link: &ShareLink) -> Result<bool> {
         let Some(app) = &link.app else {
             return Ok(false);
         };

@@ -1278,6 +1278,12 @@ fn an_app_handles_only_its_own_links_and_they_end_with_it() -> Result<()> {
     change(&own.id)?;
     assert_eq!(error_kind(change(&other.id)), ErrorKind::Denied);
     open(&services, &own_secret)?;
+    let parcel = NewShare {
+        parcel: Some(true),
+        ..new_share("b")
+    };
+    let denied = create_link(&services, &app, &project, &parcel);
+    assert_eq!(error_kind(denied), ErrorKind::Denied);
 
     services.tokens().remove(&ann, &app_id)?;
     assert_eq!(
@@ -1300,23 +1306,19 @@ fn a_successor_gets_the_projects_and_the_working_links_but_nothing_private() -> 
     write_files(&services, &ann, "private");
     let link = |by, project| create_link(&services, by, project, &new_share("a"));
     let (_, app) = approve_app(&services, &ann)?;
-    let (lost_id, lost_app) = approve_app(&services, &ann)?;
-    let kept = [link(&ann, &project)?, link(&app, &project)?];
-    let ended = [link(&ann, "private")?, link(&lost_app, &project)?];
-    services.tokens().remove(&ann, &lost_id)?;
+    let (_, kept) = link(&ann, &project)?;
+    let ended = [link(&ann, "private")?, link(&app, &project)?];
     disable(&services, "ann")?;
 
     let handover = services.hand_over(&operator(), "ann", "ben")?;
     services.remove_user(&operator(), "ann")?;
 
-    assert_eq!((handover.projects, handover.links), (1, 2));
+    assert_eq!((handover.projects, handover.links), (1, 1));
     let info = services.projects().info(&ben, &project)?;
     assert_eq!(info.role, Some(Role::Owner));
     assert_eq!(info.project.record.payer.as_deref(), Some("ben"));
     assert_eq!(services.access().visible_projects(&ben)?.len(), 2);
-    for (_, secret) in kept {
-        open(&services, &secret)?;
-    }
+    open(&services, &kept)?;
     for (_, secret) in ended {
         assert_eq!(error_kind(open(&services, &secret)), ErrorKind::NotFound);
     }
@@ -1344,6 +1346,17 @@ fn a_successor_does_not_join_other_peoples_projects() -> Result<()> {
     hand_over()?;
     services.remove_user(&operator(), "ed")?;
     open(&services, &secret).map(drop)
+}
+
+#[test]
+fn a_successor_does_not_get_a_private_project_that_has_another_member() -> Result<()> {
+    let Fixture { services, ann, .. } = fixture();
+    users(&services, ["ben", "eva"]);
+    set_role(&services, &ann, "private", "eva", Role::Viewer)?;
+
+    let hand_over = |to| services.hand_over(&operator(), "ann", to);
+    assert_eq!(error_kind(hand_over("ben")), ErrorKind::Denied);
+    hand_over("eva").map(drop)
 }
 
 #[test]
