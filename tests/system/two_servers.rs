@@ -170,6 +170,58 @@ fn stop(server: LineProcess) {
 }
 
 #[test]
+fn operator_hears_of_a_failover_and_of_a_missing_standby() {
+    let Some(backends) = Backends::start() else {
+        return;
+    };
+    let [first, second] = [0; 2].map(|_| backends.machine());
+    let lacks_standby = |machine: &Machine| {
+        let status = machine.client().ok("GET", "/api/server/status", &[], b"");
+        status.text().contains("no_standby")
+    };
+    let primary = first.start_primary();
+    assert!(lacks_standby(&first));
+
+    let messages = second.env.path("messages");
+    let standby = second.start_standby(&["--notify", &format!("cat >> {}", messages.display())]);
+    assert!(eventually(|| !lacks_standby(&first)));
+
+    fail_over(&primary, libc::SIGTERM, &standby);
+    assert!(lacks_standby(&second));
+    let received = || fs::read_to_string(&messages).unwrap_or_default();
+    assert!(eventually(
+        || received().contains("has handed the drive over")
+    ));
+}
+
+#[test]
+fn copy_of_a_clusters_backup_on_a_disk_is_restored_like_any_other() {
+    let Some(backends) = Backends::start() else {
+        return;
+    };
+    let machine = backends.machine();
+    let primary = machine.start_primary();
+    machine.put("letter", b"January");
+    let disk = machine.env.path("offsite").display().to_string();
+    machine
+        .env
+        .run(&["backup", "copy", &disk], TIMEOUT_SECS)
+        .ok();
+    stop(primary);
+
+    let replacement = TestEnv::new()
+        .with_env_var("LARDER_BACKUP_KEY", "ab".repeat(32).leak())
+        .with_args(&["--restore-from", &disk, "--take-over"]);
+    let server = replacement.start();
+    let letter = server.client().ok("GET", "/dav/home/letter", &[], b"");
+    assert_eq!(letter.body, b"January");
+    server
+        .client()
+        .ok("PUT", "/dav/home/reply", &[], b"February");
+    replacement.run(&["backup", "run"], TIMEOUT_SECS).ok();
+}
+
+#[test]
 fn failover_keeps_locks_uploads_sessions_and_cursors() {
     let Some(backends) = Backends::start() else {
         return;
@@ -624,7 +676,7 @@ fn drive_gains_a_second_server_and_survives_losing_its_database() {
     drop(primary);
     backends
         .database
-        .sql("DROP TABLE larder_tail, larder_drives, larder_schema");
+        .sql("DROP TABLE larder_standbys, larder_tail, larder_drives, larder_schema");
     let primary = second.start_primary();
     assert!(
         second.get("early") == b"before the copy" && second.get("later") == b"with the database"

@@ -33,8 +33,11 @@ pub enum BackupCommand {
     Status,
     /// Upload all pending changes now
     Run,
-    /// Read every object in the bucket, and upload damaged ones again
+    /// Read every object of the backup or of a copy, and upload damaged ones again
     Verify {
+        /// A second copy to check instead of the backup: an absolute path, or s3://BUCKET/PREFIX
+        #[arg(conflicts_with = "quick")]
+        copy: Option<String>,
         /// Read only the end of each object, which finds missing objects at a small fraction of the
         /// cost
         #[arg(long)]
@@ -111,7 +114,12 @@ impl BackupCommand {
         let request = match self.clone() {
             Self::Status => BackupRequest::Status,
             Self::Run => BackupRequest::Run,
-            Self::Verify { quick } => BackupRequest::Verify { quick },
+            Self::Verify { copy, quick } => match copy {
+                Some(copy) => BackupRequest::VerifyCopy {
+                    destination: Destination::parse(&copy)?,
+                },
+                None => BackupRequest::Verify { quick },
+            },
             Self::Drill => BackupRequest::Drill,
             Self::Offload => BackupRequest::Offload,
             Self::Prune { force } => BackupRequest::Prune { force },
@@ -159,7 +167,7 @@ impl BackupCommand {
             Self::Status | Self::Run | Self::Reclaim { .. } => {
                 context.show(&response, |backup| format_status(&backup))
             }
-            Self::Verify { quick } => {
+            Self::Verify { quick, .. } => {
                 context.show(&response, |verified| format_verify(verified, quick))
             }
             Self::Drill => context.show(&response, format_drill),
@@ -184,7 +192,14 @@ impl BackupCommand {
                 Ok(ExitCode::FAILURE)
             }
             Self::Run if decode::<BackupResponse>(&response)?.is_damaged() => Ok(ExitCode::FAILURE),
-            Self::Verify { .. } if !decode::<VerifyResponse>(&response)?.is_intact() => {
+            Self::Verify { copy, .. } if !decode::<VerifyResponse>(&response)?.is_intact() => {
+                if let Some(copy) = copy {
+                    let hint = format!(
+                        "the backup no longer has these objects: run `larder backup copy {copy}` \
+                         to bring the copy up to date, and verify again"
+                    );
+                    return Err(Error::corrupt("the copy is damaged").with_hint(hint));
+                }
                 let hint = "upload the damaged files again, or put the objects back and run \
                             `larder admin scrub`; then verify again";
                 Err(Error::corrupt("the backup is damaged").with_hint(hint))
@@ -567,10 +582,7 @@ fn format_verify(response: VerifyResponse, is_quick: bool) -> String {
     let objects = count(response.objects, "object");
     fields.add("Checked", format!("{checked} in {objects}"));
     if response.repaired > 0 {
-        fields.add(
-            "Repaired",
-            format!("{} from the local disk", count(response.repaired, "object")),
-        );
+        fields.add("Repaired", count(response.repaired, "object"));
     }
     fields.add_each("Damaged", &response.damaged);
     fields.add_each("Files", &response.damaged_files);
@@ -693,7 +705,7 @@ mod tests {
         expect![[r#"
             Result    1 object damaged
             Checked   3.0 GiB in 120 objects
-            Repaired  2 objects from the local disk
+            Repaired  2 objects
             Damaged   segments/7
             Files     /film
         "#]]

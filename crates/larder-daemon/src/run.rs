@@ -406,11 +406,13 @@ impl Tasks {
         {
             let health = http_server.health.clone();
             let problems = Arc::new(move || health.problems_with_prefix());
+            let lease = handler.opened().primary_lease();
             background.extend(notify::watch::start(
                 notifier,
                 services,
                 problems,
                 command_prefix,
+                lease.and_then(|lease| lease.predecessor()),
             ));
         }
         if let Some(period) = sd_notify::watchdog_period() {

@@ -107,9 +107,17 @@ struct PrimaryWatch<'a> {
     has_seen_primary: bool,
     /// When this standby first saw that the database no longer knows the primary.
     database_lost_at: Option<Instant>,
-    /// True while another server is the primary and the database confirms that the backup exists.
-    should_follow: Arc<AtomicBool>,
+    following: Arc<Following>,
     follower: Worker<Stop>,
+}
+
+/// What the watch shares with the thread that follows the backup.
+#[derive(Default)]
+struct Following {
+    /// True while another server is the primary and the database confirms that the backup exists.
+    is_enabled: AtomicBool,
+    /// True if the last attempt to catch up succeeded.
+    has_caught_up: AtomicBool,
 }
 
 impl<'a> PrimaryWatch<'a> {
@@ -126,10 +134,10 @@ impl<'a> PrimaryWatch<'a> {
         };
         let candidate = Candidate::new(&plan.database, identity)?;
 
-        let should_follow = Arc::<AtomicBool>::default();
+        let following = Arc::<Following>::default();
         let standby = Standby::new(&plan.store.data, &deps, &backup.deps);
-        let enabled = should_follow.clone();
-        let run = move |stop: &Stop| follow_backup(standby, &enabled, stop);
+        let shared = following.clone();
+        let run = move |stop: &Stop| follow_backup(standby, &shared, stop);
         let follower = Worker::spawn("larder-follow", &Arc::default(), run)?;
 
         Ok(Self {
@@ -139,18 +147,25 @@ impl<'a> PrimaryWatch<'a> {
             candidate,
             has_seen_primary: false,
             database_lost_at: None,
-            should_follow,
+            following,
             follower,
         })
     }
 
     fn step(&mut self) -> Result<Step> {
         let primary = self.candidate.poll()?;
-        self.should_follow
+        self.following
+            .is_enabled
             .store(primary.has_backup && !primary.is_vacant, Ordering::Relaxed);
         if !primary.is_vacant {
             self.has_seen_primary = true;
             self.database_lost_at = None;
+            // A report that fails must not delay a takeover. The primary raises the problem.
+            if self.following.has_caught_up.load(Ordering::Relaxed)
+                && let Err(error) = self.candidate.report_ready()
+            {
+                tracing::warn!(%error, "cannot tell the primary that this standby is ready");
+            }
             return Ok(Step::Following(primary.host));
         }
 
@@ -205,13 +220,13 @@ fn fingerprint(backup: &DriveBackup, deps: &LogDeps) -> String {
         .to_string()
 }
 
-/// Keeps the data directory caught up with the backup while `enabled` is true, until `stop` is set.
+/// Keeps the data directory caught up with the backup while that is enabled, until `stop` is set.
 /// Polls more often until the first attempt, so that it starts promptly.
-fn follow_backup(mut standby: Standby, enabled: &AtomicBool, stop: &Stop) {
+fn follow_backup(mut standby: Standby, following: &Following, stop: &Stop) {
     let mut is_failing = false;
     let mut pause = POLL_INTERVAL;
     while workers::idle(|| stop.pause(pause)) {
-        if !enabled.load(Ordering::Relaxed) {
+        if !following.is_enabled.load(Ordering::Relaxed) {
             continue;
         }
         let followed = stop.scope(|| standby.catch_up());
@@ -222,6 +237,9 @@ fn follow_backup(mut standby: Standby, enabled: &AtomicBool, stop: &Stop) {
             tracing::warn!(%error, "cannot follow the backup");
         }
         is_failing = followed.is_err();
+        following
+            .has_caught_up
+            .store(!is_failing, Ordering::Relaxed);
         pause = FOLLOW_INTERVAL;
     }
 }

@@ -345,6 +345,42 @@ fn copies_on_two_disks_and_in_a_bucket_can_each_be_restored() {
 }
 
 #[test]
+fn damaged_copy_is_repaired_and_a_failed_copy_is_a_problem() {
+    let media = TestEnv::new();
+    let [disk, offsite, blocked] = ["usb", "offsite", "blocked"].map(|name| media.path(name));
+    let home = backup_env(&["--backup", text(&disk)]);
+    let server = home.start();
+    let photo = Random::seeded().bytes(2 * MIB);
+    put(&mut server.client(), "photo", &photo);
+    let copy = |to: &Path| home.run(&["backup", "copy", text(to)], TIMEOUT_SECS);
+    copy(&offsite).ok();
+
+    let largest = snapshot_tree(&offsite, |_| String::new())
+        .keys()
+        .map(|path| offsite.join(path))
+        .max_by_key(|path| path.metadata().map_or(0, |metadata| metadata.len()))
+        .expect("there is an object");
+    let mut bytes = fs::read(&largest).expect("the object is read");
+    bytes[4096..8192].fill(0);
+    fs::write(&largest, bytes).expect("the object is damaged");
+    let verified = home.json(&["backup", "verify", text(&offsite)], TIMEOUT_SECS);
+    assert_eq!(verified["repaired"], 1);
+    assert!(restored(&offsite, "photo") == photo);
+
+    let is_listed = || warnings(&mut server.client()).contains(&"copy_late".into());
+    assert!(!is_listed());
+    fs::write(&blocked, "").expect("a file is in the way");
+    assert!(copy(&blocked).code() != 0 && is_listed());
+    copy(&offsite).ok();
+    assert!(!is_listed());
+
+    assert!(copy(&blocked).code() != 0 && is_listed());
+    home.run(&["admin", "dismiss", "copy_late"], TIMEOUT_SECS)
+        .ok();
+    assert!(!is_listed());
+}
+
+#[test]
 fn restored_drive_does_not_depend_on_the_backup_disk() {
     let media = TestEnv::new();
     let disk = media.path("usb");

@@ -540,6 +540,14 @@ export const features: FeatureTexts = {
         "Neue Änderungen sind noch nicht im Backup",
         "Bis dahin liegen sie nur auf dieser Festplatte. Führe `larder backup run` auf dem Server aus. Der Befehl holt sie nach oder nennt den Grund.",
       ],
+      copy_late: [
+        "Die zweite Kopie des Backups ist fehlgeschlagen oder überfällig",
+        "Führe `larder backup copy ZIEL` auf dem Server aus. Wenn du keine zweite Kopie mehr pflegst, blende diesen Hinweis aus.",
+      ],
+      no_standby: [
+        "Kein Ersatzserver ist bereit zu übernehmen",
+        "Starte einen weiteren Server dieses Clusters. Wenn schon einer läuft, führe dort `larder doctor` aus.",
+      ],
       low_space: [
         "Das Laufwerk ist fast voll",
         "Führe `larder status` auf dem Server aus. Der Befehl zeigt, was den Platz belegt und wie du Platz schaffst.",

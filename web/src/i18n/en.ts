@@ -542,6 +542,14 @@ export const features = {
         "Recent changes are not backed up yet",
         "For now, they exist only on this disk. Run `larder backup run` on the server. It catches up or tells you what is in the way.",
       ],
+      copy_late: [
+        "The second copy of the backup has failed or is overdue",
+        "Run `larder backup copy DESTINATION` on the server. If you no longer keep a second copy, dismiss this.",
+      ],
+      no_standby: [
+        "No standby is ready to take over",
+        "Start another server of this cluster. If one is running, run `larder doctor` on that machine.",
+      ],
       low_space: [
         "The drive is nearly full",
         "Run `larder status` on the server. It shows what uses the space, and how to make room.",

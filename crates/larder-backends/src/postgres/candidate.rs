@@ -4,7 +4,7 @@
 //! response that first showed the row.
 
 use super::connection::{Connection, Database, Driver, Params, SHORT_TIMEOUT};
-use super::primary_lease::{LeaseTimes, PrimaryLease, Takeover, boot_time};
+use super::primary_lease::{LeaseTimes, Predecessor, PrimaryLease, Takeover, boot_time};
 use super::url::PostgresUrl;
 use larder_core::{Error, Result};
 use std::sync::Arc;
@@ -15,12 +15,14 @@ use tokio_postgres::Row;
 /// The schema version that this release supports. A later release may extend the schema while
 /// earlier releases are running, and raises `oldest` in `larder_schema` only if they must stop.
 const SCHEMA_VERSION: i32 = 1;
-const HAS_TABLES: &str = "SELECT to_regclass('larder_schema') IS NOT NULL";
+const HAS_TABLES: &str = "SELECT to_regclass('larder_standbys') IS NOT NULL";
 /// Creates the tables. The advisory lock makes it safe for two servers to start at once.
 /// Compression is disabled for the `body` column, because encrypted data does not compress.
 ///
 /// In `larder_drives`, `mark` is the fingerprint, `generation` the epoch, `seat` the instance lock,
 /// `beat` the heartbeat, and `stop` the log position at which the WAL tail ends.
+/// `larder_standbys` says when a standby was last ready to succeed the primary of an epoch. It is a
+/// table of its own, so that a standby never locks the row that each append updates.
 const CREATE_TABLES: &str = "DO $$ BEGIN
     PERFORM pg_advisory_xact_lock(4918);
     CREATE TABLE IF NOT EXISTS larder_schema AS SELECT 1 AS version, 1 AS oldest;
@@ -37,6 +39,10 @@ const CREATE_TABLES: &str = "DO $$ BEGIN
         );
         ALTER TABLE larder_tail ALTER body SET STORAGE EXTERNAL;
     END IF;
+    CREATE TABLE IF NOT EXISTS larder_standbys (
+        drive text PRIMARY KEY REFERENCES larder_drives ON DELETE CASCADE,
+        generation bigint NOT NULL, seen timestamptz NOT NULL
+    );
 END $$";
 const OLDEST_SUPPORTED_VERSION: &str = "SELECT max(oldest) FROM larder_schema";
 const ADD_DRIVE: &str = "INSERT INTO larder_drives (name) VALUES ($1) ON CONFLICT DO NOTHING";
@@ -47,6 +53,8 @@ const READ_DRIVE: &str =
 const TAKE_OVER: &str = "UPDATE larder_drives
     SET generation = $4, token = $5, mark = $6, host = $7, seat = $8, beat = beat + 1
     WHERE name = $1 AND (token = $2 AND beat = $3 OR token = $5) RETURNING id, stop";
+const REPORT_READY: &str = "INSERT INTO larder_standbys VALUES ($1, $2, now())
+    ON CONFLICT (drive) DO UPDATE SET generation = $2, seen = now()";
 
 /// Describes a server that wants to become the primary of a drive.
 #[derive(Clone, Debug)]
@@ -89,6 +97,8 @@ struct ObservedRow {
     row: DriveRow,
     since: Duration,
     is_vacant: bool,
+    /// The primary that the row names, unless that was this server.
+    predecessor: Option<Predecessor>,
 }
 
 /// Watches a drive's primary and takes over when its lease expires. All calls block.
@@ -98,6 +108,8 @@ pub struct Candidate {
     connection: Arc<Connection>,
     identity: ServerIdentity,
     last_observed: Option<ObservedRow>,
+    /// When this server last reported that it is ready, according to [`boot_time`].
+    reported_at: Option<Duration>,
 }
 
 impl Candidate {
@@ -114,6 +126,7 @@ impl Candidate {
             connection,
             identity,
             last_observed: None,
+            reported_at: None,
         })
     }
 
@@ -171,15 +184,47 @@ impl Candidate {
         let has_lease_expired = now - since >= self.identity.times.take_over_after;
         let is_vacant = is_released || is_primary_dead || has_lease_expired;
 
+        let host: String = drive.get("host");
+        let predecessor = (!host.is_empty() && !is_primary_dead).then(|| Predecessor {
+            host: host.clone(),
+            has_released: is_released,
+        });
         self.last_observed = Some(ObservedRow {
             row,
             since,
             is_vacant,
+            predecessor,
         });
         Ok(PrimaryState {
-            host: drive.get("host"),
+            host,
             is_vacant,
             has_backup,
+        })
+    }
+
+    /// Reports that this server could succeed the primary that [`Candidate::poll`] last found.
+    /// See [`PrimaryLease::has_standby`]. Writes at most once per [`LeaseTimes::renew_interval`].
+    ///
+    /// # Errors
+    /// `Unavailable` if the database is unreachable.
+    pub fn report_ready(&mut self) -> Result<()> {
+        let now = boot_time();
+        let interval = self.identity.times.renew_interval;
+        let is_due = self.reported_at.is_none_or(|at| now - at >= interval);
+        let Some(observed) = self.last_observed.as_ref().filter(|_| is_due) else {
+            return Ok(());
+        };
+
+        self.reported_at = Some(now);
+        let connection = self.connection.clone();
+        let name = self.database.url.name.clone();
+        let epoch = observed.row.epoch;
+        self.driver.run(async move {
+            let values: Params<'_> = &[&name, &epoch];
+            connection
+                .query(REPORT_READY, values, SHORT_TIMEOUT)
+                .await
+                .map(drop)
         })
     }
 
@@ -191,7 +236,10 @@ impl Candidate {
     /// release.
     pub fn take_over(&mut self, last_epoch: u32, token: [u8; 16]) -> Result<Option<PrimaryLease>> {
         let vacant = self.last_observed.take_if(|observed| observed.is_vacant);
-        let Some(ObservedRow { row, .. }) = vacant else {
+        let Some(ObservedRow {
+            row, predecessor, ..
+        }) = vacant
+        else {
             return Ok(None);
         };
 
@@ -230,6 +278,7 @@ impl Candidate {
                 epoch,
                 token,
                 initial_end: row.get("stop"),
+                predecessor,
                 sent_at,
                 times,
             }))

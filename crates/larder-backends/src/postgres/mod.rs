@@ -18,5 +18,5 @@ mod tls_stream;
 mod url;
 
 pub use candidate::{Candidate, PrimaryState, ServerIdentity};
-pub use primary_lease::{LeaseTimes, PrimaryLease, PrimaryStatus};
+pub use primary_lease::{LeaseTimes, Predecessor, PrimaryLease, PrimaryStatus};
 pub use url::PostgresUrl;

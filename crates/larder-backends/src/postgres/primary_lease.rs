@@ -62,6 +62,9 @@ const READ_ROWS: &str = "SELECT start, stop, body FROM larder_tail WHERE drive =
     AND stop <= (SELECT min(stop) FROM larder_tail WHERE drive = $1 AND stop > $2) + 8388608 ORDER BY stop";
 const RELEASE: &str =
     "UPDATE larder_drives SET token = '', beat = beat + 1 WHERE name = $1 AND token = $2";
+/// Returns a row if a standby was ready to succeed the epoch `$2` within the last `$3` seconds.
+const FIND_STANDBY: &str = "SELECT true FROM larder_standbys
+    WHERE drive = $1 AND generation = $2 AND seen > now() - make_interval(secs => $3)";
 
 /// The timing of a lease. Defaults are given in parentheses.
 #[derive(Clone, Copy, Debug)]
@@ -101,12 +104,22 @@ pub struct PrimaryStatus {
     pub failures: u64,
 }
 
+/// Another server, from which this one has taken over.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Predecessor {
+    /// The server's host name.
+    pub host: String,
+    /// True if the server released the drive. Otherwise, its lease expired.
+    pub has_released: bool,
+}
+
 /// A takeover that the database has confirmed.
 pub(super) struct Takeover {
     pub id: String,
     pub epoch: u32,
     pub token: String,
     pub initial_end: i64,
+    pub predecessor: Option<Predecessor>,
     /// When the takeover statement was sent, according to [`boot_time`].
     pub sent_at: Duration,
     pub times: LeaseTimes,
@@ -126,6 +139,7 @@ struct LeaseState {
     renewed_ns: AtomicU64,
     /// True if a renewal has failed, and none has succeeded since.
     is_unreachable: AtomicBool,
+    has_standby: AtomicBool,
     /// A lower bound on the position at which the stored rows end.
     tail_end: AtomicI64,
     /// Why the term ended, once it has.
@@ -144,6 +158,7 @@ impl PrimaryLease {
             database: database.clone(),
             renewed_ns: (takeover.sent_at.as_nanos() as u64).into(),
             is_unreachable: AtomicBool::new(false),
+            has_standby: AtomicBool::new(false),
             tail_end: takeover.initial_end.into(),
             takeover,
             end_reason: std::sync::OnceLock::new(),
@@ -153,6 +168,7 @@ impl PrimaryLease {
             others: Connection::new(database),
         });
         let _detached = driver.spawn(lease.clone().renew_loop());
+        let _detached = driver.spawn(lease.clone().watch_standbys());
         Self { driver, lease }
     }
 
@@ -172,6 +188,17 @@ impl PrimaryLease {
     /// drive.
     pub fn drive_id(&self) -> &str {
         &self.lease.takeover.id
+    }
+
+    /// Returns the previous primary, unless there was none or this server has only restarted.
+    pub fn predecessor(&self) -> Option<&Predecessor> {
+        self.lease.takeover.predecessor.as_ref()
+    }
+
+    /// Returns true if a standby has reported within [`LeaseTimes::take_over_after`] that it is
+    /// ready. Never blocks: the database is asked once per [`LeaseTimes::renew_interval`].
+    pub fn has_standby(&self) -> bool {
+        self.lease.has_standby.load(Ordering::Relaxed)
     }
 
     /// Returns the reason if this server has permanently lost the primary role.
@@ -350,6 +377,24 @@ impl LeaseState {
             }
         }
         Ok(())
+    }
+
+    async fn watch_standbys(self: Arc<Self>) -> Result<()> {
+        let times = self.takeover.times;
+        let epoch = i64::from(self.takeover.epoch);
+        let max_age_s = times.take_over_after.as_secs_f64();
+        loop {
+            tokio::time::sleep(times.renew_interval).await;
+            if self.end_reason.get().is_some() {
+                return Ok(());
+            }
+
+            // Without the database, no standby can take over either.
+            let params: Params<'_> = &[&self.database.url.name, &epoch, &max_age_s];
+            let found = self.others.query(FIND_STANDBY, params, SHORT_TIMEOUT).await;
+            let has_standby = found.is_ok_and(|rows| !rows.is_empty());
+            self.has_standby.store(has_standby, Ordering::Relaxed);
+        }
     }
 
     /// Runs a statement that also renews the lease. The drive name and token are passed as its

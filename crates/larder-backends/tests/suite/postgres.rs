@@ -480,3 +480,24 @@ fn unverified_server_does_not_get_the_password_by_asking() {
     );
     assert_eq!(error_kind(polled), Some(ErrorKind::Denied));
 }
+
+#[test]
+fn primary_knows_its_predecessor_and_whether_a_standby_is_ready() {
+    let Some(server) = postgres() else { return };
+    let first = first_primary(&server.url());
+    assert!(first.predecessor().is_none() && !first.has_standby());
+
+    let mut standby = candidate(&server.url(), identity("b"));
+    let mut report = || standby.poll().and_then(|_| standby.report_ready()).ok();
+    eventually(|| report().filter(|()| first.has_standby()));
+    eventually(|| (!first.has_standby()).then_some(()));
+
+    first.release().expect("the drive is released");
+    let second = take_over(&mut standby);
+    let predecessor = second.predecessor().expect("there was another primary");
+    assert!(predecessor.host == "a" && predecessor.has_released);
+
+    drop(second);
+    let restarted = take_over(&mut candidate(&server.url(), identity("b")));
+    assert_eq!(restarted.predecessor(), None);
+}

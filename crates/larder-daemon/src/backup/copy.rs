@@ -3,8 +3,10 @@
 use super::start::record_for;
 use crate::config::backup::Destination;
 use crate::config::backup_record::{DriveBackup, as_directory};
+use crate::drive::health_record::CopyAttempt;
+use crate::drive::open_drive::OpenDrive;
 use larder_core::{Error, ErrorKind, Result};
-use larder_store::log::backup::LogBackup;
+use larder_store::log::backup::{LogBackup, VerifyReport};
 use larder_store::log::{Disk, Throttle};
 use larder_system::time::rfc3339;
 use serde::{Deserialize, Serialize};
@@ -14,6 +16,8 @@ use std::path::Path;
 const COPIES_FILE: &str = "backup-copies.json";
 /// The number of copies that are remembered. Retired disks eventually drop out of the list.
 const MAX_COPIES: usize = 8;
+/// The number of characters of an error that fit into the health record.
+const MAX_ERROR_CHARS: usize = 300;
 
 /// A copy of the backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,20 +45,66 @@ pub struct CopyResponse {
     pub deleted_objects: u64,
 }
 
-/// Updates the copy at `destination`. See [`LogBackup::copy_to`].
+/// Updates the copy at `destination`, and records the outcome for the list of problems. See
+/// [`LogBackup::copy_to`].
 ///
 /// # Errors
 /// `Invalid` if the destination is the backup itself; errors from [`LogBackup::copy_to`].
 pub(crate) fn copy(
+    opened: &OpenDrive,
+    (backup, current): (&LogBackup, &DriveBackup),
+    destination: Destination,
+    on_checked: Throttle<'_>,
+) -> Result<CopyResponse> {
+    check_not_the_backup(&destination, current)?;
+
+    let url = destination.url.clone();
+    let result = update(opened.data(), (backup, current), destination, on_checked);
+    let error = match &result {
+        Ok(_) => None,
+        // Another copy is running, and will record its own outcome.
+        Err(error) if error.kind() == ErrorKind::Conflict => return result,
+        Err(error) => Some(format!("{url}: {error}")),
+    };
+    let attempt = CopyAttempt {
+        at: opened.drive.now(),
+        error: error.map(|text| text.chars().take(MAX_ERROR_CHARS).collect()),
+    };
+    let record = opened.health_record()?;
+    record.update(|state| state.last_copy = Some(attempt));
+    result
+}
+
+/// Checks and repairs the copy at `destination`. See [`LogBackup::verify_copy`].
+///
+/// # Errors
+/// `Invalid` if the destination is the backup itself; errors from [`LogBackup::verify_copy`].
+pub(crate) fn verify(
+    data: &Path,
+    (backup, current): (&LogBackup, &DriveBackup),
+    destination: Destination,
+    on_checked: Throttle<'_>,
+) -> Result<VerifyReport> {
+    check_not_the_backup(&destination, current)?;
+    let target = record_for(destination, data, &current.record)?.connect()?;
+    let verified = backup.verify_copy(target.deps.objects, on_checked);
+    verified.map_err(|error| error.context(&target.record.url))
+}
+
+fn check_not_the_backup(destination: &Destination, current: &DriveBackup) -> Result<()> {
+    if is_same_place(&destination.url, &current.record.url) {
+        return Err(Error::invalid("the destination is the backup itself")
+            .with_hint("choose another disk or bucket"));
+    }
+    Ok(())
+}
+
+fn update(
     data: &Path,
     (backup, current): (&LogBackup, &DriveBackup),
     destination: Destination,
     on_checked: Throttle<'_>,
 ) -> Result<CopyResponse> {
-    if is_same_place(&destination.url, &current.record.url) {
-        return Err(Error::invalid("the destination is the backup itself")
-            .with_hint("choose another disk or bucket"));
-    }
     let target = record_for(destination, data, &current.record)?.connect()?;
     let url = target.record.url;
 

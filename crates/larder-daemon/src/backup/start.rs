@@ -140,7 +140,7 @@ pub fn restore(
 
     if at.is_none() {
         let confirm = |question: &str| Ok(config.may_take_over || confirm(question)?);
-        check_takeover(data, &deps, &backup, confirm)
+        check_takeover(data, &deps, (&record, &backup), confirm)
             .map_err(|error| error.context(&record.url))?;
     }
 
@@ -182,7 +182,7 @@ pub fn restore(
 fn check_takeover(
     data: &Path,
     deps: &LogDeps,
-    backup: &BackupDeps,
+    (record, backup): (&BackupRecord, &BackupDeps),
     confirm: impl FnOnce(&str) -> Result<bool>,
 ) -> Result<()> {
     let Some(primary) = backup::current_primary(data, deps, backup)? else {
@@ -190,7 +190,8 @@ fn check_takeover(
     };
 
     let host = &primary.host;
-    if primary.is_in_cluster {
+    // A cluster only backs up to a bucket, so a directory holds a copy that no cluster uses.
+    if primary.is_in_cluster && as_directory(&record.url).is_none() {
         let message = format!("this backup belongs to a cluster, whose last primary was {host}");
         return Err(Error::invalid(message).with_hint(
             "start with --backup and --cluster instead, even if the database is new; to only look \

@@ -12,7 +12,7 @@ use crate::config::backup_record::BackupRecord;
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{Error, Result};
 use larder_drive::maintenance::TaskProgress;
-use larder_store::log::backup::{AcceptedLoss, LogBackup};
+use larder_store::log::backup::{AcceptedLoss, LogBackup, VerifyReport};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -24,15 +24,26 @@ pub struct VerifyResponse {
     pub objects: u64,
     /// Number of bytes checked.
     pub checked_bytes: u64,
-    /// The objects that are missing or corrupt and could not be repaired from the local disk.
+    /// The objects that are missing or corrupt and could not be repaired.
     pub damaged: Vec<String>,
-    /// Number of objects that were re-uploaded from the local disk.
+    /// Number of objects that were uploaded again, from the local disk or, for a copy, from the
+    /// backup.
     pub repaired: u64,
     /// The files that neither the disk nor the backup has intact.
     pub damaged_files: Vec<String>,
 }
 
 impl VerifyResponse {
+    fn new(report: VerifyReport, damaged_files: Vec<String>) -> Self {
+        Self {
+            objects: report.objects,
+            checked_bytes: report.bytes,
+            damaged: report.damaged,
+            repaired: report.repaired,
+            damaged_files,
+        }
+    }
+
     /// Returns true if no damage remains.
     pub fn is_intact(&self) -> bool {
         self.damaged.is_empty() && self.damaged_files.is_empty()
@@ -149,7 +160,14 @@ pub fn execute(
             let mut done = 0;
             let mut on_checked = progress_counter("Copying", &mut done, total, progress);
             let current = (backup, &*drive_backup);
-            encode(copy(opened.data(), current, destination, &mut on_checked))
+            encode(copy(opened, current, destination, &mut on_checked))
+        }
+        BackupRequest::VerifyCopy { destination } => {
+            let mut done = 0;
+            let mut on_checked = progress_counter("Verifying", &mut done, None, progress);
+            let current = (backup, &*drive_backup);
+            let report = copy::verify(opened.data(), current, destination, &mut on_checked)?;
+            encode(Ok(VerifyResponse::new(report, Vec::new())))
         }
         BackupRequest::Restart {
             destination,
@@ -225,13 +243,8 @@ fn verify(
         backup.verify(&mut on_progress)?
     };
 
-    Ok(VerifyResponse {
-        damaged_files: damaged_paths(opened, opened.maintenance.damaged_files()?),
-        objects: report.objects,
-        checked_bytes: report.bytes,
-        damaged: report.damaged,
-        repaired: report.repaired,
-    })
+    let damaged_files = damaged_paths(opened, opened.maintenance.damaged_files()?);
+    Ok(VerifyResponse::new(report, damaged_files))
 }
 
 /// Returns a callback that adds a byte count to `done` and reports progress.

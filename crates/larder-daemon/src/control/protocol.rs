@@ -341,6 +341,11 @@ pub enum BackupRequest {
         /// Where the copy is.
         destination: Destination,
     },
+    /// Read a second copy of the backup, and repair it.
+    VerifyCopy {
+        /// Where the copy is.
+        destination: Destination,
+    },
     /// Download all offloaded data, and start the backup afresh.
     Restart {
         /// Where the new backup goes. If `None`, it replaces the old one.

@@ -45,6 +45,16 @@ pub(crate) struct HealthState {
     pub last_scrub: Option<ScrubSummary>,
     /// The segment at which a background scrub resumes if it is interrupted.
     pub scrub_segment: Option<u32>,
+    /// The last attempt to update a second copy, unless an admin has dismissed it.
+    pub last_copy: Option<CopyAttempt>,
+}
+
+/// An attempt to update a second copy of the backup.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct CopyAttempt {
+    pub at: Timestamp,
+    /// The destination and the error, if the attempt failed.
+    pub error: Option<String>,
 }
 
 /// Read errors, damaged reads and repairs on the data disk.

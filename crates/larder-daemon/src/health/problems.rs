@@ -9,7 +9,7 @@ use crate::drive::health_record::{DiskErrors, HealthState};
 use crate::drive::mount_table::describe_disk;
 use crate::drive::open_drive::OpenDrive;
 use crate::notify::Notifier;
-use larder_core::{ByteSize, Error, Result};
+use larder_core::{ByteSize, DAY_NS, Error, Result};
 use larder_drive::maintenance::SpaceReport;
 use larder_rest_api::{ProblemCode, ServerProblem};
 use larder_system::paths::SERVICE_DATA;
@@ -26,6 +26,8 @@ pub const MIN_FREE_BYTES: u64 = 1 << 30;
 const WORTHWHILE_PERCENT: u64 = 10;
 /// A certificate with fewer seconds than this left has missed its renewal.
 const MIN_CERTIFICATE_VALIDITY_S: i64 = 14 * 86_400;
+/// A second copy is overdue after this long, which allows for disks that are swapped every month.
+const MAX_COPY_AGE_NS: i64 = 35 * DAY_NS;
 
 /// Returns the problems of a drive, most urgent first. A running server adds those of its
 /// certificate and its notifier. A mirror has no such list, so the result is empty for one.
@@ -84,8 +86,8 @@ pub(super) fn server_problems(
     findings.into_iter().map(problem).collect()
 }
 
-/// Takes a problem off the list. Disk errors return with the next error, and the lack of a backup
-/// returns if a backup is started and then stopped.
+/// Takes a problem off the list. Disk errors return with the next error, a late copy with the next
+/// copy that fails or gets old, and the lack of a backup if a backup is started and then stopped.
 ///
 /// # Errors
 /// `Invalid` for a problem that cannot be dismissed, `Unsupported` for a mirror, and disk errors.
@@ -97,10 +99,10 @@ pub fn dismiss(opened: &OpenDrive, code: ProblemCode) -> Result<()> {
 
     opened.health_record()?.try_update(|state| {
         state.since.remove(&code);
-        if code == ProblemCode::DiskErrors {
-            state.disk_errors = None;
-        } else {
-            state.is_no_backup_dismissed = true;
+        match code {
+            ProblemCode::DiskErrors => state.disk_errors = None,
+            ProblemCode::CopyLate => state.last_copy = None,
+            _ => state.is_no_backup_dismissed = true,
         }
     })
 }
@@ -145,6 +147,8 @@ impl Checks<'_> {
             ProblemCode::NotStored => self.not_stored(),
             ProblemCode::BackupLowSpace => backup.and_then(backup_low_space),
             ProblemCode::BackupLate => backup.and_then(backup_late),
+            ProblemCode::CopyLate => backup.and_then(|_| self.copy_late()),
+            ProblemCode::NoStandby => self.no_standby(),
             ProblemCode::LowSpace => self.low_space()?,
             ProblemCode::FolderMissing => self.folder_missing(),
             ProblemCode::NotMounted => self.not_mounted(),
@@ -212,6 +216,34 @@ impl Checks<'_> {
             detail: Some(count(files as u64, "file")),
             next_step: "Run `larder status` to list them. They are stored automatically once you \
                         free up space or raise the quota.",
+        })
+    }
+
+    fn copy_late(&self) -> Option<Finding> {
+        let attempt = self.state.last_copy.as_ref()?;
+        let age_ns = self.opened.drive.now().0 - attempt.at.0;
+        let detail = match &attempt.error {
+            Some(error) => error.clone(),
+            None if age_ns > MAX_COPY_AGE_NS => format!("last copied at {}", rfc3339(attempt.at)),
+            None => return None,
+        };
+        Some(Finding {
+            summary: "the second copy of the backup has failed or is overdue",
+            detail: Some(detail),
+            next_step: "Run `larder backup copy DESTINATION`. If you no longer keep a second copy, \
+                        run `larder admin dismiss copy_late`.",
+        })
+    }
+
+    fn no_standby(&self) -> Option<Finding> {
+        if self.opened.primary_lease()?.has_standby() {
+            return None;
+        }
+        Some(Finding {
+            summary: "no standby is ready to take over",
+            detail: None,
+            next_step: "Start another server of this cluster. If one is running, `larder doctor` \
+                        on that machine, and its log, show what is in the way.",
         })
     }
 

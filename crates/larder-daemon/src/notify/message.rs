@@ -4,6 +4,7 @@
 //! message contains file names, because messages pass through third parties, and admins may not see
 //! every project's files.
 
+use larder_backends::postgres::Predecessor;
 use larder_core::Timestamp;
 use larder_core::name_text::sanitize_for_display;
 use larder_policy::bursts::{BURST_FILES, OLD_AFTER_DAYS};
@@ -69,6 +70,20 @@ impl Message {
                 format!("This problem has ended, or was dismissed.\n\n{footer}"),
             ),
         }
+    }
+
+    /// Announces that this server has taken over as the primary of its cluster.
+    pub(super) fn failover(predecessor: &Predecessor) -> Self {
+        let host = display(&predecessor.host);
+        let body = if predecessor.has_released {
+            format!("The previous primary, {host}, has handed the drive over.\n")
+        } else {
+            format!(
+                "The previous primary, {host}, stopped responding. Check that machine, and make \
+                 sure that it returns as a standby.\n"
+            )
+        };
+        Self::new("this server has become the primary", body)
     }
 
     /// Reports a burst that began at `since`, with the command that undoes it.

@@ -3,6 +3,7 @@
 
 use super::message::{BurstProject, Message};
 use super::{MAX_QUEUED, Notifier};
+use larder_backends::postgres::Predecessor;
 use larder_core::{Error, ProjectNumber, Result, Timestamp};
 use larder_drive::Losses;
 use larder_policy::Tick;
@@ -32,13 +33,18 @@ pub(crate) type ProblemSource = Arc<dyn Fn() -> Vec<ServerProblem> + Send + Sync
 type Burst = (ProjectNumber, Author, Timestamp);
 
 /// Spawns the tasks that produce and deliver messages. `command_prefix` starts the suggested
-/// commands.
+/// commands. `predecessor` is the primary that this server has just replaced, if any.
 pub(crate) fn start(
     notifier: &Arc<Notifier>,
     services: Arc<Services>,
     problems: ProblemSource,
     command_prefix: &str,
+    predecessor: Option<&Predecessor>,
 ) -> Vec<JoinHandle<()>> {
+    if let Some(predecessor) = predecessor {
+        notifier.enqueue(Message::failover(predecessor));
+    }
+
     let (sender, bursts) = mpsc::channel(MAX_QUEUED);
     let detector = Mutex::new(BurstDetector::default());
     services

@@ -151,7 +151,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         Admin,
         server::dismiss,
     )
-    .summary("Takes the problem `disk_errors` or `no_backup` off the server's list."),
+    .summary("Takes the problem `disk_errors`, `copy_late` or `no_backup` off the server's list."),
     Endpoint::new("GET", "/api/me", User, users::me)
         .before_enrollment()
         .summary("Returns the current user.")

@@ -70,6 +70,10 @@ pub enum ProblemCode {
     BackupLowSpace,
     /// The backup is failing, or is several minutes behind.
     BackupLate,
+    /// The last attempt to update a second copy of the backup failed, or was over 35 days ago.
+    CopyLate,
+    /// The server is the primary of a cluster, and no standby could take over.
+    NoStandby,
     /// The disk is nearly full.
     LowSpace,
     /// The disk of a folder that is shown in place is missing.
@@ -91,7 +95,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All codes that this release reports, most urgent first.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 21] = [
         Self::Replaced,
         Self::RestorePointView,
         Self::MissingSegments,
@@ -104,6 +108,8 @@ impl ProblemCode {
         Self::NotStored,
         Self::BackupLowSpace,
         Self::BackupLate,
+        Self::CopyLate,
+        Self::NoStandby,
         Self::LowSpace,
         Self::FolderMissing,
         Self::NotMounted,
@@ -137,6 +143,8 @@ impl ProblemCode {
             Self::NotStored => "not_stored",
             Self::BackupLowSpace => "backup_low_space",
             Self::BackupLate => "backup_late",
+            Self::CopyLate => "copy_late",
+            Self::NoStandby => "no_standby",
             Self::LowSpace => "low_space",
             Self::FolderMissing => "folder_missing",
             Self::NotMounted => "not_mounted",
@@ -163,6 +171,7 @@ impl ProblemCode {
             Self::CheckFailed
                 | Self::NotStored
                 | Self::BackupLate
+                | Self::NoStandby
                 | Self::LowSpace
                 | Self::FolderMissing
                 | Self::NotMounted
@@ -171,7 +180,7 @@ impl ProblemCode {
 
     /// Returns true if an admin can dismiss the problem. All others end when their cause does.
     pub fn can_dismiss(self) -> bool {
-        matches!(self, Self::DiskErrors | Self::NoBackup)
+        matches!(self, Self::DiskErrors | Self::CopyLate | Self::NoBackup)
     }
 }
 

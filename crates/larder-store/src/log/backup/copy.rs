@@ -8,12 +8,12 @@
 //! retention period after a manifest has last needed it, so only old restore points can vanish.
 
 use super::restore::require_complete;
-use super::{BackupRole, LogBackup};
+use super::{BackupRole, LogBackup, VerifyReport};
 use crate::log::backup_format::manifest::{
     self, BackupEntry, BackupManifest, EntryRange, PendingObjects,
 };
 use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS, NO_EPOCH};
-use crate::log::backup_format::{CheckDepth, EncryptedObjects, ObjectStore, in_parallel};
+use crate::log::backup_format::{CheckDepth, EncryptedObjects, Loss, ObjectStore, in_parallel};
 use crate::log::maintenance::access::Throttle;
 use larder_core::{Error, ErrorKind, Result, Timestamp};
 use std::collections::HashSet;
@@ -96,6 +96,60 @@ impl LogBackup {
             deleted_objects: traffic.deletes,
         })
     }
+
+    /// Reads every object of the copy at `destination`, and replaces those that are lost if the
+    /// backup still has them. The copy keeps its state and its restore points. `throttle` receives
+    /// the size of each object.
+    ///
+    /// # Errors
+    /// `NotFound` if `destination` holds no copy; `Exists` if it holds another backup; `Conflict` if
+    /// a restart or a copy is running.
+    pub fn verify_copy(
+        &self,
+        destination: Arc<dyn ObjectStore>,
+        throttle: Throttle<'_>,
+    ) -> Result<VerifyReport> {
+        let _exclusive = self.lock_exclusive()?;
+        let source = &self.context.remote.objects;
+        let target = &source.with_store(destination);
+        Copier { source, target }.verify(throttle)
+    }
+}
+
+/// An object that a copy should have.
+struct ExpectedObject {
+    name: String,
+    /// The length, if a manifest records it.
+    len: Option<u64>,
+    /// True if only a restore point needs the object. It may have been pruned before it was copied.
+    may_be_missing: bool,
+}
+
+impl ExpectedObject {
+    /// Lists the markers, entries and objects of a backup.
+    fn all(newest: &BackupManifest) -> Vec<Self> {
+        let markers = (1..=newest.entries.epoch).map(primaries::marker_name);
+        let small = markers
+            .chain(newest.entries.names())
+            .map(|name| (name, None));
+        let large = newest.objects().map(|(name, len)| (name, Some(len)));
+        let current = small.chain(large).map(|(name, len)| Self {
+            name,
+            len,
+            may_be_missing: false,
+        });
+
+        let retained = newest
+            .pending_deletions
+            .iter()
+            .flat_map(|deletion| deletion.names());
+        let retained = retained.map(|name| Self {
+            name,
+            len: None,
+            may_be_missing: true,
+        });
+        current.chain(retained).collect()
+    }
 }
 
 impl Copier<'_> {
@@ -129,18 +183,76 @@ impl Copier<'_> {
         Ok(Vec::new())
     }
 
+    /// See [`LogBackup::verify_copy`].
+    fn verify(&self, throttle: Throttle<'_>) -> Result<VerifyReport> {
+        let epoch = self.last_epoch()?.ok_or_else(|| {
+            Error::not_found("there is no copy to verify")
+                .with_hint("name one of the copies that `larder backup status` lists")
+        })?;
+
+        // A lost entry hides the entries after it, and the objects that they list.
+        let mut report = VerifyReport::default();
+        for name in primaries::find_newest(self.target, epoch, None, MAX_DELTAS)?.lost {
+            report.repaired += u64::from(self.send(&name)?);
+        }
+        let found = primaries::find_newest(self.target, epoch, None, MAX_DELTAS)?;
+        report.damaged = found.lost;
+        let newest = require_complete(found.manifest)?;
+
+        for step in ExpectedObject::all(&newest).chunks(OBJECTS_PER_STEP) {
+            let outcomes = in_parallel(step, |object| {
+                let loss = match object.len {
+                    Some(len) => self.target.check(&object.name, len, CheckDepth::Full)?,
+                    None => primaries::look_up_bytes(self.target, &object.name)?.err(),
+                };
+                let is_repaired = loss.is_some() && self.send(&object.name)?;
+                Ok((loss, is_repaired))
+            })?;
+            for (object, outcome) in step.iter().zip(outcomes) {
+                match outcome {
+                    (None, _) => {}
+                    (Some(_), true) => report.repaired += 1,
+                    (Some(Loss::Missing), false) if object.may_be_missing => {}
+                    (Some(_), false) => report.damaged.push(object.name.clone()),
+                }
+            }
+
+            let bytes = step.iter().filter_map(|object| object.len).sum();
+            report.objects += step.len() as u64;
+            report.bytes += bytes;
+            throttle(bytes);
+        }
+
+        if report.damaged.is_empty() {
+            self.store_hints(&newest)?;
+        }
+        Ok(report)
+    }
+
     /// Returns the newest manifest in the copy, which is empty if there is none.
     ///
     /// # Errors
     /// `Exists` if the target is not a copy of the source.
     fn previous_manifest(&self) -> Result<BackupManifest> {
+        let Some(epoch) = self.last_epoch()? else {
+            return Ok(BackupManifest::default());
+        };
+        let newest = primaries::find_newest(self.target, epoch, None, MAX_DELTAS)?;
+        Ok(newest.manifest.unwrap_or_default())
+    }
+
+    /// Returns the last epoch in the copy, or `None` if the target is empty.
+    ///
+    /// # Errors
+    /// `Exists` if the target is not a copy of the source.
+    fn last_epoch(&self) -> Result<Option<u32>> {
         let other_backup_error = || {
             Error::exists("it holds another backup, or a copy that a server has taken over")
                 .with_hint("choose an empty directory or an unused prefix")
         };
         let last = match primaries::last_primary(self.target, NO_EPOCH) {
             Ok(Some(last)) => last,
-            Ok(None) => return Ok(BackupManifest::default()),
+            Ok(None) => return Ok(None),
             // If the store accepts the credentials, the markers are encrypted with another key.
             Err(error) if error.kind() == ErrorKind::Denied => {
                 self.target.exists(&primaries::marker_name(1))?;
@@ -154,14 +266,25 @@ impl Copier<'_> {
             primaries::look_up::<EpochMarker>(self.source, &primaries::marker_name(epoch))?;
         let is_same_backup = match (marker, original) {
             (Some(marker), Ok(original)) => marker.token == original.token,
-            _ => false,
+            (None, Ok(_)) => self.has_same_last_entry(epoch)?,
+            (_, Err(_)) => false,
         };
         if !is_same_backup {
             return Err(other_backup_error());
         }
+        Ok(Some(epoch))
+    }
 
-        let newest = primaries::find_newest(self.target, epoch, None, MAX_DELTAS)?;
-        Ok(newest.manifest.unwrap_or_default())
+    /// Returns true if the source has the copy's last entry of `epoch`. That identifies a copy which
+    /// has lost its marker.
+    fn has_same_last_entry(&self, epoch: u32) -> Result<bool> {
+        let newest = primaries::find_newest(self.target, epoch, None, MAX_DELTAS)?.manifest;
+        let Some(newest) = newest.filter(|newest| newest.entries.epoch == epoch) else {
+            return Ok(false);
+        };
+        let name = manifest::entry_name(epoch, newest.entries.last);
+        let copied = primaries::look_up_bytes(self.target, &name)?;
+        Ok(copied.is_ok() && copied == primaries::look_up_bytes(self.source, &name)?)
     }
 
     /// Copies the restore points before `newest`, except for those that `previous` shows to be in

@@ -73,8 +73,8 @@ impl Losses {
     fn add(&self, names: &[String]) -> Result<()> {
         if !names.is_empty() && !self.are_accepted {
             return Err(primaries::lost_error(names).with_hint(
-                "if the original server still runs, run `larder backup verify` there; \
-                 otherwise add --salvage to restore what is left",
+                "if the original server still runs, run `larder backup verify` there, or \
+                 `larder backup verify COPY` for a second copy; otherwise add --salvage to restore what is left",
             ));
         }
         self.names.lock().extend(names.iter().cloned());

@@ -43,6 +43,71 @@ fn copy_has_offloaded_data_and_restore_points_and_gets_only_what_it_lacks() -> R
 }
 
 #[test]
+fn verifying_a_copy_repairs_damage_in_any_object() -> Result<()> {
+    let machine = Machine::new();
+    let store = machine.open();
+    let earlier = fill(&store, 0..4);
+    flush(&store);
+    let then = machine.now();
+    machine.advance(HOUR);
+    fill(&store, 4..8);
+    offload(&store);
+
+    let verify = |to: &MemoryObjects| backup(&store).verify_copy(Arc::new(to.clone()), &mut |_| ());
+    let intact = MemoryObjects::new();
+    let missing = verify(&intact).map_err(|error| error.kind());
+    assert_eq!(missing, Err(ErrorKind::NotFound));
+    copy(&store, &intact)?;
+    assert_eq!(verify(&intact)?.repaired, 0);
+
+    for name in intact.names("") {
+        let target = intact.snapshot();
+        let len = target.body(&name).map_or(0, |body| body.len());
+        target.flip_bit_in(&name, len as u64 / 2);
+
+        let report = verify(&target).map_err(|error| error.context(&name))?;
+        assert!(report.damaged.is_empty(), "{name}");
+        if name.starts_with("log/") {
+            assert_eq!(report.repaired, 1, "{name}");
+        }
+        assert_eq!(copied_files(&machine, &target), files(&store), "{name}");
+        let view = machine.other_machine_with(target.snapshot());
+        let view = view.try_restore(RestoreMode::Inspect { at: Some(then) })?;
+        assert_eq!(files(&view), earlier, "{name}");
+    }
+    Ok(())
+}
+
+#[test]
+fn verifying_an_old_copy_keeps_its_state_and_reports_what_cannot_be_repaired() -> Result<()> {
+    let machine = Machine::without_retention();
+    let store = machine.open();
+    let before = fill(&store, 0..8);
+    let target = MemoryObjects::new();
+    copy(&store, &target)?;
+
+    for name in 0..8 {
+        try_write(&store, name, name + 100)?;
+    }
+    flush(&store);
+    collect(&store);
+    machine.advance(2 * HOUR);
+    machine.expire(&store)?;
+    machine.expire(&store)?;
+
+    let verify = || backup(&store).verify_copy(Arc::new(target.clone()), &mut |_| ());
+    assert!(verify()?.damaged.is_empty());
+    assert_eq!(copied_files(&machine, &target), before);
+
+    let mut names = target.names("log/").into_iter();
+    let expired = names.find(|name| machine.objects.body(name).is_none());
+    let expired = expired.expect("the backup has pruned an object");
+    target.flip_bit_in(&expired, 100);
+    assert_eq!(verify()?.damaged, [expired]);
+    Ok(())
+}
+
+#[test]
 fn interrupted_copy_is_restorable_and_expired_objects_are_deleted() -> Result<()> {
     let machine = Machine::without_retention();
     let store = machine.open();
