@@ -15,8 +15,8 @@ use futures_util::stream::FuturesUnordered;
 use http::{HeaderName, Method, Request, StatusCode, header};
 use larder_core::{Error, Result};
 use larder_http::client::{
-    BodyError, CONNECT_TIMEOUT, ClientOptions, HttpClient, Proxies, RequestBody, ResponseBody,
-    TrustAnchor, TrustSource, Verifier, is_connection_lost,
+    BodyError, CONNECT_TIMEOUT, ClientOptions, HostTrust, HttpClient, Proxies, RequestBody,
+    ResponseBody, TrustAnchor, TrustSource, Verifier, is_connection_lost,
 };
 use larder_policy::{Direction, Gate, StreamClass};
 use serde::de::DeserializeOwned;
@@ -259,6 +259,12 @@ impl ApiClient {
     /// with the trusted certificate is used, preferring those on the local network.
     pub fn set_addresses(&self, urls: &[String]) {
         self.server.addresses.set(urls);
+    }
+
+    /// Sets what this client and its siblings trust for single hosts, in addition to the
+    /// certificates that the user has chosen.
+    pub fn set_host_trust(&self, hosts: Vec<HostTrust>) {
+        self.verifier.set_host_trust(hosts);
     }
 
     /// Returns the URL that is in use.

@@ -67,7 +67,7 @@ pub use addresses::is_private_url;
 pub use call_metrics::{CallCounts, CallMetrics, CountedOrigin};
 pub use connection::ApiClient;
 pub use device_news::DeviceNews;
-pub use larder_http::client::{Proxies, TrustAnchor, TrustSource, UntrustedCertificate};
+pub use larder_http::client::{HostTrust, Proxies, TrustAnchor, TrustSource, UntrustedCertificate};
 pub use origin::{HttpOrigin, SharedConnections};
 pub use peer_socket::PeerSocket;
 pub use peers::{Peer, PeerStatus, Peers, PeersStatus};

@@ -14,6 +14,7 @@ use larder_bandwidth::limiter::Limiter;
 use larder_core::{Error, ErrorKind, Result};
 use larder_dav::DavService;
 use larder_device_api::{AddressSource, DeviceApi};
+use larder_device_proto::WireDrive;
 use larder_drive::Drive;
 use larder_http::MemoryBudget;
 use larder_rest_api::{
@@ -214,7 +215,7 @@ impl HttpServer {
             dav: DavProjects::new(services, api.clone(), home, metrics.opened.restore_token()),
             devices: DeviceApi::new(api.clone())
                 .with_limits(Arc::new(AnnouncedLimits(limiter.clone())))
-                .with_addresses(device_addresses(http, address)),
+                .with_addresses(device_addresses(http, address, tls.clone())),
             rest,
             api,
             shares,
@@ -411,16 +412,25 @@ fn listen_error(address: SocketAddr, error: io::Error) -> Error {
         .with_hint(hint)
 }
 
-/// Returns the source of the addresses that devices learn. The address on the network is looked up
-/// each time, because it can change.
-fn device_addresses(http: &ServerSettings, address: ServerAddress) -> AddressSource {
+/// Returns the source of the addresses that devices learn. The address on the network and the
+/// certificate are looked up each time, because they can change.
+fn device_addresses(
+    http: &ServerSettings,
+    address: ServerAddress,
+    tls: Option<Arc<Tls>>,
+) -> AddressSource {
     let public_url = http.public_url.as_ref().map(ToString::to_string);
-    Arc::new(move || {
-        address
+    let tunnel = public_url.clone().filter(|_| http.has_tunnel);
+    let tls = tls.filter(|_| http.has_tunnel);
+    Arc::new(move || WireDrive {
+        addresses: address
             .network_url()
             .into_iter()
             .chain(public_url.clone())
-            .collect()
+            .collect(),
+        tunnel: tunnel.clone(),
+        fingerprint: tls.as_ref().map(|tls| tls.fingerprint()),
+        ..WireDrive::default()
     })
 }
 

@@ -88,8 +88,8 @@ pub struct DeviceApi {
     addresses: AddressSource,
 }
 
-/// Returns the URLs at which devices may currently reach the server.
-pub type AddressSource = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
+/// Returns where and how devices may currently reach the server. The account is left empty.
+pub type AddressSource = Arc<dyn Fn() -> WireDrive + Send + Sync>;
 
 /// The bandwidth limits of devices, which the server passes on so that they also apply between
 /// peers.
@@ -146,7 +146,7 @@ impl DeviceApi {
             chunk_lists: Arc::default(),
             range_quotas: Arc::default(),
             limits: None,
-            addresses: Arc::new(Vec::new),
+            addresses: Arc::new(WireDrive::default),
         }
     }
 
@@ -276,7 +276,7 @@ impl DeviceApi {
             let account = services.cipher()?.encrypt(ACCOUNT_CONTEXT, name.as_bytes());
             Ok(WireDrive {
                 account,
-                addresses: addresses(),
+                ..addresses()
             })
         };
         Ok(response::json(StatusCode::OK, &queue.call(describe).await?))

@@ -11,4 +11,11 @@ pub struct WireDrive {
     pub account: String,
     /// The URLs that the server knows for itself.
     pub addresses: Vec<String>,
+    /// The one of `addresses` that leads through a tunnel or proxy, whose certificate is from a
+    /// public authority.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tunnel: Option<String>,
+    /// With a tunnel, the certificate at the other addresses: `sha256:` and 64 hexadecimal digits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
 }

@@ -16,7 +16,7 @@
 use crate::certificates::parse_trust_anchors;
 use crate::client::new_client;
 use larder_client::save_json;
-use larder_client::{ApiClient, Credentials, HttpOrigin, RateLimiter};
+use larder_client::{ApiClient, Credentials, HostTrust, HttpOrigin, RateLimiter};
 use larder_core::{ChunkId, Error, Result};
 use larder_device_proto::WireDrive;
 use larder_rest_proto::ChangedPassword;
@@ -148,6 +148,33 @@ impl RegisteredServer {
         let others = others.iter().filter_map(|url| parse_server_url(url).ok());
         let secure = others.filter(|url| url.starts_with("https://"));
         [latest].into_iter().chain(secure).collect()
+    }
+
+    /// Tells `client` where the server may be reachable, and whom to trust there.
+    pub(crate) fn apply_addresses(&self, client: &ApiClient) {
+        client.set_host_trust(host_trust(&self.saved_drive(), self.ca.is_some()));
+        client.set_addresses(&self.addresses());
+    }
+
+    /// Asks the server what it says about itself, and saves the answer.
+    ///
+    /// # Errors
+    /// Errors from [`fetch_drive`]. Through a tunnel, this fails if the tunnel has changed.
+    pub(crate) fn learn_addresses(&self, client: &ApiClient) -> Result<()> {
+        let mut drive = fetch_drive(client)?;
+
+        // Only the pinned server may name a new tunnel. Otherwise, whoever controls one tunnel for a
+        // moment could send the device to another host for good.
+        let is_new_tunnel = drive.tunnel.is_some() && drive.tunnel != self.saved_drive().tunnel;
+        if self.ca.is_some() && is_new_tunnel {
+            let credentials = Credentials::Token(&self.token);
+            drive = fetch_drive(&new_client(
+                &client.address(),
+                &credentials,
+                self.ca.as_deref(),
+            )?)?;
+        }
+        self.reload()?.save_drive(&drive)
     }
 
     /// Records that the user has logged in at `url`.
@@ -304,7 +331,7 @@ impl RegisteredServer {
     /// `Invalid` for bad certificates, and errors from spawning a thread.
     pub fn connection_with(&self, credentials: &Credentials<'_>) -> Result<ApiClient> {
         let client = new_client(self.address(), credentials, self.ca.as_deref())?;
-        client.set_addresses(&self.addresses());
+        self.apply_addresses(&client);
         Ok(client)
     }
 
@@ -357,6 +384,32 @@ impl RegisteredServer {
         };
         connection.with_renewal(Box::new(reload_token), Box::new(reload_trust_anchors))
     }
+}
+
+/// Returns the trust that a device needs for the addresses that its login does not cover: the
+/// tunnel if it has pinned a certificate, and otherwise the server's own listener.
+fn host_trust(drive: &WireDrive, is_pinned: bool) -> Vec<HostTrust> {
+    let Some(tunnel) = &drive.tunnel else {
+        return Vec::new();
+    };
+    let trust = |url: &String, fingerprint: Option<&str>| {
+        Some(HostTrust {
+            host: url.parse::<PublicUrl>().ok()?.host().host().to_owned(),
+            anchors: parse_trust_anchors(fingerprint).ok()?,
+        })
+    };
+    if is_pinned {
+        return trust(tunnel, None).into_iter().collect();
+    }
+
+    let direct = drive
+        .addresses
+        .iter()
+        .take(MAX_ADDRESSES)
+        .filter(|url| *url != tunnel);
+    direct
+        .filter_map(|url| trust(url, Some(drive.fingerprint.as_deref()?)))
+        .collect()
 }
 
 /// Writes a JSON file that only this user can read.
@@ -452,6 +505,29 @@ pub fn directory_name(url: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn public_authorities_are_trusted_only_for_a_tunnel() {
+        let mut drive = WireDrive {
+            addresses: vec![
+                "https://10.0.0.5:4918".into(),
+                "https://drive.example".into(),
+            ],
+            fingerprint: Some(format!("sha256:{}", "ab".repeat(32))),
+            ..WireDrive::default()
+        };
+        assert!(host_trust(&drive, true).is_empty() && host_trust(&drive, false).is_empty());
+
+        drive.tunnel = Some("https://drive.example".into());
+        let hosts = |is_pinned| -> Vec<(String, usize)> {
+            let hosts = host_trust(&drive, is_pinned).into_iter();
+            hosts
+                .map(|trust| (trust.host, trust.anchors.len()))
+                .collect()
+        };
+        assert_eq!(hosts(true), [("drive.example".into(), 0)]);
+        assert_eq!(hosts(false), [("10.0.0.5".into(), 1)]);
+    }
 
     #[test]
     fn server_url_has_a_host_and_an_optional_base_path() {

@@ -8,7 +8,6 @@
 //! changes therefore never wait for a particular mount. A project that cannot be opened is listed
 //! as a problem, and the others keep working.
 
-use crate::credentials::fetch_drive;
 use crate::disk::StoreDisk;
 use crate::folders::{self, Folder, FolderEnv, Folders, MachineSettings, PublishMirrors};
 use crate::follower::DeviceFollower;
@@ -258,7 +257,7 @@ impl Device {
     /// Reads the server's addresses from the login, which the user may have renewed elsewhere.
     pub fn reload_addresses(&self) {
         if let Ok(login) = self.deps.login.reload() {
-            self.deps.client.set_addresses(&login.addresses());
+            login.apply_addresses(&self.deps.client);
         }
     }
 
@@ -267,8 +266,8 @@ impl Device {
     pub fn update_addresses(&self, should_ask: bool) {
         self.reload_addresses();
         if should_ask {
-            let learned = fetch_drive(&self.deps.client)
-                .and_then(|drive| self.deps.login.reload()?.save_drive(&drive));
+            let login = self.deps.login.reload();
+            let learned = login.and_then(|login| login.learn_addresses(&self.deps.client));
             if let Err(error) = learned {
                 tracing::debug!(%error, "failed to learn the server's addresses");
             }

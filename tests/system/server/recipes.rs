@@ -2,8 +2,10 @@
 //! and ports are replaced.
 
 use crate::support::process::{self, ProcessOutput, RunningProcess, ok};
+use crate::support::proxy::Proxy;
 use crate::support::server::{LineProcess, PASSWORD, TestEnv};
 use crate::support::watchdog::Watchdog;
+use crate::support::world::push;
 use crate::support::{
     eventually, find_program, free_port, is_root, missing_requirement, scaled, skip,
 };
@@ -143,12 +145,7 @@ fn check_proxy(program: &str, arguments: &str, configure: impl Fn(&str, u16, &st
             recipe("reverse-proxy.md", "trusted-proxy").replace("https://drive.example", &url);
         let env = TestEnv::new().with_config(&settings);
         let server = env.start();
-        sh(
-            &env,
-            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost \
-             -addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE \
-             -keyout privkey.pem -out fullchain.pem",
-        );
+        create_certificate(&env);
         let config = configure(&folder(&env), port, base);
         let config = config.replace("127.0.0.1:4918", &server.address().to_string());
         fs::write(env.path("proxy.conf"), config).expect("the file is written");
@@ -160,6 +157,130 @@ fn check_proxy(program: &str, arguments: &str, configure: impl Fn(&str, u16, &st
         server.stop();
         env.assert_no_panic();
     }
+}
+
+/// Writes `fullchain.pem` and `privkey.pem` for `localhost`.
+fn create_certificate(env: &TestEnv) {
+    sh(
+        env,
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost \
+         -addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE \
+         -keyout privkey.pem -out fullchain.pem",
+    );
+}
+
+/// A server with a self-signed certificate, and Caddy as a tunnel with another certificate.
+struct TunneledServer {
+    tunnel: Daemon,
+    _server: LineProcess,
+    env: TestEnv,
+    port: u16,
+    public_url: String,
+}
+
+impl TunneledServer {
+    fn start(ip: &str) -> Option<Self> {
+        if let Some(reason) = missing_requirement(true, &["caddy", "openssl", "fusermount3"]) {
+            skip(&reason);
+            return None;
+        }
+        let [port, tunnel_port] = [(); 2].map(|()| free_port());
+        let public_url = format!("https://localhost:{tunnel_port}");
+        let settings = recipe("reverse-proxy.md", "tunnel = true")
+            .replace("https://nas.tail1234.ts.net", &public_url)
+            .replace("0.0.0.0", &format!("{ip}:{port}"));
+        let env = TestEnv::new().with_config(&settings);
+        let arguments = ["--json", "up", "--no-mount", "--tls-self-signed"];
+        let server = LineProcess::start(&mut env.command(&arguments));
+        server.line(TIMEOUT_SECS);
+
+        create_certificate(&env);
+        let config = format!(
+            "{{\nadmin off\nauto_https disable_redirects\n}}\n\
+             localhost:{tunnel_port} {{\nbind 127.0.0.1\ntls fullchain.pem privkey.pem\n\
+             reverse_proxy https://127.0.0.1:{port} {{\n\
+             transport http {{\ntls_insecure_skip_verify\n}}\n}}\n}}\n"
+        );
+        fs::write(env.path("proxy.conf"), config).expect("the file is written");
+        let arguments = "run --adapter caddyfile --config proxy.conf";
+        Some(Self {
+            tunnel: Daemon::start(&env, "caddy", arguments, tunnel_port),
+            _server: server,
+            env,
+            port,
+            public_url,
+        })
+    }
+
+    /// Logs in a laptop for which the tunnel's certificate is that of a public authority.
+    fn log_in(&self, url: &str, options: &[&str]) -> TestEnv {
+        let authorities = format!("{}fullchain.pem", folder(&self.env));
+        let laptop = TestEnv::new()
+            .with_mount(TIMEOUT_SECS)
+            .with_env_var("SSL_CERT_FILE", authorities.leak());
+        let mut login = laptop.command(&["login", url, "--user", "admin", "--password-stdin"]);
+        process::start(login.args(options))
+            .feed(PASSWORD.as_bytes())
+            .finish(TIMEOUT_SECS)
+            .ok();
+        laptop
+    }
+}
+
+/// Sends a new file, and returns the URL that the laptop has used.
+fn send_file(laptop: &TestEnv, name: &str) -> String {
+    fs::write(laptop.project_root().join(name), name).expect("the file is written");
+    push(laptop);
+    let status = laptop.json(&["status"], TIMEOUT_SECS);
+    status["server"]["url"]
+        .as_str()
+        .expect("there is a URL")
+        .to_owned()
+}
+
+#[test]
+fn a_laptop_that_logged_in_at_home_uses_the_tunnel_outside() {
+    let Some(server) = TunneledServer::start("127.0.0.1") else {
+        return;
+    };
+    let address = ([127, 0, 0, 1], server.port).into();
+    let at_home = Proxy::start(address);
+    let home_url = format!("https://{}", at_home.address());
+    let status = server.env.json(&["status"], TIMEOUT_SECS);
+    let fingerprint = status["fingerprint"].as_str().expect("the server uses TLS");
+    let laptop = server.log_in(&home_url, &["--fingerprint", fingerprint]);
+    let mounted = laptop
+        .mount_project(&format!("{home_url}/"))
+        .expect("it mounts");
+    assert_eq!(send_file(&laptop, "home"), home_url);
+
+    at_home.redirect(None);
+    assert_eq!(send_file(&laptop, "train"), server.public_url);
+
+    at_home.redirect(Some(address));
+    drop(server.tunnel);
+    assert_eq!(send_file(&laptop, "back"), home_url);
+    mounted.stop();
+}
+
+#[test]
+fn a_laptop_that_logged_in_through_the_tunnel_reaches_the_server_directly_at_home() {
+    let Some(server) = TunneledServer::start("0.0.0.0") else {
+        return;
+    };
+    let interfaces = sh(&server.env, "hostname -I");
+    if !interfaces.contains('.') {
+        return skip("this machine has no IPv4 network");
+    }
+    let laptop = server.log_in(&server.public_url, &[]);
+    let mounted = laptop
+        .mount_project(&format!("{}/", server.public_url))
+        .expect("it mounts");
+
+    drop(server.tunnel);
+    let url = send_file(&laptop, "home");
+    assert!(url.ends_with(&format!(":{}", server.port)), "{url}");
+    mounted.stop();
 }
 
 /// Runs curl from an address that is not the proxy's, and returns its output.

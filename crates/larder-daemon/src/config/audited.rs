@@ -45,6 +45,7 @@ pub fn audited_settings(
         ),
         ("trusted-proxy", format!("{:?}", server.proxies)),
         ("public-url", text_or_empty(server.public_url.as_ref())),
+        ("tunnel", server.has_tunnel.to_string()),
         (
             "oidc-issuer",
             text_or_empty(provider.map(|provider| provider.issuer.as_str())),

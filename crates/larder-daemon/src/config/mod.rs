@@ -70,6 +70,7 @@ struct ConfigFile {
     #[serde(default, deserialize_with = "list")]
     trusted_proxy: Option<Vec<String>>,
     public_url: Option<String>,
+    tunnel: Option<bool>,
     oidc_issuer: Option<String>,
     oidc_client_id: Option<String>,
     oidc_client_secret: Option<PathBuf>,

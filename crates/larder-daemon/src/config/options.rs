@@ -170,6 +170,20 @@ pub struct ServerOptions {
         help_heading = "Network"
     )]
     pub public_url: Option<PublicUrl>,
+    /// The public URL is a tunnel or proxy with a publicly trusted certificate. Devices then use it
+    /// when they cannot reach the server directly
+    #[arg(
+        long,
+        env = "LARDER_TUNNEL",
+        value_name = "true|false",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        hide_possible_values = true,
+        value_parser = BoolishValueParser::new()
+    )]
+    #[arg(help_heading = "Network")]
+    pub tunnel: Option<bool>,
     /// Rate limit for downloads from the server, such as 2MiB/s, or off
     #[arg(
         long,

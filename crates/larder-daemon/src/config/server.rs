@@ -55,6 +55,8 @@ pub struct ServerSettings {
     pub proxies: TrustedProxies,
     /// The server's public URL, if known.
     pub public_url: Option<PublicUrl>,
+    /// True if the public URL has its own certificate, from a public authority.
+    pub has_tunnel: bool,
     /// The OpenID provider that users can log in with, if any.
     pub provider: Option<ProviderSettings>,
     /// Bandwidth limits. Any limit that is `None` falls back to its saved value.
@@ -124,6 +126,11 @@ impl Config {
             given => given,
         };
         let public_url = self.public_url(options, certificate.as_ref())?;
+        let has_tunnel = options.tunnel.or(self.file.tunnel).unwrap_or(false);
+        if has_tunnel && !public_url.as_ref().is_some_and(PublicUrl::is_https) {
+            return Err(Error::invalid("tunnel requires a public-url with https")
+                .with_hint("set public-url to the address of the tunnel"));
+        }
 
         let limits = RateLimits {
             down: self.limit(Direction::Down, options.limit_down.as_deref())?,
@@ -138,6 +145,7 @@ impl Config {
             proxies: self.proxies(options)?,
             provider: self.provider(&options.provider, public_url.as_ref())?,
             public_url,
+            has_tunnel,
             certificate,
             limits,
             requests_per_user: self.requests_per_user(options)?,

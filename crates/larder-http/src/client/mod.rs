@@ -21,7 +21,7 @@ pub use connector::{CONNECT_TIMEOUT, Pending, Stream, TransportError};
 pub use proxy::{Proxies, is_loopback};
 pub use socket::{TcpMonitor, TcpStats};
 pub use tls::{
-    TrustAnchor, TrustSource, UntrustedCertificate, Verifier, is_not_http, is_not_tls,
+    HostTrust, TrustAnchor, TrustSource, UntrustedCertificate, Verifier, is_not_http, is_not_tls,
     system_certificates, tls_builder, tls_config,
 };
 

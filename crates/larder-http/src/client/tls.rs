@@ -11,6 +11,7 @@ use rustls::{
     OtherError, RootCertStore, SignatureScheme, WantsVerifier,
 };
 use sha2::{Digest, Sha256};
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -147,6 +148,15 @@ fn causes<'a>(
 /// A callback that reloads the user's trust anchors, which may have changed after a new login.
 pub type TrustSource = Box<dyn Fn() -> Option<Vec<TrustAnchor>> + Send + Sync>;
 
+/// Trust that applies to one host only, in addition to the user's trust anchors.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostTrust {
+    /// A host name or IP address, without a port.
+    pub host: String,
+    /// The anchors to trust for that host, or an empty list for the system's certificates.
+    pub anchors: Vec<TrustAnchor>,
+}
+
 /// Verifies server certificates.
 ///
 /// A certificate that exactly matches a pinned one is accepted regardless of its fields; any other
@@ -155,6 +165,8 @@ pub type TrustSource = Box<dyn Fn() -> Option<Vec<TrustAnchor>> + Send + Sync>;
 /// server.
 pub struct Verifier {
     trusted: RwLock<Arc<Trusted>>,
+    /// See [`Verifier::set_host_trust`].
+    by_host: RwLock<HashMap<ServerName<'static>, Vec<TrustAnchor>>>,
     trust_source: OnceLock<TrustSource>,
     provider: Arc<CryptoProvider>,
 }
@@ -301,6 +313,7 @@ impl Verifier {
     fn trusting(trusted: Trusted) -> Arc<Self> {
         Arc::new(Self {
             trusted: RwLock::new(Arc::new(trusted)),
+            by_host: RwLock::default(),
             trust_source: OnceLock::new(),
             provider: provider(),
         })
@@ -317,6 +330,22 @@ impl Verifier {
     /// fails verification. Only the first registration takes effect.
     pub fn set_trust_source(&self, trust_source: TrustSource) {
         let _ = self.trust_source.set(trust_source);
+    }
+
+    /// Replaces the trust that applies to single hosts. Invalid host names are ignored.
+    pub fn set_host_trust(&self, hosts: Vec<HostTrust>) {
+        let entry = |HostTrust { host, anchors }| {
+            let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+            Some((name.ok()?, anchors))
+        };
+        *self.by_host.write() = hosts.into_iter().filter_map(entry).collect();
+    }
+
+    /// Returns the additional trust for a host. The system's certificates are only read here, so
+    /// that a device at home never pays for them.
+    fn trusted_for(&self, name: &ServerName<'_>) -> Option<Trusted> {
+        let anchors = self.by_host.read().get(&name.to_owned())?.clone();
+        Trusted::new(anchors).ok()
     }
 
     /// Reloads the trust anchors and returns them if they differ from `before`.
@@ -357,6 +386,11 @@ impl ServerCertVerifier for Verifier {
             return Ok(ServerCertVerified::assertion());
         };
 
+        if let Some(for_host) = self.trusted_for(name)
+            && for_host.rejection_reason(presented, &context).is_none()
+        {
+            return Ok(ServerCertVerified::assertion());
+        }
         if let Some(reloaded) = self.reload(&trusted)
             && reloaded.rejection_reason(presented, &context).is_none()
         {
@@ -419,6 +453,30 @@ mod tests {
             .expect("the certificate is signed")
             .der()
             .clone()
+    }
+
+    #[test]
+    fn trust_for_one_host_applies_to_no_other() {
+        let [pinned, other] = [2040, 2040].map(self_signed_ca);
+        let anchor =
+            |der: &CertificateDer<'_>| TrustAnchor::Fingerprint(Sha256::digest(der).into());
+        let verifier = Verifier::new(vec![anchor(&pinned)]).expect("the anchor is valid");
+        verifier.set_host_trust(vec![HostTrust {
+            host: "[fd00::1]".into(),
+            anchors: vec![anchor(&other)],
+        }]);
+        let is_trusted = |presented, host| {
+            let name = ServerName::try_from(host).expect("the name is valid");
+            let time = UnixTime::since_unix_epoch(Duration::ZERO);
+            verifier
+                .verify_server_cert(presented, &[], &name, &[], time)
+                .is_ok()
+        };
+        assert!(is_trusted(&other, "fd00::1") && is_trusted(&pinned, "fd00::1"));
+        assert!(!is_trusted(&other, "box.example"));
+
+        verifier.set_host_trust(Vec::new());
+        assert!(!is_trusted(&other, "fd00::1"));
     }
 
     #[test]
