@@ -3,8 +3,8 @@
 use crate::machine::MIB;
 use crate::options::Options;
 use crate::{
-    git, memory, startup, work_backup, work_mount, work_remote, work_rest, work_sync, work_tree,
-    work_webdav,
+    git, memory, startup, work_backup, work_mount, work_projects, work_remote, work_rest,
+    work_sync, work_tree, work_webdav,
 };
 
 /// Returns each placeholder with its text in a run with `options`.
@@ -34,6 +34,7 @@ pub fn placeholders(options: &Options) -> Vec<(&'static str, String)> {
         ("{cores_files}", options.count(work_mount::cores::FILES)),
         ("{tree_files}", options.count(work_tree::FILES)),
         ("{crowd_files}", work_remote::large_project_files(options)),
+        ("{moved_files}", work_projects::moved_files(options)),
         ("{status_files}", options.count(git::STATUS_FILES)),
         ("{clone_files}", options.count(git::CLONE_FILES)),
         ("{stored_files}", options.count(startup::FILES)),

@@ -25,8 +25,9 @@ const IDLE_TIME: Duration = Duration::from_secs(75);
 const FILE_BYTES: u64 = 32 * MIB;
 const LIMIT_MIB_PER_S: u64 = 16;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
-/// A moved folder has this many subfolders, each with as many files.
+/// The number of subfolders in a moved folder, at the default size.
 const MOVED_FOLDERS: usize = 100;
+const FILES_PER_FOLDER: usize = 100;
 const MOVED_FILE_BYTES: u64 = 2_000_000;
 const HOME_RTT: Duration = Duration::from_millis(30);
 /// 50 Mbit/s down and 10 Mbit/s up.
@@ -41,6 +42,11 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     measure_limits(options, table)
 }
 
+/// Returns the number of files in a moved folder.
+pub fn moved_files(options: &Options) -> usize {
+    options.count(MOVED_FOLDERS).max(1) * FILES_PER_FOLDER
+}
+
 /// Moves online-only folders to another project over a home connection. The traffic includes what
 /// a connected device needs to catch up.
 fn measure_moves(options: &Options, table: &mut Table) -> io::Result<()> {
@@ -51,12 +57,12 @@ fn measure_moves(options: &Options, table: &mut Table) -> io::Result<()> {
         let response = owner.request("MKCOL", folder, "", Body::Empty)?;
         response.success("MKCOL")?;
     }
-    for number in 0..MOVED_FOLDERS {
+    for number in 0..FILES_PER_FOLDER {
         let path = format!("/home/trip/0/{number}.jpg");
         let response = owner.put(&path, &fresh_bytes(MOVED_FILE_BYTES))?;
         response.success("PUT")?;
     }
-    for number in 1..MOVED_FOLDERS {
+    for number in 1..options.count(MOVED_FOLDERS) {
         owner.copy_or_move("COPY", "/home/trip/0", &format!("/home/trip/{number}"))?;
     }
 
