@@ -171,7 +171,7 @@ pub fn each_menu_item_has_its_effect(program: &str) {
         desktop.put(path, &desktop.world.random_bytes(4 << 20));
     }
     desktop.open(program, "docs");
-    let apple = desktop.wait_for_text("apple");
+    let apple = desktop.wait_for_icon("apple");
     let choose = |item| choose(&desktop, program, apple, item);
     let wait_for_both = |state: &str| {
         let script = "getfattr --only-values -n user.larder.state $D/docs/*";

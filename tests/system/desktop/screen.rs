@@ -67,6 +67,24 @@ impl Desktop {
 
     /// Returns the center of the lowest place where the screen shows `text`.
     pub fn find(&self, text: &str) -> Option<Point> {
+        self.find_all(text).into_iter().max_by_key(|(_, y)| *y)
+    }
+
+    /// Waits for a file's name under its icon. A status bar can show the name as well.
+    #[track_caller]
+    pub fn wait_for_icon(&self, name: &str) -> Point {
+        const STATUS_BAR_TOP: usize = 900;
+        let mut found = None;
+        self.wait_until(&format!("the icon of {name:?}"), || {
+            let mut places = self.find_all(name).into_iter();
+            found = places.find(|(_, y)| *y < STATUS_BAR_TOP);
+            found.is_some()
+        });
+        found.expect("the wait has succeeded")
+    }
+
+    /// Returns the center of each place where the screen shows `text`.
+    fn find_all(&self, text: &str) -> Vec<Point> {
         let (width, pixels) = self.screen();
         let mut image = format!("P5 {width} {} 255\n", pixels.len() / width).into_bytes();
         // In the blue channel, a selection is too light to disturb the words next to it.
@@ -96,7 +114,7 @@ impl Desktop {
                 [6, 7, 8, 9].map(|column| row[column].parse().unwrap_or(0));
             (left + width / 2, top + height / 2)
         };
-        found.map(|rows| center(&rows[0])).max_by_key(|(_, y)| *y)
+        found.map(|rows| center(&rows[0])).collect()
     }
 
     #[track_caller]
