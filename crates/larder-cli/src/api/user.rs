@@ -294,7 +294,7 @@ fn format_removed(user: &LeavingUser, successor: Option<&str>) -> String {
     let name = &user.name;
     let links = |count| output::count(count, "share link");
     let mut text = format!(
-        "Removed {name} and deleted their private project, if they had one\n\
+        "Removed {name} and deleted their private project, unless it has other members\n\
          To restore it within 30 days, find it with \
          `larder project list --deleted` and run `larder project restore`\n"
     );
