@@ -13,6 +13,7 @@ mod support;
 mod sync;
 mod two_servers;
 mod server {
+    mod busy_file;
     mod clients;
     mod crash;
     mod desktop;

@@ -123,6 +123,7 @@ mod tests {
             since: text(since),
             until: until.map(text),
             deleted: false,
+            thinned_before: 0,
             now_at: None,
             by: ChangeAuthor::default(),
         });

@@ -1,8 +1,8 @@
 //! Periodic maintenance in a long-running process: garbage collection, checkpoints, and retrying
 //! files that its mounts could not store.
 //!
-//! A server also removes expired records, hashes large files, and scrubs once a month. Tasks
-//! scheduled by admins are run by `scheduler`.
+//! A server also removes expired records, thins histories on a nearly full disk, hashes large files,
+//! and scrubs once a month. Tasks scheduled by admins are run by `scheduler`.
 
 use super::{project_changes, scheduler};
 use crate::control::handlers::RequestHandler;
@@ -35,6 +35,8 @@ const MIN_GC_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after such a collection is also at least this many times as long as the collection
 /// took.
 const GC_PAUSE_FACTOR: u32 = 4;
+/// How often a server checks whether its disk is nearly full.
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a server checks whether a scrub is due. The first check waits too.
 const SCRUB_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The read rate of the monthly scrub. It leaves most of a spinning disk's bandwidth to users, and
@@ -80,6 +82,7 @@ pub fn start(
     tasks.push(tokio::spawn(retry_unsaved(handler.clone())));
     tasks.push(tokio::spawn(project_changes::follow(handler.clone())));
     if let Some(counters) = counters {
+        tasks.push(tokio::spawn(thin_before_disk_is_full(handler.clone())));
         tasks.push(tokio::spawn(sweep_hourly(handler.clone())));
         tasks.push(tokio::spawn(remove_expired_links(handler.clone())));
         tasks.push(tokio::spawn(hash_in_background(
@@ -299,7 +302,43 @@ impl Traffic {
     }
 }
 
-/// Reclaims the space of failed and aborted writes whenever the disk is full.
+/// Thins histories while there is still room, because a garbage collection on a large drive takes
+/// longer than writers wait.
+async fn thin_before_disk_is_full(handler: Arc<RequestHandler>) {
+    // Looking for histories reads the whole catalog, so it is only repeated after enough writes.
+    let mut retry_at_log_bytes = 0;
+    loop {
+        tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
+        let task_handler = handler.clone();
+        let level = tokio::task::spawn_blocking(move || task_handler.opened().fill_level()).await;
+        let Ok(Ok(level)) = level else { continue };
+        let log_bytes = || handler.opened().store.log_bytes().unwrap_or(0);
+
+        if level.min_thinned_bytes().is_none() {
+            retry_at_log_bytes = 0;
+        } else if log_bytes() >= retry_at_log_bytes {
+            if thin_histories(handler.clone()).await {
+                collect_garbage(handler.clone()).await;
+            }
+            retry_at_log_bytes = log_bytes() + level.share_bytes(1) / 2;
+        }
+    }
+}
+
+/// Returns true if any version was removed. Errors are logged.
+async fn thin_histories(handler: Arc<RequestHandler>) -> bool {
+    let thinned = tokio::task::spawn_blocking(move || handler.opened().thin_histories()).await;
+    match thinned.unwrap_or_else(|_| Err(Error::internal("the task panicked"))) {
+        Ok(count) => count > 0,
+        Err(error) => {
+            tracing::error!(%error, "failed to thin histories");
+            false
+        }
+    }
+}
+
+/// Reclaims the space of failed and aborted writes, and of large histories, whenever the disk is
+/// full.
 async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
     // A mirror evicts chunks instead.
     if handler.opened().is_device() {
@@ -316,6 +355,7 @@ async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
             return;
         }
         let started = Instant::now();
+        thin_histories(handler.clone()).await;
         collect_garbage(handler.clone()).await;
         // Repeated failing uploads must not keep the disk busy with collections.
         tokio::time::sleep(MIN_GC_PAUSE.max(started.elapsed() * GC_PAUSE_FACTOR)).await;

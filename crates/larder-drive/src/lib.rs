@@ -113,8 +113,8 @@ pub use fetch::{ChunkSource, Fetcher, FileResidency, LocalState, PinOutcome};
 pub use files_in_use::{FilesInUse, WriteGuard};
 pub use history::{
     BulkRestore, ChangeFilter, DeletedEntry, DeletedPage, DeletionMatch, History, Moment, PastPage,
-    Problem, Problems, RestorePoint, Restored, UndoAction, UndoReport, UndoneChange, VersionEntry,
-    is_temporary_name,
+    Problem, Problems, RestorePoint, Restored, Thinning, UndoAction, UndoReport, UndoneChange,
+    VersionEntry, is_temporary_name,
 };
 pub use horizon::SnapshotPin;
 pub use keyed_locks::{KeyedLock, KeyedLocks};

@@ -50,6 +50,11 @@ pub struct FileVersion {
     /// True if this version stopped being current because it was deleted, and not because another
     /// file replaced it.
     pub deleted: bool,
+    /// The number of versions just before this one that the server has thinned out, because its
+    /// disk was nearly full.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub thinned_before: u64,
     /// The current path of the file, if it has been moved.
     pub now_at: Option<String>,
     /// Who created this version.

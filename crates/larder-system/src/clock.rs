@@ -40,6 +40,11 @@ pub fn week_minute() -> WeekMinute {
     )
 }
 
+/// Returns how far the local time zone is ahead of UTC at present, in nanoseconds.
+pub fn utc_offset_ns() -> i64 {
+    i64::from(now().offset().seconds()) * larder_core::SECOND_NS
+}
+
 /// Returns the instant at which the local clock will show the current minute plus `minutes`. This
 /// accounts for daylight saving changes in between.
 pub fn minutes_later(minutes: u16) -> Timestamp {

@@ -293,15 +293,20 @@ fn disk_full_of_versions_is_freed_without_emptying_the_trash() {
         .client()
         .ok("PUT", "/dav/home/contract", &[], b"text");
     server.client().ok("DELETE", "/dav/home/contract", &[], b"");
-    fill_drive(|_, content| try_put(&server, "/dav/home/db", content));
+    // Each of these histories is too short to be thinned.
+    fill_drive(|number, content| try_put(&server, &format!("/dav/home/db{}", number / 4), content));
 
     let step = step_when_full_of(&env, "version_bytes");
     assert!(
         step.contains("versions --purge") && !step.contains("deleted --purge"),
         "{step}"
     );
-    env.run(&["versions", "--purge", "home/db"], TIMEOUT_SECS)
-        .ok();
+    let problem = in_status(&env, "low_space").expect("the drive is full");
+    let detail = problem["detail"].to_string();
+    assert!(detail.contains("old versions take the most"), "{detail}");
+    for file in ["home/db0", "home/db1", "home/db2"] {
+        env.run(&["versions", "--purge", file], TIMEOUT_SECS).ok();
+    }
 
     let report = Random::new(0).bytes(8 << 20);
     assert_eq!(try_put(&server, "/dav/home/report", &report), 201);

@@ -3619,6 +3619,12 @@ export interface components {
              * @description The size in bytes; 0 for a folder.
              */
             size: number;
+            /**
+             * Format: u-int64
+             * @description The number of versions just before this one that the server has thinned out, because its
+             *     disk was nearly full.
+             */
+            thinned_before: number;
             /** @enum {string} */
             type: "file" | "folder" | "symlink" | "special";
             /**

@@ -69,24 +69,31 @@ export function Versions(props: { folder: FolderParams; entry: Entry; canWrite: 
       <ul class="detail-list">
         <For each={versions.latest}>
           {(version) => (
-            <li>
-              <span class="grow truncate" title={formatExactTime(version.since)}>
-                {formatDateTime(version.since)}
-                <small class="muted">{author(version)}</small>
-              </span>
-              <small class="muted">{formatSize(version.size)}</small>
-              <Show when={version.until} fallback={<small class="tag">{texts().now}</small>}>
-                <Show when={props.canWrite}>
-                  <button
-                    class="btn icon"
-                    aria-label={texts().restore(formatDateTime(version.since))}
-                    onClick={() => restore(version)}
-                  >
-                    <Icon name="back" />
-                  </button>
+            <>
+              <li>
+                <span class="grow truncate" title={formatExactTime(version.since)}>
+                  {formatDateTime(version.since)}
+                  <small class="muted">{author(version)}</small>
+                </span>
+                <small class="muted">{formatSize(version.size)}</small>
+                <Show when={version.until} fallback={<small class="tag">{texts().now}</small>}>
+                  <Show when={props.canWrite}>
+                    <button
+                      class="btn icon"
+                      aria-label={texts().restore(formatDateTime(version.since))}
+                      onClick={() => restore(version)}
+                    >
+                      <Icon name="back" />
+                    </button>
+                  </Show>
                 </Show>
+              </li>
+              <Show when={version.thinned_before > 0}>
+                <li>
+                  <small class="muted">{texts().thinned(version.thinned_before)}</small>
+                </li>
               </Show>
-            </li>
+            </>
           )}
         </For>
         <Show when={canPurge()}>

@@ -694,6 +694,8 @@ export const features: FeatureTexts = {
       you: "Du",
       restore: (time) => `Version wiederherstellen: ${time}`,
       restored: (time) => `Version wiederhergestellt: ${time}`,
+      thinned: (n) =>
+        `${n === 1 ? "1 Version wurde" : `${formatNumber(n)} Versionen wurden`} aus Platzgründen entfernt`,
       purge: "Frühere Versionen löschen",
       purgeTitle: "Frühere Versionen endgültig löschen?",
       purgeWarning: (name) =>

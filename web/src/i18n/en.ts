@@ -697,6 +697,8 @@ export const features = {
       you: "You",
       restore: (time: string) => `Restore the version from ${time}`,
       restored: (time: string) => `Restored the version from ${time}`,
+      thinned: (n: number) =>
+        `${n === 1 ? "1 version was" : `${formatNumber(n)} versions were`} removed to save disk space`,
       purge: "Delete earlier versions",
       purgeTitle: "Delete earlier versions forever?",
       purgeWarning: (name: string) => `This deletes the earlier versions of ${name}. It cannot be undone.`,

@@ -601,7 +601,21 @@ fn format_versions(versions: &[FileVersion], is_fallback: bool) -> String {
                 .unwrap_or_default(),
         ]);
     }
-    table.to_string()
+
+    let mut gaps = Vec::new();
+    for version in versions.iter().filter(|version| version.thinned_before > 0) {
+        gaps.push(format!(
+            "{} before version {}",
+            version.thinned_before, version.number
+        ));
+    }
+    if gaps.is_empty() {
+        return table.to_string();
+    }
+    format!(
+        "{table}\nThinned out to save disk space: {}\n",
+        gaps.join(", ")
+    )
 }
 
 fn format_deleted(page: &DeletedPage) -> String {

@@ -3,7 +3,6 @@
 use super::start::record_for;
 use crate::config::backup::Destination;
 use crate::config::backup_record::{DriveBackup, as_directory};
-use crate::drive::health_record::CopyAttempt;
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{Error, ErrorKind, Result};
 use larder_store::log::backup::{LogBackup, VerifyReport};
@@ -16,8 +15,6 @@ use std::path::Path;
 const COPIES_FILE: &str = "backup-copies.json";
 /// The number of copies that are remembered. Retired disks eventually drop out of the list.
 const MAX_COPIES: usize = 8;
-/// The number of characters of an error that fit into the health record.
-const MAX_ERROR_CHARS: usize = 300;
 
 /// A copy of the backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,17 +58,14 @@ pub(crate) fn copy(
     let url = destination.url.clone();
     let result = update(opened.data(), (backup, current), destination, on_checked);
     let error = match &result {
-        Ok(_) => None,
+        Ok(copied) => copied.backup_error.clone(),
         // Another copy is running, and will record its own outcome.
         Err(error) if error.kind() == ErrorKind::Conflict => return result,
-        Err(error) => Some(format!("{url}: {error}")),
+        Err(error) => Some(error.to_string()),
     };
-    let attempt = CopyAttempt {
-        at: opened.drive.now(),
-        error: error.map(|text| text.chars().take(MAX_ERROR_CHARS).collect()),
-    };
+    let now = opened.drive.now();
     let record = opened.health_record()?;
-    record.update(|state| state.last_copy = Some(attempt));
+    record.update(|state| state.copies.record(&url, error.as_deref(), now));
     result
 }
 

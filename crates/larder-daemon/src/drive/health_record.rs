@@ -9,10 +9,11 @@
 //! fails, the state in memory still applies, and the next update tries again.
 
 use super::mount_table;
-use larder_core::{Error, Result, Timestamp};
+use larder_core::{DAY_NS, Error, Result, Timestamp};
 use larder_drive::Clock;
 use larder_rest_api::{ProblemCode, ScrubSummary};
 use larder_store::log::LogStore;
+use larder_system::time::rfc3339;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,11 @@ const FILE_BYTES: usize = 4096;
 /// How long a process may need to notice a problem again after a restart. For example, it has to
 /// attempt a backup before it knows that the backup is still failing.
 const REDISCOVERY_PERIOD: Duration = Duration::from_secs(15 * 60);
+/// The failed copies that are remembered, and the length of each text. Both must fit into the file.
+const MAX_FAILED_COPIES: usize = 3;
+const MAX_COPY_TEXT_CHARS: usize = 250;
+/// A second copy is overdue after this long, which allows for disks that are swapped every month.
+const MAX_COPY_AGE_NS: i64 = 35 * DAY_NS;
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -45,16 +51,48 @@ pub(crate) struct HealthState {
     pub last_scrub: Option<ScrubSummary>,
     /// The segment at which a background scrub resumes if it is interrupted.
     pub scrub_segment: Option<u32>,
-    /// The last attempt to update a second copy, unless an admin has dismissed it.
-    pub last_copy: Option<CopyAttempt>,
+    /// The second copies of the backup, since an admin last dismissed their problem.
+    pub copies: CopyHealth,
 }
 
-/// An attempt to update a second copy of the backup.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct CopyAttempt {
-    pub at: Timestamp,
-    /// The destination and the error, if the attempt failed.
-    pub error: Option<String>,
+/// How the attempts to update second copies of the backup have ended.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct CopyHealth {
+    /// When a copy last succeeded, at any destination. Disks may be used in rotation.
+    pub last_success: Option<Timestamp>,
+    /// The destinations whose last attempt failed, with the error, oldest first.
+    pub failures: Vec<(String, String)>,
+}
+
+impl CopyHealth {
+    /// Records an attempt, which has failed if there is an `error`.
+    pub(crate) fn record(&mut self, destination: &str, error: Option<&str>, now: Timestamp) {
+        let shorten = |text: &str| -> String { text.chars().take(MAX_COPY_TEXT_CHARS).collect() };
+        let destination = shorten(destination);
+        self.failures.retain(|(failed, _)| *failed != destination);
+
+        match error {
+            None => self.last_success = Some(now),
+            Some(error) => self.failures.push((destination, shorten(error))),
+        }
+        if self.failures.len() > MAX_FAILED_COPIES {
+            self.failures.remove(0);
+        }
+    }
+
+    /// Describes what has failed or is overdue at `now`, if anything.
+    pub(crate) fn problem(&self, now: Timestamp) -> Option<String> {
+        if !self.failures.is_empty() {
+            let describe =
+                |(destination, error): &(String, String)| format!("{destination}: {error}");
+            let failures: Vec<String> = self.failures.iter().map(describe).collect();
+            return Some(failures.join("; "));
+        }
+
+        let last_success = self.last_success?;
+        let is_overdue = now.0 - last_success.0 > MAX_COPY_AGE_NS;
+        is_overdue.then(|| format!("last copied at {}", rfc3339(last_success)))
+    }
 }
 
 /// Read errors, damaged reads and repairs on the data disk.
@@ -212,4 +250,27 @@ fn overwrite(path: &Path, state: &HealthState) -> std::io::Result<()> {
     file.write_all_at(&bytes, 0)?;
     file.set_len(bytes.len() as u64)?;
     file.sync_data()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_is_late_if_its_destination_has_failed_or_none_has_succeeded_for_35_days() {
+        let day = |number| Timestamp(number * DAY_NS);
+        let mut copies = CopyHealth::default();
+        assert_eq!(copies.problem(day(100)), None);
+
+        copies.record("/mnt/usb", Some("disk full"), day(100));
+        copies.record("s3://copy", None, day(100));
+        assert_eq!(
+            copies.problem(day(100)).as_deref(),
+            Some("/mnt/usb: disk full")
+        );
+
+        copies.record("/mnt/usb", None, day(101));
+        assert_eq!(copies.problem(day(136)), None);
+        assert!(copies.problem(day(137)).is_some());
+    }
 }

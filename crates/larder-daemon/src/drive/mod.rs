@@ -13,6 +13,7 @@
 mod backup_limit;
 pub mod backup_sender;
 mod damaged_files;
+pub(crate) mod fill_level;
 pub(crate) mod health_record;
 pub mod instance_lock;
 mod lease;

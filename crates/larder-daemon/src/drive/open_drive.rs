@@ -10,6 +10,7 @@ use crate::config::key_file::read_key;
 use crate::drive::backup_limit::BackupLimit;
 use crate::drive::backup_sender::BackupSender;
 use crate::drive::damaged_files::DamagedFiles;
+use crate::drive::fill_level::FillLevel;
 use crate::drive::health_record::HealthRecord;
 use crate::drive::instance_lock;
 use crate::drive::lease::PrimaryStore;
@@ -317,6 +318,38 @@ impl OpenDrive {
         if let Err(error) = self.drive.retention().record_time() {
             tracing::debug!(%error, "failed to record the time");
         }
+    }
+
+    /// Returns how full a server's drive is.
+    pub(crate) fn fill_level(&self) -> Result<FillLevel> {
+        FillLevel::measure(&self.drive, &self.store, self.data())
+    }
+
+    /// Thins out the largest histories of all projects if a server is about to run out of space, and
+    /// returns the number of versions that were removed. A garbage collection then frees them.
+    pub fn thin_histories(&self) -> Result<u64> {
+        let Some(min_freed_bytes) = self.fill_level()?.min_thinned_bytes() else {
+            return Ok(0);
+        };
+        // An unreadable record may have made one of these versions current again.
+        self.store.check_complete()?;
+
+        let thinning = larder_drive::Thinning {
+            min_freed_bytes,
+            utc_offset_ns: larder_system::clock::utc_offset_ns(),
+        };
+        // The commits create no nodes, so the UID and GID of 0 do not matter.
+        let actor = larder_drive::Actor::new(larder_drive::Frontend::Api, 0, 0, "larder");
+        let mut count = 0;
+        self.services()?.drives().for_each_drive(|drive| {
+            count += drive.thin_histories(&actor, thinning)?;
+            Ok(())
+        })?;
+
+        if count > 0 {
+            tracing::warn!(versions = count, "disk nearly full; histories thinned");
+        }
+        Ok(count)
     }
 
     /// Purges expired history from all projects, and then collects garbage with

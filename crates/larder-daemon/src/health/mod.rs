@@ -9,7 +9,8 @@ mod scrub;
 #[cfg(test)]
 mod tests;
 
-pub use problems::{MIN_FREE_BYTES, MIN_OPEN_FILES, dismiss, open_file_limit, problems};
+pub use crate::drive::fill_level::MIN_FREE_BYTES;
+pub use problems::{MIN_OPEN_FILES, dismiss, open_file_limit, problems};
 
 use crate::drive::open_drive::OpenDrive;
 use crate::notify::Notifier;

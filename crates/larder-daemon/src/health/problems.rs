@@ -5,11 +5,12 @@
 //! texts, by code.
 
 use crate::backup::status::{BackupResponse, Role, is_disk_full};
-use crate::drive::health_record::{DiskErrors, HealthState};
+use crate::drive::fill_level::{FillLevel, MIN_FREE_BYTES};
+use crate::drive::health_record::{CopyHealth, DiskErrors, HealthState};
 use crate::drive::mount_table::describe_disk;
 use crate::drive::open_drive::OpenDrive;
 use crate::notify::Notifier;
-use larder_core::{ByteSize, DAY_NS, Error, Result};
+use larder_core::{ByteSize, Error, Result};
 use larder_drive::maintenance::SpaceReport;
 use larder_rest_api::{ProblemCode, ServerProblem};
 use larder_system::paths::SERVICE_DATA;
@@ -20,14 +21,10 @@ use std::path::Path;
 
 /// With an open file limit below this, a busy server may run out of file descriptors.
 pub const MIN_OPEN_FILES: u64 = 4096;
-/// With less free space than this, the store will soon reject writes.
-pub const MIN_FREE_BYTES: u64 = 1 << 30;
 /// A purge is worth suggesting if it frees [`MIN_FREE_BYTES`], or this share of a small drive.
 const WORTHWHILE_PERCENT: u64 = 10;
 /// A certificate with fewer seconds than this left has missed its renewal.
 const MIN_CERTIFICATE_VALIDITY_S: i64 = 14 * 86_400;
-/// A second copy is overdue after this long, which allows for disks that are swapped every month.
-const MAX_COPY_AGE_NS: i64 = 35 * DAY_NS;
 
 /// Returns the problems of a drive, most urgent first. A running server adds those of its
 /// certificate and its notifier. A mirror has no such list, so the result is empty for one.
@@ -101,7 +98,7 @@ pub fn dismiss(opened: &OpenDrive, code: ProblemCode) -> Result<()> {
         state.since.remove(&code);
         match code {
             ProblemCode::DiskErrors => state.disk_errors = None,
-            ProblemCode::CopyLate => state.last_copy = None,
+            ProblemCode::CopyLate => state.copies = CopyHealth::default(),
             _ => state.is_no_backup_dismissed = true,
         }
     })
@@ -220,13 +217,7 @@ impl Checks<'_> {
     }
 
     fn copy_late(&self) -> Option<Finding> {
-        let attempt = self.state.last_copy.as_ref()?;
-        let age_ns = self.opened.drive.now().0 - attempt.at.0;
-        let detail = match &attempt.error {
-            Some(error) => error.clone(),
-            None if age_ns > MAX_COPY_AGE_NS => format!("last copied at {}", rfc3339(attempt.at)),
-            None => return None,
-        };
+        let detail = self.state.copies.problem(self.opened.drive.now())?;
         Some(Finding {
             summary: "the second copy of the backup has failed or is overdue",
             detail: Some(detail),
@@ -249,21 +240,21 @@ impl Checks<'_> {
 
     fn low_space(&self) -> Result<Option<Finding>> {
         let data = self.opened.data();
-        let available_bytes = self.opened.drive.quota().free_bytes()?;
-        // With a backup, `available_bytes` can exceed the local disk, so check the disk as well.
+        let level = self.opened.fill_level()?;
+        // With a backup, the available space can exceed the local disk, so check the disk as well.
         let is_full = self.backup.is_some() && is_disk_full(data);
-        if available_bytes >= MIN_FREE_BYTES && !is_full {
+        if !level.is_low() && !is_full {
             return Ok(None);
         }
 
+        let space = self.opened.space();
         let backup = self.opened.backup();
         let offloads = backup.is_some_and(|(_, backup)| backup.record.offloads());
         let next_step = if offloads && is_full {
             "Run `larder backup run` and then `larder backup offload`, or make room on that disk."
-        } else if let Some(step) = self
-            .opened
-            .space()
-            .and_then(|space| purge_step(&space, available_bytes))
+        } else if let Some(step) = space
+            .as_ref()
+            .and_then(|space| purge_step(space, level.available_bytes))
         {
             step
         } else if offloads {
@@ -273,9 +264,15 @@ impl Checks<'_> {
             "Make room on that disk, or move the drive to a larger one. `larder status` shows \
              what uses the space, and `larder admin gc` frees garbage."
         };
+
+        let mut detail = describe_disk(data);
+        if let Some(space) = &space {
+            let (bytes, cause) = largest_cause(space, level);
+            detail += &format!("; {cause} take the most, {}", ByteSize(bytes));
+        }
         Ok(Some(Finding {
             summary: "the drive is nearly full",
-            detail: Some(describe_disk(data)),
+            detail: Some(detail),
             next_step,
         }))
     }
@@ -345,6 +342,28 @@ impl Checks<'_> {
             next_step,
         })
     }
+}
+
+/// Returns the size and the name of whatever takes the most space.
+fn largest_cause(space: &SpaceReport, level: FillLevel) -> (u64, &'static str) {
+    let used = &space.referenced;
+    let spared_bytes = used.deleted_bytes.saturating_sub(used.purgeable_bytes);
+    let causes = [
+        (used.current_bytes, "current files"),
+        (used.version_bytes, "old versions"),
+        (used.purgeable_bytes, "deleted files"),
+        (spared_bytes, "replaced files and deleted projects"),
+        (used.upload_bytes, "unfinished uploads"),
+        (space.garbage_bytes, "remains that await garbage collection"),
+        (space.overhead_bytes, "the index, thumbnails and reserve"),
+    ];
+
+    let drive_bytes = causes.iter().map(|(bytes, _)| bytes).sum();
+    let others = (
+        level.used_bytes.saturating_sub(drive_bytes),
+        "other files on that disk",
+    );
+    causes.into_iter().fold(others, Ord::max)
 }
 
 /// Returns the purge that frees the most space, unless it frees too little to be worth the loss.

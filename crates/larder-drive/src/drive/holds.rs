@@ -49,6 +49,13 @@ impl HistoryHolds {
         Ok(hold)
     }
 
+    /// Returns the times that open views show.
+    pub(crate) fn times(&self) -> Vec<Timestamp> {
+        let mut table = self.0.lock();
+        table.holds.retain(|_, hold| hold.strong_count() > 0);
+        table.holds.keys().copied().collect()
+    }
+
     /// Returns the time up to which a purge may remove history: `wanted`, or the oldest hold in the
     /// [`MAX_PURGE_DELAY_NS`] before `wanted`. From now on, views of times before that cutoff fail.
     pub(super) fn begin_purge(&self, wanted: Timestamp) -> Timestamp {

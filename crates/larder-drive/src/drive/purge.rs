@@ -88,8 +88,11 @@ impl Retention {
             .commits
             .cap_at_oldest_reader(Timestamp(time.0.saturating_sub(age_ns)));
         let before = self.holds.begin_purge(before);
-        // Intermediate states of a file are not listed as versions, so they have no retention.
-        let interim_before = self.commits.cap_at_oldest_reader(time);
+        // Intermediate states of a file are not listed as versions, so they have no retention,
+        // and a clock that is ahead does them no harm.
+        let interim_before = self
+            .commits
+            .cap_at_oldest_reader(time.max(self.clock.now()));
 
         let mut count = 0;
         loop {

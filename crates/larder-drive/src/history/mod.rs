@@ -11,6 +11,7 @@
 //!   `rollback` returns a folder's contents to an earlier time. All three commit through `batches`.
 //! - `returning` gives a file that comes back its share links and stars.
 //! - `filter` searches deletions across the project, and `bulk` restores them in bulk.
+//! - `thinning` removes most versions of a busy file when the disk is nearly full.
 //! - `undo` takes back the changes of one user or device.
 //! - `view` opens an earlier time as a read-only drive.
 //!
@@ -32,6 +33,7 @@ mod returning;
 mod rollback;
 mod saves;
 mod states;
+mod thinning;
 mod tree;
 mod undo;
 mod view;
@@ -44,6 +46,7 @@ pub use problems::{Problem, Problems};
 pub use restore::Restored;
 pub use saves::is_temporary_name;
 pub use states::RestorePoint;
+pub use thinning::Thinning;
 pub use undo::{UndoAction, UndoReport, UndoneChange};
 
 use crate::{Actor, Commits, Drive, Retention, Tree, retry_on_conflict};
@@ -51,7 +54,7 @@ use larder_core::{DrivePath, Error, ErrorKind, Name, Node, NodeId, Result, Times
 use larder_store::catalog::{OldVersion, PAGE_SIZE, versions};
 use larder_store::{Catalog, Durability, Op};
 use path_nodes::NodeAtPath;
-use problems::purged_version_error;
+use problems::tombstone_error;
 use states::{StateWindow, is_same_version};
 use std::collections::HashSet;
 
@@ -69,6 +72,10 @@ pub struct VersionEntry {
     pub until: Option<Timestamp>,
     /// True if the state ended with a deletion.
     pub deleted: bool,
+    /// True for a tombstone that [thinning](Thinning) has left. Lists of versions omit tombstones.
+    pub is_thinned: bool,
+    /// In a list of versions, how many were thinned out between the previous entry and this one.
+    pub thinned_before: u64,
 }
 
 impl VersionEntry {
@@ -294,7 +301,9 @@ impl<'a> History<'a> {
                 // Many clients create a file before they write to it, which is not worth a version.
                 let is_last_state = state.until == at_path.until;
                 let is_placeholder = state.node.size_bytes() == 0 && !is_last_state;
-                if !is_placeholder && !state.is_tombstone() {
+                if state.is_thinned {
+                    states.push_thinned(&state);
+                } else if !is_placeholder && !state.is_tombstone() {
                     states.push(state);
                 }
                 Ok(())
@@ -369,8 +378,10 @@ impl<'a> History<'a> {
                 break;
             }
         }
-        if found.as_ref().is_some_and(VersionEntry::is_tombstone) {
-            return Err(purged_version_error().context(path));
+        if let Some(state) = &found
+            && state.is_tombstone()
+        {
+            return Err(tombstone_error(state.is_thinned).context(path));
         }
         Ok(found)
     }
@@ -404,6 +415,7 @@ impl<'a> History<'a> {
 
         // The last state is the current version, unless the node changed after losing the path.
         let mut last = node;
+        let mut is_last_thinned = false;
         for old in contents {
             let old = old?;
             let is_empty = old.node.size_bytes() == 0;
@@ -412,6 +424,7 @@ impl<'a> History<'a> {
             {
                 // This is the state that the node had when it lost the path.
                 last = old.node;
+                is_last_thinned = old.is_thinned;
                 break;
             }
             let until = old.ended_at;
@@ -421,6 +434,8 @@ impl<'a> History<'a> {
                 since,
                 until: Some(until),
                 deleted: false,
+                is_thinned: old.is_thinned,
+                thinned_before: 0,
             })?;
             since = since.max(until);
         }
@@ -430,6 +445,8 @@ impl<'a> History<'a> {
             since,
             until: at_path.until,
             deleted: at_path.deleted,
+            is_thinned: is_last_thinned,
+            thinned_before: 0,
         })
     }
 

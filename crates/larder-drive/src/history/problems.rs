@@ -75,6 +75,11 @@ pub(super) fn affects_one_path(error: &Error) -> bool {
 }
 
 /// Returns the error for a version that cannot be restored because it was permanently deleted.
-pub(super) fn purged_version_error() -> Error {
-    Error::not_found("the earlier version was deleted permanently")
+pub(super) fn tombstone_error(is_thinned: bool) -> Error {
+    if is_thinned {
+        Error::not_found("the version of that time was thinned out to save disk space")
+            .with_hint("choose a full hour or a date, or a version from `larder versions`")
+    } else {
+        Error::not_found("the earlier version was deleted permanently")
+    }
 }

@@ -276,6 +276,8 @@ impl History<'_> {
             since: deletion.at,
             until: Some(deletion.at),
             deleted: true,
+            is_thinned: false,
+            thinned_before: 0,
         };
         let request = RestoreRequest {
             state: &state,

@@ -3,7 +3,7 @@
 //! problem. Newer paths stay, except for the journals of databases.
 
 use super::batches::set_content_op;
-use super::problems::purged_version_error;
+use super::problems::tombstone_error;
 use super::tree::TreeRestore;
 use crate::database;
 use larder_core::{
@@ -134,10 +134,10 @@ impl Rollback<'_, '_> {
             let entry = entry?;
             let is_tombstone = entry.node.draft;
             if is_tombstone {
-                self.restore
-                    .outcome
-                    .problems
-                    .add(folder.path.join(entry.name), purged_version_error())?;
+                let state = history.state_or_tombstone_at(folder.past, &entry.name, self.time)?;
+                let error = tombstone_error(state.is_some_and(|state| state.is_thinned));
+                let path = folder.path.join(entry.name);
+                self.restore.outcome.problems.add(path, error)?;
                 continue;
             }
 

@@ -24,6 +24,8 @@ pub(super) struct StateWindow {
     states: Vec<VersionEntry>,
     /// Number of user-visible versions among the older states that were dropped.
     dropped_versions: u64,
+    /// The end times of the states that were thinned out.
+    thinned: Vec<Timestamp>,
 }
 
 impl StateWindow {
@@ -34,6 +36,7 @@ impl StateWindow {
             wanted,
             states: Vec::new(),
             dropped_versions: 0,
+            thinned: Vec::new(),
         }
     }
 
@@ -51,6 +54,11 @@ impl StateWindow {
         }
     }
 
+    /// Counts a state that was thinned out.
+    pub(super) fn push_thinned(&mut self, state: &VersionEntry) {
+        self.thinned.push(end_time(state));
+    }
+
     /// Returns the states, sorted by end time.
     pub(super) fn into_sorted(mut self) -> Vec<VersionEntry> {
         self.drop_distant();
@@ -65,6 +73,17 @@ impl StateWindow {
         let mut shown = merge_duplicates(self.states);
         for (number, state) in (self.dropped_versions + 1..).zip(&mut shown) {
             state.number = number;
+        }
+
+        self.thinned.sort_unstable();
+        let mut counted = 0;
+        for (index, state) in shown.iter_mut().enumerate() {
+            let earlier = self.thinned.partition_point(|end| *end < end_time(state));
+            // The entry before the window is unknown, and so is the size of that gap.
+            if index > 0 || self.dropped_versions == 0 {
+                state.thinned_before = (earlier - counted) as u64;
+            }
+            counted = earlier;
         }
         shown
     }

@@ -12,6 +12,7 @@ mod point_in_time;
 mod properties;
 mod purged;
 mod saves;
+mod thinning;
 mod undo;
 mod view;
 

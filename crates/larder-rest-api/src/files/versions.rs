@@ -52,6 +52,7 @@ pub(crate) fn list_on_drive(call: &DriveCall<'_>) -> HandlerResult {
             since: time::rfc3339(state.since),
             until: state.until.map(time::rfc3339),
             deleted,
+            thinned_before: state.thinned_before,
             now_at: current_path,
             by: change_author(drive.history().author_at(state.since)?),
         })

@@ -225,6 +225,14 @@ pub enum Op {
         /// The version number to delete.
         version: u64,
     },
+    /// Like [`Op::ExpireVersion`], but records that the version was thinned. It can also be the last
+    /// version of a deleted file, which can then only be restored together with new content.
+    ThinVersion {
+        /// The file.
+        node: NodeId,
+        /// The version number to delete.
+        version: u64,
+    },
     /// Renames a node. Moving a folder below itself is `Invalid`. A replaced node moves to the
     /// history.
     Rename {

@@ -1,7 +1,7 @@
 //! The records that make up a catalog's history: earlier versions, deletions and renames.
 
 use larder_core::{Error, Location, Name, Node, NodeId, Result, Timestamp};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// The author of a commit, with names as of the time of the commit. The author is unknown if both
 /// fields are `None`.
@@ -50,9 +50,26 @@ pub struct OldVersion {
     pub node: Node,
     /// The time at which this content was replaced.
     pub ended_at: Timestamp,
+    /// True for a tombstone whose content the server removed to make room, and not a user.
+    #[serde(deserialize_with = "false_if_absent")]
+    pub is_thinned: bool,
+}
+
+/// Reads the last field of a record that may end before that field.
+fn false_if_absent<'de, D: Deserializer<'de>>(field: D) -> std::result::Result<bool, D::Error> {
+    Ok(bool::deserialize(field).unwrap_or(false))
 }
 
 impl OldVersion {
+    /// Records that the content of `node` was replaced at `ended_at`.
+    pub fn new(node: Node, ended_at: Timestamp) -> Self {
+        Self {
+            node,
+            ended_at,
+            is_thinned: false,
+        }
+    }
+
     /// Returns true if this version was permanently deleted. It remains as a tombstone without
     /// content that records when the version was current. Without the tombstone, a former path of
     /// the file would appear to have had the next version's content.

@@ -65,6 +65,7 @@ pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
         | Op::Discard { .. }
         | Op::Expire { .. }
         | Op::ExpireVersion { .. }
+        | Op::ThinVersion { .. }
         | Op::SetRecord { .. }
         | Op::Put(_)
         | Op::Remove { .. }

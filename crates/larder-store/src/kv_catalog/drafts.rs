@@ -204,33 +204,92 @@ impl Txn<'_> {
 
     /// Takes a previous version of a file out of the history.
     pub(super) fn expire_version(&mut self, id: NodeId, version: u64) -> Result<()> {
-        let key = keys::version(id, version);
+        let old = self.previous_version(id, version)?;
+        self.replace_with_tombstone(old);
+        Ok(())
+    }
+
+    /// Implements [`Op::ThinVersion`].
+    pub(super) fn thin_version(&mut self, id: NodeId, version: u64) -> Result<()> {
+        let mut node = self.node(id)?;
+        let is_last_version = node.nlink == 0 && node.is_file() && node.version == version;
+
+        let old = if is_last_version && !self.is_thinned(id)? {
+            // The node stays, because the saves before and after it are linked through it.
+            let last = OldVersion::new(node.clone(), node.ctime);
+            node.content = NodeContent::File(ManifestRoot::default());
+            self.save(&node);
+            last
+        } else {
+            self.previous_version(id, version)?
+        };
+        self.replace_with_tombstone(OldVersion {
+            is_thinned: true,
+            ..old
+        });
+        Ok(())
+    }
+
+    /// Returns true if `id` is a deleted file whose last content was thinned.
+    pub(super) fn is_thinned(&self, id: NodeId) -> Result<bool> {
+        let node = match self.find_node(id)? {
+            Some(node) if node.nlink == 0 && node.is_file() && node.size_bytes() == 0 => node,
+            _ => return Ok(false),
+        };
+        match self.read(&keys::version(id, node.version))? {
+            Some(bytes) => Ok(keys::decode::<OldVersion>(&bytes)?.is_thinned),
+            None => Ok(false),
+        }
+    }
+
+    /// Checks that `ops` restore no thinned file without giving it content, because the file would
+    /// come back empty.
+    pub(super) fn check_restores_no_thinned_file(&self, ops: &[Op]) -> Result<()> {
+        for op in ops {
+            let (Op::Undelete { node: id, .. } | Op::Revive { node: id, .. }) = op else {
+                continue;
+            };
+            let writes_it = |op: &Op| matches!(op, Op::SetContent { node, .. } if node == id);
+            if self.is_thinned(*id)? && !ops.iter().any(writes_it) {
+                return Err(Error::not_found(
+                    "this version was thinned out to save disk space",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a previous version that still has its content.
+    fn previous_version(&self, id: NodeId, version: u64) -> Result<OldVersion> {
         let missing = || Error::not_found(format!("node {id} has no previous version {version}"));
-        let old: OldVersion = keys::decode(&self.read(&key)?.ok_or_else(missing)?)?;
+        let bytes = self
+            .read(&keys::version(id, version))?
+            .ok_or_else(missing)?;
+        let old: OldVersion = keys::decode(&bytes)?;
         if old.is_expired() {
             return Err(missing());
         }
+        Ok(old)
+    }
+
+    fn replace_with_tombstone(&mut self, old: OldVersion) {
+        let Node { id, version, .. } = old.node;
 
         // The draft flag marks a version as expired. See `OldVersion::is_expired`.
-        let content = NodeContent::File(ManifestRoot::default());
         let tombstone = OldVersion {
             node: Node {
-                content,
+                content: NodeContent::File(ManifestRoot::default()),
                 draft: true,
                 ..old.node.clone()
             },
-            ended_at: old.ended_at,
+            ..old
         };
-        self.write(key, Some(keys::encode(&tombstone)));
+        self.write(keys::version(id, version), Some(keys::encode(&tombstone)));
 
         // Operations that started before this commit may still be reading or restoring this
         // version. Keep it as an interim content, so that the purge waits for them to finish.
-        let old = OldVersion {
-            ended_at: self.at,
-            ..old
-        };
-        self.write(keys::interim(id, version), Some(keys::encode(&old)));
-        Ok(())
+        let interim = OldVersion::new(old.node, self.at);
+        self.write(keys::interim(id, version), Some(keys::encode(&interim)));
     }
 
     /// Records a deletion that is hidden from all listings and old enough for any purge to remove.

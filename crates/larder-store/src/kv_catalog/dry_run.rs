@@ -25,7 +25,7 @@ pub(super) fn find_failed_step(
     }
 
     for (index, (_, ops)) in converted.into_iter().enumerate() {
-        if let Some(reason) = check_history(txn, &steps[index])? {
+        if let Some(reason) = check_history(txn, &steps[index], steps)? {
             return Ok(Some(FailedStep { index, reason }));
         }
         if let Err(error) = ops.into_iter().try_for_each(|op| txn.apply(op)) {
@@ -40,12 +40,20 @@ pub(super) fn find_failed_step(
 }
 
 /// Checks that the history has the node that `step` undeletes, and lacks the node that it creates.
-fn check_history(txn: &Txn<'_>, step: &OutboxStep) -> Result<Option<StepFailure>> {
+/// `steps` is the whole entry.
+fn check_history(
+    txn: &Txn<'_>,
+    step: &OutboxStep,
+    steps: &[OutboxStep],
+) -> Result<Option<StepFailure>> {
     match step {
-        OutboxStep::Undelete { node, .. } | OutboxStep::UndeleteEmpty { node, .. } => Ok(txn
-            .find_node(*node)?
-            .is_none()
-            .then_some(StepFailure::Purged)),
+        OutboxStep::Undelete { node, .. } | OutboxStep::UndeleteEmpty { node, .. } => {
+            let writes_it =
+                |step: &OutboxStep| step.subject() == Some(*node) && step.manifest_root().is_some();
+            let lacks_content = txn.is_thinned(*node)? && !steps.iter().any(writes_it);
+            let is_purged = lacks_content || txn.find_node(*node)?.is_none();
+            Ok(is_purged.then_some(StepFailure::Purged))
+        }
         OutboxStep::Create { node: created, .. } => {
             let Some(stored) = txn.find_node(created.node.id)? else {
                 return Ok(None);

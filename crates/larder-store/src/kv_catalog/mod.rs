@@ -398,6 +398,7 @@ impl Catalog for KvCatalog {
 
     fn commit(&self, commit: Commit) -> Result<Committed> {
         self.commit_with(commit, None, &mut |txn, ops| {
+            txn.check_restores_no_thinned_file(&ops)?;
             ops.into_iter().try_for_each(|op| txn.apply(op))
         })
     }

@@ -34,6 +34,7 @@ impl Txn<'_> {
             Op::Discard { node } => self.discard(node),
             Op::Expire { node } => self.expire(node),
             Op::ExpireVersion { node, version } => self.expire_version(node, version),
+            Op::ThinVersion { node, version } => self.thin_version(node, version),
             Op::Rename { from, to, replace } => {
                 self.check_reachable(to.0)?;
                 self.rename(from, to, replace)
@@ -417,10 +418,7 @@ impl Txn<'_> {
             // On a device, version numbers can repeat, so `key` may already hold a version. Never
             // overwrite that version with an empty one, because it may exist nowhere else.
             if old.size_bytes > 0 || self.read(&key)?.is_none() {
-                let version = OldVersion {
-                    node: node.clone(),
-                    ended_at: self.at,
-                };
+                let version = OldVersion::new(node.clone(), self.at);
                 self.write(key, Some(keys::encode(&version)));
             }
         }

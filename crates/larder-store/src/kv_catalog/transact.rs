@@ -159,13 +159,7 @@ impl Txn<'_> {
     /// Adds `node` to the history as a version that is superseded by this commit.
     pub fn record_version(&mut self, node: Node) {
         let key = keys::version(node.id, node.version);
-        self.write(
-            key,
-            Some(keys::encode(&OldVersion {
-                node,
-                ended_at: self.at,
-            })),
-        );
+        self.write(key, Some(keys::encode(&OldVersion::new(node, self.at))));
     }
 
     /// Records in the history that `node` loses its last name now.

@@ -11,7 +11,7 @@ use super::reversals::{Changes, Reversal};
 use super::{UndoAction, UndoReport, UndoneChange};
 use crate::history::batches::set_content_op;
 use crate::history::filter::ChangeFilter;
-use crate::history::problems::{MAX_LISTED, Problems, purged_version_error};
+use crate::history::problems::{MAX_LISTED, Problems, tombstone_error};
 use crate::{Actor, History, is_in_tree};
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
@@ -102,7 +102,10 @@ impl<'a> Plan<'a> {
             };
             if let Err(error) = check_operations(history, actor, reversal) {
                 // Drop the change of content too, because `give_up` drops only changes of names.
-                reversal.content = None;
+                let content = reversal.content.take();
+                if content.is_some_and(|old| old.is_thinned) {
+                    plan.keep_successors(id)?;
+                }
                 plan.give_up(id, error)?;
             } else if let Err(error) = plan.check_names(&plan.reversals[&id], &removed_by_others) {
                 plan.give_up(id, error)?;
@@ -262,6 +265,17 @@ impl<'a> Plan<'a> {
             current = folder.location.0;
         }
         Ok(None)
+    }
+
+    /// Keeps the files that have the earlier names of node `id`, which cannot come back. Otherwise,
+    /// undoing a save would delete the document.
+    fn keep_successors(&mut self, id: NodeId) -> Result<()> {
+        for (location, _) in self.reversals[&id].add.clone() {
+            if let Some(occupant) = self.history.occupant(&location)? {
+                self.leave_alone(occupant);
+            }
+        }
+        Ok(())
     }
 
     /// Gives each name to the node that had it last.
@@ -765,7 +779,7 @@ fn check_operations(history: History<'_>, actor: &Actor, reversal: &Reversal) ->
     }
     if let Some(old) = &reversal.content {
         if old.is_expired() {
-            return Err(purged_version_error());
+            return Err(tombstone_error(old.is_thinned));
         }
         history.check_content_is_available(&old.node)?;
         ops.extend(set_content_op(&reversal.node, &old.node));

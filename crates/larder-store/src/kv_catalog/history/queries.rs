@@ -90,7 +90,7 @@ pub(in crate::kv_catalog) fn visit_past_changes(
     })?;
 
     for_each_pair(kv, keys::VERSIONS, |_, value| {
-        let OldVersion { node, ended_at } = keys::decode(value)?;
+        let OldVersion { node, ended_at, .. } = keys::decode(value)?;
         emit(ended_at, node.id, node.parent, PastChangeKind::Replaced)
     })?;
 

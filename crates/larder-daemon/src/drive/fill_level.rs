@@ -1,0 +1,91 @@
+//! How full a server's drive is, and what follows from that.
+//!
+//! The operator is warned first, and can add space. Histories are thinned only after that.
+
+use larder_core::{Error, Result};
+use larder_drive::Drive;
+use larder_store::log::LogStore;
+use std::path::Path;
+
+/// With less free space than this, the store will soon reject writes, whatever the size of the disk.
+pub const MIN_FREE_BYTES: u64 = 1 << 30;
+/// The operator is warned once less than this share of the space is free.
+const WARNING_PERCENT: u64 = 10;
+/// Histories are thinned once less than this share is free.
+const THINNING_PERCENT: u64 = 5;
+/// A small disk is thinned below [`MIN_FREE_BYTES`] or this share, because one upload can take 5 %.
+const SMALL_DISK_THINNING_PERCENT: u64 = 20;
+/// When writes are about to be rejected, thinning a history is worth it for this many bytes.
+const LAST_RESORT_BYTES: u64 = 64 << 20;
+
+/// The used and the free space of a drive.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FillLevel {
+    /// The bytes that can still be written. For a drive that offloads, this follows `drive-size`.
+    pub available_bytes: u64,
+    /// The bytes in use, including other files on the same disk.
+    pub used_bytes: u64,
+}
+
+impl FillLevel {
+    /// Measures the drive in the directory `data`, without waking its disk.
+    pub(crate) fn measure(drive: &Drive, store: &LogStore, data: &Path) -> Result<Self> {
+        let disk =
+            rustix::fs::statvfs(data).map_err(|e| Error::io("measure the disk", e.into()))?;
+        let disk_used_bytes = disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize;
+        Ok(Self {
+            available_bytes: drive.quota().free_bytes()?,
+            used_bytes: disk_used_bytes.max(store.log_bytes()?),
+        })
+    }
+
+    /// Returns `percent` of the space, which is counted as df(1) does.
+    pub(crate) fn share_bytes(self, percent: u64) -> u64 {
+        self.available_bytes.saturating_add(self.used_bytes) / 100 * percent
+    }
+
+    /// Returns true if the operator should be warned.
+    pub(crate) fn is_low(self) -> bool {
+        self.available_bytes < MIN_FREE_BYTES.max(self.share_bytes(WARNING_PERCENT))
+    }
+
+    /// Returns how many bytes thinning a history must free, or `None` if there is room enough. The
+    /// bound spares ordinary documents, whose histories are not what fills a disk.
+    pub(crate) fn min_thinned_bytes(self) -> Option<u64> {
+        let small_disk_bytes = MIN_FREE_BYTES.min(self.share_bytes(SMALL_DISK_THINNING_PERCENT));
+        if self.available_bytes >= small_disk_bytes.max(self.share_bytes(THINNING_PERCENT)) {
+            return None;
+        }
+
+        let worthwhile_bytes = self.share_bytes(1);
+        if self.available_bytes < worthwhile_bytes {
+            Some(worthwhile_bytes.min(LAST_RESORT_BYTES))
+        } else {
+            Some(worthwhile_bytes)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_disk_gets_a_warning_before_it_is_thinned() {
+        const GB: u64 = 1_000_000_000;
+        let reactions = [101, 99, 49, 9].map(|free| {
+            let level = FillLevel {
+                available_bytes: free * GB,
+                used_bytes: (1000 - free) * GB,
+            };
+            (level.is_low(), level.min_thinned_bytes())
+        });
+        let expected = [
+            (false, None),
+            (true, None),
+            (true, Some(10 * GB)),
+            (true, Some(LAST_RESORT_BYTES)),
+        ];
+        assert_eq!(reactions, expected);
+    }
+}

@@ -1,0 +1,274 @@
+//! Thins out the histories that are many times the size of their file.
+//!
+//! A database that is saved every minute would otherwise fill any disk. Its history keeps the
+//! versions that were current at each full hour of the last day, and at each midnight before that.
+//! It also keeps the oldest and the newest earlier version, the versions that open views of the past
+//! show, and every version that another user or device replaced, because an undo needs those.
+//!
+//! A file's history includes the nodes that it has superseded, so it does not matter how an
+//! application saves. A thinned version leaves a tombstone that says so.
+
+use super::saves::Saves;
+use crate::{Actor, Drive, History};
+use larder_core::page_walk::PageWalk;
+use larder_core::{
+    DAY_NS, Extent, HOUR_NS, ManifestRoot, Node, NodeId, Result, Timestamp, existing, stop,
+};
+use larder_store::catalog::{PAGE_SIZE, PastChangeKind, paginate, versions};
+use larder_store::{ChunkStore, Durability, Op};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+/// Only a history of at least this many times the size of its file is thinned.
+const MIN_HISTORY_FACTOR: u64 = 4;
+/// The end of a file's current state.
+const NEVER: Timestamp = Timestamp(i64::MAX);
+
+/// The parameters of [`Drive::thin_histories`].
+#[derive(Clone, Copy, Debug)]
+pub struct Thinning {
+    /// A history is left alone unless thinning it frees this many bytes, before compression.
+    pub min_freed_bytes: u64,
+    /// The offset of the local time from UTC, which determines when hours and days begin.
+    pub utc_offset_ns: i64,
+}
+
+/// A node and one of its version numbers.
+type VersionId = (NodeId, u64);
+
+/// One content of a file.
+struct State {
+    id: VersionId,
+    since: Timestamp,
+    until: Timestamp,
+    /// 0 for a tombstone.
+    size_bytes: u64,
+}
+
+/// The nodes that make up the history of one file.
+struct Series {
+    /// The node that nothing has superseded.
+    newest: NodeId,
+    /// All nodes, including the newest.
+    nodes: BTreeSet<NodeId>,
+}
+
+impl Drive {
+    /// Thins out the histories that are many times the size of their file, and returns the number of
+    /// versions that were removed. Their content leaves the disk with the next garbage collection.
+    ///
+    /// # Errors
+    /// `Unsupported` on a device; `Unavailable` if the work of this thread is canceled; store errors.
+    pub fn thin_histories(&self, actor: &Actor, thinning: Thinning) -> Result<u64> {
+        let history = self.history();
+        let mut count = 0;
+        for series in history.all_series()? {
+            let states = history.states_of(&series)?;
+            let total_bytes = states.iter().map(|state| u128::from(state.size_bytes));
+            if total_bytes.sum::<u128>() < u128::from(thinning.min_freed_bytes) {
+                continue;
+            }
+
+            let surplus = history.surplus(&states, thinning.utc_offset_ns)?;
+            if !history.is_worth_thinning(self.chunks(), &series, &surplus, thinning)? {
+                continue;
+            }
+
+            let surplus = Vec::from_iter(surplus);
+            for batch in surplus.chunks(PAGE_SIZE) {
+                let to_op = |&(node, version): &VersionId| Op::ThinVersion { node, version };
+                let ops = batch.iter().map(to_op).collect();
+                // The commit fails if a purge or a restore has come first. The next run sees that.
+                let committed = self.commit(actor, Vec::new(), ops, Durability::Power);
+                if existing(committed)?.is_some() {
+                    count += batch.len() as u64;
+                }
+            }
+        }
+        Ok(count)
+    }
+}
+
+impl History<'_> {
+    /// Returns the files that have earlier versions.
+    fn all_series(&self) -> Result<Vec<Series>> {
+        let mut replaced = BTreeSet::new();
+        self.catalog()
+            .for_each_past_change(Timestamp(i64::MIN), &mut |change| {
+                if change.kind == PastChangeKind::Replaced {
+                    replaced.insert(change.node);
+                }
+                stop::check()
+            })?;
+        let mut saves = Saves::new(*self);
+        for deletion in paginate(|last| self.catalog().all_deleted(last, PAGE_SIZE)) {
+            let node = deletion?.node;
+            if saves.successor_of(node)?.is_some() {
+                replaced.insert(node);
+            }
+        }
+
+        let mut by_newest: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
+        for node in replaced {
+            if let Some(newest) = saves.newest_version(node)? {
+                by_newest.entry(newest).or_default().extend([node, newest]);
+            }
+        }
+        let to_series = |(newest, nodes)| Series { newest, nodes };
+        Ok(by_newest.into_iter().map(to_series).collect())
+    }
+
+    /// Calls `visit` with each version of `series` and its end, in no particular order. Tombstones
+    /// are included, but the empty files that applications create before they write are not.
+    fn for_each_version(
+        &self,
+        series: &Series,
+        mut visit: impl FnMut(&Node, Timestamp) -> Result<()>,
+    ) -> Result<()> {
+        for id in &series.nodes {
+            let Some(node) = self.retained_node(*id)? else {
+                continue;
+            };
+            for old in versions(self.catalog(), *id) {
+                stop::check()?;
+                let old = old?;
+                if old.node.size_bytes() > 0 || old.is_expired() {
+                    visit(&old.node, old.ended_at)?;
+                }
+            }
+
+            if *id == series.newest {
+                visit(&node, NEVER)?;
+            } else if node.size_bytes() > 0 {
+                visit(&node, node.ctime)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the states of `series`, the oldest first.
+    fn states_of(&self, series: &Series) -> Result<Vec<State>> {
+        let mut states = Vec::new();
+        self.for_each_version(series, |node, until| {
+            states.push(State {
+                id: (node.id, node.version),
+                since: Timestamp(i64::MIN),
+                until,
+                size_bytes: node.size_bytes(),
+            });
+            Ok(())
+        })?;
+
+        states.sort_by_key(|state| state.until);
+        for index in 1..states.len() {
+            states[index].since = states[index - 1].until;
+        }
+        Ok(states)
+    }
+
+    /// Returns the versions that a thinned history does not keep.
+    fn surplus(&self, states: &[State], utc_offset_ns: i64) -> Result<BTreeSet<VersionId>> {
+        let mut surplus = BTreeSet::new();
+        let [_oldest, earlier @ .., _previous, _current] = states else {
+            return Ok(surplus);
+        };
+        let a_day_ago = self.retention.accepted_now().0.saturating_sub(DAY_NS);
+        let viewed_times = self.retention.holds().times();
+
+        for state in earlier.iter().filter(|state| state.size_bytes > 0) {
+            let State { since, until, .. } = *state;
+            let period_ns = if until.0 > a_day_ago { HOUR_NS } else { DAY_NS };
+            // A state is current at `since`, but no longer at `until`.
+            let period_before = |time: Timestamp| {
+                let local_ns = time.0.saturating_add(utc_offset_ns - 1);
+                local_ns.div_euclid(period_ns)
+            };
+
+            let is_kept = period_before(since) != period_before(until)
+                || viewed_times
+                    .iter()
+                    .any(|time| (since..until).contains(time))
+                || self.author_at(since)? != self.author_at(until)?;
+            if !is_kept {
+                surplus.insert(state.id);
+            }
+        }
+        Ok(surplus)
+    }
+
+    /// Returns true if the history is large, and if removing `surplus` frees enough. Chunks that
+    /// versions share count once.
+    fn is_worth_thinning(
+        &self,
+        chunks: &dyn ChunkStore,
+        series: &Series,
+        surplus: &BTreeSet<VersionId>,
+        thinning: Thinning,
+    ) -> Result<bool> {
+        let Some(file) = self.retained_node(series.newest)? else {
+            return Ok(false);
+        };
+        if surplus.is_empty() {
+            return Ok(false);
+        }
+        let mut counter = ChunkCounter::new(chunks);
+        counter.new_bytes(&file)?;
+
+        let mut kept_bytes = 0;
+        self.for_each_version(series, |node, _| {
+            if !surplus.contains(&(node.id, node.version)) {
+                kept_bytes += counter.new_bytes(node)?;
+            }
+            Ok(())
+        })?;
+
+        let min_history_bytes = file.size_bytes().saturating_mul(MIN_HISTORY_FACTOR);
+        let needed_bytes = thinning
+            .min_freed_bytes
+            .max(min_history_bytes.saturating_sub(kept_bytes));
+        let mut freed_bytes = 0;
+        self.for_each_version(series, |node, _| {
+            if freed_bytes < needed_bytes {
+                freed_bytes += counter.new_bytes(node)?;
+            }
+            Ok(())
+        })?;
+        Ok(freed_bytes >= needed_bytes)
+    }
+}
+
+/// Adds up the chunks of several contents.
+struct ChunkCounter<'a> {
+    chunks: &'a dyn ChunkStore,
+    pages: PageWalk,
+    /// The first eight bytes of each chunk's hash, which are enough for an estimate.
+    seen: HashSet<u64>,
+}
+
+impl<'a> ChunkCounter<'a> {
+    fn new(chunks: &'a dyn ChunkStore) -> Self {
+        Self {
+            chunks,
+            pages: PageWalk::default(),
+            seen: HashSet::new(),
+        }
+    }
+
+    /// Returns the size of the chunks of `node` that no earlier call has seen.
+    fn new_bytes(&mut self, node: &Node) -> Result<u64> {
+        let empty = ManifestRoot::default();
+        let root = node.manifest_root().unwrap_or(&empty);
+
+        let mut bytes = 0;
+        // An unreadable page only makes the history look smaller. The scrub reports it.
+        let read = |page: &_| Ok(self.chunks.get(page).ok());
+        self.pages.visit(root, read, |extents: &[Extent], levels| {
+            for extent in extents {
+                if levels == 0 && !extent.id.is_hole() && self.seen.insert(extent.id.prefix()) {
+                    bytes += extent.len_bytes;
+                }
+            }
+            Ok(true)
+        })?;
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,89 @@
+//! Tests that a file that is saved all day does not fill the disk.
+
+use crate::support::disk::SmallDisk;
+use crate::support::server::TestEnv;
+use crate::support::{is_root, missing_requirement, skip};
+use larder_core::Timestamp;
+use larder_drive::Clock;
+use larder_system::time::rfc3339;
+use larder_testkit::{Random, scaled};
+use std::time::Duration;
+
+const TIMEOUT_SECS: u64 = 120;
+const HOUR_S: u64 = 3600;
+const DAY_S: u64 = 24 * HOUR_S;
+/// The disk holds less than 200 versions of the database.
+const DISK_MIB: u64 = 96;
+const DATABASE_BYTES: usize = 512 << 10;
+
+#[test]
+#[ignore = "slow; tests/run runs it"]
+fn a_database_that_is_saved_all_month_does_not_fill_the_disk() {
+    let missing = missing_requirement(false, &["cc"]);
+    if let Some(reason) = missing.or_else(|| (!is_root()).then(|| "a small disk needs root".into()))
+    {
+        return skip(&reason);
+    }
+    let (clock, env) = TestEnv::new().with_env_var("TZ", "UTC").with_clock();
+    let _disk = SmallDisk::with_size(env.data_dir(), DISK_MIB);
+    let server = env.start();
+
+    let real_s = || Clock::system().now().secs();
+    let month_start_s = (real_s() as u64).next_multiple_of(DAY_S);
+    let started = clock.now();
+    let go_to = |second_of_month: u64| {
+        clock.set((month_start_s + second_of_month) as i64 - real_s());
+        let due = started + Duration::from_secs(second_of_month);
+        clock.advance(due.saturating_sub(clock.now()));
+    };
+
+    // The soak tier saves every minute. Half of the days save by renaming a temporary file.
+    let saves_per_hour = (scaled(6) as u64).min(60);
+    let mut random = Random::seeded();
+    let mut evenings = Vec::new();
+    for day in (0..28).filter(|day| day % 7 < 5) {
+        // The machine's uptime does not advance, so the server would distrust the new date.
+        go_to(day * DAY_S + 8 * HOUR_S);
+        env.run(&["admin", "gc", "--accept-clock"], TIMEOUT_SECS)
+            .ok();
+
+        let mut database = Vec::new();
+        for save in 0..8 * saves_per_hour {
+            go_to(day * DAY_S + 9 * HOUR_S + save * HOUR_S / saves_per_hour + 20);
+            database = random.bytes(DATABASE_BYTES);
+            let mut client = server.client();
+            if day % 2 == 0 {
+                client.ok("PUT", "/dav/home/crm.db", &[], &database);
+            } else {
+                client.ok("PUT", "/dav/home/crm.tmp", &[], &database);
+                let destination = [("Destination", "/dav/home/crm.db")];
+                client.ok("MOVE", "/dav/home/crm.tmp", &destination, b"");
+            }
+        }
+        evenings.push((day, database));
+    }
+
+    let report = random.bytes(16 << 20);
+    server.client().ok("PUT", "/dav/home/report", &[], &report);
+    let versions = env.run(&["versions", "home/crm.db"], TIMEOUT_SECS).ok();
+    assert!(versions.stdout.contains("Thinned out"), "{versions}");
+
+    let restore = |second_of_month: u64, to: &str| {
+        let at = rfc3339(Timestamp(
+            (month_start_s + second_of_month) as i64 * 1_000_000_000,
+        ));
+        env.run(
+            &["restore", "home/crm.db", "--at", &at, "--to", to],
+            TIMEOUT_SECS,
+        )
+    };
+    for (day, database) in evenings {
+        restore(day * DAY_S + 17 * HOUR_S - 5, "home/evening").ok();
+        let restored = server.client().ok("GET", "/dav/home/evening", &[], b"");
+        assert!(restored.body == database, "day {day}");
+        server.client().ok("DELETE", "/dav/home/evening", &[], b"");
+    }
+    let at_noon = restore(DAY_S + 12 * HOUR_S, "home/noon");
+    assert!(at_noon.stderr.contains("thinned out"), "{at_noon}");
+    server.stop();
+}
