@@ -167,8 +167,11 @@ impl BackupCommand {
             Self::Status | Self::Run | Self::Reclaim { .. } => {
                 context.show(&response, |backup| format_status(&backup))
             }
-            Self::Verify { quick, .. } => {
-                context.show(&response, |verified| format_verify(verified, quick))
+            Self::Verify { quick, ref copy } => {
+                let subject = if copy.is_some() { "copy" } else { "backup" };
+                context.show(&response, |verified| {
+                    format_verify(verified, subject, quick)
+                })
             }
             Self::Drill => context.show(&response, format_drill),
             Self::Offload => show_change(|change| {
@@ -400,8 +403,12 @@ pub fn summary(backup: &BackupResponse) -> String {
         Role::Primary => format!("{} behind: {unsent} not uploaded", duration(backup.lag_s)),
     };
 
+    let offloaded = size(backup.offloaded_bytes);
     if backup.is_fetching {
-        state.push_str("; some files are not back on this disk yet, so keep the backup connected");
+        state +=
+            &format!("; {offloaded} are not back on this disk yet, so keep the backup connected");
+    } else if backup.offloaded_bytes > 0 {
+        state += &format!("; {offloaded} exist only in the backup");
     }
     if let Some(error) = &backup.error {
         state += &format!(": {error}");
@@ -566,7 +573,7 @@ fn format_restarted(response: &RestartResponse) -> String {
     fields.to_string()
 }
 
-fn format_verify(response: VerifyResponse, is_quick: bool) -> String {
+fn format_verify(response: VerifyResponse, subject: &str, is_quick: bool) -> String {
     let mut fields = Fields::default();
     match response.damaged.len() as u64 {
         0 if !response.is_intact() => fields.add("Result", "some files are damaged"),
@@ -574,7 +581,13 @@ fn format_verify(response: VerifyResponse, is_quick: bool) -> String {
             "Result",
             "no object is missing; their contents were not read",
         ),
-        0 => fields.add("Result", "the backup is intact"),
+        0 if response.expired > 0 => fields.add(
+            "Result",
+            format!(
+                "the newest state of the {subject} is intact, but not all older restore points"
+            ),
+        ),
+        0 => fields.add("Result", format!("the {subject} is intact")),
         damaged => fields.add("Result", format!("{} damaged", count(damaged, "object"))),
     }
 
@@ -583,6 +596,13 @@ fn format_verify(response: VerifyResponse, is_quick: bool) -> String {
     fields.add("Checked", format!("{checked} in {objects}"));
     if response.repaired > 0 {
         fields.add("Repaired", count(response.repaired, "object"));
+    }
+    if response.expired > 0 {
+        let objects = count(response.expired, "object");
+        fields.add(
+            "Missing",
+            format!("{objects}, which the backup has already pruned"),
+        );
     }
     fields.add_each("Damaged", &response.damaged);
     fields.add_each("Files", &response.damaged_files);
@@ -699,6 +719,7 @@ mod tests {
             objects: 120,
             checked_bytes: 3 << 30,
             repaired: 2,
+            expired: 0,
             damaged,
             damaged_files,
         };
@@ -709,6 +730,6 @@ mod tests {
             Damaged   segments/7
             Files     /film
         "#]]
-        .assert_eq(&format_verify(response, false));
+        .assert_eq(&format_verify(response, "backup", false));
     }
 }

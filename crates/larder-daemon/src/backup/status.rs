@@ -50,7 +50,7 @@ pub struct BackupResponse {
     pub epoch: u32,
     /// True if the drive can be restored from the backup.
     pub is_complete: bool,
-    /// True while data is being copied back to the local disk, after a restore from a directory or
+    /// True while data is being copied back to the local disk, after a restore or a failover, or
     /// after offloading was turned off.
     pub is_fetching: bool,
     /// The backup interval, in seconds.
@@ -65,6 +65,8 @@ pub struct BackupResponse {
     pub kept_bytes: u64,
     /// Bytes that the log occupies on the local disk.
     pub local_bytes: u64,
+    /// Bytes of the log that are only in the backup.
+    pub offloaded_bytes: u64,
     /// Bytes that were free on the backup's disk when it was last reached. `None` for a bucket.
     pub free_bytes: Option<u64>,
     /// The size of the backup's disk in bytes. `None` for a bucket.
@@ -150,6 +152,7 @@ impl BackupResponse {
             current_bytes: status.current_bytes,
             kept_bytes: status.retained_bytes,
             local_bytes: status.local_bytes,
+            offloaded_bytes: opened.store.offloaded_bytes().unwrap_or(0),
             free_bytes: status.space.map(|space| space.free_bytes),
             disk_bytes: status.space.map(|space| space.size_bytes),
             restart_space: None,

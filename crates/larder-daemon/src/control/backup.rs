@@ -29,6 +29,9 @@ pub struct VerifyResponse {
     /// Number of objects that were uploaded again, from the local disk or, for a copy, from the
     /// backup.
     pub repaired: u64,
+    /// Number of objects of earlier restore points that a copy lacks, and that the backup has
+    /// pruned.
+    pub expired: u64,
     /// The files that neither the disk nor the backup has intact.
     pub damaged_files: Vec<String>,
 }
@@ -40,6 +43,7 @@ impl VerifyResponse {
             checked_bytes: report.bytes,
             damaged: report.damaged,
             repaired: report.repaired,
+            expired: report.expired,
             damaged_files,
         }
     }

@@ -91,7 +91,7 @@ fn fetch_back(store: &LogStore, stop: &Stop) {
         // to fail.
         if backup.status().error.is_none() {
             let Err(error) = backup.fetch_back() else {
-                tracing::info!("all data is back on the local disk");
+                tracing::info!("finished fetching data back from the backup");
                 return;
             };
             if stop.is_set() {

@@ -21,6 +21,8 @@ pub enum Fault {
     BackupObject(Damage),
     RolledBackBackup,
     FullBackup,
+    /// Damage to the second copy of the backup.
+    CopyObject(Damage),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -33,8 +35,7 @@ pub enum Damage {
 
 impl Fault {
     pub fn random(server: &Server, random: &mut Random) -> Self {
-        let damages = [Damage::Zero, Damage::Flip, Damage::Truncate, Damage::Delete];
-        let damage = *random.choose(&damages);
+        let damage = Damage::random(random);
         let mut faults = vec![Self::Segment(damage); 4];
         faults.push(Self::BadBlock);
         // A running server has these files in memory, and writes them again when it stops.
@@ -72,11 +73,11 @@ impl Fault {
             Self::LostIndex => format!("{:?}", fs::remove_dir_all(data.join("index"))),
             Self::BadBlock => add_bad_block(server, &segments, random),
             Self::BackupObject(damage) => {
-                let mut objects = files_in(&server.path("backup"));
-                // An empty file identifies the disk, and is not an object.
-                objects.retain(|path| len(path) > 0);
                 server.needs_full_check = true;
-                damage.apply_to_any(&objects, random)
+                damage.apply_to_any(&objects_in(&server.path("backup")), random)
+            }
+            Self::CopyObject(damage) => {
+                damage.apply_to_any(&objects_in(&server.path("copy")), random)
             }
             Self::RolledBackBackup => roll_back(server),
             Self::FullBackup => {
@@ -95,6 +96,10 @@ impl Fault {
 }
 
 impl Damage {
+    pub fn random(random: &mut Random) -> Self {
+        *random.choose(&[Self::Zero, Self::Flip, Self::Truncate, Self::Delete])
+    }
+
     /// Damages one of `paths`, and describes how.
     fn apply_to_any(self, paths: &[PathBuf], random: &mut Random) -> String {
         if paths.is_empty() {
@@ -125,6 +130,13 @@ impl Damage {
 
         format!("{} at {offset} of {len}", path.display())
     }
+}
+
+fn objects_in(backup: &Path) -> Vec<PathBuf> {
+    let mut objects = files_in(backup);
+    // An empty file identifies the disk, and is not an object.
+    objects.retain(|path| len(path) > 0);
+    objects
 }
 
 /// Favors the ends of a file, because most of the rest is the content of large chunks.

@@ -3,6 +3,7 @@
 //! 1. If a scrub says "intact", every file reads correctly without the backup.
 //! 2. If the backup is "up to date" after its next check, a restore matches the drive.
 //! 3. Following the next step of each problem clears the problem, or names what is lost.
+//! 4. If a second copy is "intact" after `backup verify`, a restore of it has every file.
 //!
 //! The drive, its backup directory and the commands are real. The [operator](operator) knows
 //! nothing about the faults, and only runs the commands that the messages name.
@@ -13,11 +14,13 @@ mod faults;
 mod operator;
 mod server;
 
-use faults::Fault;
+use faults::{Damage, Fault};
 use larder_core::Result;
+use larder_daemon::config::backup::Destination;
 use larder_daemon::control::protocol::BackupRequest;
 use larder_testkit::Random;
 use operator::Operator;
+use serde_json::json;
 use server::{BackupKind, Server};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -58,13 +61,17 @@ fn messages_about_disks_and_backups_are_true() {
 
     println!("checked: {counts:?}");
     assert!(failures.is_empty(), "failing seeds: {failures:?}");
-    for message in ["intact", "up to date", "problem"] {
+    for message in ["intact", "up to date", "problem", "intact copy"] {
         assert!(counts.contains_key(message), "no case said {message:?}");
     }
 }
 
 fn run_case(server: &mut Server, random: &mut Random, counts: &mut Counts) -> Result<()> {
     fill(server, random)?;
+
+    if server.has_backup() && random.one_in(3) {
+        check_damaged_copy(server, random, counts)?;
+    }
 
     let is_stopped = random.one_in(2);
     if is_stopped {
@@ -122,6 +129,27 @@ fn fill(server: &mut Server, random: &mut Random) -> Result<()> {
         server.backup(BackupRequest::Offload)?;
     }
     Ok(())
+}
+
+/// Makes a second copy, damages it, and checks that `backup verify` repairs it.
+fn check_damaged_copy(server: &mut Server, random: &mut Random, counts: &mut Counts) -> Result<()> {
+    let folder = server.path("copy");
+    std::fs::create_dir(&folder).expect("the folder is created");
+    let destination = || Destination::parse(&folder.display().to_string());
+    server.backup(BackupRequest::Copy {
+        destination: destination()?,
+    })?;
+
+    for _ in 0..=random.below(2) {
+        Fault::CopyObject(Damage::random(random)).inject(server, random);
+    }
+
+    let verified = server.backup(BackupRequest::VerifyCopy {
+        destination: destination()?,
+    })?;
+    assert_eq!(verified["damaged"], json!([]), "the backup has all objects");
+    *counts.entry("intact copy").or_default() += 1;
+    server.assert_copy_matches()
 }
 
 /// Scrubs, and checks the files if the scrub finds nothing wrong. Returns true in that case.

@@ -286,12 +286,28 @@ impl Server {
     /// Restores the backup elsewhere, and checks that it has every file that the drive can read.
     pub fn assert_restore_matches(&mut self) -> Result<()> {
         self.story.push("restore elsewhere".to_owned());
-        let folder = tempfile::tempdir_in(self.scratch.path()).expect("the folder is created");
         let (_, backup) = self.opened().backup().expect("the drive has a backup");
+        self.assert_matches(&backup)
+    }
+
+    /// Like [`Server::assert_restore_matches`], for the second copy.
+    pub fn assert_copy_matches(&mut self) -> Result<()> {
+        self.story.push("restore the copy".to_owned());
+        let (_, backup) = self.opened().backup().expect("the drive has a backup");
+        let mut record = backup.record.clone();
+        record.url = self.path("copy").display().to_string();
+        record.marker = larder_daemon::backup::copy::list(&self.path("data"))
+            .remove(0)
+            .disk;
+        self.assert_matches(&record.connect()?)
+    }
+
+    fn assert_matches(&self, backup: &DriveBackup) -> Result<()> {
+        let folder = tempfile::tempdir_in(self.scratch.path()).expect("the folder is created");
         let mut settings = store_settings(folder.path())?;
         let mode = RestoreMode::Inspect { at: None };
         restore(folder.path(), &log_deps(&settings)?, &backup.deps, mode)?;
-        settings.backup = Some((*backup).clone());
+        settings.backup = Some(backup.clone());
         let restored = open(settings, None)?;
 
         for (name, content) in &self.files {

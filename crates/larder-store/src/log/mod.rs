@@ -7,6 +7,7 @@
 //! - `segment-list`: the segments that are expected to exist
 //! - `superblock` and `lock`
 //! - `backup-state`: the contents of the backup in an object store, if any (see [`backup`])
+//! - `backup-fetch`: exists while a restored drive is fetching its data back
 //! - `floor`: the free space that a device leaves on its disk
 //! - `reserve`: disk space that is released when the disk is full
 //! - `staging/`: files being written, which are cleaned up by the code that creates them
@@ -453,6 +454,7 @@ impl LogStore {
         // In a drive that does not offload, holes stand for a lost segment or an unfinished restore.
         // Whatever cannot be fetched now is counted as offloaded.
         if let Some(backup) = &self.backup
+            && !backup.offloads()
             && let Err(error) = backup.fetch_back()
         {
             tracing::warn!(%error, "cannot fetch data back from the backup");
@@ -520,7 +522,7 @@ impl LogStore {
     }
 
     /// Returns how many bytes of the log are only in the backup.
-    fn offloaded_bytes(&self) -> Result<u64> {
+    pub fn offloaded_bytes(&self) -> Result<u64> {
         if !self.has_offloaded() {
             return Ok(0);
         }

@@ -121,8 +121,8 @@ struct ExpectedObject {
     name: String,
     /// The length, if a manifest records it.
     len: Option<u64>,
-    /// True if only a restore point needs the object. It may have been pruned before it was copied.
-    may_be_missing: bool,
+    /// True if only an earlier restore point needs the object, so the backup may have pruned it.
+    is_retained: bool,
 }
 
 impl ExpectedObject {
@@ -136,18 +136,18 @@ impl ExpectedObject {
         let current = small.chain(large).map(|(name, len)| Self {
             name,
             len,
-            may_be_missing: false,
+            is_retained: false,
         });
 
-        let retained = newest
-            .pending_deletions
-            .iter()
-            .flat_map(|deletion| deletion.names());
-        let retained = retained.map(|name| Self {
-            name,
-            len: None,
-            may_be_missing: true,
-        });
+        let mut retained = Vec::new();
+        for deletion in &newest.pending_deletions {
+            let is_single = matches!(deletion.objects, PendingObjects::Object(_));
+            retained.extend(deletion.names().into_iter().map(|name| Self {
+                name,
+                len: is_single.then_some(deletion.bytes),
+                is_retained: true,
+            }));
+        }
         current.chain(retained).collect()
     }
 }
@@ -193,7 +193,9 @@ impl Copier<'_> {
         // A lost entry hides the entries after it, and the objects that they list.
         let mut report = VerifyReport::default();
         for name in primaries::find_newest(self.target, epoch, None, MAX_DELTAS)?.lost {
-            report.repaired += u64::from(self.send(&name)?);
+            if self.send(&name)? {
+                report.repaired += 1;
+            }
         }
         let found = primaries::find_newest(self.target, epoch, None, MAX_DELTAS)?;
         report.damaged = found.lost;
@@ -212,7 +214,7 @@ impl Copier<'_> {
                 match outcome {
                     (None, _) => {}
                     (Some(_), true) => report.repaired += 1,
-                    (Some(Loss::Missing), false) if object.may_be_missing => {}
+                    (Some(Loss::Missing), false) if object.is_retained => report.expired += 1,
                     (Some(_), false) => report.damaged.push(object.name.clone()),
                 }
             }

@@ -438,38 +438,52 @@ impl LogBackup {
         Ok(freed)
     }
 
-    /// Returns true if offloading is off, but some data is still only in the backup, as it is after
-    /// a restore.
+    /// Returns true if some data is only in the backup although the drive has not chosen to offload
+    /// it: after a restore or a failover, or because offloading is off now.
     pub fn needs_fetch_back(&self) -> bool {
-        !self.context.offloads()
-            && self.has_offloaded()
+        self.has_offloaded()
             && self.context.role() != BackupRole::Detached
+            && (!self.offloads() || self.context.remote.is_freshly_restored())
     }
 
-    /// Fetches all data that is only in the backup, if [`LogBackup::needs_fetch_back`]. Uploads can
-    /// continue in the meantime.
+    /// Fetches the data that is only in the backup, if [`LogBackup::needs_fetch_back`]. A drive that
+    /// offloads stops for good once its disk has no more room. Uploads can continue in the meantime.
     ///
     /// # Errors
-    /// `NoSpace` if the drive does not fit on the disk; `Corrupt` if the backup has lost some of
-    /// the data, after fetching the rest.
+    /// `NoSpace` if the drive does not offload, and does not fit on the disk; `Corrupt` if the backup
+    /// has lost some of the data, after fetching the rest.
     pub fn fetch_back(&self) -> Result<()> {
         if !self.needs_fetch_back() {
             return Ok(());
         }
-        let lost = verify::fetch_all(&self.context, &mut |_| ())?;
+
+        let remote = &self.context.remote;
+        let lost = verify::fetch_while(&self.context, &mut |_| (), |number| {
+            if self.offloads() && !self.offloader.has_room_for(number)? {
+                remote.disk.remove(local::FETCH_MARKER)?;
+            }
+            Ok(self.needs_fetch_back())
+        })?;
         if !lost.is_empty() {
             self.context.report_loss(&lost);
             return Err(primaries::lost_error(&lost));
         }
-        // `detach` deletes the state file under the uploader's lock. Check again under that lock,
-        // because recreating the file would attach the store to its backup again.
+
+        // Check again with both locks. `detach` deletes the state file under the uploader's lock,
+        // and recreating the file would attach the store to its backup again. The offloader may
+        // have made new holes.
+        let _pause = self.offloader.pause();
         let _uploader = self.uploader.lock();
         if self.needs_fetch_back() {
-            self.context
-                .remote
-                .update(|local| local.has_holes = false)?;
+            remote.update(|local| local.has_holes = false)?;
+            remote.disk.remove(local::FETCH_MARKER)?;
         }
         Ok(())
+    }
+
+    /// Returns true if the drive may offload data.
+    pub(super) fn offloads(&self) -> bool {
+        self.context.offloads()
     }
 
     /// Fetches all offloaded data and detaches the store from its backup. The backup's objects are
@@ -501,6 +515,7 @@ impl LogBackup {
         self.context.engine.change_format(|_| Version::Three)?;
         uploader.detach();
         self.context.remote.disk.remove(local::FILE_NAME)?;
+        self.context.remote.disk.remove(local::FETCH_MARKER)?;
         self.context.remote.disk.sync_root()?;
         Ok(lost)
     }

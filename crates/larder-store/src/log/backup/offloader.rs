@@ -118,11 +118,34 @@ impl Offloader {
         self.offload_locked(&self.offload_lock.lock(), bytes)
     }
 
+    /// Returns true if all of segment `number` fits on the disk without bringing offloading near.
+    pub(super) fn has_room_for(&self, number: u32) -> Result<bool> {
+        let len = self.context.remote.finished_len(number).unwrap_or(0);
+        let missing_bytes = u64::from(len).saturating_sub(self.segment_disk_usage(number));
+
+        if let Some(limit) = self.context.backup.settings.local_bytes
+            && self.occupied_bytes() + missing_bytes > limit - limit / HEADROOM_DIVISOR
+        {
+            return Ok(false);
+        }
+        Ok(self.free_bytes()? >= self.headroom_bytes()? + missing_bytes)
+    }
+
+    fn headroom_bytes(&self) -> Result<u64> {
+        let disk_bytes = self.context.engine.disk.size_bytes()?;
+        Ok(HEADROOM_BYTES.min(disk_bytes / HEADROOM_DIVISOR))
+    }
+
+    /// Writers and fetches must each leave a different amount of disk space free. Returns the room
+    /// of whichever has less left.
+    fn free_bytes(&self) -> Result<u64> {
+        let for_writers = self.context.engine.reserve.available_bytes()?;
+        Ok(for_writers.min(self.context.remote.available_bytes()?))
+    }
+
     fn bytes_to_free(&self) -> Result<u64> {
-        let engine = &self.context.engine;
         let limit = self.context.backup.settings.local_bytes;
-        let disk_bytes = engine.disk.size_bytes()?;
-        let headroom = HEADROOM_BYTES.min(disk_bytes / HEADROOM_DIVISOR);
+        let headroom = self.headroom_bytes()?;
         let min_headroom = match limit {
             Some(limit) => headroom.min(limit / HEADROOM_DIVISOR),
             None => headroom,
@@ -130,12 +153,7 @@ impl Offloader {
         self.bytes_until_check
             .store(min_headroom / CHECKS_PER_HEADROOM, Ordering::Relaxed);
 
-        // Writers and fetches must each leave a different amount of disk space free. Go by
-        // whichever has less room left.
-        let free = engine
-            .reserve
-            .available_bytes()?
-            .min(self.context.remote.available_bytes()?);
+        let free = self.free_bytes()?;
         let bytes_for_headroom = if free < headroom / 2 {
             headroom - free
         } else {

@@ -5,6 +5,7 @@
 //! keeps a standby up to date. The directory cannot be opened until the restore is finished.
 
 use super::deps::BackupDeps;
+use crate::log::backup_format::local::FETCH_MARKER;
 use crate::log::backup_format::manifest::{
     self, BackedUpFile, BackedUpIndex, BackedUpSegment, BackupEntry, BackupManifest,
 };
@@ -379,6 +380,9 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
         }
         local.has_holes |= target.segments.values().any(|segment| segment.is_finished);
     })?;
+    if !remote.is_freshly_restored() {
+        disk.replace(FETCH_MARKER, b"")?;
+    }
 
     disk.remove(superblock::FILE_NAME)?;
     disk.create_folder(segments::FOLDER)?;

@@ -33,6 +33,9 @@ pub struct VerifyReport {
     pub damaged: Vec<String>,
     /// The number of missing or damaged objects that were uploaded again.
     pub repaired: u64,
+    /// The number of objects of earlier restore points that a copy lacks, and that the backup has
+    /// pruned.
+    pub expired: u64,
 }
 
 /// A check of all objects. It advances one segment at a time, so that uploads can continue in
@@ -451,6 +454,16 @@ fn upload_if_intact(
 /// Fetches every segment part that is not intact on disk, and makes it durable. Returns the lost
 /// parts that the drive still needs, whose chunks are quarantined.
 pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Result<Vec<String>> {
+    fetch_while(context, throttle, |_| Ok(true))
+}
+
+/// Like [`fetch_all`], but stops at the first segment for which `is_wanted` returns false. The
+/// newest segments come first, because they are the most likely to be read.
+pub(super) fn fetch_while(
+    context: &BackupContext,
+    throttle: Throttle<'_>,
+    is_wanted: impl Fn(u32) -> Result<bool>,
+) -> Result<Vec<String>> {
     let BackupContext { engine, remote, .. } = context;
     let local = remote.local();
     if !local.has_holes {
@@ -458,7 +471,10 @@ pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Resu
     }
 
     let mut lost = Vec::new();
-    for (number, segment) in &local.manifest.segments {
+    for (number, segment) in local.manifest.segments.iter().rev() {
+        if !is_wanted(*number)? {
+            break;
+        }
         let Some(file) = existing(engine.segments.file(*number))? else {
             continue;
         };
@@ -487,7 +503,9 @@ pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Resu
     }
 
     quarantine(context, &lost)?;
-    Ok(lost.into_iter().map(|part| part.name).collect())
+    let mut names: Vec<String> = lost.into_iter().map(|part| part.name).collect();
+    names.sort();
+    Ok(names)
 }
 
 /// Returns true if the records of segment `number` that overlap `range` are intact on disk, apart

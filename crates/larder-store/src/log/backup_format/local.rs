@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 /// The name of the file.
 pub(crate) const FILE_NAME: &str = "backup-state";
+/// An empty file that exists from a restore or a failover until the data is back on the disk, or
+/// until the drive offloads something.
+pub(crate) const FETCH_MARKER: &str = "backup-fetch";
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

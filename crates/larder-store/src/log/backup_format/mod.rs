@@ -188,9 +188,16 @@ impl RemoteLog {
         }
     }
 
+    /// Returns true while the holes are those that a restore has left. See [`local::FETCH_MARKER`].
+    pub(crate) fn is_freshly_restored(&self) -> bool {
+        self.disk.path(local::FETCH_MARKER).exists()
+    }
+
     /// Records that some bytes may exist only in the backup. Must be called before the first hole
     /// is made.
     pub(crate) fn allow_holes(&self) -> Result<()> {
+        // Fetching everything back would now undo the offloading.
+        self.disk.remove(local::FETCH_MARKER)?;
         if self.local().has_holes {
             Ok(())
         } else {

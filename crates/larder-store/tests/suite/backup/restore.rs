@@ -466,6 +466,50 @@ fn restore_downloads_only_the_last_segment_of_small_files() {
 }
 
 #[test]
+fn a_restored_drive_that_may_offload_fetches_its_data_back_while_there_is_room() {
+    let machine = Machine::new();
+    let store = machine.open();
+    let drive = fill(&store, 0..30);
+    flush(&store);
+
+    let roomy = machine.other_machine();
+    let store = roomy.restore();
+    assert!(store.offloaded_bytes().expect("the log is readable") > 0);
+    backup(&store).fetch_back().expect("the data is fetched");
+    assert_eq!(store.offloaded_bytes().ok(), Some(0));
+    drop(store);
+    roomy.objects.set_unreachable(true);
+    assert_intact(&roomy.open(), &drive);
+
+    let mut small = machine.other_machine();
+    let limit_bytes = machine.occupied_bytes() / 2;
+    small.settings.local_bytes = Some(limit_bytes);
+    let store = small.restore();
+    let before_bytes = small.occupied_bytes();
+    backup(&store).fetch_back().expect("some data is fetched");
+    assert!((before_bytes + 1..=limit_bytes).contains(&small.occupied_bytes()));
+    assert!(!backup(&store).needs_fetch_back());
+    assert_eq!(files(&store), drive);
+}
+
+#[test]
+fn offloading_ends_the_fetching_after_a_restore_for_good() {
+    let machine = Machine::new();
+    let store = machine.open();
+    fill(&store, 0..30);
+    flush(&store);
+    let next = machine.other_machine();
+    let store = next.restore();
+    flush(&store);
+    assert!(backup(&store).needs_fetch_back());
+
+    backup(&store).offload_all().expect("the data is offloaded");
+
+    drop(store);
+    assert!(!backup(&next.open()).needs_fetch_back());
+}
+
+#[test]
 fn without_offloading_all_data_stays_on_the_disk_or_returns_to_it() {
     let mut machine = Machine::new();
     machine.settings.offloads = false;
