@@ -1,8 +1,8 @@
 //! The accounts that traffic is charged to. They form a tree of limits, in which a device is nested
-//! under its user, and the user under the total.
+//! under its user, and a fetch under its file.
 
 use crate::shaper::LimitNode;
-use larder_policy::Rate;
+use larder_policy::{Direction, Rate};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -31,6 +31,21 @@ pub struct LimitPair {
 }
 
 impl LimitPair {
+    /// Creates a new pair of limits that are both nested under `parent`.
+    pub(crate) fn below(parent: &Arc<LimitNode>) -> Self {
+        Self {
+            up: parent.child(),
+            down: parent.child(),
+        }
+    }
+
+    pub(crate) fn node(&self, direction: Direction) -> &Arc<LimitNode> {
+        match direction {
+            Direction::Up => &self.up,
+            Direction::Down => &self.down,
+        }
+    }
+
     /// Creates a new pair of limits nested under these.
     pub(crate) fn child(&self) -> Self {
         Self {
@@ -47,7 +62,7 @@ impl LimitPair {
 }
 
 /// The rates of an account in both directions; `None` is unlimited.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RatePair {
     /// For bytes that clients send.
     pub up: Option<Rate>,
@@ -78,6 +93,11 @@ impl AccountTree {
             active: Mutex::default(),
             rate_lock: Mutex::default(),
         })
+    }
+
+    /// Creates a tree whose accounts have no limits of their own, and only share `root` evenly.
+    pub(crate) fn unlimited(root: Arc<LimitPair>) -> Arc<Self> {
+        Self::new(root, Box::new(|_| RatePair::default()))
     }
 
     /// Returns the top-level limits, which apply to all accounts combined.

@@ -51,12 +51,30 @@ pub struct LimitTexts {
 }
 
 impl RateLimits {
-    /// Parses limits. With a window, they apply only within it.
+    /// Parses the limits of a device or a user. With a window, they apply only within it.
     ///
     /// # Errors
     /// `Invalid` for a bad rate or window, for a window without a limit, and if `down` or `total`
-    /// is 0.
+    /// is 0 or `auto`.
     pub fn parse(texts: &LimitTexts) -> Result<Self> {
+        let limits = Self::parse_any(texts)?;
+        if limits.down.as_ref().is_some_and(Timetable::is_auto) {
+            return Err(misplaced_auto_error());
+        }
+        Ok(limits)
+    }
+
+    /// Parses the limits of a whole server, for which `down` can be `auto`.
+    ///
+    /// # Errors
+    /// As for [`RateLimits::parse`] and [`RateLimits::check_for_server`].
+    pub fn parse_server_wide(texts: &LimitTexts) -> Result<Self> {
+        let limits = Self::parse_any(texts)?;
+        limits.check_for_server()?;
+        Ok(limits)
+    }
+
+    fn parse_any(texts: &LimitTexts) -> Result<Self> {
         let LimitTexts {
             down,
             up,
@@ -78,6 +96,9 @@ impl RateLimits {
             return Err(Error::invalid(
                 "only --up can be 0: `larder limit --metered` stops fetches",
             ));
+        }
+        if total.as_ref().is_some_and(Timetable::is_auto) {
+            return Err(misplaced_auto_error());
         }
 
         Ok(Self {
@@ -159,11 +180,22 @@ impl RateLimits {
             .any(|(_, limit)| limit.as_ref().is_some_and(Timetable::has_pauses))
     }
 
+    /// Checks that these limits are valid for a user or device on a server.
+    ///
+    /// # Errors
+    /// `Invalid` for a limit of 0 or `auto`.
+    pub fn check_for_account(&self) -> Result<()> {
+        if self.down.as_ref().is_some_and(Timetable::is_auto) {
+            return Err(misplaced_auto_error());
+        }
+        self.check_for_server()
+    }
+
     /// Checks that these limits are valid for a server. Only devices may have a limit of 0, because
     /// they can postpone their uploads, whereas a server's clients would get no responses.
     ///
     /// # Errors
-    /// `Invalid` for a limit of 0 or `auto`.
+    /// `Invalid` for a limit of 0, and if `up` is `auto`.
     pub fn check_for_server(&self) -> Result<()> {
         if self.has_pauses() {
             let message = "a server cannot have a limit of 0; only mounts and published folders on a device can";
@@ -171,8 +203,7 @@ impl RateLimits {
                 .with_hint("specify a mount, or a data directory with --data"));
         }
         if self.up.as_ref().is_some_and(Timetable::is_auto) {
-            return Err(Error::invalid("only a device can have the limit `auto`")
-                .with_hint("specify a mount, or use `off`"));
+            return Err(misplaced_auto_error());
         }
         Ok(())
     }
@@ -238,6 +269,8 @@ struct SavedOwnLimits {
 pub struct LimitTable {
     /// Limits of the whole server or mount.
     pub global: RateLimits,
+    /// On a server, true if `global` does not apply within the local network.
+    pub exempts_lan: bool,
     /// Limits for individual users and devices.
     pub per_account: BTreeMap<LimitTarget, RateLimits>,
     /// On a server, each device's own limits, by device ID.
@@ -257,6 +290,8 @@ pub struct LimitUpdate {
     pub account: Option<LimitTarget>,
     /// The limits that change.
     pub limits: RateLimits,
+    /// The new value of [`LimitTable::exempts_lan`], if it changes.
+    pub exempts_lan: Option<bool>,
     /// The new network mode, if it changes.
     pub network_mode: Option<ModeChoice>,
 }
@@ -279,6 +314,7 @@ impl LimitTable {
                 settings::LIMIT_DOWN => table.global.down = timetable(&text, Direction::Down)?,
                 settings::LIMIT_UP => table.global.up = timetable(&text, Direction::Up)?,
                 settings::LIMIT_TOTAL => table.global.total = timetable(&text, Direction::Down)?,
+                settings::LIMIT_EXEMPTS_LAN => table.exempts_lan = true,
                 settings::NETWORK_MODE => {
                     table.network_mode = serde_json::from_str(&text).map_err(corrupt)?
                 }
@@ -334,6 +370,7 @@ impl LimitTable {
     /// 10,000 users and devices would have limits.
     pub fn with_update(&self, change: LimitUpdate) -> Result<Self> {
         let mut table = self.clone();
+        table.exempts_lan = change.exempts_lan.unwrap_or(table.exempts_lan);
         table.network_mode = change.network_mode.unwrap_or(table.network_mode);
         if table.network_mode == ModeChoice::Paused && self.network_mode != ModeChoice::Paused {
             table.resumed_mode = self.network_mode;
@@ -438,6 +475,11 @@ impl LimitTable {
             }
         }
 
+        if self.exempts_lan != before.exempts_lan {
+            let value = self.exempts_lan.then(String::new);
+            ops.push(set_setting(settings::LIMIT_EXEMPTS_LAN, value));
+        }
+
         if self.network_mode != before.network_mode {
             for (key, mode) in [
                 (settings::NETWORK_MODE, self.network_mode),
@@ -490,6 +532,11 @@ impl LimitTable {
         drive.commit(&actor, Vec::new(), ops, Durability::Power)?;
         Ok(())
     }
+}
+
+fn misplaced_auto_error() -> Error {
+    Error::invalid("`auto` only works for a device's --up, and for a whole server's --down")
+        .with_hint("use a rate, or `off`")
 }
 
 fn parse_limit(

@@ -3,13 +3,13 @@
 //! themselves are delayed by `shaper`.
 
 use crate::accounts::{AccountTree, LimitPair, LimitTarget, RatePair};
+use crate::auto_limit::AutoLimit;
 use crate::limit_table::{LimitTable, LimitUpdate, ModeChoice, RateLimits};
 use crate::read_priority::ReadPriority;
 use crate::shaper::{LimitNode, Shaper};
 use larder_core::{Error, NodeId, ProjectNumber, Result};
 use larder_device_proto::WireLimits;
 use larder_drive::{Drive, Stoppable, Worker};
-use larder_policy::auto_rate::{AutoRate, LineSample};
 use larder_policy::{Direction, Gate, NetworkMode, Rate, Speed, Timetable};
 use larder_store::Op;
 use larder_store::workers;
@@ -34,11 +34,17 @@ pub struct Limiter {
     /// The limit for both directions together.
     total: Arc<LimitNode>,
     root: Arc<LimitPair>,
-    /// On a device, the limit for uploads that nobody is waiting for.
-    background_up: Arc<LimitNode>,
-    /// Steers `background_up`, unless the user has set the upload limit to `off`.
-    auto_rate: Mutex<Option<AutoRate>>,
+    /// The direction in which this machine sends.
+    outgoing: Direction,
+    /// Below the outgoing limit. It is on unless the user has set that limit to `off`.
+    auto_limit: AutoLimit,
     accounts: Arc<AccountTree>,
+    /// On a server, each account's share of `root`.
+    fixed_shares: Arc<AccountTree>,
+    /// On a server, each account's share of `auto_limit`.
+    steered_shares: Arc<AccountTree>,
+    /// A copy of [`LimitTable::exempts_lan`] that streams can read without a lock.
+    exempts_lan: AtomicBool,
     table: Arc<Mutex<LimitTable>>,
     /// On a device, the limits that its server has set for it. They cap the device's own limits.
     server_limits: Mutex<WireLimits>,
@@ -59,10 +65,10 @@ pub struct Limiter {
 }
 
 impl Limiter {
-    /// Creates a limiter that enforces `table`. [`Limiter::run`] must run for as long as it is
-    /// used.
+    /// Creates a limiter for a server that enforces `table`. [`Limiter::run`] must run for as long
+    /// as it is used.
     pub fn new(table: LimitTable) -> Arc<Self> {
-        Self::with_fetch_limits(table, |_, _| None)
+        Self::sending(Direction::Down, table, |_, _| None)
     }
 
     /// Creates a limiter for a device, like [`Limiter::new`]. `fetch_limit` returns the rate limit
@@ -71,11 +77,22 @@ impl Limiter {
         table: LimitTable,
         fetch_limit: impl Fn(ProjectNumber, NodeId) -> Option<Rate> + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let (shaper, total) = Shaper::start();
-        let root = Arc::new(LimitPair {
-            up: total.child(),
-            down: total.child(),
-        });
+        Self::sending(Direction::Up, table, fetch_limit)
+    }
+
+    fn sending(
+        outgoing: Direction,
+        table: LimitTable,
+        fetch_limit: impl Fn(ProjectNumber, NodeId) -> Option<Rate> + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        let (shaper, top) = Shaper::start();
+        let total = top.child();
+        let root = Arc::new(LimitPair::below(&total));
+        let auto_limit = AutoLimit::new(root.node(outgoing));
+        let steered = LimitPair {
+            up: root.up.clone(),
+            down: auto_limit.node().clone(),
+        };
 
         let table = Arc::new(Mutex::new(table));
         let shared_table = table.clone();
@@ -88,15 +105,22 @@ impl Limiter {
             }
             enforced_rates(&shared_table.lock(), account)
         };
-        let accounts = AccountTree::new(root.clone(), Box::new(rates));
+        // A server's accounts are beside its own limits, for the reason given in `connection`.
+        let accounts_root = match outgoing {
+            Direction::Up => root.clone(),
+            Direction::Down => Arc::new(LimitPair::below(&top)),
+        };
 
         let limiter = Self {
             shaper,
             total,
-            background_up: root.up.child(),
-            auto_rate: Mutex::default(),
+            outgoing,
+            auto_limit,
+            accounts: AccountTree::new(accounts_root, Box::new(rates)),
+            fixed_shares: AccountTree::unlimited(root.clone()),
+            steered_shares: AccountTree::unlimited(Arc::new(steered)),
+            exempts_lan: AtomicBool::new(false),
             root,
-            accounts,
             table,
             server_limits: Mutex::default(),
             is_system_metered: AtomicBool::new(false),
@@ -130,19 +154,21 @@ impl Limiter {
         &self.root
     }
 
-    /// Returns the limit for a device's background uploads, which is below its upload limit.
-    pub fn background_up(&self) -> &Arc<LimitNode> {
-        &self.background_up
+    /// Returns the limit `auto`, which is below the limit for the bytes that this machine sends.
+    pub fn auto_limit(&self) -> &AutoLimit {
+        &self.auto_limit
     }
 
-    /// Adapts [`Limiter::background_up`] to a sample from such an upload, and returns its rate.
-    pub fn steer_background_up(&self, sample: LineSample) -> Option<Rate> {
-        let mut auto_rate = self.auto_rate.lock();
-        let rate = auto_rate.as_mut()?.update(clock::tick(), sample);
-        if rate != self.background_up.limit() {
-            self.background_up.set_limit(rate);
-        }
-        rate
+    pub(crate) fn fixed_shares(&self) -> &AccountTree {
+        &self.fixed_shares
+    }
+
+    pub(crate) fn steered_shares(&self) -> &AccountTree {
+        &self.steered_shares
+    }
+
+    pub(crate) fn exempts_lan(&self) -> bool {
+        self.exempts_lan.load(Ordering::Relaxed)
     }
 
     /// Returns the limits of users, devices and files.
@@ -341,16 +367,16 @@ impl Limiter {
 
     fn apply(&self) {
         let _guard = self.apply_lock.lock();
-        let global = self.table.lock().global.clone();
+        let (global, exempts_lan) =
+            self.with_table(|table| (table.global.clone(), table.exempts_lan));
+        self.exempts_lan.store(exempts_lan, Ordering::Relaxed);
 
-        let mut auto_rate = self.auto_rate.lock();
-        if global.up == Some(Timetable::always(None)) {
-            *auto_rate = None;
-            self.background_up.set_limit(None);
-        } else {
-            auto_rate.get_or_insert_default();
-        }
-        drop(auto_rate);
+        let outgoing_limit = match self.outgoing {
+            Direction::Up => &global.up,
+            Direction::Down => &global.down,
+        };
+        let is_off = *outgoing_limit == Some(Timetable::always(None));
+        self.auto_limit.set_enabled(!is_off);
 
         let now = clock::week_minute();
         let is_paused = |limit: &Timetable| limit.pause_minutes_left(now).is_some();

@@ -233,6 +233,12 @@ impl StreamShare {
         self.balance_bytes = self.balance_bytes.saturating_sub_unsigned(bytes as u64);
     }
 
+    /// Gives up the pending request and any debt, because the node does not apply at the moment.
+    pub(crate) fn reset(&mut self) {
+        self.cancel_request();
+        self.balance_bytes = 0;
+    }
+
     fn cancel_request(&mut self) {
         if let Some(ticket) = self.pending_ticket.take() {
             self.node.shaper.state.lock().forget(ticket);

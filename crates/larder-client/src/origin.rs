@@ -493,7 +493,7 @@ impl Origin for HttpOrigin {
     }
 
     fn min_round_trip(&self) -> Duration {
-        self.connection.http.monitor().stats().min_round_trip
+        self.connection.http.monitor().min_round_trip()
     }
 
     fn received_counter(&self) -> u64 {

@@ -4,11 +4,10 @@
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use larder_core::NodeId;
+use larder_core::{LineSample, NodeId};
 use larder_device_proto::{Cancel, WireLimits};
 use larder_http::client::TcpMonitor;
 use larder_policy::StreamClass;
-use larder_policy::auto_rate::LineSample;
 use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -215,13 +214,10 @@ impl Body for PacedBody {
 
         let data = this.remaining.split_to(allowed.clamp(1, wanted));
         this.limiter.record_transferred(data.len());
-        if let Some(monitor) = &this.monitor {
-            let stats = monitor.stats();
-            this.limiter.observe_line(LineSample {
-                round_trip: stats.round_trip,
-                min_round_trip: stats.min_round_trip,
-                acknowledged_bytes: stats.acknowledged_bytes,
-            });
+        if let Some(monitor) = &this.monitor
+            && let Some(sample) = monitor.take_sample()
+        {
+            this.limiter.observe_line(sample);
         }
         this.progress
             .sent_bytes

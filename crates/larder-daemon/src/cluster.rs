@@ -35,9 +35,6 @@ const YIELD_TIME: Duration = Duration::from_secs(3);
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often commits that nobody is waiting for are written to the database.
 const TAIL_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
-/// The backup ignores the bandwidth limit while it is this far behind. Everything that it lacks is
-/// in the WAL tail, which a failover has to read, and which holds up writes at 1 GiB.
-const URGENT_BACKLOG_BYTES: u64 = 256 << 20;
 /// Timeout for a primary's final backup. After a signal, clients are still served during this time.
 const FINAL_BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time between closing the port and releasing the drive. No server responds to clients
@@ -257,18 +254,16 @@ async fn wait_for_lease_loss(primary_lease: &PrimaryLease) -> String {
     }
 }
 
-/// Lifts the backup's bandwidth limit while the WAL tail is long, or may have been lost.
+/// Lifts the backup's bandwidth limit while writers depend on the backup, or the WAL tail may have
+/// been lost.
 async fn watch_backup_urgency(opened: &OpenDrive) -> Infallible {
     loop {
-        sleep(TAIL_FLUSH_INTERVAL).await;
-        let is_behind = opened
-            .store
-            .backup()
-            .is_some_and(|backup| backup.status().unsent_bytes > URGENT_BACKLOG_BYTES);
+        sleep(LEASE_CHECK_INTERVAL).await;
+        let is_awaited = opened.store.backup().is_some_and(LogBackup::is_awaited);
         let is_at_risk = opened
             .primary_lease()
             .is_some_and(|lease| !lease.is_available());
-        opened.set_backup_urgent(is_behind || is_at_risk);
+        opened.set_backup_urgent(is_awaited || is_at_risk);
     }
 }
 

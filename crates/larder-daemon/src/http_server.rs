@@ -320,6 +320,7 @@ fn guard(http: &ServerSettings, address: SocketAddr, has_tls: bool) -> RequestGu
     RequestGuard {
         proxies: http.proxies.clone(),
         hosts,
+        has_tunnel: http.has_tunnel,
         has_tls,
         sends_hsts: matches!(http.certificate, Some(CertificateSource::Acme(_))),
         ..RequestGuard::default()
@@ -420,8 +421,11 @@ fn device_addresses(
     tls: Option<Arc<Tls>>,
 ) -> AddressSource {
     let public_url = http.public_url.as_ref().map(ToString::to_string);
-    let tunnel = public_url.clone().filter(|_| http.has_tunnel);
-    let tls = tls.filter(|_| http.has_tunnel);
+    let (tunnel, tls) = if http.has_tunnel {
+        (public_url.clone(), tls)
+    } else {
+        (None, None)
+    };
     Arc::new(move || WireDrive {
         addresses: address
             .network_url()

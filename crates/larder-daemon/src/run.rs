@@ -432,8 +432,7 @@ impl Tasks {
                 health,
                 ..
             } = http_server;
-            let accounts = limiter.accounts().clone();
-            background.push(tokio::spawn(limiter.run()));
+            background.push(tokio::spawn(limiter.clone().run()));
             background.push(tokio::spawn(health.clone().check_periodically()));
             background.push(tokio::spawn(health.sample_periodically()));
             if let Some(renewal) = renewal {
@@ -445,7 +444,7 @@ impl Tasks {
                 tls,
                 http_service: service,
                 client_timeout,
-                accounts,
+                limiter,
                 counters,
             };
             http = Some(listener.spawn(stopped));

@@ -19,7 +19,7 @@ use crate::paused_paths::PausedPaths;
 use crate::peer_server::PeerServer;
 use crate::sent_marker;
 use crate::session::{DeviceDeps, MirrorSettings, RemoteSession};
-use larder_bandwidth::limit_table::{LimitTable, LimitUpdate, ModeChoice, RateLimits};
+use larder_bandwidth::limit_table::{LimitTable, LimitUpdate, ModeChoice};
 use larder_bandwidth::limiter::{Limiter, LimiterStop};
 use larder_client::{CallMetrics, SharedConnections};
 use larder_core::{DrivePath, Error, ErrorKind, ProjectNumber, Result, Stop};
@@ -720,9 +720,8 @@ impl Device {
     /// Stores and applies a network mode.
     pub fn set_network_mode(&self, mode: ModeChoice) -> Result<()> {
         let update = LimitUpdate {
-            account: None,
-            limits: RateLimits::default(),
             network_mode: Some(mode),
+            ..LimitUpdate::default()
         };
         let own_drive = &self.deps.maintenance.drive;
         self.deps.limiter.change(own_drive, update, Vec::new())?;

@@ -6,18 +6,12 @@ use larder_bandwidth::accounts::{LimitPair, LimitTarget};
 use larder_bandwidth::limiter::Limiter;
 use larder_bandwidth::shaper::{LimitNode, StreamShare};
 use larder_client::{Flow, RateLimiter, StreamLimiter};
-use larder_core::ProjectNumber;
+use larder_core::{LineSample, ProjectNumber};
 use larder_device_proto::WireLimits;
-use larder_policy::auto_rate::LineSample;
 use larder_policy::{Direction, StreamClass, Tick};
 use larder_system::clock::tick;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-
-/// A steered upload is sent in this many pieces per second, because each piece adds to the queue.
-const BURSTS_PER_S: u64 = 100;
-/// Two full packets, which the receiver acknowledges without delay. Source: RFC 5681 § 4.2.
-const MIN_BURST_BYTES: u64 = 3000;
 
 /// Assigns each call to the server to its node in the tree of rate limits.
 pub struct BandwidthMeter {
@@ -44,7 +38,7 @@ impl RateLimiter for BandwidthMeter {
 
         let (read_limit, fetch_limit) = match flow {
             Flow::Up => (file_limits.up.clone(), fetch_limits.up.clone()),
-            Flow::BackgroundUp => (file_limits.up.clone(), limiter.background_up().clone()),
+            Flow::BackgroundUp => (file_limits.up.clone(), limiter.auto_limit().node().clone()),
             Flow::Down(_) => (file_limits.down.clone(), fetch_limits.down.clone()),
         };
         let share = StreamShare::new(fetch_limit.clone());
@@ -118,10 +112,7 @@ impl StreamLimiter for Stream {
     }
 
     fn observe_line(&mut self, sample: LineSample) {
-        self.max_burst_bytes = match self.limiter.steer_background_up(sample) {
-            Some(rate) => (rate.bytes_per_s() / BURSTS_PER_S).max(MIN_BURST_BYTES) as usize,
-            None => usize::MAX,
-        };
+        self.max_burst_bytes = self.limiter.auto_limit().steer(sample);
     }
 
     fn record_transferred(&mut self, bytes: usize) {

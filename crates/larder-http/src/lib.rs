@@ -24,7 +24,8 @@
 //!
 //! # Outbound requests
 //!
-//! [`client`] is the HTTP client used for all outbound requests.
+//! [`client`] is the HTTP client used for all outbound requests. [`tcp`] measures the line of a
+//! connection in either direction.
 //!
 //! See also `docs/design/http.md` and `docs/decisions/0080-fair-threads-and-memory.md`.
 //!
@@ -57,6 +58,7 @@ mod media_type;
 pub mod pages;
 mod queue;
 pub mod ranges;
+pub mod tcp;
 pub mod zip;
 
 pub use body_writer::{BODY_WRITER_BYTES, BodyWriter, ReceivedBody, Sink};

@@ -24,7 +24,7 @@ const MAX_ENTRIES: usize = 500;
 const PAUSE: &str = "0";
 /// The limit that pauses transfers in rclone's syntax.
 pub(crate) const PAUSE_ENTRY: &str = "pause";
-/// The upload limit that only [yields to other traffic](crate::auto_rate).
+/// The limit that only [yields to other traffic](crate::auto_rate).
 pub const AUTO: &str = "auto";
 
 /// A minute of the local week; 0 is Monday 00:00.
@@ -136,7 +136,7 @@ impl Timetable {
                     "a limit of 0 needs a time window in which to pause, such as mon-fri \
                      08:00-18:00; `off` means no limit",
                 )),
-                None if text.trim() == AUTO && direction == Direction::Up => Ok(Self {
+                None if text.trim() == AUTO => Ok(Self {
                     text: AUTO.to_owned(),
                     ..Self::always(None)
                 }),

@@ -23,11 +23,13 @@ use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use larder_bandwidth::accounts::AccountTree;
+use larder_bandwidth::connection::NetworkPath;
+use larder_bandwidth::limiter::Limiter;
+use larder_http::tcp::LineSampler;
 use larder_system::tls::challenges::ACME_ALPN_PROTOCOL;
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -71,8 +73,7 @@ pub(crate) struct Connection {
     pub http_service: Arc<HttpService>,
     /// How long the client may be idle or stalled.
     pub client_timeout: Duration,
-    /// Accounts that transferred bytes are charged to.
-    pub accounts: Arc<AccountTree>,
+    pub limiter: Arc<Limiter>,
     /// The connection's slot in the pool.
     pub slot: Arc<ConnectionSlot>,
     pub open_socket: Arc<OpenSocket>,
@@ -86,8 +87,15 @@ impl Connection {
         if let Err(error) = socket.set_nodelay(true) {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
+        let own_address = socket.local_addr().ok().map(|address| address.ip());
+        let path = NetworkPath::between(own_address, self.peer.ip());
+        let mut sampler = None;
+        if path == NetworkPath::Direct {
+            sampler = Some(LineSampler::new(socket.as_fd(), self.peer.ip()));
+        }
+
         let Some(acceptor) = tls else {
-            return self.serve(socket).await;
+            return self.serve(socket, path, sampler).await;
         };
 
         let mut stop = self.stop.clone();
@@ -104,7 +112,7 @@ impl Connection {
         };
 
         match outcome {
-            Ok(Ok(Some(stream))) => self.serve(stream).await,
+            Ok(Ok(Some(stream))) => self.serve(stream, path, sampler).await,
             // The client was redirected to HTTPS, or was validating an ACME challenge.
             Ok(Ok(None)) => {}
             Ok(Err(error)) => tracing::debug!(peer = %self.peer, %error, "TLS handshake failed"),
@@ -112,11 +120,17 @@ impl Connection {
         }
     }
 
-    async fn serve<S: AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static>(self, socket: S) {
+    async fn serve<S: AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static>(
+        self,
+        socket: S,
+        path: NetworkPath,
+        sampler: Option<LineSampler>,
+    ) {
         let descriptor = socket.as_raw_fd();
         let access = ConnectionAccess::new(self.http_service.auth.services());
         let account = Arc::new(ConnectionAccount::new(
-            &self.accounts,
+            self.limiter.clone(),
+            path,
             self.slot.clone(),
             access,
         ));
@@ -125,6 +139,7 @@ impl Connection {
         let gate = &self.http_service.gate.as_ref().map(ConnectionGate::new);
         let stream = LimitedStream::new(
             socket,
+            sampler,
             account.clone(),
             self.open_socket.clone(),
             self.client_timeout,

@@ -5,7 +5,8 @@ use super::auth::password_events::PasswordUse;
 use super::auth::rejection::Rejection;
 use super::connection_access::ConnectionAccess;
 use super::connection_pool::{ConnectionSlot, Pause, PauseKind};
-use larder_bandwidth::accounts::{AccountTree, LimitPair, LimitTarget};
+use larder_bandwidth::connection::{ConnectionLimits, NetworkPath};
+use larder_bandwidth::limiter::Limiter;
 use larder_system::clock::tick;
 use parking_lot::Mutex;
 use std::net::IpAddr;
@@ -14,9 +15,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The account of one connection, which is known once a request has authenticated.
 pub(crate) struct ConnectionAccount {
-    accounts: Arc<AccountTree>,
+    pub limiter: Arc<Limiter>,
     state: Mutex<AccountState>,
-    /// Incremented whenever the connection is charged to a different user or device.
+    /// Incremented whenever the connection is charged to different limits.
     version: AtomicUsize,
     slot: Arc<ConnectionSlot>,
     pub access: ConnectionAccess,
@@ -25,10 +26,7 @@ pub(crate) struct ConnectionAccount {
 struct AccountState {
     /// The user's name, and the ID of the device if there is one.
     charged_to: Option<(String, Option<String>)>,
-    /// The user's limits. Holding them here keeps the user's account alive while traffic is charged
-    /// to one of the user's devices.
-    user_limits: Option<Arc<LimitPair>>,
-    limits: Arc<LimitPair>,
+    limits: ConnectionLimits,
     /// The last use of the user's password.
     password_use: PasswordUse,
     /// Set if the client may pause the current request.
@@ -58,21 +56,21 @@ pub(crate) enum AnonymousWait {
 impl ConnectionAccount {
     /// Creates the account of the connection in `slot`, on which no user has logged in yet.
     pub(crate) fn new(
-        accounts: &Arc<AccountTree>,
+        limiter: Arc<Limiter>,
+        path: NetworkPath,
         slot: Arc<ConnectionSlot>,
         access: ConnectionAccess,
     ) -> Self {
         let state = AccountState {
             charged_to: None,
-            user_limits: None,
-            limits: accounts.root().clone(),
+            limits: ConnectionLimits::anonymous(&limiter, path),
             password_use: PasswordUse::default(),
             pause_kind: None,
         };
         // Streams start at version 0, so their first call to `limits_if_changed` gets the limits.
         let version = AtomicUsize::new(1);
         Self {
-            accounts: accounts.clone(),
+            limiter,
             state: Mutex::new(state),
             version,
             slot,
@@ -116,19 +114,28 @@ impl ConnectionAccount {
     }
 
     fn switch_account(&self, state: &mut AccountState, user: &str, device: Option<&str>) {
-        let user_limits = self
-            .accounts
-            .limits(LimitTarget::User(user.to_owned()), self.accounts.root());
-        state.limits = match device {
-            Some(id) => self
-                .accounts
-                .limits(LimitTarget::Device(id.to_owned()), &user_limits),
-            None => user_limits.clone(),
-        };
-        state.user_limits = Some(user_limits);
-
+        state.limits = ConnectionLimits::of_user(&self.limiter, state.limits.path(), user, device);
         state.charged_to = Some((user.to_owned(), device.map(str::to_owned)));
         state.password_use = PasswordUse::default();
+        self.version.fetch_add(1, Ordering::Release);
+    }
+
+    /// Records whether the current request comes from the internet through a tunnel, which can carry
+    /// several clients on one connection. Does nothing if the connection itself is from the internet.
+    pub(crate) fn set_tunneled(&self, is_tunneled: bool) {
+        let mut state = self.state.lock();
+        let path = match state.limits.path() {
+            NetworkPath::Lan if is_tunneled => NetworkPath::Tunnel,
+            NetworkPath::Tunnel if !is_tunneled => NetworkPath::Lan,
+            _ => return,
+        };
+
+        state.limits = match &state.charged_to {
+            Some((user, device)) => {
+                ConnectionLimits::of_user(&self.limiter, path, user, device.as_deref())
+            }
+            None => ConnectionLimits::anonymous(&self.limiter, path),
+        };
         self.version.fetch_add(1, Ordering::Release);
     }
 
@@ -185,7 +192,7 @@ impl ConnectionAccount {
 
     /// Returns the limits that apply, if the account changed since version `seen_version`, and
     /// updates `seen_version`.
-    pub(crate) fn limits_if_changed(&self, seen_version: &mut usize) -> Option<Arc<LimitPair>> {
+    pub(crate) fn limits_if_changed(&self, seen_version: &mut usize) -> Option<ConnectionLimits> {
         let version = self.version.load(Ordering::Acquire);
         if version == *seen_version {
             return None;

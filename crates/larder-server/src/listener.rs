@@ -9,7 +9,7 @@ use super::connection_pool::ConnectionPool;
 use super::counters::HttpCounters;
 use super::router::HttpService;
 use super::stream::OpenSocket;
-use larder_bandwidth::accounts::AccountTree;
+use larder_bandwidth::limiter::Limiter;
 use larder_system::accept::{self, next_connection};
 use larder_system::tls::Tls;
 use rustix::process::{Resource, getrlimit};
@@ -46,8 +46,8 @@ pub struct HttpListener {
     /// How long a client may take to send a request's headers, or may stall in the middle of a
     /// message. An idle connection is also closed after this time.
     pub client_timeout: Duration,
-    /// Accounts that transferred bytes are charged to.
-    pub accounts: Arc<AccountTree>,
+    /// The bandwidth limits.
+    pub limiter: Arc<Limiter>,
     /// Counts connections and bytes.
     pub counters: Arc<HttpCounters>,
 }
@@ -67,7 +67,7 @@ impl HttpListener {
             tls,
             http_service,
             client_timeout,
-            accounts,
+            limiter,
             counters,
         } = self;
         let http_service = Arc::new(http_service);
@@ -94,7 +94,7 @@ impl HttpListener {
                 peer,
                 http_service: http_service.clone(),
                 client_timeout,
-                accounts: accounts.clone(),
+                limiter: limiter.clone(),
                 slot,
                 open_socket,
                 stop: stopping.clone(),

@@ -6,12 +6,13 @@
 //! domain at this machine so that their page appears to be same-origin, which the Host check
 //! prevents.
 
-use super::proxy::{Client, TrustedProxies, forwarded, rewrite};
+use super::proxy::{self, Client, TrustedProxies, forwarded, rewrite};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::header::{self, HeaderValue};
 use http::uri::Authority;
 use http::{HeaderMap, Method, Request, StatusCode};
+use larder_bandwidth::connection::is_lan_address;
 use larder_core::ErrorKind;
 use larder_system::base_path::BasePath;
 use larder_system::public_url::{PublicUrl, origin_matches_host};
@@ -49,6 +50,8 @@ pub struct RequestGuard {
     pub proxies: TrustedProxies,
     /// Host names that are served.
     pub hosts: AllowedHosts,
+    /// True if the public URL leads through a tunnel.
+    pub has_tunnel: bool,
     /// True if this server has a certificate.
     pub has_tls: bool,
     /// True if responses tell browsers to insist on a trusted certificate (HSTS). That is only safe
@@ -95,6 +98,33 @@ impl RequestGuard {
         }
         rewrite::merge_leading_slashes(request.uri_mut());
         client
+    }
+
+    /// Returns true if a request from `peer`, which is on the local network, has reached that peer
+    /// from the internet. When in doubt, it has.
+    pub(crate) fn is_tunneled<B>(
+        &self,
+        request: &Request<B>,
+        peer: IpAddr,
+        client: Client,
+    ) -> bool {
+        if client.is_local {
+            return false;
+        }
+        let is_for_public_host = self.hosts.public_url.is_some()
+            && host(request, client.proxy_count)
+                .is_some_and(|host| self.hosts.is_public(host.host()));
+        if self.has_tunnel && is_for_public_host {
+            return true;
+        }
+
+        let headers = request.headers();
+        if client.is_proxied() && forwarded::has_client_address(headers) {
+            return !is_lan_address(client.address);
+        }
+        // A tunnel that only forwards TCP adds no headers.
+        let may_be_tunnel = client.is_proxied() || peer.to_canonical().is_loopback();
+        proxy::is_forwarded(headers) || (may_be_tunnel && is_for_public_host)
     }
 
     /// Returns the base path that applies to a request. Without a public URL, this is the prefix
@@ -558,5 +588,84 @@ mod tests {
             None,
             "a server on the network accepts every name"
         );
+    }
+
+    #[test]
+    fn traffic_through_a_tunnel_never_counts_as_local() {
+        let (public, lan) = ("drive.example.org", "192.168.1.2:4918");
+        for (peer, host, forwarded_for, has_tunnel, is_tunneled) in [
+            ("192.168.1.9", lan, None, true, false),
+            ("127.0.0.1", "localhost", None, true, false),
+            // The home network resolves the public name to the server, or to its trusted proxy.
+            ("192.168.1.9", public, None, false, false),
+            ("10.0.0.1", public, Some("192.168.1.9"), false, false),
+            ("10.0.0.1", public, Some("192.168.1.9"), true, true),
+            ("10.0.0.1", public, Some("100.64.0.9"), false, true),
+            (
+                "10.0.0.1",
+                lan,
+                Some("192.168.1.9, 203.0.113.9"),
+                false,
+                true,
+            ),
+            // These proxies are not trusted, or do not name the client.
+            ("127.0.0.1", lan, Some("192.168.1.9"), false, true),
+            ("127.0.0.1", public, None, false, true),
+            ("10.0.0.1", public, None, false, true),
+            ("192.168.1.9", public, None, true, true),
+        ] {
+            let guard = RequestGuard {
+                proxies: TrustedProxies::new(vec!["10.0.0.1".parse().expect("an address")]),
+                hosts: AllowedHosts {
+                    public_url: format!("https://{public}").parse().ok(),
+                    ..AllowedHosts::default()
+                },
+                has_tunnel,
+                ..RequestGuard::default()
+            };
+            let mut request = Request::builder().header(header::HOST, host);
+            if let Some(addresses) = forwarded_for {
+                request = request.header("x-forwarded-for", addresses);
+            }
+            let mut request = request.body(()).expect("the request is valid");
+            let address = peer.parse().expect(peer);
+
+            let client = guard.prepare_request(&mut request, address);
+
+            assert_eq!(
+                guard.is_tunneled(&request, address, client),
+                is_tunneled,
+                "{peer} {host} {forwarded_for:?} {has_tunnel}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_client_continues_at_the_address_that_it_used_but_links_are_public() {
+        let public = "https://drive.example.org";
+        let guard = RequestGuard {
+            hosts: AllowedHosts {
+                public_url: public.parse().ok(),
+                ..AllowedHosts::default()
+            },
+            has_tls: true,
+            ..RequestGuard::default()
+        };
+        for (peer, host, expected) in [
+            (
+                "192.168.1.9",
+                "192.168.1.2:4918",
+                "https://192.168.1.2:4918",
+            ),
+            ("203.0.113.9", "drive.example.org", public),
+            ("127.0.0.1", "127.0.0.1:4918", public),
+        ] {
+            let request = Request::builder().header(header::HOST, host).body(());
+            let mut request = request.expect("the request is valid");
+            let client = guard.prepare_request(&mut request, peer.parse().expect(peer));
+
+            assert_eq!(guard.server_url(&request, client), expected);
+            assert_eq!(guard.public_url(&request, client), public);
+        }
     }
 }

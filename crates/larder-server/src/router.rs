@@ -97,6 +97,7 @@ impl HttpService {
     ) -> Response {
         let started = Instant::now();
         let client = self.guard.prepare_request(&mut request, peer);
+        connection.set_tunneled(self.guard.is_tunneled(&request, peer, client));
         let id = new_request_id();
         request.headers_mut().insert(REQUEST_ID, id.clone());
         rooms::rewrite_legacy_path(&mut request);

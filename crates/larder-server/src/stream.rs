@@ -9,10 +9,12 @@ use super::connection_account::ConnectionAccount;
 use super::connection_pool::{ConnectionSlot, Pause};
 use super::counters::HttpCounters;
 use super::framing::Framing;
-use larder_bandwidth::shaper::StreamShare;
-use larder_policy::StreamClass;
+use larder_bandwidth::connection::ConnectionShare;
+use larder_http::tcp::LineSampler;
+use larder_policy::{Direction, StreamClass};
 use std::future::Future;
 use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,6 +26,8 @@ use tokio::time::{Instant, Sleep};
 /// The minimum number of bytes that a peer must send per timeout period while it is in the middle
 /// of a message. A slower peer is treated as stalled.
 const MIN_PROGRESS_BYTES: usize = 1024;
+/// A write of this size belongs to a transfer that can fill a queue.
+const LARGE_WRITE_BYTES: usize = 64 << 10;
 /// How long a paused transfer is kept open. Many video players stop reading when paused, and never
 /// reconnect. Only a few transfers may pause, because each one holds part of the memory budget.
 const MAX_PAUSE: Duration = Duration::from_secs(3600);
@@ -100,8 +104,12 @@ pub(crate) struct LimitedStream<S> {
     account: Arc<ConnectionAccount>,
     /// Version of the account that `up` and `down` belong to.
     account_version: usize,
-    up: StreamShare,
-    down: StreamShare,
+    up: ConnectionShare,
+    down: ConnectionShare,
+    /// Set if the limit `auto` applies to the connection.
+    sampler: Option<LineSampler>,
+    /// True if the last write was cut short or had to wait.
+    has_backlog: bool,
     /// `None` once the connection no longer carries HTTP.
     framing: Option<Framing>,
     socket: Arc<OpenSocket>,
@@ -131,6 +139,7 @@ impl<S> LimitedStream<S> {
     /// writes fail if the peer stalls for `timeout`.
     pub(crate) fn new(
         inner: S,
+        sampler: Option<LineSampler>,
         account: Arc<ConnectionAccount>,
         socket: Arc<OpenSocket>,
         timeout: Duration,
@@ -139,12 +148,19 @@ impl<S> LimitedStream<S> {
         let limits = account
             .limits_if_changed(&mut account_version)
             .expect("the first call returns the current limits");
+        // Clients are more urgent than the backup, which shares the server's limits.
+        let [up, down] = [Direction::Up, Direction::Down].map(|direction| {
+            let limiter = account.limiter.clone();
+            ConnectionShare::new(limiter, &limits, direction, StreamClass::Requested)
+        });
         Self {
             inner,
             account,
             account_version,
-            up: StreamShare::new(limits.up.clone()),
-            down: StreamShare::new(limits.down.clone()),
+            up,
+            down,
+            sampler,
+            has_backlog: false,
             framing: Some(Framing::default()),
             socket,
             poison: None,
@@ -158,8 +174,8 @@ impl<S> LimitedStream<S> {
     /// Charges subsequent traffic to the connection's current account.
     fn update_account(&mut self) {
         if let Some(limits) = self.account.limits_if_changed(&mut self.account_version) {
-            self.up.switch_to(&limits.up);
-            self.down.switch_to(&limits.down);
+            self.up.switch_to(&limits);
+            self.down.switch_to(&limits);
         }
     }
 }
@@ -239,7 +255,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
         // bandwidth.
         let wanted = if inside_body { buffer.remaining() } else { 0 };
         this.update_account();
-        let Poll::Ready(granted) = this.up.poll_allowed(context, StreamClass::Bulk, wanted) else {
+        let Poll::Ready(granted) = this.up.poll_allowed(context, wanted) else {
             // Waiting for bandwidth is not a stall of the peer.
             this.read_stall.stop();
             return Poll::Pending;
@@ -306,15 +322,37 @@ fn put_poison(poison: &mut &'static [u8], buffer: &mut ReadBuf<'_>) {
     *poison = later;
 }
 
-impl<S: AsyncWrite + Unpin> LimitedStream<S> {
+impl<S: AsyncWrite + AsRawFd + Unpin> LimitedStream<S> {
+    /// Returns how many of the `wanted` bytes may be written now.
+    fn poll_write_allowed(&mut self, context: &mut Context<'_>, wanted: usize) -> Poll<usize> {
+        self.update_account();
+
+        // SAFETY: `inner` owns the socket.
+        let socket = unsafe { BorrowedFd::borrow_raw(self.inner.as_raw_fd()) };
+        if let Some(sampler) = &mut self.sampler
+            && let Some(mut sample) = sampler.sample(socket)
+        {
+            // Small responses fill no queue, so their delay has other causes and must not lower
+            // the limit.
+            if !self.has_backlog && wanted < LARGE_WRITE_BYTES {
+                sample.acknowledged_bytes = 0;
+            }
+            self.down.observe_line(sample);
+        }
+
+        self.down.poll_allowed(context, wanted)
+    }
+
     fn finish_write(
         &mut self,
         polled: Poll<io::Result<usize>>,
+        wanted: usize,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
         self.socket
             .writing
             .store(polled.is_pending(), Ordering::Relaxed);
+        self.has_backlog = !matches!(polled, Poll::Ready(Ok(bytes)) if bytes == wanted);
         match polled {
             Poll::Pending => self.write_stall.poll(&self.account, context),
             Poll::Ready(Ok(bytes)) => {
@@ -370,10 +408,7 @@ impl<S: AsyncRead + Unpin> LimitedStream<S> {
                 break;
             };
 
-            let allowed = ready!(
-                self.up
-                    .poll_allowed(context, StreamClass::Bulk, scratch.len())
-            );
+            let allowed = ready!(self.up.poll_allowed(context, scratch.len()));
             let mut buffer = ReadBuf::new(&mut scratch[..allowed.min(LINGER_BUFFER_BYTES)]);
             match Pin::new(&mut self.inner).poll_read(context, &mut buffer) {
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
@@ -399,21 +434,17 @@ impl<S: AsyncRead + Unpin> LimitedStream<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
+impl<S: AsyncRead + AsyncWrite + AsRawFd + Unpin> AsyncWrite for LimitedStream<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        this.update_account();
-        let allowed = ready!(
-            this.down
-                .poll_allowed(context, StreamClass::Bulk, bytes.len())
-        );
+        let allowed = ready!(this.poll_write_allowed(context, bytes.len()));
         let polled =
             Pin::new(&mut this.inner).poll_write(context, &bytes[..allowed.min(bytes.len())]);
-        this.finish_write(polled, context)
+        this.finish_write(polled, bytes.len(), context)
     }
 
     fn poll_write_vectored(
@@ -423,8 +454,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let total = parts.iter().map(|part| part.len()).sum();
-        this.update_account();
-        let allowed = ready!(this.down.poll_allowed(context, StreamClass::Bulk, total));
+        let allowed = ready!(this.poll_write_allowed(context, total));
         let polled = if allowed >= total {
             Pin::new(&mut this.inner).poll_write_vectored(context, parts)
         } else {
@@ -434,7 +464,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
                 .map_or(&[][..], |part| part);
             Pin::new(&mut this.inner).poll_write(context, &first[..allowed.min(first.len())])
         };
-        this.finish_write(polled, context)
+        this.finish_write(polled, total, context)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -8,7 +8,7 @@ use http::{Request, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use larder_core::{Error, Result};
 use larder_http::client::{
-    BodyError, ClientOptions, HttpClient, RequestBody, ResponseBody, TransportError,
+    BodyError, ClientOptions, HttpClient, RequestBody, ResponseBody, TcpMonitor, TransportError,
     UntrustedCertificate, Verifier,
 };
 use larder_store::log::backup::UploadPacer;
@@ -100,16 +100,23 @@ pub(super) struct UploadBody {
     deadline: Deadline,
     started: Instant,
     pacer: Option<UploadPacer>,
+    monitor: Arc<TcpMonitor>,
     next_poll: Option<Pin<Box<Sleep>>>,
 }
 
 impl UploadBody {
-    pub(super) fn new(body: Bytes, deadline: &Deadline, pacer: Option<UploadPacer>) -> Self {
+    pub(super) fn new(
+        body: Bytes,
+        deadline: &Deadline,
+        pacer: Option<UploadPacer>,
+        monitor: Arc<TcpMonitor>,
+    ) -> Self {
         Self {
             remaining: body,
             deadline: deadline.clone(),
             started: Instant::now(),
             pacer,
+            monitor,
             next_poll: None,
         }
     }
@@ -122,7 +129,7 @@ impl UploadBody {
         };
 
         loop {
-            if let Poll::Ready(allowed) = pacer(context, wanted) {
+            if let Poll::Ready(allowed) = pacer(context, wanted, self.monitor.take_sample()) {
                 return Poll::Ready(allowed);
             }
             self.deadline.record_progress();

@@ -238,9 +238,12 @@ impl S3 {
         };
 
         let pacer = self.upload_limit.lock().as_ref().map(|limit| limit());
-        let request = request
-            .uri(url.as_str())
-            .body(UploadBody::new(upload, deadline, pacer));
+        let request = request.uri(url.as_str()).body(UploadBody::new(
+            upload,
+            deadline,
+            pacer,
+            self.client.monitor().clone(),
+        ));
         let request = request
             .map_err(|error| Error::unavailable("cannot build the request").with_source(error))?;
         self.block_on(

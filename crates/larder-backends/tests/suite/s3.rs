@@ -504,7 +504,7 @@ fn waiting_for_the_upload_limit_is_not_a_stall() -> larder_core::Result<()> {
     s3.limit_uploads(Box::new(move || {
         let started = std::time::Instant::now();
         let sender = sender.clone();
-        Box::new(move |_, wanted| {
+        Box::new(move |_, wanted, _| {
             if started.elapsed() < Duration::from_secs(3) {
                 return Poll::Pending;
             }

@@ -4,7 +4,7 @@
 use crate::context::CliContext;
 use crate::output::{self, Fields};
 use crate::{device_process, escape, progress, target};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use larder_bandwidth::accounts::LimitTarget;
 use larder_bandwidth::limit_table::{LimitTexts, ModeChoice};
 use larder_core::{Result, existing};
@@ -23,7 +23,8 @@ pub struct LimitArgs {
     /// or else every mounted server]
     mount: Option<PathBuf>,
     /// Download limit (server to devices), such as 2MiB/s or off. It can include a schedule:
-    /// `2MiB/s mon-fri 08:00-18:00` or `08:00,2M 18:00,off`
+    /// `2MiB/s mon-fri 08:00-18:00` or `08:00,2M 18:00,off`. A server's default is auto: what it
+    /// sends to the internet slows down when that delays other traffic
     #[arg(long, value_name = "RATE", help_heading = "Limits")]
     down: Option<String>,
     /// Upload limit (devices to server), in the same format. With 0, a device uploads nothing
@@ -39,6 +40,10 @@ pub struct LimitArgs {
     /// always]
     #[arg(long, value_name = "TIMES", help_heading = "Limits")]
     window: Option<String>,
+    /// Whether the limits of the whole server also apply within its local network
+    #[arg(long, value_name = "MODE", conflicts_with_all = ["mount", "user", "device"])]
+    #[arg(help_heading = "Scope (on a server)")]
+    lan: Option<LanMode>,
     /// Set the limit for this user, across all their devices
     #[arg(long, value_name = "NAME", conflicts_with_all = ["mount", "device"])]
     #[arg(help_heading = "Scope (on a server)")]
@@ -58,6 +63,12 @@ pub struct LimitArgs {
     #[arg(long, conflicts_with_all = ["metered", "online", "user", "device"])]
     #[arg(help_heading = "Network mode")]
     auto: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum LanMode {
+    Limited,
+    Exempt,
 }
 
 impl LimitArgs {
@@ -97,6 +108,7 @@ impl LimitArgs {
         let request = ControlRequest::Limit {
             who: account,
             limits,
+            exempts_lan: self.lan.map(|lan| lan == LanMode::Exempt),
             link: network_mode,
         };
 
@@ -161,7 +173,7 @@ impl LimitArgs {
             &self.user,
             &self.device,
         ];
-        let has_mode = self.network_mode().is_some();
+        let has_mode = self.network_mode().is_some() || self.lan.is_some();
         self.mount.is_none() && !has_mode && texts.into_iter().all(Option::is_none)
     }
 }
@@ -170,6 +182,9 @@ fn format_limits(limits: &LimitsResponse) -> String {
     let mut fields = Fields::default();
     for (label, limit, now) in directions(limits) {
         fields.add(label, with_rate(limit, now));
+    }
+    if limits.exempts_lan {
+        fields.add("LAN", "exempt from these limits");
     }
     add_server_limits(&mut fields, limits);
     let users = limits
@@ -251,6 +266,8 @@ pub fn summary(limits: &LimitsResponse) -> Option<String> {
     }
     if configured.is_empty() {
         None
+    } else if limits.exempts_lan {
+        Some(configured.join(", ") + ", except on the LAN")
     } else {
         Some(configured.join(", "))
     }

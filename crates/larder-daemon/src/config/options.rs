@@ -184,7 +184,7 @@ pub struct ServerOptions {
     )]
     #[arg(help_heading = "Network")]
     pub tunnel: Option<bool>,
-    /// Rate limit for downloads from the server, such as 2MiB/s, or off
+    /// Rate limit for downloads from the server and for its backup, such as 2MiB/s, auto or off
     #[arg(
         long,
         env = "LARDER_LIMIT_DOWN",

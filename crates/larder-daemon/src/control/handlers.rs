@@ -258,9 +258,12 @@ impl RequestHandler {
             }
             ControlRequest::Workers { request } => encode(workers::execute(&request)),
             ControlRequest::TestThumbnails => encode(larder_thumbnails::self_test()),
-            ControlRequest::Limit { who, limits, link } => {
-                encode(self.update_limits(who, &limits, link))
-            }
+            ControlRequest::Limit {
+                who,
+                limits,
+                exempts_lan,
+                link,
+            } => encode(self.update_limits(who, &limits, exempts_lan, link)),
             ControlRequest::Mount {
                 source,
                 dir,

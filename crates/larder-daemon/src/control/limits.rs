@@ -36,6 +36,9 @@ pub struct LimitsResponse {
     pub total: String,
     /// The combined rate limit currently in effect.
     pub total_now: String,
+    /// True if the limits above do not apply within a server's local network.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub exempts_lan: bool,
     /// Per-user limits, by user name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub users: BTreeMap<String, LimitsResponse>,
@@ -94,6 +97,7 @@ impl LimitsResponse {
             };
         }
         let mut response = Self::from_limits(&table.global);
+        response.exempts_lan = table.exempts_lan;
         for (account, limits) in &table.per_account {
             match account {
                 LimitTarget::User(name) => {
@@ -146,6 +150,9 @@ impl RequestHandler {
         if device.is_some() && table.global.up.is_none() {
             response.up = timetable::AUTO.to_owned();
         }
+        if !self.opened().is_device() && account.is_none() && table.global.down.is_none() {
+            response.down = timetable::AUTO.to_owned();
+        }
         Ok(response)
     }
 
@@ -159,20 +166,33 @@ impl RequestHandler {
         &self,
         account: Option<LimitTarget>,
         limits: &LimitTexts,
+        exempts_lan: Option<bool>,
         network_mode: Option<ModeChoice>,
     ) -> Result<LimitsResponse> {
         if let Some(account) = &account {
             self.check_account_exists(account)?;
         }
         self.remove_orphaned_limits()?;
-        let limits = RateLimits::parse(limits)?;
-        if !self.opened().is_device() {
-            limits.check_for_server()?;
+        let is_device = self.opened().is_device();
+        if is_device && exempts_lan.is_some() {
+            return Err(
+                Error::invalid("only a server's limits can exempt the local network")
+                    .with_hint("run `larder limit` on the server, without a mount"),
+            );
+        }
+        let limits = if is_device || account.is_some() {
+            RateLimits::parse(limits)?
+        } else {
+            RateLimits::parse_server_wide(limits)?
+        };
+        if account.is_some() {
+            limits.check_for_account()?;
         }
 
         let change = LimitUpdate {
             account: account.clone(),
             limits,
+            exempts_lan,
             network_mode,
         };
         self.limiter_or_temporary()?.change(

@@ -203,6 +203,8 @@ pub enum ControlRequest {
         who: Option<LimitTarget>,
         /// Limits to set.
         limits: LimitTexts,
+        /// Whether a server's own limits exempt its local network, if that changes.
+        exempts_lan: Option<bool>,
         /// New network mode of a device.
         link: Option<ModeChoice>,
     },

@@ -524,8 +524,8 @@ impl OpenDrive {
     }
 
     /// Charges the backup to the limit for the data that the server sends.
-    pub(crate) fn limit_backup(&self, limiter: &Limiter) {
-        *self.backup_limit.lock() = Some(BackupLimit::new(limiter.root().down.clone()));
+    pub(crate) fn limit_backup(&self, limiter: &Arc<Limiter>) {
+        *self.backup_limit.lock() = Some(BackupLimit::new(limiter.clone()));
         if let Some((_, backup)) = self.backup() {
             self.apply_backup_limit(&backup);
         }

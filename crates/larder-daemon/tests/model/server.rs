@@ -404,7 +404,7 @@ fn serve(
         tls: None,
         http_service,
         client_timeout: Duration::from_secs(600),
-        accounts: Limiter::new(LimitTable::default()).accounts().clone(),
+        limiter: Limiter::new(LimitTable::default()),
         counters: Arc::default(),
     };
     listener.spawn(stop);

@@ -21,7 +21,7 @@ fn a_command_is_listed_controlled_and_limited_across_a_restart() {
     let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
     let mut table = LimitTable::default();
     table.global.up = Some(Timetable::always(Some(Rate::mib_per_s(1))));
-    let limiter = Limiter::new(table);
+    let limiter = Limiter::with_fetch_limits(table, |_, _| None);
     runtime.spawn(limiter.clone().run());
 
     let path = PathBuf::from("/films/100%.mkv");

@@ -19,7 +19,7 @@ mod watchdog;
 pub use body::{BodyError, RequestBody, ResponseBody};
 pub use connector::{CONNECT_TIMEOUT, Pending, Stream, TransportError};
 pub use proxy::{Proxies, is_loopback};
-pub use socket::{TcpMonitor, TcpStats};
+pub use socket::TcpMonitor;
 pub use tls::{
     HostTrust, TrustAnchor, TrustSource, UntrustedCertificate, Verifier, is_not_http, is_not_tls,
     system_certificates, tls_builder, tls_config,

@@ -1,6 +1,8 @@
 //! A TCP socket that reports what the kernel knows about its line. See tcp(7).
 
-use super::watchdog::{Watchdog, Watched, tcp_info};
+use super::watchdog::{Watchdog, Watched};
+use crate::tcp::LineSampler;
+use larder_core::LineSample;
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd};
@@ -11,29 +13,30 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// How much unsent data the kernel accepts. By default it takes megabytes, which a rate limit could
-/// no longer hold back.
-const MAX_UNSENT_BYTES: libc::c_int = 128 << 10;
-
-/// The kernel's statistics for the connections of a client, as of its last write.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct TcpStats {
-    /// The smoothed round-trip time of the connection that was written to.
-    pub round_trip: Duration,
-    /// The shortest recent round-trip time of that connection.
-    pub min_round_trip: Duration,
-    /// The bytes that have been acknowledged on all connections.
-    pub acknowledged_bytes: u64,
-}
-
-/// Collects the [`TcpStats`] of a client.
+/// Collects what the kernel knows about the connections of a client, as of their last write.
 #[derive(Default)]
-pub struct TcpMonitor(Mutex<TcpStats>);
+pub struct TcpMonitor(Mutex<Option<LineSample>>);
 
 impl TcpMonitor {
-    /// Returns the latest statistics, which are zero before the first write.
-    pub fn stats(&self) -> TcpStats {
-        *self.0.lock()
+    /// Returns the latest sample, with the bytes that were acknowledged on all connections since
+    /// the previous call. Returns `None` before the first write.
+    pub fn take_sample(&self) -> Option<LineSample> {
+        let mut latest = self.0.lock();
+        let sample = *latest;
+        latest.as_mut()?.acknowledged_bytes = 0;
+        sample
+    }
+
+    /// Returns the shortest recent round-trip time, which is zero before the first write.
+    pub fn min_round_trip(&self) -> Duration {
+        let latest = *self.0.lock();
+        latest.map_or(Duration::ZERO, |sample| sample.min_round_trip)
+    }
+
+    fn record(&self, mut sample: LineSample) {
+        let mut latest = self.0.lock();
+        sample.acknowledged_bytes += latest.map_or(0, |earlier| earlier.acknowledged_bytes);
+        *latest = Some(sample);
     }
 }
 
@@ -46,8 +49,8 @@ pub(super) struct Socket {
     /// algorithm), and Linux delays that acknowledgment by 40 ms.
     quick_ack: bool,
     monitor: Arc<TcpMonitor>,
-    /// The acknowledged bytes that `monitor` has counted.
-    counted_bytes: u64,
+    /// `None` if the connection was closed at once.
+    sampler: Option<LineSampler>,
 }
 
 impl Socket {
@@ -57,16 +60,8 @@ impl Socket {
         monitor: Arc<TcpMonitor>,
         watchdog: Option<Arc<Watchdog>>,
     ) -> Self {
-        // SAFETY: the value is an int, as the option requires. A failure only costs latency.
-        unsafe {
-            libc::setsockopt(
-                socket.as_raw_fd(),
-                libc::IPPROTO_TCP,
-                libc::TCP_NOTSENT_LOWAT,
-                std::ptr::from_ref(&MAX_UNSENT_BYTES).cast(),
-                size_of::<libc::c_int>() as libc::socklen_t,
-            );
-        }
+        let peer = socket.peer_addr().ok();
+        let sampler = peer.map(|peer| LineSampler::new(socket.as_fd(), peer.ip()));
 
         // SAFETY: `watched` is dropped before `socket`.
         let watched = watchdog.map(|watchdog| unsafe { watchdog.watch(socket.as_raw_fd()) });
@@ -75,7 +70,7 @@ impl Socket {
             socket,
             quick_ack,
             monitor,
-            counted_bytes: 0,
+            sampler,
         }
     }
 
@@ -84,16 +79,11 @@ impl Socket {
             watched.record_write();
         }
 
-        let info = tcp_info(self.socket.as_fd());
-        if info.tcpi_rtt == 0 {
-            return;
+        if let Some(sampler) = &mut self.sampler
+            && let Some(sample) = sampler.sample(self.socket.as_fd())
+        {
+            self.monitor.record(sample);
         }
-
-        let mut stats = self.monitor.0.lock();
-        stats.round_trip = Duration::from_micros(info.tcpi_rtt.into());
-        stats.min_round_trip = Duration::from_micros(info.tcpi_min_rtt.min(info.tcpi_rtt).into());
-        stats.acknowledged_bytes += info.tcpi_bytes_acked.saturating_sub(self.counted_bytes);
-        self.counted_bytes = info.tcpi_bytes_acked;
     }
 }
 

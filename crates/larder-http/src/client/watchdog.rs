@@ -5,10 +5,11 @@
 //! rate-limiting server still acknowledges. A connection is watched only while it has data in
 //! flight, so an idle connection costs nothing. See tcp(7).
 
+use crate::tcp::tcp_info;
 use parking_lot::Mutex;
 use rustix::net::{Shutdown, shutdown, sockopt};
 use std::collections::BTreeMap;
-use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
+use std::os::fd::{BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -178,24 +179,6 @@ fn is_dead(info: &libc::tcp_info, round_trip: Duration) -> bool {
 /// Returns how long ago the last packet arrived.
 fn silence(info: &libc::tcp_info) -> Duration {
     Duration::from_millis(info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv).into())
-}
-
-/// Returns what the kernel knows about a connection. Fields that it does not report are zero.
-pub(super) fn tcp_info(socket: BorrowedFd<'_>) -> libc::tcp_info {
-    // SAFETY: the struct has only integers, for which zero is valid.
-    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
-    let mut len = size_of_val(&info) as libc::socklen_t;
-    // SAFETY: the kernel writes at most `len` bytes.
-    unsafe {
-        libc::getsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            (&raw mut info).cast(),
-            &raw mut len,
-        );
-    }
-    info
 }
 
 #[cfg(test)]

@@ -71,11 +71,11 @@ impl UserLimitsHandle {
                 total: None,
                 is_self_imposed: !caller.is_admin(),
             };
-            limits.check_for_server()?;
+            limits.check_for_account()?;
             let change = LimitUpdate {
                 account: Some(account.clone()),
                 limits,
-                network_mode: None,
+                ..LimitUpdate::default()
             };
             self.limiter
                 .change(self.services.home(), change, Vec::new())?;

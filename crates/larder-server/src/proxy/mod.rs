@@ -27,6 +27,13 @@ const ADDED_BY_PROXIES: [HeaderName; 4] = [
     header::VIA,
 ];
 
+/// Returns true if a proxy has added to these headers, whether or not that proxy is trusted.
+pub(crate) fn is_forwarded(headers: &HeaderMap) -> bool {
+    ADDED_BY_PROXIES
+        .iter()
+        .any(|name| headers.contains_key(name))
+}
+
 /// An IP network in CIDR notation, such as 10.0.0.0/8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
@@ -124,12 +131,7 @@ impl TrustedProxies {
     pub(crate) fn client(&self, peer: IpAddr, headers: &HeaderMap) -> Client {
         let peer = peer.to_canonical();
         if !self.contains(peer) {
-            let is_forwarded = || {
-                ADDED_BY_PROXIES
-                    .iter()
-                    .any(|name| headers.contains_key(name))
-            };
-            let is_local = peer.is_loopback() && !is_forwarded();
+            let is_local = peer.is_loopback() && !is_forwarded(headers);
             return Client {
                 address: peer,
                 proxy_count: 0,

@@ -76,6 +76,8 @@ pub mod settings {
     pub const LIMIT_UP: &str = "limit-up";
     /// The combined rate limit for both directions, in the same format.
     pub const LIMIT_TOTAL: &str = "limit-total";
+    /// Present if a server's own rate limits do not apply to its local network. The value is empty.
+    pub const LIMIT_EXEMPTS_LAN: &str = "limit-exempts-lan";
     /// The network mode of a device, in JSON.
     pub const NETWORK_MODE: &str = "limit-link";
     /// The network mode that a paused device resumes with, in JSON.

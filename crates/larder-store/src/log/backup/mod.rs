@@ -246,6 +246,14 @@ impl LogBackup {
         self.context.remote.uploads.sleep(timeout);
     }
 
+    /// Returns true if writers on a drive with a WAL tail are waiting for the backup, or soon will
+    /// be. A large upload bypasses the tail, and a full tail holds up all writes.
+    pub fn is_awaited(&self) -> bool {
+        let uploads = &self.context.remote.uploads;
+        uploads.requested_end() > uploads.stored_end()
+            || self.context.unsent_bytes() > MAX_TAIL_BYTES / 4
+    }
+
     /// Ends the current or next [`LogBackup::wait_for_work`].
     pub fn wake(&self) {
         self.context.remote.uploads.wake();

@@ -2,13 +2,14 @@
 //! `larder-backends`, because this crate does not use the network.
 
 use bytes::Bytes;
-use larder_core::{Error, Result};
+use larder_core::{Error, LineSample, Result};
 use std::ops::Range;
 use std::task::{Context, Poll};
 
 /// Paces one upload. Given the number of bytes that are ready, returns how many may be sent now,
-/// which is at least one.
-pub type UploadPacer = Box<dyn FnMut(&mut Context<'_>, usize) -> Poll<usize> + Send>;
+/// which is at least one. The last argument is the latest sample of the line to the store.
+pub type UploadPacer =
+    Box<dyn FnMut(&mut Context<'_>, usize, Option<LineSample>) -> Poll<usize> + Send>;
 /// Returns the pacer for a new upload.
 pub type UploadLimit = Box<dyn Fn() -> UploadPacer + Send + Sync>;
 
