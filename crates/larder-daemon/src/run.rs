@@ -263,6 +263,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     let deps = DaemonDeps {
         address: http_server.as_ref().map(|http_server| http_server.address),
         public_url: ready.public_url.clone(),
+        has_tunnel: plan.http.as_ref().is_some_and(|http| http.has_tunnel),
         tls: tls.clone(),
         limiter: http_server
             .as_ref()

@@ -402,11 +402,13 @@ fn host_trust(drive: &WireDrive, is_pinned: bool) -> Vec<HostTrust> {
         return trust(tunnel, None).into_iter().collect();
     }
 
+    // This fingerprint came through the tunnel. It counts only on private networks, so that whoever
+    // controls the tunnel for a moment cannot send the device to their own host for good.
     let direct = drive
         .addresses
         .iter()
         .take(MAX_ADDRESSES)
-        .filter(|url| *url != tunnel);
+        .filter(|url| *url != tunnel && larder_client::is_private_url(url));
     direct
         .filter_map(|url| trust(url, Some(drive.fingerprint.as_deref()?)))
         .collect()
@@ -677,5 +679,26 @@ mod tests {
             .expect("the token is saved");
             RegisteredServer::read(&path, insecure).expect("plain HTTP was allowed");
         }
+    }
+
+    #[test]
+    fn a_fingerprint_from_a_tunnel_counts_only_on_private_networks() {
+        let addresses = [
+            "https://192.168.1.2:4918",
+            "https://203.0.113.9",
+            "https://t.example.org",
+        ];
+        let drive = WireDrive {
+            addresses: addresses.map(str::to_owned).into(),
+            tunnel: Some(addresses[2].to_owned()),
+            fingerprint: Some(format!("sha256:{}", "ab".repeat(32))),
+            ..WireDrive::default()
+        };
+        let hosts = |is_pinned| -> Vec<String> {
+            let trusted = host_trust(&drive, is_pinned).into_iter();
+            trusted.map(|trust| trust.host).collect()
+        };
+        assert_eq!(hosts(false), ["192.168.1.2"]);
+        assert_eq!(hosts(true), ["t.example.org"]);
     }
 }

@@ -178,12 +178,34 @@ impl RequestGuard {
             .unwrap_or_else(|| public_url.is_some_and(PublicUrl::is_https))
     }
 
-    /// Returns this server's URL without a trailing slash. This is the public URL if one is
-    /// configured, and otherwise the URL that the client used.
-    pub(crate) fn server_url<B>(&self, request: &Request<B>, client: Client) -> String {
-        if let Some(server_url) = &self.hosts.public_url {
-            return server_url.to_string();
+    /// Returns the URL for links that others will open, without a trailing slash. This is the public
+    /// URL if one is configured, and otherwise the URL that the client used.
+    pub(crate) fn public_url<B>(&self, request: &Request<B>, client: Client) -> String {
+        match &self.hosts.public_url {
+            Some(public_url) => public_url.to_string(),
+            None => self.requested_url(request, client),
         }
+    }
+
+    /// Returns the URL at which this client should continue, without a trailing slash. A client that
+    /// has come to the server's own listener stays there, because it may be unable to reach the
+    /// public URL.
+    pub(crate) fn server_url<B>(&self, request: &Request<B>, client: Client) -> String {
+        // A proxy may have replaced the host, and one on this machine need not add any headers.
+        let may_be_proxied = client.is_proxied()
+            || client.address.is_loopback()
+            || proxy::is_forwarded(request.headers());
+        let is_own_host =
+            direct_host(request).is_some_and(|host| !self.hosts.is_public(host.host()));
+
+        if is_own_host && !may_be_proxied {
+            self.requested_url(request, client)
+        } else {
+            self.public_url(request, client)
+        }
+    }
+
+    fn requested_url<B>(&self, request: &Request<B>, client: Client) -> String {
         let Some(host) = host(request, client.proxy_count) else {
             return String::new();
         };

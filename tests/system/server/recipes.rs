@@ -283,6 +283,28 @@ fn a_laptop_that_logged_in_through_the_tunnel_reaches_the_server_directly_at_hom
     mounted.stop();
 }
 
+#[test]
+fn doctor_checks_the_public_url() {
+    let Some(server) = TunneledServer::start("127.0.0.1") else {
+        return;
+    };
+    let authorities = server.env.path("fullchain.pem");
+    let check = |is_trusted: bool| {
+        let mut doctor = server.env.command(&["doctor"]);
+        if is_trusted {
+            doctor.env("SSL_CERT_FILE", &authorities);
+        }
+        let output = process::start(&mut doctor).finish(TIMEOUT_SECS).stdout;
+        let line = output.lines().find(|line| line.contains("public url"));
+        line.expect("the URL is checked").to_owned()
+    };
+
+    assert!(check(true).starts_with("ok"), "{}", check(true));
+    assert!(check(false).contains("does not trust"), "{}", check(false));
+    drop(server.tunnel);
+    assert!(check(true).starts_with("FAIL"), "{}", check(true));
+}
+
 /// Runs curl from an address that is not the proxy's, and returns its output.
 #[track_caller]
 fn curl(env: &TestEnv, arguments: &str) -> String {

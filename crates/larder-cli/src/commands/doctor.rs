@@ -10,7 +10,8 @@ use crate::escape;
 use crate::output::{self, count, size};
 use crate::systemd::{SERVICE, Unit};
 use clap::Args;
-use larder_core::{ErrorCode, ErrorKind, Result};
+use larder_client::{Credentials, UntrustedCertificate};
+use larder_core::{ErrorCode, ErrorKind, Result, hex};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::control::client;
 use larder_daemon::control::handlers::RequestHandler;
@@ -21,12 +22,13 @@ use larder_daemon::drive::instance_lock;
 use larder_daemon::drive::mount_table;
 use larder_daemon::drive::open_drive::OpenDrive;
 use larder_daemon::health::{MIN_FREE_BYTES, MIN_OPEN_FILES, open_file_limit};
+use larder_device::client::new_client;
 use larder_rest_api::{ProblemCode, ServerProblem};
 use larder_system::data_directory::{contains_drive, is_device};
 use larder_system::paths::{SERVICE_DATA, check_service_disk};
 use larder_system::time::to_local;
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -102,6 +104,7 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
     });
     let status = status.unwrap_or_default();
     findings.extend(check_thumbnails(settings, status.url.is_some()));
+    findings.extend(check_public_url(&status));
     if let Some(problems) = &status.problems {
         findings.extend(describe_healthy_parts(&status, problems));
         findings.extend(list_problems(problems, &command_prefix(settings)));
@@ -347,6 +350,48 @@ fn describe_healthy_parts(status: &StatusResponse, problems: &[ServerProblem]) -
         findings.push(Finding::fine("notify", message));
     }
     findings
+}
+
+/// Requests a running server's public URL, and checks that devices can trust its certificate.
+fn check_public_url(status: &StatusResponse) -> Option<Finding> {
+    let check = "public url";
+    let url = status.public_url.as_ref()?;
+    let request = |fingerprint: Option<&str>| {
+        let client = new_client(url, &Credentials::Guest, fingerprint)?;
+        client.json::<Value>(http::Method::GET, "/status.php", Vec::new())
+    };
+
+    let mut response = request(None);
+    let presented = response
+        .as_ref()
+        .err()
+        .and_then(UntrustedCertificate::from_error);
+    if let Some(presented) = presented {
+        let digits = hex::encode(&presented.fingerprint);
+        let own = status.fingerprint.as_deref();
+        if status.has_tunnel || !own.is_some_and(|own| own.ends_with(&digits)) {
+            let message = format!(
+                "{url} has a certificate that this machine does not trust: check the certificate \
+                 of the tunnel or proxy"
+            );
+            return Some(Finding::problem(check, message));
+        }
+        response = request(own);
+    }
+
+    Some(match response {
+        Ok(server) if server["productname"] == "Larder" => {
+            Finding::fine(check, format!("{url} is reachable from this machine"))
+        }
+        Ok(_) => Finding::problem(check, format!("{url} leads to another application")),
+        Err(error) => {
+            let message = format!(
+                "{error}: check the name, and the tunnel, proxy or port forwarding. Some routers \
+                 only let clients from outside use that URL"
+            );
+            Finding::problem(check, message)
+        }
+    })
 }
 
 /// Generates a thumbnail, unless this machine has no drive of its own. A running server does this

@@ -44,6 +44,8 @@ pub struct DaemonDeps {
     pub address: Option<ServerAddress>,
     /// The URL at which other machines reach the server.
     pub public_url: Option<String>,
+    /// True if the public URL leads through a tunnel.
+    pub has_tunnel: bool,
     /// The server's certificate, if it uses TLS.
     pub tls: Option<Arc<Tls>>,
     /// The bandwidth limiter, if the process is listening.

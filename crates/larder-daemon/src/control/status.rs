@@ -59,6 +59,9 @@ pub struct StatusResponse {
     /// The server's public URL, if one is configured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_url: Option<String>,
+    /// True if the public URL leads through a tunnel.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_tunnel: bool,
     /// The fingerprint of the server's certificate, if it uses TLS.
     pub fingerprint: Option<String>,
     /// When the certificate expires. `None` if that is later than 2262, the limit of a
@@ -433,6 +436,7 @@ impl RequestHandler {
             url: daemon.and_then(|daemon| Some(daemon.address?.dav_url())),
             local_url: daemon.and_then(|daemon| Some(daemon.address?.local_url())),
             public_url: daemon.and_then(|daemon| daemon.public_url.clone()),
+            has_tunnel: daemon.is_some_and(|daemon| daemon.has_tunnel),
             fingerprint: tls.map(|tls| tls.fingerprint()),
             certificate_expires: certificate_expires
                 .filter(|end| *end < Timestamp(i64::MAX))

@@ -71,13 +71,24 @@ async fn status() -> Response {
     envelope::json(StatusCode::OK, &description)
 }
 
+/// The server's URLs for one request.
+struct ServerUrls {
+    /// For the client's own further requests.
+    own: String,
+    /// For share links.
+    public: String,
+}
+
 /// Handles an OCS call.
 async fn call(
     State(pages): State<NextcloudPages>,
     Extension(client): Extension<Client>,
     request: Request,
 ) -> Response {
-    let server_url = pages.guard.server_url(&request, client);
+    let urls = ServerUrls {
+        own: pages.guard.server_url(&request, client),
+        public: pages.guard.public_url(&request, client),
+    };
     let (mut parts, body) = request.into_parts();
     parts.uri = envelope::with_format(&parts.uri, &parts.headers);
     // The name of the call follows a prefix such as `/ocs/v2.php/`.
@@ -100,7 +111,7 @@ async fn call(
         return response(
             &parts.uri,
             StatusCode::OK,
-            capabilities(may_share, &server_url),
+            capabilities(may_share, &urls.own),
         );
     }
 
@@ -112,7 +123,7 @@ async fn call(
         Err(rejection) => return rejection_response(&rejection),
     };
 
-    match user_call(&pages, &caller, client, name, &parts, body, server_url).await {
+    match user_call(&pages, &caller, client, name, &parts, body, urls).await {
         Ok(Some(data)) => response(&parts.uri, StatusCode::OK, data),
         Ok(None) => response(&parts.uri, StatusCode::NOT_FOUND, json!([])),
         Err(error) => envelope::failure(&parts.uri, &error),
@@ -127,7 +138,7 @@ async fn user_call(
     name: &str,
     parts: &Parts,
     body: Body,
-    server_url: String,
+    urls: ServerUrls,
 ) -> larder_core::Result<Option<Value>> {
     let api = &pages.api;
     // Clients send this header, but other sites' pages cannot. Requiring it keeps those pages from
@@ -152,14 +163,14 @@ async fn user_call(
             let params = Params::read(&parts.uri, body).await?;
             pages
                 .direct_urls
-                .create(api, caller, client.address, &params, &server_url)
+                .create(api, caller, client.address, &params, &urls.own)
                 .await?
         }
         ("GET", search::PROVIDERS) => search::providers(),
         ("GET", search::FILE_SEARCH) => {
             let params = Params::read(&parts.uri, body).await?;
             api.run(caller, move |services, by| {
-                search::files(services, by, &params, &server_url)
+                search::files(services, by, &params, &urls.own)
             })
             .await?
         }
@@ -169,7 +180,7 @@ async fn user_call(
                 method: method.to_owned(),
                 link_id: link_id.to_owned(),
                 params: Params::read(&parts.uri, body).await?,
-                server_url,
+                server_url: urls.public,
             };
             share(api, caller, call).await?
         }
@@ -254,13 +265,12 @@ fn describe_user(services: &Services, caller: &Caller) -> larder_core::Result<Va
     let Account {
         email, quota_bytes, ..
     } = services.records().user(name)?.record;
+    // -3 means that there is no quota, or that it is not shown.
     let quota = match quota_bytes {
         // Credentials that are limited to one project must not reveal anything about the others.
-        Some(total_bytes) if caller.only_project.is_none() => {
-            quota(services.drives().used_by(name)?, total_bytes)
-        }
-        // -3 means that there is no quota, or that it is not shown.
-        _ => json!({ "quota": -3 }),
+        _ if caller.only_project.is_some() => json!({ "quota": -3 }),
+        Some(total_bytes) => quota(services.drives().used_by(name)?, total_bytes),
+        None => json!({ "quota": -3, "used": services.drives().used_by(name)? }),
     };
 
     Ok(json!({
