@@ -16,15 +16,17 @@ const MIN_BURST_BYTES: u64 = 3000;
 /// A limit that follows the delay on the line.
 pub struct AutoLimit {
     node: Arc<LimitNode>,
+    new_auto_rate: fn() -> AutoRate,
     /// `None` while the limit is turned off.
     auto_rate: Mutex<Option<AutoRate>>,
 }
 
 impl AutoLimit {
     /// Creates a limit below `parent` that is turned off.
-    pub(crate) fn new(parent: &Arc<LimitNode>) -> Self {
+    pub(crate) fn new(parent: &Arc<LimitNode>, new_auto_rate: fn() -> AutoRate) -> Self {
         Self {
             node: parent.child(),
+            new_auto_rate,
             auto_rate: Mutex::default(),
         }
     }
@@ -55,7 +57,7 @@ impl AutoLimit {
     pub(crate) fn set_enabled(&self, is_enabled: bool) {
         let mut auto_rate = self.auto_rate.lock();
         if is_enabled {
-            auto_rate.get_or_insert_default();
+            auto_rate.get_or_insert_with(self.new_auto_rate);
         } else {
             *auto_rate = None;
             self.node.set_limit(None);

@@ -10,6 +10,7 @@ use crate::shaper::{LimitNode, Shaper};
 use larder_core::{Error, NodeId, ProjectNumber, Result};
 use larder_device_proto::WireLimits;
 use larder_drive::{Drive, Stoppable, Worker};
+use larder_policy::auto_rate::AutoRate;
 use larder_policy::{Direction, Gate, NetworkMode, Rate, Speed, Timetable};
 use larder_store::Op;
 use larder_store::workers;
@@ -88,7 +89,10 @@ impl Limiter {
         let (shaper, top) = Shaper::start();
         let total = top.child();
         let root = Arc::new(LimitPair::below(&total));
-        let auto_limit = AutoLimit::new(root.node(outgoing));
+        let auto_limit = match outgoing {
+            Direction::Up => AutoLimit::new(&root.up, AutoRate::default),
+            Direction::Down => AutoLimit::new(&root.down, AutoRate::for_server),
+        };
         let steered = LimitPair {
             up: root.up.clone(),
             down: auto_limit.node().clone(),

@@ -40,12 +40,18 @@ const MAX_IDLE: Duration = Duration::from_secs(3);
 /// Everything is also measured again if slowing down has not helped for this long, because the route
 /// may have changed.
 const MAX_DELAYED_TIME: Duration = Duration::from_secs(20);
+/// A peer is calibrated after this many intervals under a limit, which drain a queue of a second.
+const CALIBRATION_INTERVALS: u32 = 12;
+/// See [`AutoRate::for_server`].
+const MAX_FLOOR_TIME: Duration = Duration::from_secs(1);
 /// Everything is also measured again after this many different peers, which bounds the memory.
 const MAX_PEERS: usize = 1024;
 
 /// Steers the rate of the transfers that yield to other traffic.
 #[derive(Debug, Default)]
 pub struct AutoRate {
+    /// See [`AutoRate::for_server`].
+    excuses_lasting_delays: bool,
     interval: Option<Interval>,
     finished_intervals: u32,
     peers: BTreeMap<IpAddr, Peer>,
@@ -55,6 +61,8 @@ pub struct AutoRate {
     best_throughput: f64,
     /// For how long the delay has been above the target.
     delayed_time: Duration,
+    /// For how long the rate has been at its lower bound.
+    floor_time: Duration,
     /// For how long the queue has been nearly empty.
     empty_time: Duration,
 }
@@ -69,14 +77,32 @@ struct Interval {
 struct Peer {
     /// The shortest round trip on any of the peer's connections.
     base_round_trip: Duration,
-    /// True if `base_round_trip` was measured with a short queue. A peer that joins while the queue
-    /// is full sees no delay at all.
-    is_calibrated: bool,
+    /// The part of the delay that slowing down did not remove.
+    excused_delay: Duration,
+    /// The intervals until `base_round_trip` can be trusted, or 0 if the peer is *calibrated*. A peer
+    /// that joins while the queue is full sees no delay at all.
+    calibration_intervals: u32,
     /// The shortest round trip in this interval, which ignores brief spikes.
     round_trip: Option<Duration>,
 }
 
+impl Peer {
+    /// Returns the delay in this interval, if the peer has received anything.
+    fn delay(&self) -> Option<Duration> {
+        Some(self.round_trip?.saturating_sub(self.base_round_trip))
+    }
+}
+
 impl AutoRate {
+    /// Creates the controller of a server. People wait for its transfers, so a delay that remains at
+    /// the lowest rate is put down to the client's network. The default keeps yielding instead.
+    pub fn for_server() -> Self {
+        Self {
+            excuses_lasting_delays: true,
+            ..Self::default()
+        }
+    }
+
     /// Records a sample from a transfer, and returns the limit to apply. A sample without
     /// acknowledged bytes only lets an old limit expire.
     pub fn update(&mut self, now: Tick, sample: LineSample) -> Option<Rate> {
@@ -87,7 +113,10 @@ impl AutoRate {
             Some(interval) if now.since(interval.started_at) < MAX_IDLE => interval,
             // The first sample may be from before the transfer, so it is ignored.
             _ => {
-                *self = Self::default();
+                *self = Self {
+                    excuses_lasting_delays: self.excuses_lasting_delays,
+                    ..Self::default()
+                };
                 if sample.acknowledged_bytes > 0 {
                     self.start_interval(now);
                 }
@@ -105,18 +134,40 @@ impl AutoRate {
             self.record_round_trip(sample);
         }
         if elapsed >= INTERVAL {
-            let delay = self.shared_delay();
-            if !self.is_probing() {
-                self.adjust(delay, bytes, elapsed);
-            }
-            for peer in self.peers.values_mut() {
-                peer.is_calibrated |= delay < TARGET_DELAY;
-                peer.round_trip = None;
-            }
-            self.finished_intervals += 1;
+            self.finish_interval(bytes, elapsed);
             self.start_interval(now);
         }
         self.limit()
+    }
+
+    fn finish_interval(&mut self, bytes: u64, elapsed: Duration) {
+        let delay = self.shared_delay();
+        if !self.is_probing() {
+            self.adjust(delay, bytes, elapsed);
+        }
+
+        let is_excused = self.excuses_lasting_delays && self.floor_time > MAX_FLOOR_TIME;
+        if is_excused {
+            self.bytes_per_s = None;
+            self.best_throughput = self.throughput;
+            self.delayed_time = Duration::ZERO;
+            self.floor_time = Duration::ZERO;
+        }
+
+        for peer in self.peers.values_mut() {
+            if let Some(own_delay) = peer.delay()
+                && (is_excused || own_delay < peer.excused_delay)
+            {
+                peer.excused_delay = own_delay;
+            }
+            peer.calibration_intervals = if delay < TARGET_DELAY {
+                0
+            } else {
+                peer.calibration_intervals.saturating_sub(1)
+            };
+            peer.round_trip = None;
+        }
+        self.finished_intervals += 1;
     }
 
     fn start_interval(&mut self, now: Tick) {
@@ -140,7 +191,8 @@ impl AutoRate {
         let is_first = self.peers.is_empty();
         let peer = self.peers.entry(sample.peer).or_insert(Peer {
             base_round_trip: Duration::MAX,
-            is_calibrated: is_first,
+            excused_delay: Duration::ZERO,
+            calibration_intervals: if is_first { 0 } else { CALIBRATION_INTERVALS },
             round_trip: None,
         });
         peer.base_round_trip = peer.base_round_trip.min(sample.min_round_trip);
@@ -151,8 +203,8 @@ impl AutoRate {
     /// Returns the shortest delay of this interval's peers, preferring those that are calibrated.
     fn shared_delay(&self) -> Duration {
         let delays = self.peers.values().filter_map(|peer| {
-            let delay = peer.round_trip?.saturating_sub(peer.base_round_trip);
-            Some((!peer.is_calibrated, delay))
+            let delay = peer.delay()?.saturating_sub(peer.excused_delay);
+            Some((peer.calibration_intervals > 0, delay))
         });
         delays.min().map_or(Duration::ZERO, |(_, delay)| delay)
     }
@@ -178,6 +230,9 @@ impl AutoRate {
             let min_rate = MIN_RATE.max(self.best_throughput * MIN_SHARE);
             self.bytes_per_s = Some(min_rate.max(self.throughput * share));
             self.delayed_time += elapsed;
+            if self.throughput * share <= min_rate {
+                self.floor_time += elapsed;
+            }
         } else if let Some(rate) = self.bytes_per_s {
             let growth = if self.empty_time > FAST_GROWTH_TIME {
                 FAST_GROWTH
@@ -188,6 +243,7 @@ impl AutoRate {
             let rate = rate * (1.0 + growth * headroom);
             self.bytes_per_s = Some(rate.min(2.0 * self.best_throughput).max(MIN_RATE));
             self.delayed_time = Duration::ZERO;
+            self.floor_time = Duration::ZERO;
         }
     }
 }
@@ -267,8 +323,7 @@ mod tests {
     }
 
     /// Sends for a minute. Returns the share of the line and its sorted delays in the second half.
-    fn send(capacity: f64, receivers: &mut [Receiver]) -> (f64, Vec<Duration>) {
-        let mut auto = AutoRate::default();
+    fn send(mut auto: AutoRate, capacity: f64, receivers: &mut [Receiver]) -> (f64, Vec<Duration>) {
         let mut line = Queue::new(capacity);
         let mut limit: Option<Rate> = None;
         let mut sent = 0.0;
@@ -321,7 +376,10 @@ mod tests {
     fn a_transfer_uses_most_of_the_line_and_keeps_the_queue_short() {
         for capacity in [HOME_LINE / 10.0, HOME_LINE, HOME_LINE * 10.0] {
             for round_trip_ms in [1, 50, 100] {
-                assert_is_steered(send(capacity, &mut [Receiver::new(round_trip_ms)]), 100);
+                for auto in [AutoRate::default(), AutoRate::for_server()] {
+                    let mut receivers = [Receiver::new(round_trip_ms)];
+                    assert_is_steered(send(auto, capacity, &mut receivers), 100);
+                }
             }
         }
     }
@@ -334,7 +392,7 @@ mod tests {
             ..Receiver::new(round_trip_ms)
         });
         // The queue overshoots for a moment after each probe.
-        assert_is_steered(send(HOME_LINE, &mut receivers), 95);
+        assert_is_steered(send(AutoRate::for_server(), HOME_LINE, &mut receivers), 95);
     }
 
     #[test]
@@ -347,7 +405,11 @@ mod tests {
             first_step: 1000,
             ..Receiver::new(10)
         };
-        let (share, _) = send(HOME_LINE * 100.0, &mut [phone, office]);
+        let (share, _) = send(
+            AutoRate::for_server(),
+            HOME_LINE * 100.0,
+            &mut [phone, office],
+        );
         assert!(share >= 0.9, "{share}");
     }
 
@@ -357,8 +419,17 @@ mod tests {
             other_delay: Duration::from_millis(300),
             ..Receiver::new(50)
         };
-        let (share, _) = send(HOME_LINE, &mut [receiver]);
+        let (share, _) = send(AutoRate::default(), HOME_LINE, &mut [receiver]);
         assert!((0.2..0.4).contains(&share), "{share}");
+    }
+
+    #[test]
+    fn a_server_does_not_slow_down_for_a_clients_own_delay() {
+        let phone = Receiver {
+            other_delay: Duration::from_millis(80),
+            ..Receiver::new(25)
+        };
+        assert_is_steered(send(AutoRate::for_server(), HOME_LINE, &mut [phone]), 95);
     }
 
     /// Takes a sample every 100 ms, whose round trip jumps from 5 to 100 ms at the 50th.

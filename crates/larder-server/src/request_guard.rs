@@ -108,13 +108,12 @@ impl RequestGuard {
         peer: IpAddr,
         client: Client,
     ) -> bool {
-        if client.is_local {
-            return false;
-        }
+        let may_be_tunnel = client.is_proxied() || peer.to_canonical().is_loopback();
         let is_for_public_host = self.hosts.public_url.is_some()
             && host(request, client.proxy_count)
                 .is_some_and(|host| self.hosts.is_public(host.host()));
-        if self.has_tunnel && is_for_public_host {
+        // A tunnel that only forwards TCP passes on whatever headers its client has chosen.
+        if self.has_tunnel && (may_be_tunnel || is_for_public_host) {
             return true;
         }
 
@@ -122,8 +121,6 @@ impl RequestGuard {
         if client.is_proxied() && forwarded::has_client_address(headers) {
             return !is_lan_address(client.address);
         }
-        // A tunnel that only forwards TCP adds no headers.
-        let may_be_tunnel = client.is_proxied() || peer.to_canonical().is_loopback();
         proxy::is_forwarded(headers) || (may_be_tunnel && is_for_public_host)
     }
 
@@ -617,7 +614,8 @@ mod tests {
         let (public, lan) = ("drive.example.org", "192.168.1.2:4918");
         for (peer, host, forwarded_for, has_tunnel, is_tunneled) in [
             ("192.168.1.9", lan, None, true, false),
-            ("127.0.0.1", "localhost", None, true, false),
+            ("127.0.0.1", "localhost", None, false, false),
+            ("127.0.0.1", "localhost", None, true, true),
             // The home network resolves the public name to the server, or to its trusted proxy.
             ("192.168.1.9", public, None, false, false),
             ("10.0.0.1", public, Some("192.168.1.9"), false, false),

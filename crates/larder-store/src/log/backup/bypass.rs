@@ -24,9 +24,16 @@ struct State {
     /// How many more bytes must be written before writers may bypass the database again. Commits
     /// and upload timeouts raise it.
     bytes_until_bypass: u64,
+    /// How far writers have left the log to the uploader.
+    awaited_end: LogPosition,
 }
 
 impl Bypass {
+    /// Returns the position up to which the backup has to advance, or writers will wait for it.
+    pub(super) fn awaited_end(&self) -> LogPosition {
+        self.0.lock().awaited_end
+    }
+
     /// Waits until the backlog is short enough to write more chunks.
     ///
     /// # Errors
@@ -48,6 +55,7 @@ impl Bypass {
             // writers can fill the other half in the meantime.
             let unrequested = backlog_start.max(uploads.requested_end())..end;
             if segments.bytes_in(unrequested) >= settings.window_bytes / 2 {
+                self.0.lock().awaited_end = end;
                 uploads.request(end);
             }
 

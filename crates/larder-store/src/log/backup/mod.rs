@@ -249,8 +249,7 @@ impl LogBackup {
     /// Returns true if writers on a drive with a WAL tail are waiting for the backup, or soon will
     /// be. A large upload bypasses the tail, and a full tail holds up all writes.
     pub fn is_awaited(&self) -> bool {
-        let uploads = &self.context.remote.uploads;
-        uploads.requested_end() > uploads.stored_end()
+        self.bypass.awaited_end() > self.context.remote.uploads.stored_end()
             || self.context.unsent_bytes() > MAX_TAIL_BYTES / 4
     }
 
