@@ -21,6 +21,8 @@ const test = householdTest.extend({
   serverArgs: ({ url }, use) => use(["--public-url", url, "--trusted-proxy", "127.0.0.1"]),
 });
 
+/** A tenth of what Cloudflare Tunnel allows. */
+const MAX_BODY_BYTES = 10e6;
 const forwarded = { "X-Forwarded-For": "192.0.2.1", "X-Forwarded-Proto": "http" };
 
 /** Starts a proxy that strips `/drive` from URLs and serves nothing else. Set `port` before using it. */
@@ -30,6 +32,7 @@ async function startProxy() {
     const { method, url } = asked;
     const headers = { ...asked.headers, ...forwarded };
     if (!inner(url)) return answer.writeHead(404).end();
+    if (headers["content-length"] > MAX_BODY_BYTES) return answer.writeHead(413).end();
     const passed = request({ host: "127.0.0.1", port: proxy.port, method, headers, path: inner(url) });
     passed.on("response", (said) => said.pipe(answer.writeHead(said.statusCode, said.headers)));
     asked.pipe(passed.on("error", () => answer.destroy()));

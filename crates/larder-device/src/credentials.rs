@@ -162,10 +162,11 @@ impl RegisteredServer {
     /// Errors from [`fetch_drive`]. Through a tunnel, this fails if the tunnel has changed.
     pub(crate) fn learn_addresses(&self, client: &ApiClient) -> Result<()> {
         let mut drive = fetch_drive(client)?;
+        let saved = self.saved_drive();
 
         // Only the pinned server may name a new tunnel. Otherwise, whoever controls one tunnel for a
         // moment could send the device to another host for good.
-        let is_new_tunnel = drive.tunnel.is_some() && drive.tunnel != self.saved_drive().tunnel;
+        let is_new_tunnel = drive.tunnel.is_some() && drive.tunnel != saved.tunnel;
         if self.ca.is_some() && is_new_tunnel {
             let credentials = Credentials::Token(&self.token);
             drive = fetch_drive(&new_client(
@@ -173,6 +174,12 @@ impl RegisteredServer {
                 &credentials,
                 self.ca.as_deref(),
             )?)?;
+        }
+
+        // For the same reason, a login through the tunnel keeps the first fingerprint that it has
+        // learned, until the user logs in again.
+        if self.ca.is_none() && saved.fingerprint.is_some() {
+            drive.fingerprint = saved.fingerprint;
         }
         self.reload()?.save_drive(&drive)
     }
@@ -267,14 +274,15 @@ impl RegisteredServer {
         connection.call(http::Method::PUT, "/api/me/password", new_password)
     }
 
-    /// Checks that the server is reachable and accepts this device's token.
+    /// Checks that the server is reachable and accepts this device's token. Returns the URL that has
+    /// answered.
     ///
     /// # Errors
     /// `Denied` if the token is rejected, and network errors.
-    pub fn check(&self) -> Result<()> {
-        self.connection()?
-            .json::<Value>(http::Method::GET, "/api/projects", Vec::new())
-            .map(|_| ())
+    pub fn check(&self) -> Result<String> {
+        let client = self.connection()?;
+        client.json::<Value>(http::Method::GET, "/api/projects", Vec::new())?;
+        Ok(client.address())
     }
 
     /// Logs out of any saved password session, and deletes the saved login.
@@ -402,13 +410,11 @@ fn host_trust(drive: &WireDrive, is_pinned: bool) -> Vec<HostTrust> {
         return trust(tunnel, None).into_iter().collect();
     }
 
-    // This fingerprint came through the tunnel. It counts only on private networks, so that whoever
-    // controls the tunnel for a moment cannot send the device to their own host for good.
     let direct = drive
         .addresses
         .iter()
         .take(MAX_ADDRESSES)
-        .filter(|url| *url != tunnel && larder_client::is_private_url(url));
+        .filter(|url| *url != tunnel);
     direct
         .filter_map(|url| trust(url, Some(drive.fingerprint.as_deref()?)))
         .collect()
@@ -679,26 +685,5 @@ mod tests {
             .expect("the token is saved");
             RegisteredServer::read(&path, insecure).expect("plain HTTP was allowed");
         }
-    }
-
-    #[test]
-    fn a_fingerprint_from_a_tunnel_counts_only_on_private_networks() {
-        let addresses = [
-            "https://192.168.1.2:4918",
-            "https://203.0.113.9",
-            "https://t.example.org",
-        ];
-        let drive = WireDrive {
-            addresses: addresses.map(str::to_owned).into(),
-            tunnel: Some(addresses[2].to_owned()),
-            fingerprint: Some(format!("sha256:{}", "ab".repeat(32))),
-            ..WireDrive::default()
-        };
-        let hosts = |is_pinned| -> Vec<String> {
-            let trusted = host_trust(&drive, is_pinned).into_iter();
-            trusted.map(|trust| trust.host).collect()
-        };
-        assert_eq!(hosts(false), ["192.168.1.2"]);
-        assert_eq!(hosts(true), ["t.example.org"]);
     }
 }

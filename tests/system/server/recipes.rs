@@ -7,7 +7,7 @@ use crate::support::server::{LineProcess, PASSWORD, TestEnv};
 use crate::support::watchdog::Watchdog;
 use crate::support::world::push;
 use crate::support::{
-    eventually, find_program, free_port, is_root, missing_requirement, scaled, skip,
+    eventually, find_program, free_port, is_root, missing_requirement, scaled, setting, skip,
 };
 use std::fs;
 use std::net::TcpStream;
@@ -198,6 +198,7 @@ impl TunneledServer {
         let config = format!(
             "{{\nadmin off\nauto_https disable_redirects\n}}\n\
              localhost:{tunnel_port} {{\nbind 127.0.0.1\ntls fullchain.pem privkey.pem\n\
+             request_body {{\nmax_size 10MB\n}}\n\
              reverse_proxy https://127.0.0.1:{port} {{\n\
              transport http {{\ntls_insecure_skip_verify\n}}\n}}\n}}\n"
         );
@@ -256,6 +257,10 @@ fn a_laptop_that_logged_in_at_home_uses_the_tunnel_outside() {
 
     at_home.redirect(None);
     assert_eq!(send_file(&laptop, "train"), server.public_url);
+    let file = laptop.project_root().join("train").display().to_string();
+    let sending = LineProcess::start(&mut laptop.command(&["send", &file, "--server", &home_url]));
+    while !sending.line(TIMEOUT_SECS).contains(&server.public_url) {}
+    drop(sending);
 
     at_home.redirect(Some(address));
     drop(server.tunnel);
@@ -281,6 +286,70 @@ fn a_laptop_that_logged_in_through_the_tunnel_reaches_the_server_directly_at_hom
     let url = send_file(&laptop, "home");
     assert!(url.ends_with(&format!(":{}", server.port)), "{url}");
     mounted.stop();
+}
+
+#[test]
+fn every_client_that_uploads_in_parts_passes_a_tunnels_size_limit() {
+    let Some(server) = TunneledServer::start("127.0.0.1") else {
+        return;
+    };
+    let url = &server.public_url;
+    let laptop = server.log_in(url, &[]);
+    // The tunnel takes 10 MB, a tenth of what Cloudflare allows. Each client gets its own content,
+    // which the server does not have yet.
+    let create = |path: &str| sh(&laptop, &format!("head -c 25M /dev/urandom >{path}"));
+    let check = |local: &str, remote: &str| {
+        let local = laptop.path(local).display().to_string();
+        let download = format!("-f -u 'admin:{PASSWORD}' {url}/dav/home/{remote} | cmp - {local}");
+        curl(&server.env, &download);
+    };
+
+    create("copied");
+    let copied = laptop.path("copied").display().to_string();
+    laptop
+        .run(&["copy", &copied, "home/", "--server", url], TIMEOUT_SECS)
+        .ok();
+    check("copied", "copied");
+    let in_one_piece = format!(
+        "-u 'admin:{PASSWORD}' -o /dev/null -w '%{{http_code}}' -T {copied} {url}/dav/home/x || true"
+    );
+    assert_ne!(curl(&server.env, &in_one_piece), "201");
+
+    sh(&laptop, "mkdir synced");
+    create("synced/film");
+    let synced = laptop.path("synced").display().to_string();
+    laptop
+        .run(
+            &["sync", &synced, "home/synced", "--server", url],
+            TIMEOUT_SECS,
+        )
+        .ok();
+    check("synced/film", "synced/film");
+
+    create("mounted");
+    let mounted = laptop.mount_project(&format!("{url}/")).expect("it mounts");
+    fs::copy(
+        laptop.path("mounted"),
+        laptop.project_root().join("mounted"),
+    )
+    .expect("it is copied");
+    push(&laptop);
+    mounted.stop();
+    check("mounted", "mounted");
+
+    if let Some(rclone) = setting("LARDER_TEST_RCLONE") {
+        create("chunked");
+        let remote = format!(
+            "--webdav-vendor nextcloud --webdav-nextcloud-chunk-size 8M --webdav-user admin \
+             --webdav-pass \"$({rclone} obscure '{PASSWORD}')\" \
+             --webdav-url {url}/remote.php/dav/files/admin --no-check-certificate"
+        );
+        sh(
+            &laptop,
+            &format!("{rclone} copy chunked :webdav:home {remote}"),
+        );
+        check("chunked", "chunked");
+    }
 }
 
 #[test]

@@ -332,6 +332,9 @@ impl ApiServer {
                 .running()
                 .map(|running| running.public_url.unwrap_or(running.url));
         };
+        if let Some(tunnel) = login.saved_drive().tunnel {
+            return Some(tunnel);
+        }
         if is_loopback_url(login.address())
             && let Ok(server) = self.request("GET", "/api/server", None)
             && let Some(url) = server["public_url"]

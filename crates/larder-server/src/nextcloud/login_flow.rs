@@ -230,7 +230,19 @@ pub(crate) async fn show(
     // Offer to use the session only if its login is recent, because issuing the token requires that
     // later.
     let caller = caller.filter(|caller| services.callers().require_recent_login(caller).is_ok());
-    let alternatives = alternative_logins(services, request.uri(), caller.as_ref());
+    let mut alternatives = alternative_logins(services, request.uri(), caller.as_ref());
+
+    // Passkeys and sessions belong to the public host name.
+    let public_url = pages.guard.public_url(&request, client);
+    if public_url != pages.guard.server_url(&request, client) {
+        let page = escape_html(&format!("{public_url}{}", request.uri().path()));
+        let public_url = escape_html(&public_url);
+        alternatives += &format!(
+            "<p>If you use a passkey, log in at {public_url}, and \
+             <a href=\"{page}\">allow access there</a>.</p>\n"
+        );
+    }
+
     let no_problem = "";
     form_page(StatusCode::OK, &pending, no_problem, &alternatives)
 }

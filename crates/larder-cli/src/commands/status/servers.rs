@@ -38,10 +38,11 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
     let mut states = Vec::new();
     for url in RegisteredServer::registered_urls() {
         let server = RegisteredServer::load(&url);
-        let error = match &server {
-            Ok(server) => server.check().err().map(|error| format_with_hint(&error)),
-            Err(error) => Some(format_with_hint(error)),
+        let answered = match &server {
+            Ok(server) => server.check().map_err(|error| format_with_hint(&error)),
+            Err(error) => Err(format_with_hint(error)),
         };
+        let error = answered.clone().err();
 
         let mounts: Vec<PathBuf> = mounted
             .iter()
@@ -76,9 +77,11 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
             .device_problems
             .extend(autostart::missing(&url, may_have_unsent));
 
-        let address = server
-            .as_ref()
-            .map_or(url, |server| server.address().to_owned());
+        let address = match (answered, &server) {
+            (Ok(address), _) => address,
+            (Err(_), Ok(server)) => server.address().to_owned(),
+            (Err(_), Err(_)) => url,
+        };
         let user = server.ok().map(|server| server.user);
         states.push(ServerState {
             url: address,
