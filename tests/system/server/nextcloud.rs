@@ -1,6 +1,7 @@
 //! Tests Nextcloud and ownCloud clients against a running server. Clients that are installed run
 //! for real, and others are covered by replaying their requests.
 
+mod desktop_app;
 mod history;
 mod misplaced;
 mod phones;
@@ -275,7 +276,7 @@ fn user_info_includes_quota_and_email() {
     };
     assert_eq!(
         user(),
-        [json!({ "quota": -3 }), Value::Null],
+        [json!({ "quota": -3, "used": 0 }), Value::Null],
         "there is no quota or email address yet"
     );
     let change = [
