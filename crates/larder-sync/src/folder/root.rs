@@ -470,10 +470,20 @@ impl LocalRoot {
             None => disk.f_blocks == 0 || size_bytes <= free_bytes.saturating_sub(floor_bytes),
         };
         if !fits {
-            let message = format!(
+            let mut message = format!(
                 "the local disk has no space for it, because {} MiB have to stay free",
                 floor_bytes >> 20
             );
+            let has_trash = self.names(TRASH.as_bytes()).is_ok_and(|(_, names)| {
+                names
+                    .iter()
+                    .any(|name| !INCOMING_DIR.as_bytes().ends_with(name))
+            });
+            if has_trash {
+                message += &format!(
+                    "; {TRASH} in the synced folder may have files that you no longer need"
+                );
+            }
             return Err(Error::new(ErrorKind::NoSpace, message));
         }
         Ok(())
