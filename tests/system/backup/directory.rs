@@ -372,9 +372,12 @@ fn damaged_copy_is_repaired_and_a_failed_copy_is_a_problem() {
     fs::write(&blocked, "").expect("a file is in the way");
     assert!(copy(&blocked).code() != 0 && is_listed());
     copy(&offsite).ok();
+    assert!(is_listed(), "another destination hides the failure");
+    fs::remove_file(&blocked).expect("the file is removed");
+    copy(&blocked).ok();
     assert!(!is_listed());
 
-    assert!(copy(&blocked).code() != 0 && is_listed());
+    assert!(copy(Path::new("/dev/null/copy")).code() != 0 && is_listed());
     home.run(&["admin", "dismiss", "copy_late"], TIMEOUT_SECS)
         .ok();
     assert!(!is_listed());

@@ -62,7 +62,10 @@ fn users_can_be_managed_while_the_server_runs() {
         200
     );
 
-    env.run(&["user", "remove", "ann"], 60).ok();
+    let removed = env
+        .run(&["user", "remove", "ann", "--to", "admin"], 60)
+        .ok();
+    assert!(removed.stdout.contains("share links to admin"), "{removed}");
     assert_eq!(
         status(
             &server,

@@ -135,10 +135,13 @@ fn publishing_obeys_rules_and_patterns_from_its_first_scan() {
     let empty = device.env.path("empty");
     fs::create_dir(&empty).expect("the folder is created");
     let first = publish(&device.env, &empty);
-    device
-        .env
-        .run(&["rules", "add", "exclude", "*.key"], TIMEOUT_SECS)
-        .ok();
+    // The process opens the folder's project only after it has reported that it is ready.
+    let add_rule = || {
+        device
+            .env
+            .run(&["rules", "add", "exclude", "*.key"], TIMEOUT_SECS)
+    };
+    assert!(eventually(|| add_rule().code() == 0));
     drop(first);
 
     fs::create_dir(device.path("in")).expect("the folder is created");
