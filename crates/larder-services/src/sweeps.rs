@@ -8,7 +8,7 @@ use crate::records::{
     RecordChanges, Versioned, project_range,
 };
 use crate::{Services, retry};
-use larder_core::{ErrorKind, ProjectNumber, Result};
+use larder_core::{ErrorKind, ProjectNumber, Result, existing, stop};
 use larder_store::catalog::RecordTable;
 
 /// The tables whose records can be removed as soon as they expire.
@@ -75,6 +75,28 @@ impl Services {
             are_all_removed &= is_done;
         }
         Ok(are_all_removed)
+    }
+
+    /// Permanently removes all deleted projects without waiting for their 30 days to end, and returns
+    /// their number. Only the operator can do this.
+    ///
+    /// # Errors
+    /// `Corrupt` if the log has lost records; store errors.
+    pub fn purge_deleted_projects(&self) -> Result<usize> {
+        // A lost record may have restored one of these projects.
+        self.store.check_complete()?;
+
+        let mut count = 0;
+        for number in self.drives.deleted_projects()? {
+            while let Some(project) = existing(self.records.project(number))?
+                && project.record.is_deleted()
+            {
+                stop::check()?;
+                self.purge(project)?;
+            }
+            count += 1;
+        }
+        Ok(count)
     }
 
     fn purge_projects(&self) -> Result<()> {

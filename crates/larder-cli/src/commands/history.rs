@@ -81,6 +81,10 @@ pub struct DeletedArgs {
     /// applies to all projects
     #[arg(long, conflicts_with_all = ["limit", "after"])]
     purge: bool,
+    /// With --purge, permanently remove all deleted projects instead, including the private
+    /// projects of removed users
+    #[arg(long, requires = "purge", conflicts_with = "path")]
+    projects: bool,
 }
 
 /// Restore one file or folder from its history
@@ -149,6 +153,9 @@ impl VersionsArgs {
 impl DeletedArgs {
     /// Lists one page of deleted entries, or purges them with `--purge`.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
+        if self.projects {
+            return purge_projects(context);
+        }
         if self.purge {
             return purge(context, self.path);
         }
@@ -517,6 +524,25 @@ fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
         + "\nFiles that still exist keep their earlier versions";
     context.print(
         &text,
+        &json!({ "purged": purged, "freed_bytes": freed_bytes }),
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Permanently removes all deleted projects, and frees their space.
+fn purge_projects(context: &CliContext) -> Result<ExitCode> {
+    let store = context.store()?;
+    let question = "Permanently remove all deleted projects? This cannot be undone. [y/N] ";
+    if prompt::is_interactive() && !prompt::confirm(question)? {
+        return Ok(ExitCode::FAILURE);
+    }
+
+    let response = progress::send_request(&store, StoreRequest::PurgeProjects.into())
+        .map_err(|error| explain_full_disk(error, &store, "run this command again"))?;
+    let purged: u64 = client::decode(&response)?;
+    let freed_bytes = collect_garbage(&store)?;
+    context.print(
+        &format_purged(&count(purged, "project"), freed_bytes),
         &json!({ "purged": purged, "freed_bytes": freed_bytes }),
     );
     Ok(ExitCode::SUCCESS)

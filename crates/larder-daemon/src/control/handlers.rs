@@ -295,6 +295,7 @@ impl RequestHandler {
                 let path = path.map(DrivePath::parse).transpose()?;
                 encode(store::purge(&self.opened, project, path.as_ref()))
             }
+            StoreRequest::PurgeProjects => encode(self.opened.services()?.purge_deleted_projects()),
             StoreRequest::Gc { accept_clock } => {
                 let report = self.opened.collect_garbage(accept_clock, progress)?;
                 encode(Ok(GcResponse::from(report)))

@@ -292,6 +292,8 @@ pub enum StoreRequest {
         /// The path to purge, or `None` for all projects.
         path: Option<Vec<u8>>,
     },
+    /// Permanently remove all deleted projects.
+    PurgeProjects,
     /// Purge old history and collect garbage.
     Gc {
         /// Trust the clock even if it is far ahead.

@@ -252,6 +252,9 @@ impl Checks<'_> {
         let offloads = backup.is_some_and(|(_, backup)| backup.record.offloads());
         let next_step = if offloads && is_full {
             "Run `larder backup run` and then `larder backup offload`, or make room on that disk."
+        } else if self.backup.as_ref().is_some_and(BackupResponse::is_behind) {
+            "No space is freed until the backup has caught up. Run `larder backup status`, which \
+             shows what is in the way."
         } else if let Some(step) = space
             .as_ref()
             .and_then(|space| purge_step(space, level.available_bytes))
@@ -262,7 +265,8 @@ impl Checks<'_> {
              admin gc` frees garbage."
         } else {
             "Make room on that disk, or move the drive to a larger one. `larder status` shows \
-             what uses the space, and `larder admin gc` frees garbage."
+             what uses the space, and `larder admin gc` frees garbage. If deleted projects take \
+             much of it, `larder deleted --purge --projects` permanently removes them all."
         };
 
         let mut detail = describe_disk(data);
