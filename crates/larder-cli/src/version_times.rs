@@ -1,7 +1,7 @@
 //! Finds the versions of a file that a time can stand for. There are two if a device had saved the
 //! file by that time, but had not uploaded it yet.
 
-use larder_core::{Result, Timestamp};
+use larder_core::{MINUTE_NS, Result, Timestamp};
 use larder_rest_proto::{FileType, FileVersion, time};
 use larder_system::time::{rfc3339, to_local};
 use std::fmt;
@@ -47,6 +47,8 @@ pub struct VersionsAt {
     pub late: Option<VersionTimes>,
     /// True if `late` belongs to a series of versions that a device uploaded together.
     pub is_replayed: bool,
+    /// True if versions that a device had saved around that time, but not uploaded, were thinned.
+    pub is_near_thinned: bool,
 }
 
 impl VersionsAt {
@@ -56,9 +58,11 @@ impl VersionsAt {
             arrived: None,
             late: None,
             is_replayed: false,
+            is_near_thinned: false,
         };
         // A version that is not newer than all earlier ones is a restored or copied old file.
         let mut newest = Timestamp(i64::MIN);
+        let mut previous_modified = Timestamp(i64::MIN);
 
         for version in versions.iter().rev() {
             if version.kind == FileType::Folder {
@@ -71,6 +75,11 @@ impl VersionsAt {
                 since: time::parse("since", &version.since)?,
                 until: until.unwrap_or(Timestamp(i64::MAX)),
             };
+
+            let has_arrived_late = times.since.0.saturating_sub(times.modified.0) > MINUTE_NS;
+            let is_in_gap = (previous_modified..times.modified).contains(&at);
+            found.is_near_thinned |= version.thinned_before > 0 && has_arrived_late && is_in_gap;
+            previous_modified = times.modified;
 
             if times.since <= at {
                 newest = newest.max(times.since);
@@ -109,7 +118,7 @@ mod tests {
     fn finds_offline_saves_but_not_old_copies() {
         let text = |hour: i64| time::rfc3339(Timestamp(hour * HOUR_NS));
         // Versions 2 and 3 were saved offline, and version 4 is version 1 restored.
-        let versions = [
+        let mut versions = [
             (4, 8, 22, None),
             (3, 18, 20, Some(22)),
             (2, 12, 20, Some(20)),
@@ -127,6 +136,13 @@ mod tests {
             now_at: None,
             by: ChangeAuthor::default(),
         });
+
+        versions[1].thinned_before = 5;
+        let is_near_thinned = |hour| {
+            let found = VersionsAt::find(&versions, Timestamp(hour * HOUR_NS));
+            found.expect("the times are valid").is_near_thinned
+        };
+        assert_eq!([9, 13, 19].map(is_near_thinned), [false, true, false]);
 
         for (hour, arrived, late) in [
             (9, 1, None),

@@ -302,8 +302,8 @@ impl Traffic {
     }
 }
 
-/// Thins histories while there is still room, because a garbage collection on a large drive takes
-/// longer than writers wait.
+/// Has histories thinned while there is still room, because a garbage collection on a large drive
+/// takes longer than writers wait.
 async fn thin_before_disk_is_full(handler: Arc<RequestHandler>) {
     // Looking for histories reads the whole catalog, so it is only repeated after enough writes.
     let mut retry_at_log_bytes = 0;
@@ -317,28 +317,30 @@ async fn thin_before_disk_is_full(handler: Arc<RequestHandler>) {
         if level.min_thinned_bytes().is_none() {
             retry_at_log_bytes = 0;
         } else if log_bytes() >= retry_at_log_bytes {
-            if thin_histories(handler.clone()).await {
-                collect_garbage(handler.clone()).await;
+            if thinning_step(&handler, OpenDrive::can_thin_histories).await {
+                handler.opened().store.leases().shortage().request();
             }
             retry_at_log_bytes = log_bytes() + level.share_bytes(1) / 2;
         }
     }
 }
 
-/// Returns true if any version was removed. Errors are logged.
-async fn thin_histories(handler: Arc<RequestHandler>) -> bool {
-    let thinned = tokio::task::spawn_blocking(move || handler.opened().thin_histories()).await;
-    match thinned.unwrap_or_else(|_| Err(Error::internal("the task panicked"))) {
-        Ok(count) => count > 0,
-        Err(error) => {
-            tracing::error!(%error, "failed to thin histories");
-            false
-        }
-    }
+/// Runs `step` and returns its result. If it fails, logs the error and returns false.
+async fn thinning_step(
+    handler: &Arc<RequestHandler>,
+    step: fn(&OpenDrive) -> Result<bool>,
+) -> bool {
+    let handler = handler.clone();
+    let outcome = tokio::task::spawn_blocking(move || step(handler.opened())).await;
+    let outcome = outcome.unwrap_or_else(|_| Err(Error::internal("the task panicked")));
+    outcome.unwrap_or_else(|error| {
+        tracing::error!(%error, "failed to thin histories");
+        false
+    })
 }
 
 /// Reclaims the space of failed and aborted writes, and of large histories, whenever the disk is
-/// full.
+/// full or nearly full.
 async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
     // A mirror evicts chunks instead.
     if handler.opened().is_device() {
@@ -346,20 +348,39 @@ async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
     }
     loop {
         let task_handler = handler.clone();
-        let is_full = tokio::task::spawn_blocking(move || {
+        let is_requested = tokio::task::spawn_blocking(move || {
             task_handler.opened().maintenance.wait_for_disk_full()
         })
         .await;
-        // The wait only ends without a full disk if the drive is closing.
-        if !is_full.unwrap_or(false) {
+        // The wait only ends without a request if the drive is closing.
+        if !is_requested.unwrap_or(false) {
             return;
         }
+
         let started = Instant::now();
-        thin_histories(handler.clone()).await;
-        collect_garbage(handler.clone()).await;
+        let has_thinned = make_room(&handler).await;
+        handler.opened().store.leases().shortage().finish_request();
+
         // Repeated failing uploads must not keep the disk busy with collections.
-        tokio::time::sleep(MIN_GC_PAUSE.max(started.elapsed() * GC_PAUSE_FACTOR)).await;
+        if !has_thinned {
+            tokio::time::sleep(MIN_GC_PAUSE.max(started.elapsed() * GC_PAUSE_FACTOR)).await;
+        }
     }
+}
+
+/// Collects garbage, and thins histories if necessary. Returns true if any was thinned.
+async fn make_room(handler: &Arc<RequestHandler>) -> bool {
+    let is_full = thinning_step(handler, |opened| Ok(opened.fill_level()?.is_full())).await;
+    if !is_full {
+        // Nobody is waiting yet, and the garbage alone may be enough.
+        collect_garbage(handler.clone()).await;
+    }
+
+    let has_thinned = thinning_step(handler, OpenDrive::thin_histories).await;
+    if is_full || has_thinned {
+        collect_garbage(handler.clone()).await;
+    }
+    has_thinned
 }
 
 /// Retries files that could not be stored when an application closed them, because the disk or a

@@ -4,6 +4,9 @@
 //! requests another, because the chunks of a failed file copy stay leased until the file is closed
 //! or removed. A writer waits for such a collection before failing, so that the space of a failed
 //! copy appears to be freed immediately.
+//!
+//! Writers also wait for the first collection that they request in a shortage, because the server
+//! thins large histories before it.
 
 use parking_lot::{Condvar, Mutex};
 use std::time::Duration;
@@ -27,6 +30,7 @@ struct ShortageState {
     /// True if a chunk was rejected and no later free space check has succeeded.
     is_short: bool,
     is_requested: bool,
+    first_request: FirstRequest,
     is_shut_down: bool,
     /// True if a thread is serving collection requests.
     has_collector: bool,
@@ -40,6 +44,17 @@ struct ShortageState {
     /// The value of `finished_collections` when a writer last timed out, so that other writers do
     /// not wait for the same collection.
     timed_out_at: Option<u64>,
+}
+
+/// The progress of the request that the first rejection of a shortage has made.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum FirstRequest {
+    /// There is none, or it has been served.
+    #[default]
+    Done,
+    Made,
+    /// The collector is serving it.
+    Taken,
 }
 
 /// A running collection. Dropping it wakes the writers that wait for it.
@@ -58,8 +73,17 @@ impl SpaceShortage {
     /// Reports that a chunk was rejected for lack of space.
     pub(crate) fn report_full(&self) {
         let mut state = self.state.lock();
+        if !state.is_short {
+            state.first_request = FirstRequest::Made;
+        }
         state.is_short = true;
         state.is_requested = true;
+        self.changed.notify_all();
+    }
+
+    /// Requests a collection although no chunk was rejected.
+    pub fn request(&self) {
+        self.state.lock().is_requested = true;
         self.changed.notify_all();
     }
 
@@ -101,7 +125,9 @@ impl SpaceShortage {
             return true;
         }
 
-        let may_help = state.is_running || state.released_bytes >= len;
+        let may_help = state.is_running
+            || state.first_request != FirstRequest::Done
+            || state.released_bytes >= len;
         let will_run = state.has_collector
             && !state.is_shut_down
             && state.timed_out_at != Some(finished_collections);
@@ -114,7 +140,9 @@ impl SpaceShortage {
 
         state.waiting_writers += 1;
         let is_pending = |state: &mut ShortageState| {
-            state.finished_collections == finished_collections && !state.is_shut_down
+            let is_served = state.finished_collections != finished_collections
+                && state.first_request == FirstRequest::Done;
+            !is_served && !state.is_shut_down
         };
         let wait_result = self
             .changed
@@ -122,19 +150,34 @@ impl SpaceShortage {
         state.waiting_writers -= 1;
 
         if wait_result.timed_out() {
-            state.timed_out_at = Some(finished_collections);
+            state.timed_out_at = Some(state.finished_collections);
         }
         state.finished_collections != finished_collections
     }
 
-    /// Waits for a request and clears it. Returns false once the store is closed.
+    /// Reports that the collector has done all it can for the last request.
+    pub fn finish_request(&self) {
+        let mut state = self.state.lock();
+        if state.first_request == FirstRequest::Taken {
+            state.first_request = FirstRequest::Done;
+            self.changed.notify_all();
+        }
+    }
+
+    /// Finishes the last request, waits for the next one and clears it. Returns false once the store
+    /// is closed.
     pub fn wait_for_request(&self) -> bool {
+        self.finish_request();
+
         let mut state = self.state.lock();
         state.has_collector = true;
         self.changed.wait_while(&mut state, |state| {
             !state.is_requested && !state.is_shut_down
         });
         state.is_requested = false;
+        if state.first_request == FirstRequest::Made {
+            state.first_request = FirstRequest::Taken;
+        }
         !state.is_shut_down
     }
 
@@ -181,6 +224,7 @@ mod tests {
         shortage.report_full();
         assert!(shortage.wait_for_request());
         drop(shortage.begin_collection());
+        shortage.finish_request();
         assert!(
             shortage.wait_for_collection(5, 0),
             "a collection has finished since the rejection"
@@ -206,5 +250,33 @@ mod tests {
             drop(shortage.begin_collection());
             assert!(writer.join().expect("no panic"));
         });
+    }
+
+    #[test]
+    fn the_first_rejection_waits_for_its_own_collection() {
+        let shortage = SpaceShortage::default();
+        shortage.request();
+        assert!(shortage.wait_for_request());
+        shortage.report_full();
+        // This collection answers the earlier request.
+        drop(shortage.begin_collection());
+
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| shortage.wait_for_collection(10, 1));
+            while shortage.state.lock().waiting_writers == 0 && !writer.is_finished() {
+                std::thread::yield_now();
+            }
+            assert!(shortage.wait_for_request());
+            drop(shortage.begin_collection());
+            assert!(
+                !writer.is_finished(),
+                "that may have been another collection"
+            );
+            shortage.finish_request();
+            assert!(writer.join().expect("no panic"));
+        });
+
+        shortage.report_full();
+        assert!(!shortage.wait_for_collection(10, 2), "the disk stays full");
     }
 }

@@ -30,11 +30,16 @@ fn a_database_that_is_saved_all_month_does_not_fill_the_disk() {
 
     let real_s = || Clock::system().now().secs();
     let month_start_s = (real_s() as u64).next_multiple_of(DAY_S);
-    let started = clock.now();
     let go_to = |second_of_month: u64| {
         clock.set((month_start_s + second_of_month) as i64 - real_s());
-        let due = started + Duration::from_secs(second_of_month);
-        clock.advance(due.saturating_sub(clock.now()));
+        // This is enough for the server's next look at its disk.
+        clock.advance(Duration::from_secs(5));
+    };
+
+    let put = |path: &str, content: &[u8]| {
+        let response = server.client().send("PUT", path, &[], content);
+        let is_stored = response.is_ok_and(|response| response.status < 300);
+        assert!(is_stored, "{path} is rejected:\n{}", env.log());
     };
 
     // The soak tier saves every minute. Half of the days save by renaming a temporary file.
@@ -51,20 +56,21 @@ fn a_database_that_is_saved_all_month_does_not_fill_the_disk() {
         for save in 0..8 * saves_per_hour {
             go_to(day * DAY_S + 9 * HOUR_S + save * HOUR_S / saves_per_hour + 20);
             database = random.bytes(DATABASE_BYTES);
-            let mut client = server.client();
             if day % 2 == 0 {
-                client.ok("PUT", "/dav/home/crm.db", &[], &database);
+                put("/dav/home/crm.db", &database);
             } else {
-                client.ok("PUT", "/dav/home/crm.tmp", &[], &database);
+                put("/dav/home/crm.tmp", &database);
                 let destination = [("Destination", "/dav/home/crm.db")];
-                client.ok("MOVE", "/dav/home/crm.tmp", &destination, b"");
+                server
+                    .client()
+                    .ok("MOVE", "/dav/home/crm.tmp", &destination, b"");
             }
         }
         evenings.push((day, database));
     }
 
     let report = random.bytes(16 << 20);
-    server.client().ok("PUT", "/dav/home/report", &[], &report);
+    put("/dav/home/report", &report);
     let versions = env.run(&["versions", "home/crm.db"], TIMEOUT_SECS).ok();
     assert!(versions.stdout.contains("Thinned out"), "{versions}");
 

@@ -354,6 +354,7 @@ impl PathHistory {
             arrived,
             late,
             is_replayed,
+            is_near_thinned,
         } = VersionsAt::find(&versions, at)?;
 
         if self.is_fallback(server) {
@@ -377,6 +378,9 @@ impl PathHistory {
             }
             Some(chosen) => eprintln!("larder: using {chosen}"),
             None => eprintln!("larder: using what had reached the server by that time"),
+        }
+        if is_near_thinned {
+            eprintln!("larder: versions from around that time were thinned out to save disk space");
         }
         if let Some(other) = other {
             eprintln!("larder: that time also matches {other}: select it with --version");

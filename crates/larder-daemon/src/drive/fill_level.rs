@@ -21,21 +21,28 @@ const LAST_RESORT_BYTES: u64 = 64 << 20;
 /// The used and the free space of a drive.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FillLevel {
-    /// The bytes that can still be written. For a drive that offloads, this follows `drive-size`.
+    /// The bytes that can still be written.
     pub available_bytes: u64,
-    /// The bytes in use, including other files on the same disk.
+    /// The bytes in use, including any other files that compete for the same space.
     pub used_bytes: u64,
 }
 
 impl FillLevel {
-    /// Measures the drive in the directory `data`, without waking its disk.
-    pub(crate) fn measure(drive: &Drive, store: &LogStore, data: &Path) -> Result<Self> {
-        let disk =
-            rustix::fs::statvfs(data).map_err(|e| Error::io("measure the disk", e.into()))?;
-        let disk_used_bytes = disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize;
+    /// Measures a drive that offloads, and so is limited only by `drive-size`.
+    pub(crate) fn of_offloading(drive: &Drive, store: &LogStore) -> Result<Self> {
         Ok(Self {
             available_bytes: drive.quota().free_bytes()?,
-            used_bytes: disk_used_bytes.max(store.log_bytes()?),
+            used_bytes: store.log_bytes()?,
+        })
+    }
+
+    /// Measures the drive in the directory `data`, without waking its disk.
+    pub(crate) fn of_disk(drive: &Drive, data: &Path) -> Result<Self> {
+        let disk =
+            rustix::fs::statvfs(data).map_err(|e| Error::io("measure the disk", e.into()))?;
+        Ok(Self {
+            available_bytes: drive.quota().free_bytes()?,
+            used_bytes: disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize,
         })
     }
 
@@ -49,6 +56,11 @@ impl FillLevel {
         self.available_bytes < MIN_FREE_BYTES.max(self.share_bytes(WARNING_PERCENT))
     }
 
+    /// Returns true if writes are being rejected, or are about to be.
+    pub(crate) fn is_full(self) -> bool {
+        self.available_bytes < self.share_bytes(1)
+    }
+
     /// Returns how many bytes thinning a history must free, or `None` if there is room enough. The
     /// bound spares ordinary documents, whose histories are not what fills a disk.
     pub(crate) fn min_thinned_bytes(self) -> Option<u64> {
@@ -57,11 +69,10 @@ impl FillLevel {
             return None;
         }
 
-        let worthwhile_bytes = self.share_bytes(1);
-        if self.available_bytes < worthwhile_bytes {
-            Some(worthwhile_bytes.min(LAST_RESORT_BYTES))
+        if self.is_full() {
+            Some(self.share_bytes(1).min(LAST_RESORT_BYTES))
         } else {
-            Some(worthwhile_bytes)
+            Some(self.share_bytes(1))
         }
     }
 }

@@ -24,7 +24,7 @@ use larder_device::device::{Device, DeviceSettings};
 use larder_device::origin_file::{OriginFile, check_device_format};
 use larder_drive::actor::OwnerAccount;
 use larder_drive::maintenance::{DamagedFile, GcReport, Maintenance, SpaceReport, TaskProgress};
-use larder_drive::{Clock, Drive, DriveDeps, DriveSettings, is_purged};
+use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, Thinning, is_purged};
 use larder_server::lease_gate::LeaseGate;
 use larder_services::{Services, ServicesDeps, ServicesSettings};
 use larder_store::catalog::HostedContent;
@@ -322,34 +322,65 @@ impl OpenDrive {
 
     /// Returns how full a server's drive is.
     pub(crate) fn fill_level(&self) -> Result<FillLevel> {
-        FillLevel::measure(&self.drive, &self.store, self.data())
+        if self
+            .backup()
+            .is_some_and(|(_, backup)| backup.record.offloads())
+        {
+            FillLevel::of_offloading(&self.drive, &self.store)
+        } else {
+            FillLevel::of_disk(&self.drive, self.data())
+        }
     }
 
-    /// Thins out the largest histories of all projects if a server is about to run out of space, and
-    /// returns the number of versions that were removed. A garbage collection then frees them.
-    pub fn thin_histories(&self) -> Result<u64> {
-        let Some(min_freed_bytes) = self.fill_level()?.min_thinned_bytes() else {
-            return Ok(0);
-        };
-        // An unreadable record may have made one of these versions current again.
-        self.store.check_complete()?;
+    /// Returns true if [`OpenDrive::thin_histories`] would remove anything.
+    pub(crate) fn can_thin_histories(&self) -> Result<bool> {
+        let mut is_possible = false;
+        self.for_each_to_thin(|drive, thinning| {
+            is_possible = is_possible || drive.can_thin_histories(thinning)?;
+            Ok(())
+        })?;
+        Ok(is_possible)
+    }
 
-        let thinning = larder_drive::Thinning {
-            min_freed_bytes,
-            utc_offset_ns: larder_system::clock::utc_offset_ns(),
-        };
+    /// Thins out the largest histories of all projects if a server is about to run out of space.
+    /// Returns true if any version was removed, which a garbage collection then frees.
+    pub(crate) fn thin_histories(&self) -> Result<bool> {
         // The commits create no nodes, so the UID and GID of 0 do not matter.
-        let actor = larder_drive::Actor::new(larder_drive::Frontend::Api, 0, 0, "larder");
-        let mut count = 0;
-        self.services()?.drives().for_each_drive(|drive| {
-            count += drive.thin_histories(&actor, thinning)?;
+        let actor = Actor::new(Frontend::Api, 0, 0, "larder");
+        let mut versions = 0;
+        self.for_each_to_thin(|drive, thinning| {
+            versions += drive.thin_histories(&actor, thinning)?;
             Ok(())
         })?;
 
-        if count > 0 {
-            tracing::warn!(versions = count, "disk nearly full; histories thinned");
+        if versions > 0 {
+            tracing::warn!(versions, "disk nearly full; histories thinned");
         }
-        Ok(count)
+        Ok(versions > 0)
+    }
+
+    /// Calls `visit` with each project's drive, unless there is room enough. Its errors are only
+    /// logged, so that one project cannot keep the others from freeing space.
+    fn for_each_to_thin(
+        &self,
+        mut visit: impl FnMut(&Drive, Thinning) -> Result<()>,
+    ) -> Result<()> {
+        let Some(min_freed_bytes) = self.fill_level()?.min_thinned_bytes() else {
+            return Ok(());
+        };
+        // An unreadable record may have made an old version current again.
+        self.store.check_complete()?;
+
+        let thinning = Thinning {
+            min_freed_bytes,
+            utc_offset_ns: larder_system::clock::utc_offset_ns(),
+        };
+        self.services()?.drives().for_each_drive(|drive| {
+            if let Err(error) = visit(drive, thinning) {
+                tracing::error!(%error, "failed to thin a project's histories");
+            }
+            Ok(())
+        })
     }
 
     /// Purges expired history from all projects, and then collects garbage with

@@ -29,7 +29,7 @@ pub struct Purged {
     /// How far the clock is ahead of known time, if that exceeds the tolerance. History that has
     /// expired only according to this clock was kept.
     pub clock_ahead: Option<Duration>,
-    /// Set if the clock was behind during a deletion or replacement. Nothing is purged until the
+    /// Set if the clock was behind during a deletion or replacement. No history expires until the
     /// time given here.
     pub postponed_until: Option<Timestamp>,
 }
@@ -65,34 +65,28 @@ impl Retention {
         }
         self.known_time.store()?;
 
-        let postponed_until = self.postponed_until(age_ns);
-        if age_ns > 0 && accepted_time < postponed_until {
+        // An age of 0 purges all history, even if known time is behind the clock.
+        let now = accepted_time.max(self.clock.now());
+        let time = if age_ns == 0 { now } else { accepted_time };
+        let mut before = Timestamp(time.0.saturating_sub(age_ns));
+
+        let resumes_at = self.postponed_until(age_ns);
+        let mut postponed_until = None;
+        if age_ns > 0 && accepted_time < resumes_at {
             tracing::warn!(
-                until_s = postponed_until.secs(),
+                until_s = resumes_at.secs(),
                 "clock was behind during a commit; postponing the purge"
             );
-            return Ok(Purged {
-                count: 0,
-                clock_ahead,
-                postponed_until: Some(postponed_until),
-            });
+            postponed_until = Some(resumes_at);
+            before = Timestamp(i64::MIN);
         }
 
-        // An age of 0 purges all history, even if known time is behind the clock.
-        let time = if age_ns == 0 {
-            accepted_time.max(self.clock.now())
-        } else {
-            accepted_time
-        };
         let before = self
-            .commits
-            .cap_at_oldest_reader(Timestamp(time.0.saturating_sub(age_ns)));
-        let before = self.holds.begin_purge(before);
-        // Intermediate states of a file are not listed as versions, so they have no retention,
-        // and a clock that is ahead does them no harm.
-        let interim_before = self
-            .commits
-            .cap_at_oldest_reader(time.max(self.clock.now()));
+            .holds
+            .begin_purge(self.commits.cap_at_oldest_reader(before));
+        // Intermediate states and thinned versions are not part of the history, so they have no
+        // retention, and a wrong clock does them no harm.
+        let interim_before = self.commits.cap_at_oldest_reader(now);
 
         let mut count = 0;
         loop {
@@ -117,7 +111,7 @@ impl Retention {
         Ok(Purged {
             count,
             clock_ahead,
-            postponed_until: None,
+            postponed_until,
         })
     }
 

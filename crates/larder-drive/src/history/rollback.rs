@@ -7,7 +7,7 @@ use super::problems::tombstone_error;
 use super::tree::TreeRestore;
 use crate::database;
 use larder_core::{
-    DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing,
+    DrivePath, Error, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing,
 };
 use larder_store::Op;
 use larder_store::catalog::{PAGE_SIZE, Unlink, paginate};
@@ -132,10 +132,7 @@ impl Rollback<'_, '_> {
 
         for entry in history.entries_with_tombstones_at(folder.past, self.time) {
             let entry = entry?;
-            let is_tombstone = entry.node.draft;
-            if is_tombstone {
-                let state = history.state_or_tombstone_at(folder.past, &entry.name, self.time)?;
-                let error = tombstone_error(state.is_some_and(|state| state.is_thinned));
+            if let Some(error) = self.missing_version(folder, &entry.name, &entry.node)? {
                 let path = folder.path.join(entry.name);
                 self.restore.outcome.problems.add(path, error)?;
                 continue;
@@ -160,6 +157,31 @@ impl Rollback<'_, '_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns the error for an entry of the past that is a tombstone, or that is the journal of one.
+    /// Such a journal would damage the database that is there now.
+    fn missing_version(
+        &self,
+        folder: &FolderPair,
+        name: &Name,
+        node: &Node,
+    ) -> Result<Option<Error>> {
+        let is_tombstone = node.draft;
+        let needed_name = match database::location_of_journal(&(folder.past, name.clone())) {
+            _ if is_tombstone => name.clone(),
+            Some((_, database)) => database,
+            None => return Ok(None),
+        };
+
+        let history = self.restore.history;
+        Ok(
+            match history.state_or_tombstone_at(folder.past, &needed_name, self.time)? {
+                Some(state) if state.is_tombstone() => Some(tombstone_error(state.is_thinned)),
+                None if is_tombstone => Some(tombstone_error(false)),
+                _ => None,
+            },
+        )
     }
 
     /// Removes the journals that the databases of the past have got since.

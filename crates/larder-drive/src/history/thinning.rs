@@ -5,6 +5,8 @@
 //! It also keeps the oldest and the newest earlier version, the versions that open views of the past
 //! show, and every version that another user or device replaced, because an undo needs those.
 //!
+//! Versions that a device saved offline arrive together, so their modification times count too.
+//!
 //! A file's history includes the nodes that it has superseded, so it does not matter how an
 //! application saves. A thinned version leaves a tombstone that says so.
 
@@ -12,11 +14,13 @@ use super::saves::Saves;
 use crate::{Actor, Drive, History};
 use larder_core::page_walk::PageWalk;
 use larder_core::{
-    DAY_NS, Extent, HOUR_NS, ManifestRoot, Node, NodeId, Result, Timestamp, existing, stop,
+    DAY_NS, Extent, HOUR_NS, Location, MINUTE_NS, ManifestRoot, Node, NodeId, Result, Timestamp,
+    existing, stop,
 };
 use larder_store::catalog::{PAGE_SIZE, PastChangeKind, paginate, versions};
+use larder_store::kv_catalog::saves;
 use larder_store::{ChunkStore, Durability, Op};
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// Only a history of at least this many times the size of its file is thinned.
 const MIN_HISTORY_FACTOR: u64 = 4;
@@ -40,6 +44,7 @@ struct State {
     id: VersionId,
     since: Timestamp,
     until: Timestamp,
+    modified: Timestamp,
     /// 0 for a tombstone.
     size_bytes: u64,
 }
@@ -48,8 +53,8 @@ struct State {
 struct Series {
     /// The node that nothing has superseded.
     newest: NodeId,
-    /// All nodes, including the newest.
-    nodes: BTreeSet<NodeId>,
+    /// All nodes, each with the time at which a save replaced it, or [`NEVER`].
+    nodes: BTreeMap<NodeId, Timestamp>,
 }
 
 impl Drive {
@@ -59,20 +64,9 @@ impl Drive {
     /// # Errors
     /// `Unsupported` on a device; `Unavailable` if the work of this thread is canceled; store errors.
     pub fn thin_histories(&self, actor: &Actor, thinning: Thinning) -> Result<u64> {
-        let history = self.history();
         let mut count = 0;
-        for series in history.all_series()? {
-            let states = history.states_of(&series)?;
-            let total_bytes = states.iter().map(|state| u128::from(state.size_bytes));
-            if total_bytes.sum::<u128>() < u128::from(thinning.min_freed_bytes) {
-                continue;
-            }
-
-            let surplus = history.surplus(&states, thinning.utc_offset_ns)?;
-            if !history.is_worth_thinning(self.chunks(), &series, &surplus, thinning)? {
-                continue;
-            }
-
+        for series in self.history().all_series()? {
+            let surplus = self.versions_to_thin(&series, thinning)?;
             let surplus = Vec::from_iter(surplus);
             for batch in surplus.chunks(PAGE_SIZE) {
                 let to_op = |&(node, version): &VersionId| Op::ThinVersion { node, version };
@@ -86,31 +80,79 @@ impl Drive {
         }
         Ok(count)
     }
+
+    /// Returns true if [`Drive::thin_histories`] would remove anything. Has the same errors.
+    pub fn can_thin_histories(&self, thinning: Thinning) -> Result<bool> {
+        for series in self.history().all_series()? {
+            if !self.versions_to_thin(&series, thinning)?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn versions_to_thin(&self, series: &Series, thinning: Thinning) -> Result<BTreeSet<VersionId>> {
+        let history = self.history();
+        let states = history.states_of(series)?;
+        let sizes = states.iter().map(|state| state.size_bytes);
+        if sizes.fold(0, u64::saturating_add) < thinning.min_freed_bytes {
+            return Ok(BTreeSet::new());
+        }
+
+        let mut surplus = history.surplus(&states, thinning.utc_offset_ns)?;
+        if !history.is_worth_thinning(self.chunks(), series, &surplus, thinning)? {
+            surplus.clear();
+        }
+        Ok(surplus)
+    }
 }
 
 impl History<'_> {
     /// Returns the files that have earlier versions.
     fn all_series(&self) -> Result<Vec<Series>> {
-        let mut replaced = BTreeSet::new();
-        self.catalog()
-            .for_each_past_change(Timestamp(i64::MIN), &mut |change| {
-                if change.kind == PastChangeKind::Replaced {
-                    replaced.insert(change.node);
-                }
-                stop::check()
-            })?;
-        let mut saves = Saves::new(*self);
-        for deletion in paginate(|last| self.catalog().all_deleted(last, PAGE_SIZE)) {
-            let node = deletion?.node;
-            if saves.successor_of(node)?.is_some() {
-                replaced.insert(node);
+        let catalog = self.catalog();
+        let mut series = Saves::new(*self);
+
+        // For each superseded node, when it last lost each name that it has passed on. An editor
+        // that keeps a backup deletes the node only at the next save.
+        let mut passed_on: HashMap<NodeId, HashMap<Location, Timestamp>> = HashMap::new();
+        for deletion in paginate(|last| catalog.all_deleted(last, PAGE_SIZE)) {
+            let deletion = deletion?;
+            if series.successor_of(deletion.node)?.is_some() {
+                let names = saves::of(catalog, deletion.node)?.into_iter();
+                let lost_at = names.map(|save| (save.location, Timestamp(i64::MIN)));
+                passed_on.insert(deletion.node, lost_at.collect());
             }
         }
 
-        let mut by_newest: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
-        for node in replaced {
-            if let Some(newest) = saves.newest_version(node)? {
-                by_newest.entry(newest).or_default().extend([node, newest]);
+        let mut nodes: BTreeSet<NodeId> = passed_on.keys().copied().collect();
+        catalog.for_each_past_change(Timestamp(i64::MIN), &mut |change| {
+            match change.kind {
+                PastChangeKind::Replaced => {
+                    nodes.insert(change.node);
+                }
+                PastChangeKind::Unlinked(name) => {
+                    if let Some(names) = passed_on.get_mut(&change.node)
+                        && let Some(lost_at) = names.get_mut(&(change.folder, name))
+                    {
+                        *lost_at = change.at.max(*lost_at);
+                    }
+                }
+                PastChangeKind::Created | PastChangeKind::Linked(_) => {}
+            }
+            stop::check()
+        })?;
+
+        let mut by_newest: BTreeMap<NodeId, BTreeMap<NodeId, Timestamp>> = BTreeMap::new();
+        for node in nodes {
+            let Some(newest) = series.newest_version(node)? else {
+                continue;
+            };
+            let members = by_newest.entry(newest).or_default();
+            members.insert(newest, NEVER);
+            // A node that was superseded before the drive recorded saves is left alone.
+            if let Some(replaced_at) = passed_on.get(&node).and_then(|names| names.values().min()) {
+                members.insert(node, *replaced_at);
             }
         }
         let to_series = |(newest, nodes)| Series { newest, nodes };
@@ -124,7 +166,7 @@ impl History<'_> {
         series: &Series,
         mut visit: impl FnMut(&Node, Timestamp) -> Result<()>,
     ) -> Result<()> {
-        for id in &series.nodes {
+        for (id, replaced_at) in &series.nodes {
             let Some(node) = self.retained_node(*id)? else {
                 continue;
             };
@@ -132,14 +174,12 @@ impl History<'_> {
                 stop::check()?;
                 let old = old?;
                 if old.node.size_bytes() > 0 || old.is_expired() {
-                    visit(&old.node, old.ended_at)?;
+                    visit(&old.node, old.ended_at.min(*replaced_at))?;
                 }
             }
 
-            if *id == series.newest {
-                visit(&node, NEVER)?;
-            } else if node.size_bytes() > 0 {
-                visit(&node, node.ctime)?;
+            if node.size_bytes() > 0 || *id == series.newest {
+                visit(&node, *replaced_at)?;
             }
         }
         Ok(())
@@ -153,6 +193,7 @@ impl History<'_> {
                 id: (node.id, node.version),
                 since: Timestamp(i64::MIN),
                 until,
+                modified: node.mtime,
                 size_bytes: node.size_bytes(),
             });
             Ok(())
@@ -167,23 +208,29 @@ impl History<'_> {
 
     /// Returns the versions that a thinned history does not keep.
     fn surplus(&self, states: &[State], utc_offset_ns: i64) -> Result<BTreeSet<VersionId>> {
-        let mut surplus = BTreeSet::new();
-        let [_oldest, earlier @ .., _previous, _current] = states else {
-            return Ok(surplus);
-        };
         let a_day_ago = self.retention.accepted_now().0.saturating_sub(DAY_NS);
         let viewed_times = self.retention.holds().times();
+        let has_content = |state: &&State| state.size_bytes > 0 || state.until == NEVER;
+        let remaining: Vec<&State> = states.iter().filter(has_content).collect();
 
-        for state in earlier.iter().filter(|state| state.size_bytes > 0) {
+        let mut surplus = BTreeSet::new();
+        // These windows spare the oldest version and the two newest.
+        for window in remaining.windows(4) {
+            let (state, next) = (window[1], window[2]);
             let State { since, until, .. } = *state;
             let period_ns = if until.0 > a_day_ago { HOUR_NS } else { DAY_NS };
-            // A state is current at `since`, but no longer at `until`.
-            let period_before = |time: Timestamp| {
+            let period_of = |time: Timestamp| {
+                // A version that begins at a full hour is the one of that hour.
                 let local_ns = time.0.saturating_add(utc_offset_ns - 1);
                 local_ns.div_euclid(period_ns)
             };
 
-            let is_kept = period_before(since) != period_before(until)
+            // Comparing with the next remaining version leaves each period its last one, even if an
+            // earlier run used another time zone.
+            let ends_period = period_of(since) != period_of(next.since);
+            let has_arrived_late = since.0.saturating_sub(state.modified.0) > MINUTE_NS;
+            let is_kept = ends_period
+                || (has_arrived_late && period_of(state.modified) != period_of(next.modified))
                 || viewed_times
                     .iter()
                     .any(|time| (since..until).contains(time))

@@ -10,7 +10,8 @@ pub struct Committed {
     /// The changes, in order. Empty if the commit's [`OpId`](larder_core::OpId) had already been
     /// applied.
     pub changes: Vec<CatalogChange>,
-    /// The number of nodes and versions that [`Op::PurgeHistory`](super::Op::PurgeHistory) deleted.
+    /// The number of nodes and versions that [`Op::PurgeHistory`](super::Op::PurgeHistory) deleted,
+    /// or whose content [`Op::ThinVersion`](super::Op::ThinVersion) removed.
     pub purged: usize,
     /// The log position to pass to [`ChunkStore::sync_to`](crate::ChunkStore::sync_to) to make the
     /// commit durable. 0 stands for the end of the log.

@@ -217,6 +217,8 @@ impl Txn<'_> {
         let old = if is_last_version && !self.is_thinned(id)? {
             // The node stays, because the saves before and after it are linked through it.
             let last = OldVersion::new(node.clone(), node.ctime);
+            self.totals.replace(node.manifest_root(), None);
+            self.committed.purged += 1;
             node.content = NodeContent::File(ManifestRoot::default());
             self.save(&node);
             last

@@ -12,7 +12,8 @@ use super::{UndoAction, UndoReport, UndoneChange};
 use crate::history::batches::set_content_op;
 use crate::history::filter::ChangeFilter;
 use crate::history::problems::{MAX_LISTED, Problems, tombstone_error};
-use crate::{Actor, History, is_in_tree};
+use crate::history::saves::Saves;
+use crate::{Actor, History, database, is_in_tree};
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{
     DrivePath, Error, ErrorCode, Location, Node, NodeId, Result, Timestamp, existing, stop,
@@ -95,6 +96,7 @@ impl<'a> Plan<'a> {
         plan.drop_moved(actor)?;
 
         stop::start_phase("checking", plan.reversals.len());
+        let mut thinned = Vec::new();
         for id in plan.ids() {
             stop::step()?;
             let Some(reversal) = plan.reversals.get_mut(&id) else {
@@ -104,7 +106,7 @@ impl<'a> Plan<'a> {
                 // Drop the change of content too, because `give_up` drops only changes of names.
                 let content = reversal.content.take();
                 if content.is_some_and(|old| old.is_thinned) {
-                    plan.keep_successors(id)?;
+                    thinned.push((id, names_of(reversal).collect()));
                 }
                 plan.give_up(id, error)?;
             } else if let Err(error) = plan.check_names(&plan.reversals[&id], &removed_by_others) {
@@ -112,6 +114,7 @@ impl<'a> Plan<'a> {
             }
         }
 
+        plan.keep_thinned_documents(thinned)?;
         plan.assign_names()?;
         loop {
             // Start over after every change, until the plan is stable.
@@ -267,12 +270,26 @@ impl<'a> Plan<'a> {
         Ok(None)
     }
 
-    /// Keeps the files that have the earlier names of node `id`, which cannot come back. Otherwise,
-    /// undoing a save would delete the document.
-    fn keep_successors(&mut self, id: NodeId) -> Result<()> {
-        for (location, _) in self.reversals[&id].add.clone() {
-            if let Some(occupant) = self.history.occupant(&location)? {
-                self.leave_alone(occupant);
+    /// Leaves a document as it is if its earlier version was thinned. `thinned` has those files with
+    /// their names. Otherwise, undoing a save would delete the newest file without a replacement, or
+    /// a database would be paired with a journal of another time.
+    fn keep_thinned_documents(&mut self, thinned: Vec<(NodeId, Vec<Location>)>) -> Result<()> {
+        let mut saves = Saves::new(self.history);
+        let mut kept_names = HashSet::new();
+        for (id, names) in thinned {
+            if let Some(newest) = saves.newest_version(id)? {
+                self.leave_alone(newest);
+            }
+            for name in names {
+                let database = database::location_of_journal(&name).unwrap_or(name.clone());
+                kept_names.extend(database::locations(&database).into_iter().flatten());
+                kept_names.insert(name);
+            }
+        }
+
+        for id in self.ids() {
+            if names_of(&self.reversals[&id]).any(|name| kept_names.contains(&name)) {
+                self.leave_alone(id);
             }
         }
         Ok(())
@@ -759,6 +776,14 @@ impl<'a> Plan<'a> {
         self.folders.borrow_mut().insert(id, folder.clone());
         Ok(folder)
     }
+}
+
+/// Returns the newest name of a reversal's node, and the names that it gets back.
+fn names_of(reversal: &Reversal) -> impl Iterator<Item = Location> {
+    let Node { parent, name, .. } = &reversal.node;
+    let newest = name.clone().map(|name| (*parent, name));
+    let earlier = reversal.add.iter().map(|(name, _)| name.clone());
+    newest.into_iter().chain(earlier)
 }
 
 /// Checks that the earlier content exists, and that no lock prevents the reversal.

@@ -2,7 +2,7 @@
 
 use super::{Fixture, SECOND, path};
 use larder_core::{ErrorKind, Timestamp};
-use larder_drive::{ChangeFilter, RestorePoint, Thinning};
+use larder_drive::{ChangeFilter, RestorePoint, Thinning, WriteTarget};
 use larder_store::{Durability, Op};
 
 const HOUR_S: i64 = 3600;
@@ -12,6 +12,8 @@ const HOUR_S: i64 = 3600;
 enum Save {
     InPlace,
     ByRename,
+    /// The previous version stays as `db~` until the next save.
+    WithBackup,
 }
 
 const SAVES: [Save; 2] = [Save::InPlace, Save::ByRename];
@@ -27,6 +29,12 @@ impl Fixture {
             Save::ByRename => {
                 self.put("/db.tmp", &content);
                 self.replace("/db.tmp", "/db");
+            }
+            Save::WithBackup => {
+                if self.drive.resolve(&path("/db")).is_ok() {
+                    self.replace("/db", "/db~");
+                }
+                self.put("/db", &content);
             }
         }
     }
@@ -86,6 +94,24 @@ fn thinning_keeps_the_versions_of_each_hour_and_later_of_each_local_day() {
 }
 
 #[test]
+fn thinning_keeps_the_usage_correct() {
+    for save in SAVES {
+        let f = busy_morning(save);
+        let used_bytes = || f.drive.catalog().used_bytes().expect("it is counted");
+        assert_eq!(used_bytes(), 5);
+
+        f.thin();
+
+        assert_eq!(used_bytes(), 5, "{save:?}");
+        assert_eq!(
+            f.catalog.recount().expect("it is counted"),
+            None,
+            "{save:?}"
+        );
+    }
+}
+
+#[test]
 fn restoring_a_thinned_time_says_so_and_changes_nothing() {
     for save in SAVES {
         let f = busy_morning(save);
@@ -112,6 +138,7 @@ fn restoring_a_thinned_time_says_so_and_changes_nothing() {
 fn an_undo_never_brings_back_a_thinned_file_as_an_empty_one() {
     for save in SAVES {
         let mut f = busy_morning(save);
+        f.mv("/db", "/renamed");
         f.thin();
         let filter = ChangeFilter {
             user: Some("ann".to_owned()),
@@ -123,8 +150,78 @@ fn an_undo_never_brings_back_a_thinned_file_as_an_empty_one() {
 
         let problems = format!("{:?}", report.problems.listed);
         assert!(problems.contains("thinned out"), "{save:?}: {problems}");
-        assert_eq!(f.tree()["/db"].as_deref(), Some("00155"), "{save:?}");
+        let contents: Vec<_> = f.tree().into_values().flatten().collect();
+        assert_eq!(contents, ["00155"], "{save:?}");
     }
+}
+
+#[test]
+fn a_thinned_database_never_gets_a_journal_of_another_time() {
+    let mut f = Fixture::new();
+    for minute in (5..160).step_by(10) {
+        f.save_at(Save::InPlace, minute);
+        // This history is too small to be thinned.
+        f.put("/db-wal", if minute < 100 { "a" } else { "b" });
+    }
+    assert!(f.thin_with(50, 0) > 0);
+    let before = f.tree();
+
+    let filter = ChangeFilter {
+        user: Some("ann".to_owned()),
+        since: Some(at_minute(90)),
+        ..ChangeFilter::default()
+    };
+    f.undo(&filter);
+    assert_eq!(f.tree(), before);
+
+    let restored = f.restore("/", RestorePoint::At(at_minute(90)), None);
+    assert_eq!(
+        restored.expect("the folder exists").problems.listed.len(),
+        2
+    );
+    assert_eq!(f.tree(), before);
+}
+
+#[test]
+fn a_change_of_the_time_zone_leaves_each_day_a_version() {
+    let f = Fixture::new();
+    for minute in (5..5 * 24 * 60).step_by(30) {
+        f.save_at(Save::InPlace, minute);
+    }
+    f.clock.advance(24 * HOUR_S * SECOND);
+    f.thin_with(1, 2 * HOUR_S);
+    let in_summer = f.kept_minutes();
+
+    f.thin_with(1, HOUR_S);
+
+    assert!(in_summer.len() >= 7, "{in_summer:?}");
+    assert_eq!(f.kept_minutes(), in_summer);
+}
+
+#[test]
+fn versions_that_arrive_together_are_kept_by_their_modification_time() {
+    let f = Fixture::new();
+    f.save_at(Save::InPlace, 1);
+    f.clock.advance(5 * HOUR_S * SECOND);
+    for minute in (5..160).step_by(10) {
+        let (parent, name) = f.location("/db");
+        let mut upload = f.drive.upload();
+        let content = format!("{minute:05}");
+        upload.write(content.as_bytes()).expect("it is stored");
+        let target = WriteTarget {
+            parent,
+            name,
+            expect: Vec::new(),
+            mtime: Some(at_minute(minute)),
+            mode: 0o644,
+        };
+        f.clock.advance(1);
+        upload.finish(&f.actor, target).expect("it is committed");
+    }
+
+    f.thin();
+
+    assert_eq!(f.kept_minutes(), [1, 55, 115, 145, 155]);
 }
 
 #[test]
@@ -161,7 +258,7 @@ fn a_thinned_file_returns_only_with_new_content() {
 
 #[test]
 fn versions_that_others_replaced_or_that_a_view_shows_are_kept() {
-    for save in SAVES {
+    for save in [Save::InPlace, Save::ByRename, Save::WithBackup] {
         let mut f = Fixture::new();
         for minute in 1..=20 {
             match minute {
@@ -176,7 +273,10 @@ fn versions_that_others_replaced_or_that_a_view_shows_are_kept() {
 
         f.thin();
 
-        assert_eq!(f.kept_minutes(), [1, 4, 8, 14, 19, 20], "{save:?}");
+        let mut kept = f.kept_minutes();
+        // The backup file has a previous version of its own.
+        kept.retain(|minute| *minute != 18);
+        assert_eq!(kept, [1, 4, 8, 14, 19, 20], "{save:?}");
     }
 }
 

@@ -450,7 +450,7 @@ impl LogBackup {
     pub fn needs_fetch_back(&self) -> bool {
         self.has_offloaded()
             && self.context.role() != BackupRole::Detached
-            && (!self.offloads() || self.context.remote.is_freshly_restored())
+            && (!self.context.offloads() || self.context.remote.is_freshly_restored())
     }
 
     /// Fetches the data that is only in the backup, if [`LogBackup::needs_fetch_back`]. A drive that
@@ -466,12 +466,14 @@ impl LogBackup {
 
         let remote = &self.context.remote;
         let lost = verify::fetch_while(&self.context, &mut |_| (), |number| {
-            if self.offloads() && !self.offloader.has_room_for(number)? {
+            if self.context.offloads() && !self.offloader.has_room_for(number)? {
                 remote.disk.remove(local::FETCH_MARKER)?;
             }
             Ok(self.needs_fetch_back())
         })?;
         if !lost.is_empty() {
+            // Everything else is back, so the status must not say that more is coming.
+            remote.disk.remove(local::FETCH_MARKER)?;
             self.context.report_loss(&lost);
             return Err(primaries::lost_error(&lost));
         }
