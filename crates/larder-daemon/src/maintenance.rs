@@ -358,29 +358,24 @@ async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
         }
 
         let started = Instant::now();
-        let has_thinned = make_room(&handler).await;
+        let is_full = thinning_step(&handler, |opened| Ok(opened.fill_level()?.is_full())).await;
+        if !is_full {
+            // Nobody is waiting yet, and the garbage alone may be enough.
+            collect_garbage(handler.clone()).await;
+        }
+        let has_thinned = thinning_step(&handler, OpenDrive::thin_histories).await;
+        if is_full || has_thinned {
+            collect_garbage(handler.clone()).await;
+        }
         handler.opened().store.leases().shortage().finish_request();
 
         // Repeated failing uploads must not keep the disk busy with collections.
-        if !has_thinned {
-            tokio::time::sleep(MIN_GC_PAUSE.max(started.elapsed() * GC_PAUSE_FACTOR)).await;
+        let mut pause = MIN_GC_PAUSE;
+        if is_full && !has_thinned {
+            pause = pause.max(started.elapsed() * GC_PAUSE_FACTOR);
         }
+        tokio::time::sleep(pause).await;
     }
-}
-
-/// Collects garbage, and thins histories if necessary. Returns true if any was thinned.
-async fn make_room(handler: &Arc<RequestHandler>) -> bool {
-    let is_full = thinning_step(handler, |opened| Ok(opened.fill_level()?.is_full())).await;
-    if !is_full {
-        // Nobody is waiting yet, and the garbage alone may be enough.
-        collect_garbage(handler.clone()).await;
-    }
-
-    let has_thinned = thinning_step(handler, OpenDrive::thin_histories).await;
-    if is_full || has_thinned {
-        collect_garbage(handler.clone()).await;
-    }
-    has_thinned
 }
 
 /// Retries files that could not be stored when an application closed them, because the disk or a

@@ -221,7 +221,7 @@ impl Checks<'_> {
         Some(Finding {
             summary: "the second copy of the backup has failed or is overdue",
             detail: Some(detail),
-            next_step: "Run `larder backup copy DESTINATION`. If you no longer keep a second copy, \
+            next_step: "Run `larder backup copy DESTINATION`. If you no longer use that destination, \
                         run `larder admin dismiss copy_late`.",
         })
     }

@@ -4,6 +4,7 @@ use super::{Fixture, SECOND, path};
 use larder_core::{ErrorKind, Timestamp};
 use larder_drive::{ChangeFilter, RestorePoint, Thinning, WriteTarget};
 use larder_store::{Durability, Op};
+use larder_testkit::{Random, rounds};
 
 const HOUR_S: i64 = 3600;
 
@@ -291,4 +292,54 @@ fn histories_that_take_little_space_are_left_alone() {
         f.put("/db", text);
     }
     assert_eq!(f.thin(), 0);
+}
+
+#[test]
+fn after_any_history_each_time_has_its_own_content_or_says_that_it_was_thinned() {
+    let mut random = Random::seeded();
+    let mut thinned_versions = 0;
+    for _ in 0..rounds(50) {
+        let mut f = Fixture::new();
+        let mut past = Vec::new();
+        for step in 0..80 {
+            let [file, other] = *random.choose(&[["/a", "/b"], ["/a", "/a~"], ["/b", "/a"]]);
+            let exists = f.drive.resolve(&path(file)).is_ok();
+            match random.below(20) {
+                0 => f.as_user(["ann", "ben"][random.below(2) as usize], "laptop"),
+                1 => f.advance_secs(*random.choose(&[HOUR_S, 24 * HOUR_S])),
+                2 if exists => f.rm(file),
+                3..6 if exists => f.replace(file, other),
+                6 => {
+                    let before = f.tree();
+                    thinned_versions += f.thin();
+                    assert_eq!(f.tree(), before);
+                }
+                7..13 => {
+                    f.put("/new.tmp", &format!("{step:02}"));
+                    f.replace("/new.tmp", file);
+                }
+                _ => f.put(file, &format!("{step:02}")),
+            }
+            f.advance_secs(1);
+            past.push((f.drive.now(), f.tree()));
+        }
+        assert_eq!(f.catalog.recount().expect("it is counted"), None);
+
+        for (time, tree) in past {
+            for (file, content) in tree {
+                let history = f.drive.history();
+                match history.state_to_restore(&path(&file), RestorePoint::At(time)) {
+                    Ok(state) => {
+                        let read = f
+                            .drive
+                            .reader(&state.node)
+                            .and_then(|reader| reader.read(0, 9));
+                        assert_eq!(read.expect("it is kept"), content.expect("it is a file"));
+                    }
+                    Err(error) => assert!(error.to_string().contains("thinned out"), "{error}"),
+                }
+            }
+        }
+    }
+    assert!(thinned_versions > 0);
 }
