@@ -325,7 +325,7 @@ fn purge_is_suggested_once_deleted_files_fill_the_disk() {
     server.client().ok("MKCOL", "/dav/home/films", &[], b"");
     fill_drive(|number, content| try_put(&server, &format!("/dav/home/films/{number}"), content));
     let step = step_when_full_of(&env, "current_bytes");
-    assert!(!step.contains("--purge`"), "{step}");
+    assert!(!step.contains("purge"), "{step}");
 
     server.client().ok("DELETE", "/dav/home/films", &[], b"");
     let step = step_when_full_of(&env, "deleted_bytes");
@@ -369,10 +369,9 @@ fn purge_is_not_suggested_for_deleted_data_that_it_would_spare() {
     client.ok("DELETE", "/dav/home/plan~", &[], b"");
 
     let step = step_when_full_of(&env, "deleted_bytes");
-    assert!(!step.contains("deleted --purge`"), "{step}");
+    assert!(!step.contains("deleted --purge"), "{step}");
     assert_eq!(env.json(&["deleted", "--purge"], TIMEOUT_SECS)["purged"], 0);
 
-    assert!(step.contains("deleted --purge --projects"), "{step}");
     let purged = env.json(&["deleted", "--purge", "--projects"], TIMEOUT_SECS);
     assert_eq!(purged["purged"], 1);
     assert!(purged["freed_bytes"].as_u64() > Some(20 << 20), "{purged}");

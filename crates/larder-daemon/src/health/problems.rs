@@ -265,8 +265,7 @@ impl Checks<'_> {
              admin gc` frees garbage."
         } else {
             "Make room on that disk, or move the drive to a larger one. `larder status` shows \
-             what uses the space, and `larder admin gc` frees garbage. If deleted projects take \
-             much of it, `larder deleted --purge --projects` permanently removes them all."
+             what uses the space, and `larder admin gc` frees garbage."
         };
 
         let mut detail = describe_disk(data);
