@@ -1,6 +1,6 @@
 //! Tests that a file that is saved all day does not fill the disk.
 
-use crate::support::disk::SmallDisk;
+use crate::support::disk::{SmallDisk, text};
 use crate::support::server::TestEnv;
 use crate::support::{is_root, missing_requirement, skip};
 use larder_core::Timestamp;
@@ -19,12 +19,30 @@ const DATABASE_BYTES: usize = 512 << 10;
 #[test]
 #[ignore = "slow; tests/run runs it"]
 fn a_database_that_is_saved_all_month_does_not_fill_the_disk() {
+    save_all_month(None);
+}
+
+#[test]
+#[ignore = "slow; tests/run runs it"]
+fn a_database_that_fills_the_backups_disk_does_not_fill_the_servers() {
+    save_all_month(Some(DISK_MIB / 2));
+}
+
+/// Saves a database during the office hours of four weeks. `backup_mib` is the size of the backup's
+/// disk, if there is one.
+fn save_all_month(backup_mib: Option<u64>) {
     let missing = missing_requirement(false, &["cc"]);
     if let Some(reason) = missing.or_else(|| (!is_root()).then(|| "a small disk needs root".into()))
     {
         return skip(&reason);
     }
-    let (clock, env) = TestEnv::new().with_env_var("TZ", "UTC").with_clock();
+    let media = TestEnv::new();
+    let backup_disk = backup_mib.map(|mib| SmallDisk::with_size(media.path("usb"), mib));
+    let env = match backup_disk {
+        Some(_) => TestEnv::new().with_args(&["--backup", text(&media.path("usb/larder"))]),
+        None => TestEnv::new(),
+    };
+    let (clock, env) = env.with_env_var("TZ", "UTC").with_clock();
     let _disk = SmallDisk::with_size(env.data_dir(), DISK_MIB);
     let server = env.start();
 
@@ -91,5 +109,11 @@ fn a_database_that_is_saved_all_month_does_not_fill_the_disk() {
     }
     let at_noon = restore(DAY_S + 12 * HOUR_S, "home/noon");
     assert!(at_noon.stderr.contains("thinned out"), "{at_noon}");
+
+    if let Some(disk) = &backup_disk {
+        disk.grow();
+        env.run(&["backup", "run"], TIMEOUT_SECS).ok();
+        env.run(&["backup", "verify"], TIMEOUT_SECS).ok();
+    }
     server.stop();
 }

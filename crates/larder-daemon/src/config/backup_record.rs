@@ -27,9 +27,12 @@ use std::sync::Arc;
 pub const KEY_FILE: &str = "backup-key";
 /// Name of the file that stores the [`BackupRecord`].
 const RECORD_FILE: &str = "backup.json";
+/// Name of the file that lists the second copies of the backup.
+pub(crate) const COPIES_FILE: &str = "backup-copies.json";
 /// Files that are backed up along with the log, so that a restored server presents the same TLS
-/// identity to its clients.
-const TLS_FILES: [&str; 4] = [
+/// identity to its clients, and knows when a second copy is due.
+const BACKED_UP_FILES: [&str; 5] = [
+    COPIES_FILE,
     self_signed::CERT_FILE,
     self_signed::KEY_FILE,
     acme::CERTIFICATE_FILE,
@@ -208,8 +211,8 @@ impl BackupRecord {
             drive_bytes: self.numbers.drive_bytes,
             offloads: self.offloads(),
             local_bytes: self.local_bytes(),
-            files: TLS_FILES.map(str::to_owned).to_vec(),
-            bypass: defaults.bypass,
+            files: BACKED_UP_FILES.map(str::to_owned).to_vec(),
+            ..defaults
         };
 
         let clock = Clock::system();

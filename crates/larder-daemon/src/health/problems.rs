@@ -253,8 +253,8 @@ impl Checks<'_> {
         let next_step = if offloads && is_full {
             "Run `larder backup run` and then `larder backup offload`, or make room on that disk."
         } else if self.backup.as_ref().is_some_and(BackupResponse::is_behind) {
-            "No space is freed until the backup has caught up. Run `larder backup status`, which \
-             shows what is in the way."
+            "Some space is freed only once the backup has caught up. Run `larder backup status`, \
+             which shows what is in the way."
         } else if let Some(step) = space
             .as_ref()
             .and_then(|space| purge_step(space, level.available_bytes))

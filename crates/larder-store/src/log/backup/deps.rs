@@ -52,6 +52,10 @@ pub struct BackupSettings {
     /// The target for the log's local disk usage in bytes. If `None`, data is offloaded only when
     /// the disk is nearly full.
     pub local_bytes: Option<u64>,
+    /// If uploads fail and less than this share of the disk is free (10 %), garbage collection also
+    /// compacts the segments that are not backed up yet. The backup then stores no restore point
+    /// until it has caught up.
+    pub low_space_percent: u64,
     /// The names of small files directly in the data directory that are backed up too, if they
     /// exist.
     pub files: Vec<String>,
@@ -100,6 +104,7 @@ impl Default for BackupSettings {
             drive_bytes: None,
             offloads: true,
             local_bytes: None,
+            low_space_percent: 10,
             files: Vec::new(),
             bypass: BypassSettings::default(),
         }

@@ -37,7 +37,8 @@ pub(super) struct ManifestDraft {
     pub epoch: u32,
     /// The damage in the part of the log that is being uploaded.
     pub damage: Damage,
-    /// The evacuated segments that the manifest leaves out. It needs a new index if there are any.
+    /// The evacuated or discarded segments that the manifest leaves out. It needs a new index if
+    /// there are any.
     pub skipped: BTreeSet<u32>,
     /// The number of file object names allocated in this epoch.
     file_count: u32,

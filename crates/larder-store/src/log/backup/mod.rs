@@ -232,6 +232,9 @@ impl LogBackup {
             let sent = self.uploader.lock().upload_next(Urgency::WhenDue);
             // Offload even after an error, because uploading needs a little disk space too.
             self.offloader.make_room();
+            if sent.is_err() {
+                self.uploader.lock().make_room_if_due()?;
+            }
             if !sent? {
                 break;
             }

@@ -109,6 +109,8 @@ pub(super) struct Uploader {
     last_primary_check: Timestamp,
     /// The time at which the marker of `last_epoch` was last seen.
     last_marker_check: Timestamp,
+    /// The time at which a full backup last had its expired objects deleted.
+    last_room_attempt: Timestamp,
     /// The entries that were last recorded with [`primaries::store_last`].
     recorded_entries: EntryRange,
     /// The number of pending deletions, from the front of the list, that the current pruning round
@@ -141,6 +143,8 @@ impl BackupContext {
         };
         let local = context.remote.local();
         context.update_status(&local.manifest);
+        // Until the object store has responded, the backup may have any of the existing segments.
+        *context.remote.last_sent_segment.lock() = context.engine.appender.end().segment();
         if local.is_detached {
             context.confirm(BackupRole::Detached);
         }
@@ -290,6 +294,7 @@ impl Uploader {
             last_epoch: NO_EPOCH,
             last_primary_check: Timestamp(0),
             last_marker_check: Timestamp(0),
+            last_room_attempt: Timestamp(0),
             recorded_entries: EntryRange::default(),
             left_to_prune: 0,
             last_entry: None,
@@ -323,6 +328,7 @@ impl Uploader {
             .removable_before
             .store(removable_before, Ordering::Release);
         remote.lacks_room.store(false, Ordering::Relaxed);
+        remote.discard_below_percent.store(0, Ordering::Relaxed);
         engine.is_behind_backup.store(false, Ordering::Relaxed);
         *progress.lock() = Progress::default();
     }
@@ -482,6 +488,8 @@ impl Uploader {
             if outcome.is_err() {
                 self.measure_space();
             }
+            self.allow_discarding(outcome.is_err());
+
             let mut progress = self.context.progress.lock();
             progress.status.error = outcome.as_ref().err().map(|error| match error.hint() {
                 Some(hint) => format!("{error}; {hint}"),
@@ -490,6 +498,21 @@ impl Uploader {
             progress.is_unreachable = outcome.as_ref().is_err_and(|error| !error.kind().is_full());
         }
         outcome
+    }
+
+    /// Tells compaction whether it may stop waiting for the backup. A failover continues the backup
+    /// from the WAL tail, so a log with a tail cannot have gaps.
+    fn allow_discarding(&self, is_failing: bool) {
+        let context = &self.context;
+        let percent = if is_failing && context.tail.is_none() {
+            context.backup.settings.low_space_percent
+        } else {
+            0
+        };
+        context
+            .remote
+            .discard_below_percent
+            .store(percent, Ordering::Relaxed);
     }
 
     fn measure_space(&self) {
@@ -764,6 +787,7 @@ impl Uploader {
             })?;
         }
 
+        *context.remote.last_sent_segment.lock() = current.end.position.segment();
         context.remote.set_deltas(Deltas::of(&current));
         self.last_entry = current.last_entry_name();
         self.measure_space();
@@ -870,13 +894,31 @@ impl Uploader {
             .collect()
     }
 
-    /// Returns the evacuated segments that the backup has not moved past yet.
-    fn evacuated_segments(&self) -> BTreeSet<u32> {
+    /// Returns the evacuated and the discarded segments that the backup has not moved past yet.
+    fn segments_to_skip(&self) -> BTreeSet<u32> {
         let BackupContext { engine, remote, .. } = &*self.context;
-        let first_unsent = remote.local().manifest.first_unfinished_segment();
+        let local = remote.local();
+        let first_unsent = local.manifest.first_unfinished_segment();
         let mut evacuated = remote.evacuated.lock();
         evacuated.retain(|number| *number >= first_unsent && engine.segments.contains(*number));
-        evacuated.clone()
+
+        // After a crash, a segment may be recorded as discarded although it still exists.
+        let discarded = local.discarded.range(first_unsent..);
+        let deleted = discarded.filter(|number| !engine.segments.contains(**number));
+        evacuated.iter().chain(deleted).copied().collect()
+    }
+
+    /// Checks that the object store has room for all of `unsent`, if it says how much it has.
+    fn check_room_for(&self, unsent: &[(u32, Range<u32>)]) -> Result<()> {
+        let unsent_bytes: u64 = unsent.iter().map(|(_, range)| range.len() as u64).sum();
+        match self.context.remote.objects.space() {
+            Some(space) if space.free_bytes < unsent_bytes => {
+                Err(Error::unavailable("the backup's disk is full").with_hint(
+                    "free up space on that disk, or use a larger one; see `larder backup status`",
+                ))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Takes a snapshot of the index if the next manifest needs one. `can_wait` is true if the
@@ -888,7 +930,7 @@ impl Uploader {
             // A restore from the previous index would need to replay the skipped segments.
             let snapshot = IndexSnapshot::take(engine, &self.compacted_segments() | skipped)?;
             if !snapshot.is_independent_of(skipped) {
-                return Err(Error::internal("an evacuated segment is still in use"));
+                return Err(Error::internal("a skipped segment is still in use"));
             }
             return Ok(Some(snapshot));
         }
@@ -945,11 +987,16 @@ impl Uploader {
     fn prepare_entry(&mut self, files: &[(String, Vec<u8>)], now: Timestamp) -> Result<()> {
         let context = self.context.clone();
         let BackupContext { engine, remote, .. } = &*context;
-        self.draft
-            .skip_segments(remote, self.evacuated_segments())?;
+        let mut last_sent_segment = remote.last_sent_segment.lock();
+
+        self.draft.skip_segments(remote, self.segments_to_skip())?;
         let unsent = self
             .draft
             .unsent_ranges(&engine.segments, self.uploadable_end())?;
+        if !self.draft.skipped.is_empty() {
+            // Nothing can be stored before the backup has caught up, so do not try in vain.
+            self.check_room_for(&unsent)?;
+        }
 
         // When far behind, store a manifest after each segment, so that the segment can be
         // offloaded and is never uploaded twice.
@@ -1035,6 +1082,7 @@ impl Uploader {
 
         let entry = BackupEntry::Manifest(Box::new(current.clone()));
         self.pending_entry = Some(manifest::encode(&entry));
+        *last_sent_segment = position.segment();
         self.needs_full_manifest = false;
         Ok(())
     }
@@ -1064,9 +1112,13 @@ impl Uploader {
             self.pending_entry.as_deref().unwrap_or_default(),
         )?;
         if is_full_manifest {
-            engine
-                .reserve
-                .with_reserve(|| remote.update(|local| local.manifest = current.clone()))?;
+            let first_unsent = current.first_unfinished_segment();
+            engine.reserve.with_reserve(|| {
+                remote.update(|local| {
+                    local.manifest = current.clone();
+                    local.discarded.retain(|number| *number >= first_unsent);
+                })
+            })?;
         }
 
         self.pending_entry = None;
@@ -1112,6 +1164,18 @@ impl Uploader {
         }
         self.upload_next(Urgency::WhenDue)?;
         Ok(count)
+    }
+
+    /// Calls [`Uploader::make_room`] once an hour while the backup is full, because a pruning round
+    /// has to begin with an upload.
+    pub(super) fn make_room_if_due(&mut self) -> Result<()> {
+        let now = (self.context.backup.now)();
+        let lacks_room = self.context.remote.lacks_room.load(Ordering::Relaxed);
+        if lacks_room && has_elapsed(self.last_room_attempt, HOUR_NS, now) {
+            self.last_room_attempt = now;
+            self.make_room()?;
+        }
+        Ok(())
     }
 
     /// Deletes the expired pending deletions of the last stored manifest, without storing a new

@@ -7,6 +7,7 @@ use super::manifest::{self, BackupManifest};
 use crate::log::disk::Disk;
 use larder_core::{Error, Result};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The name of the file.
 pub(crate) const FILE_NAME: &str = "backup-state";
@@ -32,6 +33,10 @@ pub(crate) struct LocalState {
     /// True if every acknowledged write is in the backup or the WAL tail, so the directory can
     /// safely be overwritten.
     pub has_tail: bool,
+    /// The segments that compaction has deleted before they were uploaded, until the backup has
+    /// moved past them. The file has this list after the other fields, and only if it is not empty.
+    #[serde(skip)]
+    pub discarded: BTreeSet<u32>,
 }
 
 impl LocalState {
@@ -52,14 +57,22 @@ impl LocalState {
         };
         match bytes.split_last_chunk() {
             Some((content, crc)) if crc32c::crc32c(content) == u32::from_le_bytes(*crc) => {
-                manifest::decode(FILE_NAME, content).map(Some)
+                let local = match manifest::decode::<(Self, _)>(FILE_NAME, content) {
+                    Ok((local, discarded)) => Self { discarded, ..local },
+                    Err(_) => manifest::decode(FILE_NAME, content)?,
+                };
+                Ok(Some(local))
             }
             _ => Err(unusable_error("damaged")),
         }
     }
 
     pub(super) fn save(&self, disk: &Disk) -> Result<()> {
-        let mut bytes = manifest::encode(self);
+        let mut bytes = if self.discarded.is_empty() {
+            manifest::encode(self)
+        } else {
+            manifest::encode(&(self, &self.discarded))
+        };
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         disk.replace(FILE_NAME, &bytes)
     }

@@ -83,6 +83,13 @@ pub(crate) struct RemoteLog {
     pub removable_before: AtomicU32,
     /// True if the object store had no room for the unsent log when it was last reached.
     pub lacks_room: AtomicBool,
+    /// While uploads fail, compaction stops waiting for them if less than this share of the disk is
+    /// free. It is 0 while uploads succeed.
+    pub discard_below_percent: AtomicU64,
+    /// The last segment in which the backup's log may end, counting an entry whose upload had an
+    /// unknown outcome. The segment shows that the local log continues the backup, so only later
+    /// ones may be discarded. Locked while the log is uploaded, and while segments are discarded.
+    pub last_sent_segment: Mutex<u32>,
     /// Unsent segments whose live records have been appended again, so that the backup can skip
     /// them. They stay on the disk until it has, so a crash only makes them ordinary segments again.
     pub evacuated: Mutex<BTreeSet<u32>>,
@@ -144,6 +151,8 @@ impl RemoteLog {
             missed_regions: Mutex::default(),
             removable_before: AtomicU32::new(0),
             lacks_room: AtomicBool::new(false),
+            discard_below_percent: AtomicU64::new(0),
+            last_sent_segment: Mutex::new(u32::MAX),
             evacuated: Mutex::default(),
             usage: Mutex::default(),
             fetched_records: AtomicU64::new(0),

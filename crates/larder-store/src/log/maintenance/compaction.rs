@@ -13,8 +13,10 @@ use crate::log::record_reader::{CheckedRecord, RecordReader};
 use crate::log::slot::RecordLocation;
 use crate::log::stats::GcStats;
 use larder_core::{Error, ErrorKind, Result, chunker};
+use parking_lot::MutexGuard;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// A segment is compacted if less than this share of it is live.
 pub(crate) const COMPACT_BELOW_PERCENT: u64 = 60;
@@ -34,6 +36,8 @@ const MAX_OLDEST_FACTOR: u64 = 4;
 const MAX_EVACUATED_SEGMENTS: u64 = 2;
 /// A segment is worth skipping if its unsent part is at least a full segment divided by this.
 const MIN_SKIPPED_DIVISOR: u64 = 256;
+/// How long compaction waits for an attempt of a failing backup to end.
+const FAILING_UPLOAD_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of bytes that an edit takes in a record besides its key and value.
 const EDIT_OVERHEAD_BYTES: usize = 6;
 
@@ -55,13 +59,19 @@ pub(crate) fn compact_sparse(
     // Determine the bounds once, up front, because the segments from `end` on will receive the
     // moved records.
     let (end, normal_percent) = compaction_bounds(log);
+    let last_sent_segment = lock_for_discarding(log)?;
+    let unsent = match &last_sent_segment {
+        Some(last) => last.saturating_add(1)..log.end().segment(),
+        None => 0..0,
+    };
+    let is_removable = |number| number < end || unsent.contains(&number);
     // Count freed bytes instead of measuring free space again, because some file systems release a
     // deleted file's space asynchronously.
     let target_bytes = stats.freed_bytes() + log.reserve.shortfall(chunker::MAX_BYTES as u64)?;
 
     let mut blocked = Vec::new();
     for below_percent in [normal_percent, COMPACT_IF_FULL_PERCENT] {
-        for number in sparse_segments(log, end, live_chunk_bytes, below_percent)? {
+        for number in sparse_segments(log, is_removable, live_chunk_bytes, below_percent)? {
             let is_full_disk_pass = below_percent != normal_percent;
             let has_freed_enough = is_full_disk_pass && stats.freed_bytes() >= target_bytes;
             if !should_continue() || has_freed_enough {
@@ -115,8 +125,9 @@ pub(crate) fn compact_thoroughly(
     }
 
     let (end, _) = compaction_bounds(log);
+    let is_removable = |number| number < end;
     let mut sparse = Vec::new();
-    for number in sparse_segments(log, end, live_chunk_bytes, COMPACT_IF_FULL_PERCENT)? {
+    for number in sparse_segments(log, is_removable, live_chunk_bytes, COMPACT_IF_FULL_PERCENT)? {
         sparse.push((number, log.segments.file(number)?.len()?));
     }
 
@@ -223,12 +234,31 @@ fn compaction_bounds(log: &Maintenance<'_>) -> (u32, u64) {
     }
 }
 
-/// Returns the segments before `end` in which live chunks make up less than `below_percent` of the
+/// Locks [`RemoteLog::last_sent_segment`] if the segments after it may be compacted: the backup is
+/// failing, and the drive would soon reject writes if it kept its garbage for the backup.
+///
+/// [`RemoteLog::last_sent_segment`]: crate::log::backup_format::RemoteLog::last_sent_segment
+fn lock_for_discarding<'a>(log: &Maintenance<'a>) -> Result<Option<MutexGuard<'a, u32>>> {
+    let Some(backup) = log.segments.backup() else {
+        return Ok(None);
+    };
+    let percent = backup.discard_below_percent.load(Ordering::Relaxed);
+    if log.reserve.available_bytes()? >= backup.disk.size_bytes()? / 100 * percent {
+        return Ok(None);
+    }
+
+    // An upload that takes longer than this is making progress.
+    Ok(backup
+        .last_sent_segment
+        .try_lock_for(FAILING_UPLOAD_TIMEOUT))
+}
+
+/// Returns the removable segments in which live chunks make up less than `below_percent` of the
 /// size. The emptiest come first: they free the most space for the least writing, which matters on
 /// a full disk.
 fn sparse_segments(
     log: &Maintenance<'_>,
-    end: u32,
+    is_removable: impl Fn(u32) -> bool,
     live_chunk_bytes: &BTreeMap<u32, u64>,
     below_percent: u64,
 ) -> Result<Vec<u32>> {
@@ -237,7 +267,7 @@ fn sparse_segments(
         .segments
         .numbers()
         .into_iter()
-        .filter(|number| *number < end)
+        .filter(|number| is_removable(*number))
     {
         let size = log.segments.file(number)?.len()?;
         let live_percent = live_chunk_bytes.get(&number).copied().unwrap_or(0) * 100 / size.max(1);
@@ -293,11 +323,26 @@ fn compact(
         return Ok(());
     };
 
+    record_if_unsent(log, number)?;
     log.remove_segment(number)?;
     stats.segments += 1;
     stats.segment_bytes += size;
     stats.moved_bytes += moved;
     Ok(())
+}
+
+/// Records that the backup has to skip segment `number`, unless the backup has that segment.
+fn record_if_unsent(log: &Maintenance<'_>, number: u32) -> Result<()> {
+    let first_unsent = log.segments.removable_before();
+    let is_unsent = first_unsent.is_some_and(|first| number >= first);
+    match log.segments.backup() {
+        Some(backup) if is_unsent => log.reserve.with_reserve(|| {
+            backup.update(|local| {
+                local.discarded.insert(number);
+            })
+        }),
+        _ => Ok(()),
+    }
 }
 
 fn no_space_for_move() -> Error {

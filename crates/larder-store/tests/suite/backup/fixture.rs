@@ -50,7 +50,11 @@ impl Machine {
             folder: scratch.path().join("store"),
             objects: MemoryObjects::new(),
             key: [3; 32],
-            settings: BackupSettings::default(),
+            // The free space of the machine that runs the tests must not matter.
+            settings: BackupSettings {
+                low_space_percent: 0,
+                ..BackupSettings::default()
+            },
             log: TINY,
             deps: LogDeps {
                 boot_id: "boot".into(),

@@ -1,7 +1,8 @@
-//! A backup that has run out of room skips the garbage that it has not uploaded yet.
+//! A backup skips the garbage that it has not uploaded yet if the backup has run out of room, or if
+//! the drive runs out of room while the backup is failing.
 
 use super::fixture::*;
-use larder_core::Result;
+use larder_core::{Error, Result};
 use larder_store::log::LogStore;
 use larder_store::log::backup::RestoreMode;
 use larder_testkit::objects::Faults;
@@ -55,12 +56,117 @@ fn full_backup_catches_up_after_a_collection_and_keeps_its_restore_points() -> R
     Ok(())
 }
 
+/// Returns a machine whose disk always counts as nearly full.
+fn with_low_space() -> Machine {
+    let mut machine = Machine::new();
+    machine.settings.low_space_percent = 100;
+    machine
+}
+
+#[test]
+fn a_short_disk_frees_its_garbage_while_the_backup_is_unreachable() -> Result<()> {
+    let machine = with_low_space();
+    let mut store = machine.open();
+    let earlier = fill(&store, 0..7);
+    flush(&store);
+    let then = machine.now();
+    machine.advance(HOUR);
+
+    machine.objects.set_unreachable(true);
+    for _restart in 0..2 {
+        for _collection in 0..3 {
+            fill_with_garbage(&machine, &store)?;
+            collect(&store);
+            assert!(store.log_bytes()? < 1_400_000);
+        }
+        drop(store);
+        store = machine.open();
+    }
+
+    machine.objects.set_unreachable(false);
+    assert_eq!(machine.backed_up_files(), earlier);
+    flush(&store);
+    assert_eq!(machine.backed_up_files(), files(&store));
+    let view = machine.other_machine_with(machine.objects.snapshot());
+    let view = view.try_restore(RestoreMode::Inspect { at: Some(then) })?;
+    assert_eq!(files(&view), earlier);
+    Ok(())
+}
+
+#[test]
+fn no_restore_point_ends_between_a_discarded_segment_and_its_moved_records() -> Result<()> {
+    let machine = with_low_space();
+    let store = machine.open();
+    let earlier = fill(&store, 0..2);
+    flush(&store);
+
+    // Each small file is in a segment of garbage, and the large files keep the backup far behind.
+    machine.objects.set_unreachable(true);
+    for name in 10..14 {
+        try_write(&store, name, name * SMALL)?;
+        fill_with_garbage(&machine, &store)?;
+        fill(&store, name * 16 + 3..name * 16 + 8);
+    }
+    collect(&store);
+    let drive = files(&store);
+    drop(store);
+
+    machine.objects.set_unreachable(false);
+    let store = machine.open();
+    let mut allowed_puts = 0;
+    loop {
+        allowed_puts += 3;
+        let last_put = machine.objects.counts().puts + allowed_puts;
+        let objects = machine.objects.clone();
+        machine.objects.set_hook(move |_, _| {
+            if objects.counts().puts > last_put {
+                return Err(Error::unavailable("unplugged"));
+            }
+            Ok(())
+        });
+        let is_up_to_date = backup(&store).flush().is_ok();
+        machine.objects.clear_hook();
+
+        let restored = machine.backed_up_files();
+        assert!(restored == drive || (restored == earlier && !is_up_to_date));
+        if is_up_to_date {
+            return Ok(());
+        }
+    }
+}
+
+#[test]
+fn a_full_backup_catches_up_by_itself_once_its_restore_points_expire() -> Result<()> {
+    let machine = Machine::new();
+    let store = machine.open();
+    for seed in 100..130 {
+        try_write(&store, 99, seed)?;
+    }
+    flush(&store);
+    collect(&store);
+    machine.advance(2 * HOUR);
+    flush(&store);
+
+    machine.objects.set_capacity(machine.objects.stored_bytes());
+    fill(&store, 3..7);
+    machine.advance(HOUR);
+    for _ in 0..2 {
+        backup(&store).tick().expect_err("the backup is full");
+    }
+
+    machine.advance(31 * DAY);
+    backup(&store).tick().expect_err("this attempt makes room");
+    backup(&store).tick()?;
+    assert_eq!(machine.backed_up_files(), files(&store));
+    Ok(())
+}
+
 #[test]
 fn backup_is_restorable_whenever_it_skips_garbage() -> Result<()> {
     let mut random = Random::seeded();
     let mut recoveries = 0;
-    for _ in 0..rounds(6) {
-        let machine = Machine::new();
+    for make_machine in [Machine::new, with_low_space].repeat(rounds(6) as usize) {
+        let machine = make_machine();
         let mut store = machine.open();
         let mut drive = Files::new();
         flush(&store);
