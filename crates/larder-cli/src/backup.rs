@@ -466,7 +466,13 @@ fn format_status(backup: &BackupResponse) -> String {
     }
     fields.add("Disk", size(backup.local_bytes));
     fields.add_each("Oldest", backup.oldest.as_deref().map(to_local));
-    fields.add_each("Copies", backup.copies.iter().map(describe_copy));
+    let has_former_copies = backup.copies.iter().any(|copy| copy.is_former);
+    let label = if has_former_copies {
+        "Old copies"
+    } else {
+        "Copies"
+    };
+    fields.add_each(label, backup.copies.iter().map(describe_copy));
 
     if let (Some(storage_usd), Some(requests_usd)) = (backup.storage_usd, backup.requests_usd) {
         let costs = [

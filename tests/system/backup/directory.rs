@@ -6,7 +6,7 @@ use super::{
 use crate::support::disk::{SmallDisk, text};
 use crate::support::server::TestEnv;
 use crate::support::world::{MIB, snapshot_tree};
-use crate::support::{eventually, is_root, process, skip};
+use crate::support::{eventually, is_root, missing_requirement, process, skip};
 use larder_testkit::Random;
 use std::fs;
 use std::path::Path;
@@ -330,11 +330,13 @@ fn copies_on_two_disks_and_in_a_bucket_can_each_be_restored() {
     let restarted = home.run(&["backup", "restart", "--yes"], TIMEOUT_SECS).ok();
     assert!(restarted.stdout.contains(text(&offsite)), "{restarted}");
     let status = home.run(&["backup", "status"], TIMEOUT_SECS).ok().stdout;
-    assert!(!status.contains("offsite"), "{status}");
+    assert!(status.contains("Old copies"), "{status}");
 
     let outdated = home.run(&["backup", "copy", text(&offsite)], TIMEOUT_SECS);
     assert!(outdated.stderr.contains("an empty directory"), "{outdated}");
     copy(text(&media.path("empty")));
+    let status = home.run(&["backup", "status"], TIMEOUT_SECS).ok().stdout;
+    assert!(!status.contains("offsite"), "{status}");
     server.kill();
     fs::remove_dir_all(&disk).expect("the backup is gone");
 
@@ -381,6 +383,42 @@ fn damaged_copy_is_repaired_and_a_failed_copy_is_a_problem() {
     home.run(&["admin", "dismiss", "copy_late"], TIMEOUT_SECS)
         .ok();
     assert!(!is_listed());
+}
+
+#[test]
+fn copy_is_overdue_after_35_days_even_on_a_restored_server_or_after_a_restart() {
+    const DAY_S: i64 = 24 * 3600;
+    if let Some(reason) = missing_requirement(false, &["cc"]) {
+        return skip(&reason);
+    }
+    let media = TestEnv::new();
+    let [disk, offsite] = ["usb", "offsite"].map(|name| media.path(name));
+    let home = env_with_key(&["--backup", text(&disk)]);
+    let server = home.start();
+    put(&mut server.client(), "letter", b"first");
+    home.run(&["backup", "copy", text(&offsite)], TIMEOUT_SECS)
+        .ok();
+    server.stop();
+
+    let (clock, next) = env_with_key(&["--restore-from", text(&disk), "--take-over"]).with_clock();
+    let server = next.start();
+    let is_late_on_day = |day: i64| {
+        clock.set(day * DAY_S);
+        next.run(&["status"], TIMEOUT_SECS)
+            .stdout
+            .contains("second copy")
+    };
+    assert_eq!([34, 36].map(is_late_on_day), [false, true]);
+
+    next.run(&["backup", "restart", "--yes"], TIMEOUT_SECS).ok();
+    assert!(is_late_on_day(36));
+    let status = next.run(&["backup", "status"], TIMEOUT_SECS);
+    assert!(status.stdout.contains("Old copies"), "{status}");
+
+    next.run(&["admin", "dismiss", "copy_late"], TIMEOUT_SECS)
+        .ok();
+    assert!(!is_late_on_day(37));
+    server.stop();
 }
 
 #[test]

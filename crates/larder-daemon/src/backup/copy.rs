@@ -2,17 +2,17 @@
 
 use super::start::record_for;
 use crate::config::backup::Destination;
-use crate::config::backup_record::{DriveBackup, as_directory};
+use crate::config::backup_record::{COPIES_FILE, DriveBackup, as_directory};
 use crate::drive::open_drive::OpenDrive;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{DAY_NS, Error, ErrorKind, Result, Timestamp};
 use larder_store::log::backup::{LogBackup, VerifyReport};
 use larder_store::log::{Disk, Throttle};
-use larder_system::time::rfc3339;
+use larder_system::time::{self, rfc3339};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// The file in the data directory that lists the copies.
-const COPIES_FILE: &str = "backup-copies.json";
+/// The copies are overdue once the newest is this old, which allows for a monthly swap of disks.
+const MAX_AGE_NS: i64 = 35 * DAY_NS;
 /// The number of copies that are remembered. Retired disks eventually drop out of the list.
 const MAX_COPIES: usize = 8;
 
@@ -26,6 +26,24 @@ pub struct BackupCopy {
     pub disk: Option<String>,
     /// The copy has every change that was made before this time.
     pub as_of: String,
+    /// True if the backup has been restarted since. The copy can be restored, but not updated.
+    #[serde(default)]
+    pub is_former: bool,
+}
+
+impl BackupCopy {
+    /// Returns true if the copy is too old at `now` to count as a second copy.
+    pub(crate) fn is_overdue(&self, now: Timestamp) -> bool {
+        time::parse(&self.as_of, now).is_ok_and(|as_of| now.0 - as_of.0 > MAX_AGE_NS)
+    }
+
+    /// Returns true if a restore has turned the copy into the backup itself.
+    pub(crate) fn has_become(&self, backup: &DriveBackup) -> bool {
+        match &self.disk {
+            Some(_) => self.disk == backup.record.marker,
+            None => self.url == backup.record.url,
+        }
+    }
 }
 
 /// The response to `larder backup copy`.
@@ -63,9 +81,8 @@ pub(crate) fn copy(
         Err(error) if error.kind() == ErrorKind::Conflict => return result,
         Err(error) => Some(error.to_string()),
     };
-    let now = opened.drive.now();
     let record = opened.health_record()?;
-    record.update(|state| state.copies.record(&url, error.as_deref(), now));
+    record.update(|state| state.copies.record(&url, error.as_deref()));
     result
 }
 
@@ -112,6 +129,7 @@ fn update(
         url,
         disk: target.record.marker,
         as_of: rfc3339(report.as_of),
+        is_former: false,
     };
     remember(data, &copy)?;
     Ok(CopyResponse {
@@ -128,16 +146,31 @@ pub fn list(data: &Path) -> Vec<BackupCopy> {
     serde_json::from_slice(&bytes).unwrap_or_default()
 }
 
-/// Empties the list of copies. The copies themselves are left as they are.
-pub(super) fn forget_all(data: &Path) -> Result<()> {
-    if list(data).is_empty() {
+/// Records that the backup has been restarted. The copies stay listed until there is a new one, so
+/// that they still become overdue.
+pub(super) fn mark_as_former(data: &Path) -> Result<()> {
+    let mut copies = list(data);
+    if copies.is_empty() {
         return Ok(());
     }
-    Disk::new(data.to_owned(), None).replace(COPIES_FILE, b"[]")
+    for copy in &mut copies {
+        copy.is_former = true;
+    }
+    save(data, &copies)
+}
+
+/// Empties the list of copies if even the newest is overdue. The copies themselves are left as they
+/// are.
+pub(crate) fn forget_if_overdue(data: &Path, now: Timestamp) -> Result<()> {
+    match list(data).first() {
+        Some(newest) if newest.is_overdue(now) => save(data, &[]),
+        _ => Ok(()),
+    }
 }
 
 fn remember(data: &Path, copy: &BackupCopy) -> Result<()> {
     let mut copies = list(data);
+    copies.retain(|known| !known.is_former);
     // A disk stays the same wherever it is mounted.
     copies.retain(|known| match &copy.disk {
         Some(_) => known.disk != copy.disk,
@@ -145,8 +178,11 @@ fn remember(data: &Path, copy: &BackupCopy) -> Result<()> {
     });
     copies.insert(0, copy.clone());
     copies.truncate(MAX_COPIES);
+    save(data, &copies)
+}
 
-    let bytes = serde_json::to_vec_pretty(&copies).expect("the copies serialize to JSON");
+fn save(data: &Path, copies: &[BackupCopy]) -> Result<()> {
+    let bytes = serde_json::to_vec_pretty(copies).expect("the copies serialize to JSON");
     Disk::new(data.to_owned(), None).replace(COPIES_FILE, &bytes)
 }
 

@@ -51,7 +51,7 @@ pub(crate) fn restart(
         erase(&restart, &next)?;
     }
     // Copies of the old backup cannot be updated from the new one, and may need a key that is lost.
-    copy::forget_all(opened.data())?;
+    copy::mark_as_former(opened.data())?;
     next.record.save(opened.data())?;
 
     // Garbage would otherwise be uploaded too, and may be what has filled the old backup.

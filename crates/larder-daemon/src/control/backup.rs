@@ -110,6 +110,7 @@ pub fn execute(
         BackupRequest::Status => {
             let mut status = BackupResponse::read(opened).unwrap_or_default();
             status.copies = copy::list(opened.data());
+            status.copies.retain(|copy| !copy.has_become(&drive_backup));
             if status.is_low_on_space() {
                 match space_in_place(backup, &drive_backup) {
                     Ok(space) => status.restart_space = space,

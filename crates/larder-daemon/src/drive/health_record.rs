@@ -9,11 +9,10 @@
 //! fails, the state in memory still applies, and the next update tries again.
 
 use super::mount_table;
-use larder_core::{DAY_NS, Error, Result, Timestamp};
+use larder_core::{Error, Result, Timestamp};
 use larder_drive::Clock;
 use larder_rest_api::{ProblemCode, ScrubSummary};
 use larder_store::log::LogStore;
-use larder_system::time::rfc3339;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,8 +31,6 @@ const REDISCOVERY_PERIOD: Duration = Duration::from_secs(15 * 60);
 /// The failed copies that are remembered, and the length of each text. Both must fit into the file.
 const MAX_FAILED_COPIES: usize = 3;
 const MAX_COPY_TEXT_CHARS: usize = 250;
-/// A second copy is overdue after this long, which allows for disks that are swapped every month.
-const MAX_COPY_AGE_NS: i64 = 35 * DAY_NS;
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -51,47 +48,40 @@ pub(crate) struct HealthState {
     pub last_scrub: Option<ScrubSummary>,
     /// The segment at which a background scrub resumes if it is interrupted.
     pub scrub_segment: Option<u32>,
-    /// The second copies of the backup, since an admin last dismissed their problem.
-    pub copies: CopyHealth,
+    /// The second copies of the backup that have failed since an admin last dismissed that.
+    pub copies: CopyFailures,
 }
 
-/// How the attempts to update second copies of the backup have ended.
+/// The failed attempts to update second copies of the backup.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct CopyHealth {
-    /// When a copy last succeeded, at any destination. Disks may be used in rotation.
-    pub last_success: Option<Timestamp>,
+pub(crate) struct CopyFailures {
     /// The destinations whose last attempt failed, with the error, oldest first.
     pub failures: Vec<(String, String)>,
 }
 
-impl CopyHealth {
+impl CopyFailures {
     /// Records an attempt, which has failed if there is an `error`.
-    pub(crate) fn record(&mut self, destination: &str, error: Option<&str>, now: Timestamp) {
+    pub(crate) fn record(&mut self, destination: &str, error: Option<&str>) {
         let shorten = |text: &str| -> String { text.chars().take(MAX_COPY_TEXT_CHARS).collect() };
         let destination = shorten(destination);
         self.failures.retain(|(failed, _)| *failed != destination);
 
-        match error {
-            None => self.last_success = Some(now),
-            Some(error) => self.failures.push((destination, shorten(error))),
+        if let Some(error) = error {
+            self.failures.push((destination, shorten(error)));
         }
         if self.failures.len() > MAX_FAILED_COPIES {
             self.failures.remove(0);
         }
     }
 
-    /// Describes what has failed or is overdue at `now`, if anything.
-    pub(crate) fn problem(&self, now: Timestamp) -> Option<String> {
-        if !self.failures.is_empty() {
-            let describe =
-                |(destination, error): &(String, String)| format!("{destination}: {error}");
-            let failures: Vec<String> = self.failures.iter().map(describe).collect();
-            return Some(failures.join("; "));
+    /// Describes the failures, if there are any.
+    pub(crate) fn describe(&self) -> Option<String> {
+        if self.failures.is_empty() {
+            return None;
         }
-
-        let last_success = self.last_success?;
-        let is_overdue = now.0 - last_success.0 > MAX_COPY_AGE_NS;
-        is_overdue.then(|| format!("last copied at {}", rfc3339(last_success)))
+        let describe = |(destination, error): &(String, String)| format!("{destination}: {error}");
+        let failures: Vec<String> = self.failures.iter().map(describe).collect();
+        Some(failures.join("; "))
     }
 }
 
@@ -250,27 +240,4 @@ fn overwrite(path: &Path, state: &HealthState) -> std::io::Result<()> {
     file.write_all_at(&bytes, 0)?;
     file.set_len(bytes.len() as u64)?;
     file.sync_data()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_copy_is_late_if_its_destination_has_failed_or_none_has_succeeded_for_35_days() {
-        let day = |number| Timestamp(number * DAY_NS);
-        let mut copies = CopyHealth::default();
-        assert_eq!(copies.problem(day(100)), None);
-
-        copies.record("/mnt/usb", Some("disk full"), day(100));
-        copies.record("s3://copy", None, day(100));
-        assert_eq!(
-            copies.problem(day(100)).as_deref(),
-            Some("/mnt/usb: disk full")
-        );
-
-        copies.record("/mnt/usb", None, day(101));
-        assert_eq!(copies.problem(day(136)), None);
-        assert!(copies.problem(day(137)).is_some());
-    }
 }

@@ -4,9 +4,10 @@
 //! metrics and the notifications all show the resulting list. The web app has translations of the
 //! texts, by code.
 
+use crate::backup::copy;
 use crate::backup::status::{BackupResponse, Role, is_disk_full};
 use crate::drive::fill_level::{FillLevel, MIN_FREE_BYTES};
-use crate::drive::health_record::{CopyHealth, DiskErrors, HealthState};
+use crate::drive::health_record::{CopyFailures, DiskErrors, HealthState};
 use crate::drive::mount_table::describe_disk;
 use crate::drive::open_drive::OpenDrive;
 use crate::notify::Notifier;
@@ -94,11 +95,14 @@ pub fn dismiss(opened: &OpenDrive, code: ProblemCode) -> Result<()> {
         return Err(error.with_hint("follow the next step that `larder status` shows"));
     }
 
+    if code == ProblemCode::CopyLate {
+        copy::forget_if_overdue(opened.data(), opened.drive.now())?;
+    }
     opened.health_record()?.try_update(|state| {
         state.since.remove(&code);
         match code {
             ProblemCode::DiskErrors => state.disk_errors = None,
-            ProblemCode::CopyLate => state.copies = CopyHealth::default(),
+            ProblemCode::CopyLate => state.copies = CopyFailures::default(),
             _ => state.is_no_backup_dismissed = true,
         }
     })
@@ -144,7 +148,7 @@ impl Checks<'_> {
             ProblemCode::NotStored => self.not_stored(),
             ProblemCode::BackupLowSpace => backup.and_then(backup_low_space),
             ProblemCode::BackupLate => backup.and_then(backup_late),
-            ProblemCode::CopyLate => backup.and_then(|_| self.copy_late()),
+            ProblemCode::CopyLate => backup.and_then(|backup| self.copy_late(backup)),
             ProblemCode::NoStandby => self.no_standby(),
             ProblemCode::LowSpace => self.low_space()?,
             ProblemCode::FolderMissing => self.folder_missing(),
@@ -216,8 +220,20 @@ impl Checks<'_> {
         })
     }
 
-    fn copy_late(&self) -> Option<Finding> {
-        let detail = self.state.copies.problem(self.opened.drive.now())?;
+    fn copy_late(&self, backup: &BackupResponse) -> Option<Finding> {
+        if backup.role == Role::View {
+            return None;
+        }
+
+        // Disks may be used in rotation, so only the newest copy has to be recent.
+        let copies = copy::list(self.opened.data());
+        let detail = match (self.state.copies.describe(), copies.first()) {
+            (Some(failures), _) => failures,
+            (None, Some(newest)) if newest.is_overdue(self.opened.drive.now()) => {
+                format!("last copied at {}", newest.as_of)
+            }
+            (None, _) => return None,
+        };
         Some(Finding {
             summary: "the second copy of the backup has failed or is overdue",
             detail: Some(detail),
