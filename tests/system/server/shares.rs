@@ -346,6 +346,37 @@ fn limited_link_counts_each_download_once() {
 }
 
 #[test]
+fn browser_resumes_the_last_download_from_another_address() {
+    if let Some(reason) = missing_requirement(false, &PROGRAMS[..1]) {
+        return skip(&reason);
+    }
+    let env = TestEnv::new();
+    let server = env.start();
+    put(&mut server.client(), "/dav/home/film", b"a long film");
+    let (_, link) = share(&env, &["home/film", "--downloads", "1"]);
+    let link = format!("{link}/film");
+    let jar = env.path("cookies");
+    let jar = jar.to_str().expect("the path is UTF-8");
+    let browse = |range, address| {
+        let arguments = ["-b", jar, "-c", jar, "-r", range, "--interface", address];
+        curl(&server, &link, &arguments).stdout
+    };
+
+    assert_eq!(browse("0-7", "127.0.0.2"), "a long f206");
+    assert_eq!(browse("8-8", "127.0.0.3"), "i206");
+    assert_eq!(browse("9-", "127.0.0.4"), "lm206");
+
+    let forged = [
+        "-b",
+        "larder-download=127.0.0.2",
+        "--interface",
+        "127.0.0.3",
+    ];
+    assert_eq!(status(&server, &link, &forged), "404");
+    server.stop();
+}
+
+#[test]
 fn ranges_of_files_and_archives_add_up_to_a_download() {
     let env = TestEnv::new();
     let server = env.start();

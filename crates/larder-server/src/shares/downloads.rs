@@ -2,10 +2,12 @@
 //!
 //! A download counts once more than half of the file has been sent, so previewing the first bytes
 //! does not count. All requests from one address for the same content within a day count as a
-//! single download, so that clients can resume it or fetch several ranges in parallel. Partial
-//! transfers through a link are added up until they amount to a download, whatever their address
-//! and content, because a file's bytes are also available in the archive of each folder above it.
+//! single download, so that clients can resume it or fetch several ranges in parallel. A cookie lets
+//! a browser keep its first address when it changes networks. Partial transfers through a link are
+//! added up until they amount to a download, whatever their address and content, because a file's
+//! bytes are also available in the archive of each folder above it.
 
+use crate::auth::cookie;
 use crate::auth::login_limiter::network;
 use axum::BoxError;
 use axum::body::Body;
@@ -15,7 +17,7 @@ use http_body_util::BodyExt;
 use larder_core::Result;
 use larder_drive::KeyedLocks;
 use larder_policy::Tick;
-use larder_services::ShareLink;
+use larder_services::{Services, ShareLink};
 use larder_system::clock::tick;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -28,6 +30,8 @@ const RESUME_WINDOW: Duration = Duration::from_secs(24 * 3600);
 /// The maximum number of remembered downloads. On overflow, all are forgotten and would be counted
 /// again.
 const MAX_TRACKED_DOWNLOADS: usize = 10_000;
+/// The name of the cookie that holds the address from which a browser began its downloads.
+const COOKIE: &str = "larder-download";
 
 type Hash = [u8; 32];
 
@@ -69,6 +73,45 @@ pub(crate) fn download_key(
         .get(header::ETAG)
         .map_or(&b""[..], HeaderValue::as_bytes);
     Some(DownloadKey::new(&link.key, etag, client))
+}
+
+/// Returns the address from which this browser began to download from `link`, if it has.
+pub(crate) fn first_address(
+    services: &Services,
+    link: &ShareLink,
+    request_headers: &HeaderMap,
+) -> Option<IpAddr> {
+    cookie::values(request_headers, COOKIE).find_map(|value| {
+        let plain = services
+            .cipher()
+            .ok()?
+            .decrypt(&cookie_context(link), value)?;
+        str::from_utf8(&plain).ok()?.parse().ok()
+    })
+}
+
+/// Returns the `Set-Cookie` value that [`first_address`] reads, for the link at the URL path `path`.
+///
+/// # Errors
+/// Errors from reading the server's encryption key.
+pub(crate) fn address_cookie(
+    services: &Services,
+    link: &ShareLink,
+    path: &str,
+    address: IpAddr,
+) -> Result<String> {
+    let value = services
+        .cipher()?
+        .encrypt(&cookie_context(link), address.to_string().as_bytes());
+    let max_age_s = RESUME_WINDOW.as_secs();
+    // `Lax`, because the link may have been opened from another site, such as a webmail.
+    Ok(format!(
+        "{COOKIE}={value}; Path={path}; Max-Age={max_age_s}; HttpOnly; SameSite=Lax"
+    ))
+}
+
+fn cookie_context(link: &ShareLink) -> String {
+    format!("downloads of link {}", link.id)
 }
 
 /// Turns a request for several ranges into a request for the whole file, as RFC 9110 § 14.2 allows.

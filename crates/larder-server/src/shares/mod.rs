@@ -23,9 +23,9 @@ use super::proxy::Client;
 use super::request_body::RequestBody;
 use super::request_guard::RequestGuard;
 use axum::body::Body;
-use axum::response::Response;
+use axum::response::{AppendHeaders, IntoResponse, Response};
 use downloads::{DownloadCounter, DownloadKey};
-use http::{Method, Request, StatusCode};
+use http::{Method, Request, StatusCode, header};
 use larder_api_common::{AuthError, Failure};
 use larder_core::{AccountCheck, Error, ErrorKind, Name, Result};
 use larder_dav::{DavSettings, ShareService, SharedNode};
@@ -288,8 +288,12 @@ impl Shares {
         link: &Arc<ShareLink>,
         address: IpAddr,
     ) -> Result<Response> {
+        let services = self.auth.services();
         let is_get = request.method() == Method::GET;
         let (mut parts, _) = request.into_parts();
+        let address = downloads::first_address(services, link, &parts.headers).unwrap_or(address);
+        let base = BasePath::from_request(&parts.extensions);
+        let link_path = format!("{base}{PREFIX}/{}", secret_in_path(parts.uri.path()));
         if link.downloads_left.is_some() {
             downloads::ignore_multiple_ranges(&mut parts.headers);
         }
@@ -310,6 +314,10 @@ impl Shares {
             if is_get && let Some(download) = download_key {
                 response = self.count_download(response, download, link);
             }
+        }
+        if link.downloads_left.is_some() && download_key.is_some() {
+            let cookie = downloads::address_cookie(services, link, &link_path, address)?;
+            response = (AppendHeaders([(header::SET_COOKIE, cookie)]), response).into_response();
         }
 
         // A parcel is a one-time link. Its download must be counted before it expires, because
