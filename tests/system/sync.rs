@@ -465,6 +465,42 @@ fn full_disk_loses_nothing_and_the_next_run_resumes() {
 }
 
 #[test]
+fn trash_gives_way_to_a_download_but_only_if_that_helps() {
+    if !is_root() {
+        return skip("only root can mount a small disk");
+    }
+    let env = TestEnv::new();
+    let server = env.start();
+    let [one, other] = [(); 2].map(|()| Device::new(server.address()));
+    let _disk = SmallDisk::with_size(other.path(""), 32);
+    let mut random = larder_testkit::Random::seeded();
+    let mut write = |device: &Device, name: &str, mib: usize| {
+        let path = device.path(name);
+        fs::create_dir_all(path.parent().expect("it has a parent")).expect("it is created");
+        fs::write(path, random.bytes(mib << 20)).expect("it is written");
+    };
+    write(&one, "letter", 1);
+    one.sync(&[]);
+    other.sync(&[]);
+
+    let trashed =
+        ["2020-01-01 120000", "2020-01-02 120000"].map(|run| format!(".larder-trash/{run}/db"));
+    write(&other, &trashed[0], 20);
+    write(&other, &trashed[1], 2);
+    let kept = || trashed.clone().map(|name| other.path(&name).exists());
+
+    write(&one, "film", 40);
+    one.sync(&[]);
+    assert_eq!(other.run(&[]).code(), 1);
+    assert_eq!(kept(), [true, true]);
+
+    write(&one, "film", 12);
+    one.sync(&[]);
+    other.sync(&[]);
+    assert_eq!(kept(), [false, true]);
+}
+
+#[test]
 fn a_long_run_shows_its_progress_on_a_terminal() {
     if let Some(reason) = missing_requirement(false, &["script"]) {
         return skip(&reason);

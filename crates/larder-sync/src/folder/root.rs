@@ -74,6 +74,8 @@ pub(super) struct LocalRoot {
     pub(super) trash_name: String,
     /// Total size of the items that this run has moved to the trash.
     trashed_bytes: AtomicU64,
+    /// The trash of earlier runs, once a lack of space has made it worth measuring.
+    earlier_trash: Mutex<Option<Vec<(PathBuf, u64)>>>,
     /// Held while probing a name.
     probe_lock: Mutex<()>,
     /// Held during a change that preserves folder mtimes, so that no other thread modifies them
@@ -114,6 +116,7 @@ impl LocalRoot {
             cache: None,
             trash_name,
             trashed_bytes: AtomicU64::new(0),
+            earlier_trash: Mutex::default(),
             probe_lock: Mutex::default(),
             times_lock: Mutex::default(),
             renamed_ctimes: Mutex::default(),
@@ -455,38 +458,77 @@ impl LocalRoot {
         Ok(listed.unwrap_or_else(|| name.to_vec()))
     }
 
-    /// Checks that `size_bytes` fit above the disk's floor, after evicting cached content if needed.
+    /// Checks that `size_bytes` fit above the disk's floor. If needed, evicts cached content, and
+    /// then removes the oldest items from the trash.
     ///
     /// # Errors
     /// `NoSpace`, or any local I/O error.
     pub(super) fn check_space(&self, path: &[u8], size_bytes: u64) -> Result<()> {
-        let disk = fs::fstatvfs(&self.dir).map_err(|e| Self::io_error(path, e.into()))?;
-        let floor_bytes = floor_bytes(disk.f_blocks.saturating_mul(disk.f_frsize));
-        let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+        loop {
+            let disk = fs::fstatvfs(&self.dir).map_err(|e| Self::io_error(path, e.into()))?;
+            let floor_bytes = floor_bytes(disk.f_blocks.saturating_mul(disk.f_frsize));
+            let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+            let missing_bytes = size_bytes
+                .saturating_add(floor_bytes)
+                .saturating_sub(free_bytes);
 
-        let fits = match &self.cache {
-            Some(cache) => cache.check_space(size_bytes).is_ok(),
-            // Some FUSE file systems do not report their size.
-            None => disk.f_blocks == 0 || size_bytes <= free_bytes.saturating_sub(floor_bytes),
-        };
-        if !fits {
-            let mut message = format!(
-                "the local disk has no space for it, because {} MiB have to stay free",
-                floor_bytes >> 20
-            );
-            let has_trash = self.names(TRASH.as_bytes()).is_ok_and(|(_, names)| {
-                names
-                    .iter()
-                    .any(|name| !INCOMING_DIR.as_bytes().ends_with(name))
-            });
-            if has_trash {
-                message += &format!(
-                    "; {TRASH} in the synced folder may have files that you no longer need"
-                );
+            let fits = match &self.cache {
+                Some(cache) => cache.check_space(size_bytes).is_ok(),
+                // Some FUSE file systems do not report their size.
+                None => disk.f_blocks == 0 || size_bytes == 0 || missing_bytes == 0,
+            };
+            if fits {
+                return Ok(());
             }
-            return Err(Error::new(ErrorKind::NoSpace, message));
+
+            let has_removed = self.remove_oldest_trash(missing_bytes);
+            if !has_removed {
+                let message = format!(
+                    "the local disk has no space for it, because {} MiB have to stay free",
+                    floor_bytes >> 20
+                );
+                return Err(Error::new(ErrorKind::NoSpace, message));
+            }
         }
-        Ok(())
+    }
+
+    /// Removes the items that the oldest run has trashed, unless the whole trash of the earlier runs
+    /// is too small to free `missing_bytes`. Returns true if it removed anything.
+    fn remove_oldest_trash(&self, missing_bytes: u64) -> bool {
+        let mut earlier_trash = self.earlier_trash.lock();
+        let runs = earlier_trash.get_or_insert_with(|| self.measure_earlier_trash());
+        if runs.iter().map(|(_, bytes)| bytes).sum::<u64>() < missing_bytes {
+            return false;
+        }
+
+        let Some((oldest, _)) = runs.pop() else {
+            return false;
+        };
+        if let Err(error) = std::fs::remove_dir_all(oldest) {
+            tracing::debug!(%error, "cannot clean the trash");
+        }
+        true
+    }
+
+    /// Returns the trash subfolder of each earlier run and its size, newest first.
+    fn measure_earlier_trash(&self) -> Vec<(PathBuf, u64)> {
+        let Ok((_, mut names)) = self.names(TRASH.as_bytes()) else {
+            return Vec::new();
+        };
+        // The names are times. A background download can outlast its run, and must not remove the
+        // subfolder that a later run is using.
+        names.retain(|name| name.as_slice() < self.trash_name.as_bytes());
+        names.sort_unstable();
+
+        let mut runs = Vec::new();
+        for name in names.iter().rev() {
+            let path = self.absolute(&join(TRASH.as_bytes(), name));
+            if !path.ends_with(INCOMING_DIR) && !path.ends_with(PROBE_DIR) {
+                let bytes = tree_size(&path);
+                runs.push((path, bytes));
+            }
+        }
+        runs
     }
 
     /// Returns true if [`LocalRoot::sync_all`] should replace an `fsync` for each of `count` files
@@ -542,6 +584,25 @@ impl LocalRoot {
             _ => disk_error(description, e),
         }
     }
+}
+
+/// Returns the total size of the files under a folder, skipping anything that cannot be read.
+pub(super) fn tree_size(folder: &Path) -> u64 {
+    let mut folders = vec![folder.to_owned()];
+    let mut bytes = 0;
+    while let Some(folder) = folders.pop() {
+        let Ok(entries) = std::fs::read_dir(folder) else {
+            continue;
+        };
+        for entry in entries.flatten() {
+            match entry.metadata() {
+                Ok(found) if found.is_dir() => folders.push(entry.path()),
+                Ok(found) => bytes += found.len(),
+                Err(_) => {}
+            }
+        }
+    }
+    bytes
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //! See `docs/decisions/0061-history-expires-by-uptime.md`.
 
 use super::entry::LocalEntry;
-use super::root::{INCOMING_DIR, LocalRoot, TRASH};
+use super::root::{INCOMING_DIR, LocalRoot, TRASH, tree_size};
 use larder_core::{DAY_NS, Result, Timestamp};
 use larder_drive::Clock;
 use larder_policy::known_time::{KnownTime, max_jump_ns};
@@ -267,25 +267,6 @@ fn remove_stale_downloads(
         }
         ages.ages_ns.insert(key, age_ns);
     }
-}
-
-/// Returns the total size of the files under a folder, skipping anything that cannot be read.
-fn tree_size(folder: &Path) -> u64 {
-    let mut folders = vec![folder.to_owned()];
-    let mut bytes = 0;
-    while let Some(folder) = folders.pop() {
-        let Ok(entries) = std::fs::read_dir(folder) else {
-            continue;
-        };
-        for entry in entries.flatten() {
-            match entry.metadata() {
-                Ok(found) if found.is_dir() => folders.push(entry.path()),
-                Ok(found) => bytes += found.len(),
-                Err(_) => {}
-            }
-        }
-    }
-    bytes
 }
 
 #[cfg(test)]
