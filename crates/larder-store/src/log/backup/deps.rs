@@ -54,7 +54,7 @@ pub struct BackupSettings {
     pub local_bytes: Option<u64>,
     /// If uploads fail and less than this share of the disk is free (10 %), garbage collection also
     /// compacts the segments that are not backed up yet. The backup then stores no restore point
-    /// until it has caught up.
+    /// until it has caught up. This does not apply to a drive that offloads.
     pub low_space_percent: u64,
     /// The names of small files directly in the data directory that are backed up too, if they
     /// exist.

@@ -5,6 +5,7 @@
 //! manifest is recorded as pending deletion. The work can therefore resume after any error.
 
 use super::damage::Damage;
+use crate::log::backup_format::local::CatchUp;
 use crate::log::backup_format::manifest::{
     self, BackedUpFile, BackedUpIndex, BackupManifest, SegmentMetadata, SegmentPart,
 };
@@ -104,6 +105,20 @@ impl ManifestDraft {
             manifest: base,
             epoch,
             ..Self::default()
+        }
+    }
+
+    /// Adds the segments that an earlier process has uploaded, as far as the store still has them.
+    pub(super) fn resume(&mut self, remote: &RemoteLog, catch_up: &CatchUp) {
+        for (number, segment) in &catch_up.uploaded {
+            // A segment that was discarded since is added too, so that skipping it deletes its objects.
+            let mut objects = segment.objects(*number);
+            let is_usable = catch_up.discarded.contains(number)
+                || objects.all(|(name, _)| remote.objects.exists(&name).unwrap_or(false));
+            if !is_usable {
+                break;
+            }
+            self.manifest.segments.insert(*number, segment.clone());
         }
     }
 

@@ -324,11 +324,14 @@ impl Uploader {
             progress,
             ..
         } = &*self.context;
+        // Wait for a compaction that is discarding segments, because it has to record them.
+        remote.discard_below_percent.store(0, Ordering::Relaxed);
+        let _no_discarding = remote.last_sent_segment.lock();
+
         remote
             .removable_before
             .store(removable_before, Ordering::Release);
         remote.lacks_room.store(false, Ordering::Relaxed);
-        remote.discard_below_percent.store(0, Ordering::Relaxed);
         engine.is_behind_backup.store(false, Ordering::Relaxed);
         *progress.lock() = Progress::default();
     }
@@ -501,10 +504,11 @@ impl Uploader {
     }
 
     /// Tells compaction whether it may stop waiting for the backup. A failover continues the backup
-    /// from the WAL tail, so a log with a tail cannot have gaps.
+    /// from the WAL tail, so a log with a tail cannot have gaps. A drive that offloads is always
+    /// short of space, and depends on frequent manifests to make room.
     fn allow_discarding(&self, is_failing: bool) {
         let context = &self.context;
-        let percent = if is_failing && context.tail.is_none() {
+        let percent = if is_failing && context.tail.is_none() && !context.offloads() {
             context.backup.settings.low_space_percent
         } else {
             0
@@ -783,6 +787,7 @@ impl Uploader {
                 context.remote.update(|local| {
                     local.token = token;
                     local.manifest = current.clone();
+                    local.catch_up.uploaded.clear();
                 })
             })?;
         }
@@ -795,6 +800,9 @@ impl Uploader {
         context.confirm(BackupRole::Primary);
         self.last_primary_check = (context.backup.now)();
         self.draft = ManifestDraft::new(current, epoch);
+        if self.draft.has_epoch() && self.draft.manifest.id() == local.manifest.id() {
+            self.draft.resume(&context.remote, &local.catch_up);
+        }
         Ok(())
     }
 
@@ -903,7 +911,7 @@ impl Uploader {
         evacuated.retain(|number| *number >= first_unsent && engine.segments.contains(*number));
 
         // After a crash, a segment may be recorded as discarded although it still exists.
-        let discarded = local.discarded.range(first_unsent..);
+        let discarded = local.catch_up.discarded.range(first_unsent..);
         let deleted = discarded.filter(|number| !engine.segments.contains(**number));
         evacuated.iter().chain(deleted).copied().collect()
     }
@@ -1061,6 +1069,9 @@ impl Uploader {
         } else {
             MAX_PART_BYTES
         };
+        if !remote.local().catch_up.discarded.is_empty() {
+            self.upload_resumably(position)?;
+        }
         self.draft
             .upload_log(&engine.segments, remote, position, max_part_bytes)?;
         self.draft.upload_files(remote, files)?;
@@ -1084,6 +1095,32 @@ impl Uploader {
         self.pending_entry = Some(manifest::encode(&entry));
         *last_sent_segment = position.segment();
         self.needs_full_manifest = false;
+        Ok(())
+    }
+
+    /// Uploads the segments before that of `end`, and records the progress after each. No manifest can
+    /// do that before the backup has moved past the discarded segments, which can take days.
+    fn upload_resumably(&mut self, end: LogPosition) -> Result<()> {
+        let BackupContext { engine, remote, .. } = &*self.context;
+        let first_unsent = remote.local().manifest.first_unfinished_segment();
+        for (number, range) in self.draft.unsent_ranges(&engine.segments, end)? {
+            if number == end.segment() {
+                break;
+            }
+            let segment_end = LogPosition::new(number, range.end);
+            self.draft
+                .upload_log(&engine.segments, remote, segment_end, MAX_PART_BYTES)?;
+
+            let uploaded = self
+                .draft
+                .manifest
+                .segments
+                .clone()
+                .split_off(&first_unsent);
+            engine.reserve.with_reserve(|| {
+                remote.update(|local| local.catch_up.uploaded = uploaded.clone())
+            })?;
+        }
         Ok(())
     }
 
@@ -1116,7 +1153,11 @@ impl Uploader {
             engine.reserve.with_reserve(|| {
                 remote.update(|local| {
                     local.manifest = current.clone();
-                    local.discarded.retain(|number| *number >= first_unsent);
+                    local
+                        .catch_up
+                        .discarded
+                        .retain(|number| *number >= first_unsent);
+                    local.catch_up.uploaded.clear();
                 })
             })?;
         }
@@ -1185,6 +1226,17 @@ impl Uploader {
         if self.context.role() != BackupRole::Primary {
             return Ok(false);
         }
+        // A store that has gone back in time may need these objects for its older manifest.
+        let (epoch, number) = self.context.remote.local().manifest.id();
+        if !self
+            .context
+            .remote
+            .objects
+            .exists(&manifest::entry_name(epoch, number))?
+        {
+            return Ok(false);
+        }
+
         let retention_ns = self.context.backup.settings.retention_ns;
         let now = self.context.trusted_time().earliest;
         let mut names = Vec::new();

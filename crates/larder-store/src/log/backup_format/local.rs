@@ -3,11 +3,11 @@
 //!
 //! The file uses the encoding of [`super::manifest`], followed by a little-endian CRC32C.
 
-use super::manifest::{self, BackupManifest};
+use super::manifest::{self, BackedUpSegment, BackupManifest};
 use crate::log::disk::Disk;
 use larder_core::{Error, Result};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The name of the file.
 pub(crate) const FILE_NAME: &str = "backup-state";
@@ -33,10 +33,18 @@ pub(crate) struct LocalState {
     /// True if every acknowledged write is in the backup or the WAL tail, so the directory can
     /// safely be overwritten.
     pub has_tail: bool,
-    /// The segments that compaction has deleted before they were uploaded, until the backup has
-    /// moved past them. The file has this list after the other fields, and only if it is not empty.
+    /// The file has this after the other fields, and only if segments were discarded.
     #[serde(skip)]
+    pub catch_up: CatchUp,
+}
+
+/// The state of a backup that has to move past discarded segments before it can store a manifest.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct CatchUp {
+    /// The segments that compaction has deleted before they were uploaded.
     pub discarded: BTreeSet<u32>,
+    /// What has been uploaded since the last manifest, so that the next process can continue.
+    pub uploaded: BTreeMap<u32, BackedUpSegment>,
 }
 
 impl LocalState {
@@ -58,7 +66,7 @@ impl LocalState {
         match bytes.split_last_chunk() {
             Some((content, crc)) if crc32c::crc32c(content) == u32::from_le_bytes(*crc) => {
                 let local = match manifest::decode::<(Self, _)>(FILE_NAME, content) {
-                    Ok((local, discarded)) => Self { discarded, ..local },
+                    Ok((local, catch_up)) => Self { catch_up, ..local },
                     Err(_) => manifest::decode(FILE_NAME, content)?,
                 };
                 Ok(Some(local))
@@ -68,10 +76,10 @@ impl LocalState {
     }
 
     pub(super) fn save(&self, disk: &Disk) -> Result<()> {
-        let mut bytes = if self.discarded.is_empty() {
+        let mut bytes = if self.catch_up.discarded.is_empty() {
             manifest::encode(self)
         } else {
-            manifest::encode(&(self, &self.discarded))
+            manifest::encode(&(self, &self.catch_up))
         };
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         disk.replace(FILE_NAME, &bytes)

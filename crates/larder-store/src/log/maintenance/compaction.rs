@@ -248,9 +248,12 @@ fn lock_for_discarding<'a>(log: &Maintenance<'a>) -> Result<Option<MutexGuard<'a
     }
 
     // An upload that takes longer than this is making progress.
-    Ok(backup
+    let last_sent_segment = backup
         .last_sent_segment
-        .try_lock_for(FAILING_UPLOAD_TIMEOUT))
+        .try_lock_for(FAILING_UPLOAD_TIMEOUT);
+    // The backup may have recovered, or may have been suspended, during that wait.
+    let is_failing = backup.discard_below_percent.load(Ordering::Relaxed) > 0;
+    Ok(last_sent_segment.filter(|_| is_failing))
 }
 
 /// Returns the removable segments in which live chunks make up less than `below_percent` of the
@@ -338,7 +341,7 @@ fn record_if_unsent(log: &Maintenance<'_>, number: u32) -> Result<()> {
     match log.segments.backup() {
         Some(backup) if is_unsent => log.reserve.with_reserve(|| {
             backup.update(|local| {
-                local.discarded.insert(number);
+                local.catch_up.discarded.insert(number);
             })
         }),
         _ => Ok(()),

@@ -60,6 +60,7 @@ fn full_backup_catches_up_after_a_collection_and_keeps_its_restore_points() -> R
 fn with_low_space() -> Machine {
     let mut machine = Machine::new();
     machine.settings.low_space_percent = 100;
+    machine.settings.offloads = false;
     machine
 }
 
@@ -94,7 +95,7 @@ fn a_short_disk_frees_its_garbage_while_the_backup_is_unreachable() -> Result<()
 }
 
 #[test]
-fn no_restore_point_ends_between_a_discarded_segment_and_its_moved_records() -> Result<()> {
+fn catching_up_after_a_discard_survives_restarts_and_stores_no_partial_state() -> Result<()> {
     let machine = with_low_space();
     let store = machine.open();
     let earlier = fill(&store, 0..2);
@@ -112,11 +113,10 @@ fn no_restore_point_ends_between_a_discarded_segment_and_its_moved_records() -> 
     drop(store);
 
     machine.objects.set_unreachable(false);
-    let store = machine.open();
-    let mut allowed_puts = 0;
-    loop {
-        allowed_puts += 3;
-        let last_put = machine.objects.counts().puts + allowed_puts;
+    for _ in 0..20 {
+        // Each process can upload only a part of the backlog.
+        let store = machine.open();
+        let last_put = machine.objects.counts().puts + 16;
         let objects = machine.objects.clone();
         machine.objects.set_hook(move |_, _| {
             if objects.counts().puts > last_put {
@@ -130,9 +130,11 @@ fn no_restore_point_ends_between_a_discarded_segment_and_its_moved_records() -> 
         let restored = machine.backed_up_files();
         assert!(restored == drive || (restored == earlier && !is_up_to_date));
         if is_up_to_date {
+            assert!(machine.objects.stored_bytes() < store.log_bytes()? * 3 / 2);
             return Ok(());
         }
     }
+    panic!("the backup starts over after each restart");
 }
 
 #[test]
