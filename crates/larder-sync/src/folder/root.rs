@@ -464,50 +464,47 @@ impl LocalRoot {
     /// # Errors
     /// `NoSpace`, or any local I/O error.
     pub(super) fn check_space(&self, path: &[u8], size_bytes: u64) -> Result<()> {
-        loop {
-            let disk = fs::fstatvfs(&self.dir).map_err(|e| Self::io_error(path, e.into()))?;
-            let floor_bytes = floor_bytes(disk.f_blocks.saturating_mul(disk.f_frsize));
-            let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-            let missing_bytes = size_bytes
-                .saturating_add(floor_bytes)
-                .saturating_sub(free_bytes);
-
-            let fits = match &self.cache {
-                Some(cache) => cache.check_space(size_bytes).is_ok(),
+        let disk = || fs::fstatvfs(&self.dir).map_err(|e| Self::io_error(path, e.into()));
+        let disk_bytes = disk().map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize))?;
+        let floor_bytes = floor_bytes(disk_bytes);
+        let missing_bytes = || -> Result<u64> {
+            let free_bytes = match &self.cache {
+                Some(cache) => match cache.check_space(size_bytes) {
+                    Ok(()) => return Ok(0),
+                    Err(error) if error.kind().is_full() => cache.available_bytes()?.unwrap_or(0),
+                    Err(error) => return Err(error),
+                },
                 // Some FUSE file systems do not report their size.
-                None => disk.f_blocks == 0 || size_bytes == 0 || missing_bytes == 0,
+                None if disk_bytes == 0 => return Ok(0),
+                None => disk()
+                    .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))?
+                    .saturating_sub(floor_bytes),
             };
-            if fits {
-                return Ok(());
-            }
-
-            let has_removed = self.remove_oldest_trash(missing_bytes);
-            if !has_removed {
-                let message = format!(
-                    "the local disk has no space for it, because {} MiB have to stay free",
-                    floor_bytes >> 20
-                );
-                return Err(Error::new(ErrorKind::NoSpace, message));
-            }
+            Ok(size_bytes.saturating_sub(free_bytes))
+        };
+        if missing_bytes()? == 0 {
+            return Ok(());
         }
-    }
 
-    /// Removes the items that the oldest run has trashed, unless the whole trash of the earlier runs
-    /// is too small to free `missing_bytes`. Returns true if it removed anything.
-    fn remove_oldest_trash(&self, missing_bytes: u64) -> bool {
+        // Another download may make room while this one waits for the lock.
         let mut earlier_trash = self.earlier_trash.lock();
         let runs = earlier_trash.get_or_insert_with(|| self.measure_earlier_trash());
-        if runs.iter().map(|(_, bytes)| bytes).sum::<u64>() < missing_bytes {
-            return false;
+        if !runs.is_empty() {
+            let has_removed = remove_oldest_runs(runs, missing_bytes()?);
+            if missing_bytes()? == 0 {
+                return Ok(());
+            }
+            if has_removed {
+                // A snapshot or another program holds the space, so removing more would not help.
+                runs.clear();
+            }
         }
 
-        let Some((oldest, _)) = runs.pop() else {
-            return false;
-        };
-        if let Err(error) = std::fs::remove_dir_all(oldest) {
-            tracing::debug!(%error, "cannot clean the trash");
-        }
-        true
+        let message = format!(
+            "the local disk has no space for it, because {} MiB have to stay free",
+            floor_bytes >> 20
+        );
+        Err(Error::new(ErrorKind::NoSpace, message))
     }
 
     /// Returns the trash subfolder of each earlier run and its size, newest first.
@@ -584,6 +581,25 @@ impl LocalRoot {
             _ => disk_error(description, e),
         }
     }
+}
+
+/// Removes trash subfolders from the end of `runs` until `wanted_bytes` are gone, unless all of them
+/// together are too small for that. Returns true if it removed any.
+fn remove_oldest_runs(runs: &mut Vec<(PathBuf, u64)>, wanted_bytes: u64) -> bool {
+    if runs.iter().map(|(_, bytes)| bytes).sum::<u64>() < wanted_bytes {
+        return false;
+    }
+
+    let mut removed_bytes = 0;
+    while removed_bytes < wanted_bytes
+        && let Some((oldest, bytes)) = runs.pop()
+    {
+        if let Err(error) = std::fs::remove_dir_all(oldest) {
+            tracing::debug!(%error, "cannot clean the trash");
+        }
+        removed_bytes += bytes;
+    }
+    removed_bytes > 0
 }
 
 /// Returns the total size of the files under a folder, skipping anything that cannot be read.
