@@ -14,8 +14,8 @@ use axum::body::Body;
 use futures_util::stream::try_unfold;
 use http::header::{self, HeaderMap, HeaderValue};
 use http_body_util::BodyExt;
-use larder_core::Result;
-use larder_drive::KeyedLocks;
+use larder_core::{Result, Timestamp};
+use larder_drive::{Clock, KeyedLocks};
 use larder_policy::Tick;
 use larder_services::{Services, ShareLink};
 use larder_system::clock::tick;
@@ -86,26 +86,28 @@ pub(crate) fn first_address(
             .cipher()
             .ok()?
             .decrypt(&cookie_context(link), value)?;
-        str::from_utf8(&plain).ok()?.parse().ok()
+        let (address, expiry): (IpAddr, Timestamp) = serde_json::from_slice(&plain).ok()?;
+        (Clock::system().now() < expiry).then_some(address)
     })
 }
 
 /// Returns the `Set-Cookie` value that [`first_address`] reads, for the link at the URL path `path`.
-///
-/// # Errors
-/// Errors from reading the server's encryption key.
+/// Returns `None` if the server's encryption key is unavailable.
 pub(crate) fn address_cookie(
     services: &Services,
     link: &ShareLink,
     path: &str,
     address: IpAddr,
-) -> Result<String> {
-    let value = services
-        .cipher()?
-        .encrypt(&cookie_context(link), address.to_string().as_bytes());
+) -> Option<String> {
     let max_age_s = RESUME_WINDOW.as_secs();
+    let expiry = Timestamp::new(Clock::system().now().secs() + max_age_s as i64, 0);
+    let plain = serde_json::to_vec(&(address, expiry)).expect("plain values always serialize");
+    let value = services
+        .cipher()
+        .ok()?
+        .encrypt(&cookie_context(link), &plain);
     // `Lax`, because the link may have been opened from another site, such as a webmail.
-    Ok(format!(
+    Some(format!(
         "{COOKIE}={value}; Path={path}; Max-Age={max_age_s}; HttpOnly; SameSite=Lax"
     ))
 }

@@ -291,7 +291,8 @@ impl Shares {
         let services = self.auth.services();
         let is_get = request.method() == Method::GET;
         let (mut parts, _) = request.into_parts();
-        let address = downloads::first_address(services, link, &parts.headers).unwrap_or(address);
+        let first_address = downloads::first_address(services, link, &parts.headers);
+        let address = first_address.unwrap_or(address);
         let base = BasePath::from_request(&parts.extensions);
         let link_path = format!("{base}{PREFIX}/{}", secret_in_path(parts.uri.path()));
         if link.downloads_left.is_some() {
@@ -315,8 +316,11 @@ impl Shares {
                 response = self.count_download(response, download, link);
             }
         }
-        if link.downloads_left.is_some() && download_key.is_some() {
-            let cookie = downloads::address_cookie(services, link, &link_path, address)?;
+        let is_limited_download = is_get && link.downloads_left.is_some() && download_key.is_some();
+        if is_limited_download
+            && first_address.is_none()
+            && let Some(cookie) = downloads::address_cookie(services, link, &link_path, address)
+        {
             response = (AppendHeaders([(header::SET_COOKIE, cookie)]), response).into_response();
         }
 
