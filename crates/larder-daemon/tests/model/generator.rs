@@ -13,9 +13,12 @@ use std::collections::VecDeque;
 
 const FILE_NAMES: [&str; 3] = ["x.txt", "y.txt", "z.txt"];
 const FOLDER_NAMES: [&str; 3] = ["a", "b", "c"];
+const SAVE_STYLES: [SaveStyle; 3] = [SaveStyle::InPlace, SaveStyle::Replace, SaveStyle::Backup];
 pub const FIRST_STEP: u32 = FIRST_FILES.len() as u32 + 1;
 const MIN_STEPS: u32 = 16;
 const MAX_STEPS: u32 = 40;
+/// The additional steps of a history with a busy file.
+const BUSY_FILE_STEPS: u32 = 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Feature {
@@ -52,6 +55,8 @@ enum Feature {
     Mishaps,
     /// One client moves a folder that a laptop is deleting.
     LateDeletions,
+    /// One client keeps saving a file, a device works on an earlier version, and that is thinned.
+    BusyFiles,
 }
 
 // A history draws groups of features, because some features only matter in the company of others.
@@ -150,7 +155,12 @@ impl Generator {
             features.extend(group.iter().map(|one| (*one, Client::Phone(User::Anna))));
         }
 
-        let steps = MIN_STEPS + random.below((MAX_STEPS - MIN_STEPS).into()) as u32;
+        let mut steps = MIN_STEPS + random.below((MAX_STEPS - MIN_STEPS).into()) as u32;
+        if Random::new(!seed.rotate_left(16)).one_in(6) {
+            features.extend(devices.iter().map(|device| (Feature::BusyFiles, *device)));
+            steps += BUSY_FILE_STEPS;
+        }
+
         let mut pauses = Random::new(!seed);
         let mut disks = Random::new(!seed.rotate_left(32));
         Self {
@@ -321,10 +331,7 @@ impl Generator {
 
     fn edit(&mut self, world: &World, client: Client) -> Option<Operation> {
         let view = world.view(client)?;
-        let style =
-            *self
-                .random
-                .choose(&[SaveStyle::InPlace, SaveStyle::Replace, SaveStyle::Backup]);
+        let style = *self.random.choose(&SAVE_STYLES);
         let focus = self.focus.1.clone();
         let edit = match self.random.below(13) {
             0..3 => Edit::Save(self.pick(view.files.keys())?, style),
@@ -419,6 +426,7 @@ impl Generator {
                 self.planned.extend([change, Operation::Sync(device)]);
                 return Some(Operation::BackUpFolder(user));
             }
+            Feature::BusyFiles => return self.busy_file(world, device, phone),
             Feature::Mishaps => return self.mishap(world, phone),
             Feature::LateDeletions => return self.late_deletion(world, device, phone),
             Feature::Revocation if !world.held.contains_key(&user) => {
@@ -454,6 +462,54 @@ impl Generator {
         self.planned.push_back(Operation::Server(remedy));
         self.focus = (client, path.clone());
         Some(Operation::Server(Command::Share(path)))
+    }
+
+    fn busy_file(&mut self, world: &World, device: Client, phone: Client) -> Option<Operation> {
+        if !self.planned.is_empty() {
+            return None;
+        }
+        let path = self.pick(world.tree.files.keys())?;
+        let other_device = *self.random.choose(&self.devices);
+        let writer = *self.random.choose(&[phone, other_device]);
+        let style = *self.random.choose(&SAVE_STYLES);
+        let mut save = vec![Operation::Edit(writer, Edit::Save(path.clone(), style))];
+        if writer != phone {
+            save.push(Operation::Sync(writer));
+        }
+
+        let to = self.target(&world.tree, project(&path), &FILE_NAMES)?;
+        let late_edit = match self.random.below(5) {
+            0 => Edit::Save(path.clone(), *self.random.choose(&SAVE_STYLES)),
+            1 => Edit::Delete(path.clone()),
+            2 => Edit::Copy(path.clone(), to),
+            _ => Edit::Move(path.clone(), to),
+        };
+        let mut meanwhile = [
+            Operation::Edit(device, late_edit),
+            Operation::Server(Command::Thin(project(&path).to_owned())),
+        ];
+        meanwhile.rotate_left(self.random.below(2) as usize);
+        let step = self.number + 3 + self.random.below(6) as u32;
+        let aftermath = match self.random.below(3) {
+            0 => Operation::Server(Command::RestoreAt(path.clone(), step)),
+            1 => Operation::Server(Command::Undo(
+                project(&path).to_owned(),
+                writer.user(),
+                step,
+            )),
+            _ => Operation::Sync(device),
+        };
+
+        for index in 0..5 {
+            if index == 2 {
+                self.planned.push_back(Operation::Sync(device));
+            }
+            self.planned.extend(save.clone());
+        }
+        self.planned.extend(meanwhile);
+        self.planned.push_back(aftermath);
+        self.focus = (device, path);
+        Some(Operation::Sync(other_device))
     }
 
     fn late_deletion(&mut self, world: &World, laptop: Client, phone: Client) -> Option<Operation> {

@@ -47,7 +47,7 @@ const MAX_EXTRA_HISTORIES: u64 = 500;
 const MAX_FAILURES: usize = 10;
 
 /// The number of different values of [`operation::Operation::kind`].
-const OPERATION_KINDS: usize = 60;
+const OPERATION_KINDS: usize = 61;
 
 #[derive(Debug, PartialEq, Eq)]
 struct History {

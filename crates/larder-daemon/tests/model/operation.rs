@@ -141,6 +141,8 @@ pub enum Command {
     Undelete(String),
     /// Purges the deleted files of a project, and collects garbage.
     Purge(String),
+    /// Thins the histories of a project as on a full disk, and collects garbage.
+    Thin(String),
     /// Collects garbage, which expires the cursors of the devices that are behind.
     Compact,
     /// Sets a quota that leaves room for this number of new files.
@@ -304,6 +306,7 @@ impl fmt::Display for Command {
             Self::RestoreAt(path, step) => write!(f, "restores {path} to before #{step}"),
             Self::Undelete(path) => write!(f, "restores the deleted {path}"),
             Self::Purge(project) => write!(f, "purges the deleted files of {project}"),
+            Self::Thin(project) => write!(f, "thins the histories of {project}"),
             Self::Compact => write!(f, "compacts the server's log"),
             Self::Limit(project, files) => write!(f, "limits {project} to {files} more files"),
             Self::Unlimit(project) => write!(f, "removes the quota of {project}"),

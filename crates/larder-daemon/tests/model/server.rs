@@ -9,13 +9,13 @@ use larder_api_common::{Api, ApiSettings};
 use larder_bandwidth::limit_table::LimitTable;
 use larder_bandwidth::limiter::Limiter;
 use larder_client::{ApiClient, Credentials, HttpOrigin, TrustAnchor};
-use larder_core::{ChunkId, ErrorKind, Name, Result, Role, Timestamp};
+use larder_core::{ChunkId, ErrorKind, Name, NodeId, Result, Role, Timestamp};
 use larder_daemon::config::Config;
 use larder_daemon::config::options::GlobalOptions;
 use larder_dav::{DavService, DavSettings};
 use larder_device_api::DeviceApi;
 use larder_drive::maintenance::Maintenance;
-use larder_drive::{Actor, CommitEvent, Drive, Frontend, Subscription, WriteTarget};
+use larder_drive::{Actor, CommitEvent, Drive, Frontend, Subscription, Thinning, WriteTarget};
 use larder_rest_api::{Rest, RestDeps};
 use larder_server::auth::basic::Auth;
 use larder_server::auth::rate_limit::{FILES_PER_USER, RateLimiter};
@@ -209,21 +209,29 @@ impl Server {
     /// Returns the contents of all files, deleted files and earlier versions.
     pub fn history(&self) -> Result<BTreeSet<Content>> {
         let mut contents = BTreeSet::new();
-        for handle in self.projects.values() {
-            let catalog = handle.drive.catalog();
-            let mut nodes = BTreeSet::new();
-            catalog.for_each_past_change(Timestamp(0), &mut |change| {
-                nodes.insert(change.node);
-                Ok(())
-            })?;
-
-            for id in nodes {
-                contents.extend(catalog.node(id).iter().map(Content::of_node));
-                let versions = catalog.versions(id)?;
-                contents.extend(versions.iter().map(|old| Content::of_node(&old.node)));
-            }
+        for project in self.projects.keys() {
+            contents.extend(self.versions(project)?.into_values());
         }
         Ok(contents)
+    }
+
+    /// Returns the content of each version of each node in a project.
+    fn versions(&self, project: &str) -> Result<BTreeMap<(NodeId, u64), Content>> {
+        let catalog = self.drive(project).catalog();
+        let mut ids = BTreeSet::new();
+        catalog.for_each_past_change(Timestamp(0), &mut |change| {
+            ids.insert(change.node);
+            Ok(())
+        })?;
+
+        let mut versions = BTreeMap::new();
+        for id in ids {
+            let earlier = catalog.versions(id)?.into_iter().map(|old| old.node);
+            for node in earlier.chain(catalog.node(id)) {
+                versions.insert((id, node.version), Content::of_node(&node));
+            }
+        }
+        Ok(versions)
     }
 
     /// Returns true if the bytes are in the log, even if no file refers to them.
@@ -323,6 +331,22 @@ impl Server {
         history.purge_all_deleted(&actor(User::Anna), None)?;
         self.maintenance.collect_garbage(false, &|_| {})?;
         Ok(!deleted.entries.is_empty())
+    }
+
+    /// Thins the histories of a project, and returns the contents of the versions that are gone.
+    pub fn thin(&self, project: &str) -> Result<BTreeSet<Content>> {
+        let mut thinned = self.versions(project)?;
+        let thinning = Thinning {
+            min_freed_bytes: 0,
+            utc_offset_ns: 0,
+        };
+        self.drive(project)
+            .thin_histories(&actor(User::Anna), thinning)?;
+        self.maintenance.collect_garbage(false, &|_| {})?;
+
+        let kept = self.versions(project)?;
+        thinned.retain(|id, content| kept.get(id) != Some(content));
+        Ok(thinned.into_values().collect())
     }
 
     /// Leaves the garbage of an abandoned upload, and collects it. That compacts the whole log, and

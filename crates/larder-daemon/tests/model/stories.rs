@@ -1118,3 +1118,19 @@ fn an_undo_can_revert_a_file_that_a_laptop_is_taking_out_of_its_trash() {
         Operation::Server(Command::Undo("home".into(), Ben, FIRST_STEP)),
     ]);
 }
+
+#[test]
+fn thinning_keeps_a_version_that_another_file_was_moved_over() {
+    let folder = Client::Folder(Ben);
+    play([
+        save(Client::Phone(Anna), "home/x.txt", SaveStyle::Backup),
+        sync(Anna),
+        save(Client::Laptop(Anna), "home/a/x.txt", SaveStyle::Backup),
+        rename(Anna, "home/a/x.txt", "home/x.txt"),
+        sync(Anna),
+        Operation::Sync(folder),
+        save(folder, "home/x.txt", SaveStyle::Replace),
+        Operation::Sync(folder),
+        Operation::Server(Command::Thin("home".into())),
+    ]);
+}

@@ -25,7 +25,7 @@ pub const SLOW_OFFSET: u32 = 1000;
 const SLOW_BYTES: usize = 600 << 10;
 
 static CONTENTS: LazyLock<BTreeMap<ChunkId, Content>> = LazyLock::new(|| {
-    let contents = (0..SLOW_OFFSET + 50).map(Content::Written);
+    let contents = (0..SLOW_OFFSET + 75).map(Content::Written);
     contents.map(|content| (content.chunk(), content)).collect()
 });
 

@@ -168,20 +168,23 @@ impl Rollback<'_, '_> {
         node: &Node,
     ) -> Result<Option<Error>> {
         let is_tombstone = node.draft;
-        let needed_name = match database::location_of_journal(&(folder.past, name.clone())) {
-            _ if is_tombstone => name.clone(),
-            Some((_, database)) => database,
-            None => return Ok(None),
+        let needed_name = if is_tombstone {
+            name.clone()
+        } else if let Some((_, database)) =
+            database::location_of_journal(&(folder.past, name.clone()))
+        {
+            database
+        } else {
+            return Ok(None);
         };
 
         let history = self.restore.history;
-        Ok(
-            match history.state_or_tombstone_at(folder.past, &needed_name, self.time)? {
-                Some(state) if state.is_tombstone() => Some(tombstone_error(state.is_thinned)),
-                None if is_tombstone => Some(tombstone_error(false)),
-                _ => None,
-            },
-        )
+        let state = history.state_or_tombstone_at(folder.past, &needed_name, self.time)?;
+        Ok(match state {
+            Some(state) if state.is_tombstone() => Some(tombstone_error(state.is_thinned)),
+            None if is_tombstone => Some(tombstone_error(false)),
+            _ => None,
+        })
     }
 
     /// Removes the journals that the databases of the past have got since.

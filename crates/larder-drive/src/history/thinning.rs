@@ -21,6 +21,7 @@ use larder_store::catalog::{PAGE_SIZE, PastChangeKind, paginate, versions};
 use larder_store::kv_catalog::saves;
 use larder_store::{ChunkStore, Durability, Op};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::ops::Range;
 
 /// Only a history of at least this many times the size of its file is thinned.
 const MIN_HISTORY_FACTOR: u64 = 4;
@@ -42,8 +43,12 @@ type VersionId = (NodeId, u64);
 /// One content of a file.
 struct State {
     id: VersionId,
+    /// The end of the previous state.
     since: Timestamp,
     until: Timestamp,
+    /// When the content was stored. This differs from `since` if another file, with a history of its
+    /// own, has been moved over this one.
+    written_at: Timestamp,
     modified: Timestamp,
     /// 0 for a tombstone.
     size_bytes: u64,
@@ -55,6 +60,8 @@ struct Series {
     newest: NodeId,
     /// All nodes, each with the time at which a save replaced it, or [`NEVER`].
     nodes: BTreeMap<NodeId, Timestamp>,
+    /// When each node was created, as far as the history reaches back.
+    created_at: HashMap<NodeId, Timestamp>,
 }
 
 impl Drive {
@@ -143,6 +150,14 @@ impl History<'_> {
             stop::check()
         })?;
 
+        let mut created_at = HashMap::new();
+        catalog.for_each_past_change(Timestamp(i64::MIN), &mut |change| {
+            if matches!(change.kind, PastChangeKind::Created) && nodes.contains(&change.node) {
+                created_at.insert(change.node, change.at);
+            }
+            stop::check()
+        })?;
+
         let mut by_newest: BTreeMap<NodeId, BTreeMap<NodeId, Timestamp>> = BTreeMap::new();
         for node in nodes {
             let Some(newest) = series.newest_version(node)? else {
@@ -155,31 +170,49 @@ impl History<'_> {
                 members.insert(node, *replaced_at);
             }
         }
-        let to_series = |(newest, nodes)| Series { newest, nodes };
-        Ok(by_newest.into_iter().map(to_series).collect())
+
+        let mut all = Vec::new();
+        for (newest, nodes) in by_newest {
+            let created_at = nodes
+                .keys()
+                .filter_map(|id| created_at.remove_entry(id))
+                .collect();
+            all.push(Series {
+                newest,
+                nodes,
+                created_at,
+            });
+        }
+        Ok(all)
     }
 
-    /// Calls `visit` with each version of `series` and its end, in no particular order. Tombstones
-    /// are included, but the empty files that applications create before they write are not.
+    /// Calls `visit` with each version of `series` and its lifetime, in no particular order.
+    /// Tombstones are included, but the empty files that applications create before they write are not.
     fn for_each_version(
         &self,
         series: &Series,
-        mut visit: impl FnMut(&Node, Timestamp) -> Result<()>,
+        mut visit: impl FnMut(&Node, Range<Timestamp>) -> Result<()>,
     ) -> Result<()> {
         for (id, replaced_at) in &series.nodes {
             let Some(node) = self.retained_node(*id)? else {
                 continue;
             };
+            let mut start = series
+                .created_at
+                .get(id)
+                .copied()
+                .unwrap_or(Timestamp(i64::MIN));
             for old in versions(self.catalog(), *id) {
                 stop::check()?;
                 let old = old?;
                 if old.node.size_bytes() > 0 || old.is_expired() {
-                    visit(&old.node, old.ended_at.min(*replaced_at))?;
+                    visit(&old.node, start..old.ended_at.min(*replaced_at))?;
                 }
+                start = old.ended_at;
             }
 
             if node.size_bytes() > 0 || *id == series.newest {
-                visit(&node, *replaced_at)?;
+                visit(&node, start..*replaced_at)?;
             }
         }
         Ok(())
@@ -188,11 +221,12 @@ impl History<'_> {
     /// Returns the states of `series`, the oldest first.
     fn states_of(&self, series: &Series) -> Result<Vec<State>> {
         let mut states = Vec::new();
-        self.for_each_version(series, |node, until| {
+        self.for_each_version(series, |node, lifetime| {
             states.push(State {
                 id: (node.id, node.version),
                 since: Timestamp(i64::MIN),
-                until,
+                until: lifetime.end,
+                written_at: lifetime.start,
                 modified: node.mtime,
                 size_bytes: node.size_bytes(),
             });
@@ -234,7 +268,8 @@ impl History<'_> {
                 || viewed_times
                     .iter()
                     .any(|time| (since..until).contains(time))
-                || self.author_at(since)? != self.author_at(until)?;
+                || self.author_at(since)? != self.author_at(until)?
+                || self.author_at(state.written_at)? != self.author_at(until)?;
             if !is_kept {
                 surplus.insert(state.id);
             }

@@ -55,6 +55,8 @@ invariants! {
     AllSentIsTrue,
     /// A state that lasted a minute on a laptop reaches the server's history.
     OfflineVersionsArrive,
+    /// Thinning removes only the versions that were replaced by the client that had put them there.
+    ThinningKeepsWhatOthersReplaced,
     RevokedChangesAreHeld,
     /// A laptop that is in sync has its pinned files if they fit, and never evicts them.
     PinnedFilesAreLocal,

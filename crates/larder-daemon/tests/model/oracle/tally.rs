@@ -18,6 +18,8 @@ thread_local! {
 pub enum Excuse {
     /// The content was deleted, and then its project was purged.
     Purged,
+    /// The content was replaced by its own author, and then its history was thinned.
+    Thinned,
     /// The content, or the change to it, is newer than the backup that replaced it.
     NewerThanBackup,
     /// The content may not fit into its project's quota.

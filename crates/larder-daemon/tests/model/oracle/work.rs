@@ -86,6 +86,10 @@ pub struct Work {
     claims: Vec<Claim>,
     /// Each removed content, with the path that its user deleted or replaced.
     removals: Vec<(Content, String)>,
+    /// The clients that have put each content into a file.
+    authors: BTreeSet<(Content, Client)>,
+    /// The contents that one of their authors has removed again.
+    superseded: BTreeSet<Content>,
     /// The clients that have moved each content.
     movers: BTreeMap<Content, BTreeSet<Client>>,
     /// The contents that each client has changed since it last sent everything.
@@ -105,6 +109,7 @@ pub struct Work {
 
 impl Work {
     fn claim(&mut self, claim: Claim) {
+        self.authored(claim.client, claim.content);
         self.may_send(claim.client, claim.content);
         if matches!(claim.content, Content::Written(_)) {
             self.claims.push(claim);
@@ -121,6 +126,10 @@ impl Work {
 
     fn arrived_contents(&self) -> BTreeSet<Content> {
         self.arrived.iter().map(|(_, content)| *content).collect()
+    }
+
+    pub fn authored(&mut self, client: Client, content: Content) {
+        self.authors.insert((content, client));
     }
 
     pub fn may_send(&mut self, client: Client, content: Content) {
@@ -229,6 +238,9 @@ impl Work {
             claim.content != content || (!is_known && claim.survives(path))
         });
         self.removals.push((content, path.to_owned()));
+        if self.authors.contains(&(content, client)) {
+            self.superseded.insert(content);
+        }
     }
 
     /// Records a successful edit by a client that showed `view` before.
@@ -344,6 +356,21 @@ impl Work {
                 self.erased.insert(stored.clone(), excuse);
             }
         }
+    }
+
+    /// Checks that a version with `content` may be thinned, and records that it was.
+    pub fn thinned(&mut self, project: &str, content: Content) -> Checked {
+        let is_superseded = self.superseded.contains(&content);
+        Invariant::ThinningKeepsWhatOthersReplaced.check(is_superseded, || {
+            format!("{content:?} was thinned, although its author had not replaced it")
+        })?;
+        self.erased
+            .insert((project.to_owned(), content), Excuse::Thinned);
+        Ok(())
+    }
+
+    pub fn is_thinned(&self, project: &str, content: Content) -> bool {
+        self.erased.get(&(project.to_owned(), content)) == Some(&Excuse::Thinned)
     }
 
     pub fn is_erased(&self, project: &str, content: Content) -> bool {

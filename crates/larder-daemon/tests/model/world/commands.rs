@@ -85,6 +85,13 @@ impl World {
                 self.purges.insert(number, project.clone());
                 Ok(self.server.purge(project)?)
             }
+            Command::Thin(project) if tree.has_path(project) => {
+                let thinned = self.server.thin(project)?;
+                for content in &thinned {
+                    self.work.thinned(project, *content)?;
+                }
+                Ok(!thinned.is_empty())
+            }
             Command::Compact => {
                 self.server.compact()?;
                 let mut has_expired = false;
@@ -199,6 +206,10 @@ impl World {
             .any(|(_, own)| own == project(path))
         {
             return Some(Excuse::Purged);
+        }
+        let content = past.files.get(path);
+        if content.is_some_and(|content| self.work.is_thinned(project(path), *content)) {
+            return Some(Excuse::Thinned);
         }
         for (number, (split, _)) in self.moves.range(step..) {
             let (_, tree) = &self.past[number];
@@ -337,6 +348,9 @@ impl World {
             }
         }
         for (path, content) in &self.tree.files {
+            if before.files.get(path) != Some(content) {
+                self.work.authored(ADMIN, *content);
+            }
             if !before.has_path(path) {
                 let mut past = self.past.values().rev();
                 let last = past.find_map(|(_, tree)| tree.files.get(path)).copied();
