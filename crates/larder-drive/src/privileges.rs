@@ -49,6 +49,12 @@ const ALLOWED_PREFIXES: [&[u8]; 3] = [b"user.", b"security.", b"trusted."];
 const VIRTUAL_PREFIX: &[u8] = b"user.larder.";
 /// The prefix of a WebDAV dead property, which is followed by `NAMESPACE}LOCAL`.
 const DEAD_PROPERTY_PREFIX: &str = "dav.{";
+/// The WebDAV properties that the server stores as text, and escapes when it sends them.
+const TEXT_PROPERTIES: [&[u8]; 3] = [
+    b"dav.{DAV:}displayname",
+    b"dav.{http://owncloud.org/ns}checksums",
+    b"dav.{urn:schemas-microsoft-com:}Win32FileAttributes",
+];
 /// A device number without a driver.
 const NO_DEVICE: u32 = 0;
 
@@ -183,7 +189,8 @@ fn check_name(op: &Op) -> Result<()> {
         OLD_TRASH_XATTR,
     ]
     .contains(&name.as_slice());
-    if is_plain || is_acl || is_hidden || is_dead_property(name, value) {
+    let is_property = TEXT_PROPERTIES.contains(&name.as_slice()) || is_dead_property(name, value);
+    if is_plain || is_acl || is_hidden || is_property {
         return Ok(());
     }
     Err(Error::invalid(format!(

@@ -635,3 +635,45 @@ fn rclone_uploads_large_files_as_each_vendor() {
         );
     }
 }
+
+#[test]
+fn files_with_the_properties_that_clients_set_can_move_to_another_project() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut client = server.client();
+    client.ok("MKCOL", "/dav/home/trip", &[], b"");
+    let checksum = (
+        "OC-Checksum",
+        "SHA1:aaf4c61ddcc5e8a2dabede0f3b482cd9aea9434d",
+    );
+    let upload = "/remote.php/dav/files/admin/home/trip/photo";
+    client.ok("PUT", upload, &[checksum], b"hello");
+    let update = r#"<propertyupdate xmlns="DAV:"><set><prop>
+        <displayname>At the beach</displayname>
+        <Win32FileAttributes xmlns="urn:schemas-microsoft-com:">00000022</Win32FileAttributes>
+        <color xmlns="urn:example">red</color>
+        </prop></set></propertyupdate>"#;
+    client.ok("PROPPATCH", "/dav/home/trip/photo", &[], update.as_bytes());
+
+    let split = br#"{"path": "/trip"}"#;
+    client.ok("POST", "/api/projects/home/split", &[JSON], split);
+    let destination = ("Destination", "/dav/home/photo");
+    client.ok("MOVE", "/dav/trip/photo", &[destination], b"");
+
+    let query = r#"<propfind xmlns="DAV:"><prop><displayname/>
+        <Win32FileAttributes xmlns="urn:schemas-microsoft-com:"/>
+        <checksums xmlns="http://owncloud.org/ns"/>
+        <color xmlns="urn:example"/>
+        </prop></propfind>"#;
+    let found = client.ok(
+        "PROPFIND",
+        "/dav/home/photo",
+        &[("Depth", "0")],
+        query.as_bytes(),
+    );
+    let found = String::from_utf8_lossy(&found.body);
+    for value in ["At the beach", "00000022", checksum.1, ">red<"] {
+        assert!(found.contains(value), "{value} is missing from {found}");
+    }
+    server.stop();
+}
