@@ -115,7 +115,9 @@ impl Projects {
             ..self.allocate(&mut changes, name)?
         };
         let number = project.number;
-        let label = self.access.require_exact_label(&caller.user, &project)?;
+        self.access.require_exact_label(&caller.user, &project)?;
+        // The project may get members later, who must not receive the uploads of a phone.
+        let label = self.access.chosen_label(&caller.user, &project)?;
         let member = self
             .members
             .new_member(&project, &caller.user, Role::Owner, label);

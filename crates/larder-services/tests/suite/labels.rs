@@ -244,6 +244,17 @@ fn a_restored_project_does_not_take_back_a_reused_label() -> Result<()> {
 }
 
 #[test]
+fn a_new_project_does_not_divert_the_uploads_of_a_phone() -> Result<()> {
+    let (services, _) = services();
+    let ann = colleague(&services, "ann", Role::Viewer);
+    make_folder(&services, &ann, "private", "Photos")?;
+
+    let id = add_project(&services, &ann, "Photos").id;
+    assert_eq!(label(&services, "ann", &id)?, "Photos (shared)");
+    Ok(())
+}
+
+#[test]
 fn renaming_a_shared_project_does_not_divert_the_uploads_of_a_phone() -> Result<()> {
     let (services, _) = services();
     let [ann, ben] = ["ann", "ben"].map(|name| colleague(&services, name, Role::Viewer));
