@@ -130,9 +130,10 @@ impl ShareCall {
     /// Returns the settings given in the request. An absent parameter leaves its setting unchanged
     /// (`None`), and an empty expiry date or password clears that setting (`Some(None)`).
     fn requested_update(&self) -> Result<ShareUpdate> {
-        // Reject `hideDownload` rather than ignoring it, because the user would rely on downloads
-        // being disabled.
-        if self.params.is_set("hideDownload") {
+        // Reject this rather than ignoring it, because the user would rely on downloads being
+        // disabled.
+        let attributes = self.params.text("attributes").unwrap_or_default();
+        if self.params.is_set("hideDownload") || forbids_downloads(&attributes) {
             return Err(Error::invalid("downloads cannot be disabled for a link"));
         }
 
@@ -276,4 +277,14 @@ fn end_of_day(day: &str) -> Result<String> {
     let end =
         end.ok_or_else(|| Error::invalid("expireDate: expected a date such as 2027-03-20"))?;
     Ok(time::rfc3339(Timestamp::new(end.as_second(), 0)))
+}
+
+/// Returns true if the JSON list of share `attributes` turns off downloads. Before Nextcloud 30,
+/// `value` was called `enabled`. Source: Nextcloud's "OCS Share API", "Share attributes".
+fn forbids_downloads(attributes: &str) -> bool {
+    let attributes: Vec<Value> = serde_json::from_str(attributes).unwrap_or_default();
+    attributes.iter().any(|attribute| {
+        let is_off = attribute["value"] == false || attribute["enabled"] == false;
+        attribute["key"] == "download" && is_off
+    })
 }

@@ -291,6 +291,10 @@ fn phones_create_update_and_delete_share_links() {
     for (body, status) in [
         ("path=/photos/Trip&shareType=0&shareWith=eve", 400),
         ("path=/photos/Trip&shareType=3&hideDownload=true", 400),
+        (
+            r#"path=/photos/Trip&shareType=3&attributes=[{"key":"download","value":false}]"#,
+            400,
+        ),
         ("path=/photos/Trip&shareType=3&expireDate=soon", 400),
         ("path=/photos/none&shareType=3", 404),
     ] {
