@@ -161,27 +161,39 @@ impl RegisteredServer {
     /// # Errors
     /// Errors from [`fetch_drive`]. Through a tunnel, this fails if the tunnel has changed.
     pub(crate) fn learn_addresses(&self, client: &ApiClient) -> Result<()> {
-        let mut drive = fetch_drive(client)?;
-        let saved = self.saved_drive();
-
-        // Only the pinned server may name a new tunnel. Otherwise, whoever controls one tunnel for a
-        // moment could send the device to another host for good.
-        let is_new_tunnel = drive.tunnel.is_some() && drive.tunnel != saved.tunnel;
-        if self.ca.is_some() && is_new_tunnel {
+        let ask_pinned_server = || {
             let credentials = Credentials::Token(&self.token);
-            drive = fetch_drive(&new_client(
+            fetch_drive(&new_client(
                 &client.address(),
                 &credentials,
                 self.ca.as_deref(),
-            )?)?;
+            )?)
+        };
+        let drive =
+            self.trusted_part(fetch_drive(client)?, self.saved_drive(), ask_pinned_server)?;
+        self.reload()?.save_drive(&drive)
+    }
+
+    /// Returns what to save of an `announced` drive, which a tunnel may have forged.
+    fn trusted_part(
+        &self,
+        mut announced: WireDrive,
+        saved: WireDrive,
+        ask_pinned_server: impl FnOnce() -> Result<WireDrive>,
+    ) -> Result<WireDrive> {
+        // Only the pinned server may name a new tunnel. Otherwise, whoever controls one tunnel for a
+        // moment could send the device to another host for good.
+        let is_new_tunnel = announced.tunnel.is_some() && announced.tunnel != saved.tunnel;
+        if self.ca.is_some() && is_new_tunnel {
+            return ask_pinned_server();
         }
 
         // For the same reason, a login through the tunnel keeps the first fingerprint that it has
         // learned, until the user logs in again.
         if self.ca.is_none() && saved.fingerprint.is_some() {
-            drive.fingerprint = saved.fingerprint;
+            announced.fingerprint = saved.fingerprint;
         }
-        self.reload()?.save_drive(&drive)
+        Ok(announced)
     }
 
     /// Records that the user has logged in at `url`.
@@ -535,6 +547,29 @@ mod tests {
         };
         assert_eq!(hosts(true), [("drive.example".into(), 0)]);
         assert_eq!(hosts(false), [("10.0.0.5".into(), 1)]);
+    }
+
+    #[test]
+    fn a_tunnel_can_name_neither_another_tunnel_nor_another_certificate() {
+        let drive = |tunnel: &str, fingerprint: &str| WireDrive {
+            tunnel: Some(tunnel.into()),
+            fingerprint: Some(fingerprint.into()),
+            ..WireDrive::default()
+        };
+        let saved = || drive("https://drive.example", "sha256:00");
+        let forged = || drive("https://evil.example", "sha256:66");
+        let not_pinned = || Err(Error::denied("the certificate is not the pinned one"));
+
+        let mut login = server("https://drive.example");
+        let kept = login.trusted_part(forged(), saved(), not_pinned);
+        assert_eq!(kept.expect("it is saved").fingerprint, saved().fingerprint);
+
+        login.ca = Some("sha256:00".into());
+        assert!(login.trusted_part(forged(), saved(), not_pinned).is_err());
+        assert!(login.trusted_part(saved(), saved(), not_pinned).is_ok());
+        let moved = || drive("https://new.example", "sha256:00");
+        let confirmed = login.trusted_part(forged(), saved(), || Ok(moved()));
+        assert_eq!(confirmed.expect("it is saved").tunnel, moved().tunnel);
     }
 
     #[test]

@@ -179,7 +179,12 @@ struct TunneledServer {
 }
 
 impl TunneledServer {
+    /// Starts a server whose tunnel accepts requests of up to 10 MB.
     fn start(ip: &str) -> Option<Self> {
+        Self::with_size_limit(ip, "10MB")
+    }
+
+    fn with_size_limit(ip: &str, max_size: &str) -> Option<Self> {
         if let Some(reason) = missing_requirement(true, &["caddy", "openssl", "fusermount3"]) {
             skip(&reason);
             return None;
@@ -198,7 +203,7 @@ impl TunneledServer {
         let config = format!(
             "{{\nadmin off\nauto_https disable_redirects\n}}\n\
              localhost:{tunnel_port} {{\nbind 127.0.0.1\ntls fullchain.pem privkey.pem\n\
-             request_body {{\nmax_size 10MB\n}}\n\
+             request_body {{\nmax_size {max_size}\n}}\n\
              reverse_proxy https://127.0.0.1:{port} {{\n\
              transport http {{\ntls_insecure_skip_verify\n}}\n}}\n}}\n"
         );
@@ -350,6 +355,35 @@ fn every_client_that_uploads_in_parts_passes_a_tunnels_size_limit() {
         );
         check("chunked", "chunked");
     }
+}
+
+#[test]
+#[ignore = "needs Debian 13's client; tests/run runs it"]
+fn nextclouds_client_passes_cloudflares_size_limit() {
+    let Some(program) = setting("LARDER_TEST_NEXTCLOUDCMD") else {
+        return skip("LARDER_TEST_NEXTCLOUDCMD names no program: run tests/run");
+    };
+    let Some(server) = TunneledServer::with_size_limit("127.0.0.1", "100MB") else {
+        return;
+    };
+    let url = &server.public_url;
+    let limit = recipe("reverse-proxy.md", "OWNCLOUD_CHUNK_SIZE");
+    let (limit, _) = limit
+        .split_once("nextcloudcmd")
+        .expect("the recipe runs the client");
+    let sync = format!(
+        "QT_QPA_PLATFORM=offscreen HOME=$PWD {limit} {program} --silent --non-interactive --trust \
+         --exclude /dev/null -u admin -p '{PASSWORD}' synced {url}"
+    );
+
+    // On a fast line, the client would grow its parts beyond the limit.
+    sh(&server.env, &format!("mkdir synced && {sync}"));
+    sh(
+        &server.env,
+        &format!("head -c 300M /dev/urandom >synced/home/film && {sync}"),
+    );
+    let download = format!("-f -u 'admin:{PASSWORD}' {url}/dav/home/film | cmp - synced/home/film");
+    curl(&server.env, &download);
 }
 
 #[test]

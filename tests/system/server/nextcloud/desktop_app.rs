@@ -162,4 +162,15 @@ fn the_desktop_app_logs_in_syncs_offers_to_share_and_asks_about_large_folders() 
         let response = server.client().send("GET", "/dav/home/notes.txt", &[], b"");
         response.is_ok_and(|response| response.body == b"mine")
     });
+
+    // With its default of 100 MiB, the app would send two parts, which a tunnel rejects.
+    let film = fs::File::create(env.path("film.mkv"));
+    film.and_then(|film| film.set_len(150 << 20))
+        .expect("the file is written");
+    fs::rename(env.path("film.mkv"), app.file("home/film.mkv")).expect("the file is moved");
+    app.wait_until("large upload", || {
+        let response = server.client().send("HEAD", "/dav/home/film.mkv", &[], b"");
+        response.is_ok_and(|response| response.status == 200)
+    });
+    assert!(app.log().contains("/00003"), "{}", app.log());
 }
