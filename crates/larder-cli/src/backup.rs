@@ -388,6 +388,9 @@ pub fn summary(backup: &BackupResponse) -> String {
             };
             format!("damaged: {damage}; run `larder backup verify --quick`")
         }
+        _ if backup.drill_error.is_some() => {
+            "the last drill has failed; run `larder backup verify`, and then drill again".to_owned()
+        }
         _ if !backup.is_complete => format!("cannot be restored yet: {unsent} not uploaded"),
         _ if backup.unsent_bytes == 0 && backup.error.is_some() => "failing".to_owned(),
         _ if backup.is_up_to_date() => "up to date".to_owned(),

@@ -422,6 +422,56 @@ fn copy_is_overdue_after_35_days_even_on_a_restored_server_or_after_a_restart() 
 }
 
 #[test]
+fn one_disk_of_a_rotation_hides_neither_the_failure_nor_the_age_of_the_other() {
+    const DAY_S: i64 = 24 * 3600;
+    if !is_root() {
+        return skip("mounting a small disk needs root");
+    }
+    let media = TestEnv::new();
+    let offsite = media.path("offsite");
+    let (clock, home) = env_with_key(&["--backup", text(&media.path("usb"))]).with_clock();
+    let server = home.start();
+    let copy = || {
+        home.run(
+            &["backup", "copy", text(&offsite.join("larder"))],
+            TIMEOUT_SECS,
+        )
+    };
+    let is_late = || {
+        home.run(&["status"], TIMEOUT_SECS)
+            .stdout
+            .contains("second copy")
+    };
+
+    let _small = SmallDisk::with_size(offsite.clone(), 4);
+    copy().ok();
+    put(
+        &mut server.client(),
+        "film",
+        &Random::seeded().bytes(8 * MIB),
+    );
+    assert_ne!(copy().code(), 0);
+    let _large = SmallDisk::mount(offsite.clone());
+    copy().ok();
+    assert!(is_late());
+
+    let dismiss = || {
+        home.run(&["admin", "dismiss", "copy_late"], TIMEOUT_SECS)
+            .ok()
+    };
+    dismiss();
+    let is_late_after_a_copy_on_day = |day: i64| {
+        clock.set(day * DAY_S);
+        copy().ok();
+        is_late()
+    };
+    assert_eq!([69, 71].map(is_late_after_a_copy_on_day), [false, true]);
+    dismiss();
+    assert!(!is_late());
+    server.stop();
+}
+
+#[test]
 fn restored_drive_does_not_depend_on_the_backup_disk() {
     let media = TestEnv::new();
     let disk = media.path("usb");

@@ -314,7 +314,12 @@ fn drill_detects_corruption_in_the_bucket() {
         .expect("there are objects");
     objects.flip_bit_in(&largest, size(&largest) / 2);
     assert_eq!(home.run(&["backup", "drill"], TIMEOUT_SECS).code(), 1);
+    let is_listed = || super::warnings(&mut server.client()).contains(&"drill_failed".into());
+    assert!(is_listed());
+    assert_eq!(home.run(&["backup", "status"], TIMEOUT_SECS).code(), 1);
+
     assert_eq!(backup(&home, "verify")["repaired"], 1);
+    assert!(!is_listed());
     backup(&home, "drill");
     server.stop();
 }

@@ -516,6 +516,10 @@ export const features: FeatureTexts = {
         "Im Backup fehlen Daten",
         "Führe `larder backup verify --quick` auf dem Server aus. Der Befehl repariert, was möglich ist, und nennt die Dateien, die du neu hochladen musst.",
       ],
+      drill_failed: [
+        "Eine Test-Wiederherstellung des Backups ist fehlgeschlagen",
+        "Führe auf dem Server `larder backup verify` aus. Der Befehl repariert, was möglich ist. Führe danach `larder backup drill` aus.",
+      ],
       disk_errors: [
         "Die Festplatte mit den Daten fällt vielleicht bald aus",
         "Sie hat Fehler oder beschädigte Daten geliefert. Führe `larder admin scrub` auf dem Server aus, um weitere Schäden zu finden und zu reparieren. Prüfe Festplatte und Kabel, und blende diese Meldung dann aus. Kommt sie wieder, tausche die Festplatte.",

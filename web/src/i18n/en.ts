@@ -518,6 +518,10 @@ export const features = {
         "The backup has lost data",
         "Run `larder backup verify --quick` on the server. It repairs what it can, and lists the files to upload again.",
       ],
+      drill_failed: [
+        "A test restore of the backup has failed",
+        "Run `larder backup verify` on the server, which repairs what it can, and then `larder backup drill`.",
+      ],
       disk_errors: [
         "The data disk may be failing",
         "It has returned errors or damaged data. Run `larder admin scrub` on the server to find and repair any other damage. Check the disk and its cable, then dismiss this. If it comes back, replace the disk.",

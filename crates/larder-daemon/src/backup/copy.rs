@@ -2,16 +2,17 @@
 
 use super::start::record_for;
 use crate::config::backup::Destination;
-use crate::config::backup_record::{COPIES_FILE, DriveBackup, as_directory};
+use crate::config::backup_record::{BackupRecord, COPIES_FILE, DriveBackup, as_directory};
 use crate::drive::open_drive::OpenDrive;
-use larder_core::{DAY_NS, Error, ErrorKind, Result, Timestamp};
+use larder_core::{DAY_NS, Error, ErrorKind, Result};
 use larder_store::log::backup::{LogBackup, VerifyReport};
 use larder_store::log::{Disk, Throttle};
 use larder_system::time::{self, rfc3339};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// The copies are overdue once the newest is this old, which allows for a monthly swap of disks.
+/// The newest copy is overdue after this long, which allows for a monthly swap of disks. Any other
+/// copy may be twice as old.
 const MAX_AGE_NS: i64 = 35 * DAY_NS;
 /// The number of copies that are remembered. Retired disks eventually drop out of the list.
 const MAX_COPIES: usize = 8;
@@ -32,11 +33,6 @@ pub struct BackupCopy {
 }
 
 impl BackupCopy {
-    /// Returns true if the copy is too old at `now` to count as a second copy.
-    pub(crate) fn is_overdue(&self, now: Timestamp) -> bool {
-        time::parse(&self.as_of, now).is_ok_and(|as_of| now.0 - as_of.0 > MAX_AGE_NS)
-    }
-
     /// Returns true if a restore has turned the copy into the backup itself.
     pub(crate) fn has_become(&self, backup: &DriveBackup) -> bool {
         match &self.disk {
@@ -74,7 +70,13 @@ pub(crate) fn copy(
     check_not_the_backup(&destination, current)?;
 
     let url = destination.url.clone();
-    let result = update(opened.data(), (backup, current), destination, on_checked);
+    let target =
+        record_for(destination, opened.data(), &current.record).and_then(BackupRecord::connect);
+    let disk = target
+        .as_ref()
+        .ok()
+        .and_then(|target| target.record.marker.clone());
+    let result = target.and_then(|target| update(opened.data(), backup, target, on_checked));
     let error = match &result {
         Ok(copied) => copied.backup_error.clone(),
         // Another copy is running, and will record its own outcome.
@@ -82,7 +84,7 @@ pub(crate) fn copy(
         Err(error) => Some(error.to_string()),
     };
     let record = opened.health_record()?;
-    record.update(|state| state.copies.record(&url, error.as_deref()));
+    record.update(|state| state.failed_copies.record(&url, disk, error.as_deref()));
     result
 }
 
@@ -112,11 +114,10 @@ fn check_not_the_backup(destination: &Destination, current: &DriveBackup) -> Res
 
 fn update(
     data: &Path,
-    (backup, current): (&LogBackup, &DriveBackup),
-    destination: Destination,
+    backup: &LogBackup,
+    target: DriveBackup,
     on_checked: Throttle<'_>,
 ) -> Result<CopyResponse> {
-    let target = record_for(destination, data, &current.record)?.connect()?;
     let url = target.record.url;
 
     let copied = backup.copy_to(target.deps.objects, on_checked);
@@ -159,13 +160,47 @@ pub(super) fn mark_as_former(data: &Path) -> Result<()> {
     save(data, &copies)
 }
 
-/// Empties the list of copies if even the newest is overdue. The copies themselves are left as they
-/// are.
-pub(crate) fn forget_if_overdue(data: &Path, now: Timestamp) -> Result<()> {
-    match list(data).first() {
-        Some(newest) if newest.is_overdue(now) => save(data, &[]),
-        _ => Ok(()),
+/// Returns the copies that are overdue, each with a description.
+pub(crate) fn overdue(opened: &OpenDrive) -> Vec<(BackupCopy, String)> {
+    let Some((_, backup)) = opened.backup() else {
+        return Vec::new();
+    };
+    let (restored, copies): (Vec<_>, Vec<_>) = list(opened.data())
+        .into_iter()
+        .partition(|copy| copy.has_become(&backup));
+
+    let mut overdue = Vec::new();
+    if copies.is_empty() {
+        for copy in restored {
+            let description = format!("{} is now the backup itself", copy.url);
+            overdue.push((copy, description));
+        }
     }
+
+    let now = opened.drive.now();
+    for (index, copy) in copies.into_iter().enumerate() {
+        let max_age_ns = if index == 0 {
+            MAX_AGE_NS
+        } else {
+            2 * MAX_AGE_NS
+        };
+        if time::parse(&copy.as_of, now).is_ok_and(|as_of| now.0 - as_of.0 > max_age_ns) {
+            let description = format!("{} is as of {}", copy.url, copy.as_of);
+            overdue.push((copy, description));
+        }
+    }
+    overdue
+}
+
+/// Takes the overdue copies off the list. The copies themselves are left as they are.
+pub(crate) fn forget_overdue(opened: &OpenDrive) -> Result<()> {
+    // Without the newest copy, the next one may be overdue too.
+    while let Some((forgotten, _)) = overdue(opened).pop() {
+        let mut copies = list(opened.data());
+        copies.retain(|copy| *copy != forgotten);
+        save(opened.data(), &copies)?;
+    }
+    Ok(())
 }
 
 fn remember(data: &Path, copy: &BackupCopy) -> Result<()> {

@@ -53,6 +53,9 @@ pub(crate) fn restart(
     // Copies of the old backup cannot be updated from the new one, and may need a key that is lost.
     copy::mark_as_former(opened.data())?;
     next.record.save(opened.data())?;
+    opened
+        .health_record()?
+        .update(|state| state.failed_drill = None);
 
     // Garbage would otherwise be uploaded too, and may be what has filled the old backup.
     let accept_clock = false;

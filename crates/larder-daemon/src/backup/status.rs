@@ -80,6 +80,8 @@ pub struct BackupResponse {
     pub oldest: Option<String>,
     /// The error from the last backup attempt, if it failed.
     pub error: Option<String>,
+    /// Why the last restore drill has failed, until that is resolved.
+    pub drill_error: Option<String>,
     /// The number of objects that were found missing or damaged, and have not been repaired.
     pub lost_objects: u64,
     /// True if some files are intact neither on the disk nor in the backup.
@@ -137,6 +139,9 @@ impl BackupResponse {
         let has_damaged_files = status.has_lost_chunks
             && !matches!(opened.damaged_files(), Ok(Some(files)) if files.is_empty());
 
+        let health = opened.health_record().ok();
+        let failed_drill = health.and_then(|record| record.refresh().failed_drill);
+
         Some(Self {
             url: record.url.clone(),
             key_file: opened.data().join(KEY_FILE).display().to_string(),
@@ -159,6 +164,7 @@ impl BackupResponse {
             copies: Vec::new(),
             oldest: status.oldest_restore_point.map(rfc3339),
             error: status.error,
+            drill_error: failed_drill.map(|failure| failure.error),
             lost_objects: status.lost_objects.len() as u64,
             has_damaged_files,
             storage_usd: is_billed.then_some(stored_gib * USD_PER_GIB_MONTH),
@@ -204,6 +210,7 @@ impl BackupResponse {
             && self.is_complete
             && self.unsent_bytes == 0
             && self.error.is_none()
+            && self.drill_error.is_none()
             && !self.is_damaged()
     }
 
@@ -211,6 +218,7 @@ impl BackupResponse {
     pub fn is_healthy(&self) -> bool {
         self.role != Role::Replaced
             && !self.is_behind()
+            && self.drill_error.is_none()
             && !self.is_damaged()
             && !self.is_low_on_space()
     }

@@ -10,7 +10,7 @@ use crate::backup::status::BackupResponse;
 use crate::config::StoreSettings;
 use crate::config::backup_record::BackupRecord;
 use crate::drive::open_drive::OpenDrive;
-use larder_core::{Error, Result};
+use larder_core::{Error, ErrorKind, Result, stop};
 use larder_drive::maintenance::TaskProgress;
 use larder_store::log::backup::{AcceptedLoss, LogBackup, VerifyReport};
 use serde::{Deserialize, Serialize};
@@ -141,6 +141,14 @@ pub fn execute(
                     result = drill(opened.settings(), &drive_backup, progress);
                 }
             }
+
+            let error = result.as_ref().err();
+            let is_running = error.is_some_and(|error| error.kind() == ErrorKind::Conflict);
+            if !is_running && stop::check().is_ok() {
+                opened
+                    .health_record()?
+                    .update(|state| state.record_drill(error));
+            }
             encode(result)
         }
         BackupRequest::Offload => {
@@ -245,7 +253,12 @@ fn verify(
     let report = if is_quick {
         backup.verify_quickly(&mut on_progress)?
     } else {
-        backup.verify(&mut on_progress)?
+        let report = backup.verify(&mut on_progress)?;
+        // Whatever could not be repaired is now a problem of its own.
+        opened.health_record()?.update(|state| {
+            state.failed_drill.take_if(|failure| failure.is_damage);
+        });
+        report
     };
 
     let damaged_files = damaged_paths(opened, opened.maintenance.damaged_files()?);

@@ -9,7 +9,7 @@
 //! fails, the state in memory still applies, and the next update tries again.
 
 use super::mount_table;
-use larder_core::{Error, Result, Timestamp};
+use larder_core::{Error, ErrorKind, Result, Timestamp};
 use larder_drive::Clock;
 use larder_rest_api::{ProblemCode, ScrubSummary};
 use larder_store::log::LogStore;
@@ -30,7 +30,7 @@ const FILE_BYTES: usize = 4096;
 const REDISCOVERY_PERIOD: Duration = Duration::from_secs(15 * 60);
 /// The failed copies that are remembered, and the length of each text. Both must fit into the file.
 const MAX_FAILED_COPIES: usize = 3;
-const MAX_COPY_TEXT_CHARS: usize = 250;
+const MAX_TEXT_CHARS: usize = 250;
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -49,40 +49,78 @@ pub(crate) struct HealthState {
     /// The segment at which a background scrub resumes if it is interrupted.
     pub scrub_segment: Option<u32>,
     /// The second copies of the backup that have failed since an admin last dismissed that.
-    pub copies: CopyFailures,
+    pub failed_copies: CopyFailures,
+    /// Why the last restore drill has failed, until that is resolved.
+    pub failed_drill: Option<DrillFailure>,
 }
 
-/// The failed attempts to update second copies of the backup.
+/// A restore drill that has failed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct DrillFailure {
+    pub error: String,
+    /// True if the drill found damage. A later drill reads another sample, so only a check of the
+    /// whole backup resolves this.
+    pub is_damage: bool,
+}
+
+impl HealthState {
+    /// Records the outcome of a restore drill, which has failed if there is an `error`.
+    pub(crate) fn record_drill(&mut self, error: Option<&Error>) {
+        if self
+            .failed_drill
+            .as_ref()
+            .is_some_and(|failure| failure.is_damage)
+        {
+            return;
+        }
+        self.failed_drill = error.map(|error| DrillFailure {
+            error: shorten(&error.to_string()),
+            is_damage: error.kind() == ErrorKind::Corrupt,
+        });
+    }
+}
+
+/// The second copies whose last attempt has failed, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct CopyFailures {
-    /// The destinations whose last attempt failed, with the error, oldest first.
-    pub failures: Vec<(String, String)>,
+pub(crate) struct CopyFailures(Vec<CopyFailure>);
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct CopyFailure {
+    url: String,
+    /// Tells apart the disks that are mounted at `url` in turn. `None` if no disk was recognized.
+    disk: Option<String>,
+    error: String,
 }
 
 impl CopyFailures {
-    /// Records an attempt, which has failed if there is an `error`.
-    pub(crate) fn record(&mut self, destination: &str, error: Option<&str>) {
-        let shorten = |text: &str| -> String { text.chars().take(MAX_COPY_TEXT_CHARS).collect() };
-        let destination = shorten(destination);
-        self.failures.retain(|(failed, _)| *failed != destination);
+    /// Records an attempt to copy to `disk` at `url`, which has failed if there is an `error`.
+    pub(crate) fn record(&mut self, url: &str, disk: Option<String>, error: Option<&str>) {
+        let url = shorten(url);
+        self.0
+            .retain(|failed| failed.url != url || (failed.disk.is_some() && failed.disk != disk));
 
         if let Some(error) = error {
-            self.failures.push((destination, shorten(error)));
+            let error = shorten(error);
+            self.0.push(CopyFailure { url, disk, error });
         }
-        if self.failures.len() > MAX_FAILED_COPIES {
-            self.failures.remove(0);
+        if self.0.len() > MAX_FAILED_COPIES {
+            self.0.remove(0);
         }
     }
 
     /// Describes the failures, if there are any.
     pub(crate) fn describe(&self) -> Option<String> {
-        if self.failures.is_empty() {
+        if self.0.is_empty() {
             return None;
         }
-        let describe = |(destination, error): &(String, String)| format!("{destination}: {error}");
-        let failures: Vec<String> = self.failures.iter().map(describe).collect();
+        let describe = |failed: &CopyFailure| format!("{}: {}", failed.url, failed.error);
+        let failures: Vec<String> = self.0.iter().map(describe).collect();
         Some(failures.join("; "))
     }
+}
+
+fn shorten(text: &str) -> String {
+    text.chars().take(MAX_TEXT_CHARS).collect()
 }
 
 /// Read errors, damaged reads and repairs on the data disk.

@@ -96,13 +96,13 @@ pub fn dismiss(opened: &OpenDrive, code: ProblemCode) -> Result<()> {
     }
 
     if code == ProblemCode::CopyLate {
-        copy::forget_if_overdue(opened.data(), opened.drive.now())?;
+        copy::forget_overdue(opened)?;
     }
     opened.health_record()?.try_update(|state| {
         state.since.remove(&code);
         match code {
             ProblemCode::DiskErrors => state.disk_errors = None,
-            ProblemCode::CopyLate => state.copies = CopyFailures::default(),
+            ProblemCode::CopyLate => state.failed_copies = CopyFailures::default(),
             _ => state.is_no_backup_dismissed = true,
         }
     })
@@ -143,6 +143,7 @@ impl Checks<'_> {
             ProblemCode::IndexGaps => self.index_gaps(),
             ProblemCode::DamagedFiles => self.damaged_files()?,
             ProblemCode::BackupDamaged => backup.and_then(backup_damaged),
+            ProblemCode::DrillFailed => backup.and_then(drill_failed),
             ProblemCode::DiskErrors => self.state.disk_errors.as_ref().map(disk_errors),
             ProblemCode::IncompleteScrub => self.incomplete_scrub(),
             ProblemCode::NotStored => self.not_stored(),
@@ -225,18 +226,14 @@ impl Checks<'_> {
             return None;
         }
 
-        // Disks may be used in rotation, so only the newest copy has to be recent.
-        let copies = copy::list(self.opened.data());
-        let detail = match (self.state.copies.describe(), copies.first()) {
-            (Some(failures), _) => failures,
-            (None, Some(newest)) if newest.is_overdue(self.opened.drive.now()) => {
-                format!("last copied at {}", newest.as_of)
-            }
-            (None, _) => return None,
-        };
+        let mut details = Vec::from_iter(self.state.failed_copies.describe());
+        details.extend(copy::overdue(self.opened).into_iter().map(|(_, text)| text));
+        if details.is_empty() {
+            return None;
+        }
         Some(Finding {
             summary: "the second copy of the backup has failed or is overdue",
-            detail: Some(detail),
+            detail: Some(details.join("; ")),
             next_step: "Run `larder backup copy DESTINATION`. If you no longer use that destination, \
                         run `larder admin dismiss copy_late`.",
         })
@@ -437,6 +434,15 @@ fn restore_point_view(backup: &BackupResponse) -> Option<Finding> {
         summary: "this server shows a restore point, so changes here are not backed up",
         detail: backup.view_of.clone(),
         next_step: "Copy out the files that you need, and run `larder stop`.",
+    })
+}
+
+fn drill_failed(backup: &BackupResponse) -> Option<Finding> {
+    Some(Finding {
+        summary: "the last restore drill has failed",
+        detail: Some(backup.drill_error.clone()?),
+        next_step: "Run `larder backup verify`, which repairs what it can, and then `larder backup \
+                    drill`.",
     })
 }
 

@@ -58,6 +58,8 @@ pub enum ProblemCode {
     DamagedFiles,
     /// The backup has lost objects, or files that the disk does not have either.
     BackupDamaged,
+    /// The last restore drill has failed.
+    DrillFailed,
     /// The data disk has failed a read or returned bad data since this was last dismissed.
     DiskErrors,
     /// The last scrub failed, could not check some data, or could not repair damaged metadata.
@@ -95,13 +97,14 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All codes that this release reports, most urgent first.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Replaced,
         Self::RestorePointView,
         Self::MissingSegments,
         Self::IndexGaps,
         Self::DamagedFiles,
         Self::BackupDamaged,
+        Self::DrillFailed,
         Self::DiskErrors,
         Self::IncompleteScrub,
         Self::CheckFailed,
@@ -137,6 +140,7 @@ impl ProblemCode {
             Self::IndexGaps => "index_gaps",
             Self::DamagedFiles => "damaged_files",
             Self::BackupDamaged => "backup_damaged",
+            Self::DrillFailed => "drill_failed",
             Self::DiskErrors => "disk_errors",
             Self::IncompleteScrub => "incomplete_scrub",
             Self::CheckFailed => "check_failed",
