@@ -217,6 +217,10 @@ const EXAMPLES: &[(&str, &str)] = &[
         "larder project restore photos",
     ),
     (
+        "Free the space of a deleted project now",
+        "larder project purge photos",
+    ),
+    (
         "Give ben read-only access",
         "larder project member add photos ben --role viewer",
     ),

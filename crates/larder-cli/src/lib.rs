@@ -9,11 +9,13 @@
 //!   arguments to a drive or server, and `device_process` starts a device's process.
 //! - `output`, `progress`, `screen`, `prompt` and `failure` write to the terminal, and `escape`
 //!   sanitizes untrusted text for them.
+//! - `purge` frees the space of removed data, and `command_prefix` begins a suggested command.
 //! - `help` and `examples` lay out `larder --help`.
 //! - `systemd` queries and controls Larder's units, and `interruption` stops a command on a signal.
 
 mod api;
 mod backup;
+mod command_prefix;
 mod commands;
 mod context;
 mod device_process;
@@ -26,6 +28,7 @@ mod output;
 mod progress;
 mod project_path;
 mod prompt;
+mod purge;
 #[cfg(test)]
 mod reference;
 mod screen;

@@ -317,7 +317,7 @@ async fn thin_before_disk_is_full(handler: Arc<RequestHandler>) {
         if level.min_thinned_bytes().is_none() {
             retry_at_log_bytes = 0;
         } else if log_bytes() >= retry_at_log_bytes {
-            if thinning_step(&handler, OpenDrive::can_thin_histories).await {
+            if run_space_step(&handler, OpenDrive::can_thin_histories).await {
                 handler.opened().store.leases().shortage().request();
             }
             retry_at_log_bytes = log_bytes() + level.share_bytes(1) / 2;
@@ -325,8 +325,8 @@ async fn thin_before_disk_is_full(handler: Arc<RequestHandler>) {
     }
 }
 
-/// Runs `step` and returns its result. If it fails, logs the error and returns false.
-async fn thinning_step(
+/// Runs one step of freeing space, and returns its result. If it fails, logs the error and returns false.
+async fn run_space_step(
     handler: &Arc<RequestHandler>,
     step: fn(&OpenDrive) -> Result<bool>,
 ) -> bool {
@@ -334,7 +334,7 @@ async fn thinning_step(
     let outcome = tokio::task::spawn_blocking(move || step(handler.opened())).await;
     let outcome = outcome.unwrap_or_else(|_| Err(Error::internal("the task panicked")));
     outcome.unwrap_or_else(|error| {
-        tracing::error!(%error, "failed to thin histories");
+        tracing::error!(%error, "failed to free space");
         false
     })
 }
@@ -358,12 +358,12 @@ async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
         }
 
         let started = Instant::now();
-        let is_full = thinning_step(&handler, |opened| Ok(opened.fill_level()?.is_full())).await;
+        let is_full = run_space_step(&handler, |opened| Ok(opened.fill_level()?.is_full())).await;
         if !is_full {
             // Nobody is waiting yet, and the garbage alone may be enough.
             collect_garbage(handler.clone()).await;
         }
-        let has_thinned = thinning_step(&handler, OpenDrive::thin_histories).await;
+        let has_thinned = run_space_step(&handler, OpenDrive::thin_histories).await;
         if is_full || has_thinned {
             collect_garbage(handler.clone()).await;
         }

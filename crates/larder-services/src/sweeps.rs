@@ -8,7 +8,7 @@ use crate::records::{
     RecordChanges, Versioned, project_range,
 };
 use crate::{Services, retry};
-use larder_core::{ErrorKind, ProjectNumber, Result, existing, stop};
+use larder_core::{Error, ErrorKind, ProjectNumber, Result, existing, stop};
 use larder_store::catalog::RecordTable;
 
 /// The tables whose records can be removed as soon as they expire.
@@ -77,26 +77,29 @@ impl Services {
         Ok(are_all_removed)
     }
 
-    /// Permanently removes all deleted projects without waiting for their 30 days to end, and returns
-    /// their number. Only the operator can do this.
+    /// Permanently removes the deleted project `id` without waiting for its 30 days to end. Only the
+    /// operator can do this.
     ///
     /// # Errors
-    /// `Corrupt` if the log has lost records; store errors.
-    pub fn purge_deleted_projects(&self) -> Result<usize> {
-        // A lost record may have restored one of these projects.
+    /// `NotFound` if no deleted project has this ID; `Corrupt` if the log has lost records; store
+    /// errors.
+    pub fn purge_deleted_project(&self, id: &str) -> Result<()> {
+        // A lost record may have restored the project.
         self.store.check_complete()?;
 
-        let mut count = 0;
         for number in self.drives.deleted_projects()? {
+            if self.records.project(number)?.record.id != id {
+                continue;
+            }
             while let Some(project) = existing(self.records.project(number))?
                 && project.record.is_deleted()
             {
                 stop::check()?;
                 self.purge(project)?;
             }
-            count += 1;
+            return Ok(());
         }
-        Ok(count)
+        Err(Error::not_found("there is no such deleted project"))
     }
 
     fn purge_projects(&self) -> Result<()> {

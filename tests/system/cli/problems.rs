@@ -372,11 +372,16 @@ fn purge_is_not_suggested_for_deleted_data_that_it_would_spare() {
     assert!(!step.contains("deleted --purge"), "{step}");
     assert_eq!(env.json(&["deleted", "--purge"], TIMEOUT_SECS)["purged"], 0);
 
-    let purged = env.json(&["deleted", "--purge", "--projects"], TIMEOUT_SECS);
-    assert_eq!(purged["purged"], 1);
+    env.run(&["project", "add", "music"], TIMEOUT_SECS).ok();
+    let purge = |name| env.run(&["project", "purge", name], TIMEOUT_SECS);
+    assert!(purge("music").stderr.contains("not a deleted project"));
+    env.run(&["project", "remove", "music"], TIMEOUT_SECS).ok();
+
+    let purged = env.json(&["project", "purge", "films"], TIMEOUT_SECS);
     assert!(purged["freed_bytes"].as_u64() > Some(20 << 20), "{purged}");
     let deleted = env.json(&["project", "list", "--deleted"], TIMEOUT_SECS);
-    assert_eq!(deleted, Value::Array(Vec::new()));
+    assert_eq!(deleted.as_array().map(Vec::len), Some(1));
+    env.run(&["project", "restore", "music"], TIMEOUT_SECS).ok();
     env.run(&["restore", "home/plan"], TIMEOUT_SECS).ok();
     server.stop();
 }

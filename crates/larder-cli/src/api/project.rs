@@ -1,12 +1,15 @@
 //! `larder project`: manages the projects of a server, each with its own files and members.
 
-use super::api_server::ServerOption;
+use super::api_server::{ApiServer, ServerOption};
 use super::member::MemberCommand;
 use super::{format_quota, parse_quota};
 use crate::context::CliContext;
 use crate::output::{self, Table};
+use crate::purge::{collect_garbage, explain_full_disk, format_purged};
+use crate::{progress, prompt};
 use clap::{Args, Subcommand};
 use larder_core::{Error, Result};
+use larder_daemon::control::protocol::StoreRequest;
 use larder_rest_proto::{DeletedProject, NewOwner, NewProject, Project, ProjectChange};
 use larder_system::time::to_local;
 use serde_json::{Value, json};
@@ -84,6 +87,11 @@ enum ProjectCommand {
     },
     /// Restore a deleted project
     Restore {
+        /// Project name or ID, as shown by `larder project list --deleted`
+        project: String,
+    },
+    /// Permanently remove a deleted project to free its space; run this on the server
+    Purge {
         /// Project name or ID, as shown by `larder project list --deleted`
         project: String,
     },
@@ -177,10 +185,55 @@ impl ProjectArgs {
                 let restored = server.request("POST", &path, None)?;
                 context.show_entry(&restored, |project| format_projects(&[project]))?;
             }
+            ProjectCommand::Purge { project } => return purge_project(context, &server, &project),
             ProjectCommand::Member(command) => return command.run(context, &server),
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Permanently removes the deleted project with this name or ID from the local drive, and frees its
+/// space.
+fn purge_project(context: &CliContext, server: &ApiServer, name: &str) -> Result<ExitCode> {
+    let Some(store) = server.store() else {
+        return Err(
+            Error::invalid("only the server's operator can purge a project")
+                .with_hint("run this command on the server"),
+        );
+    };
+
+    let hint = "use an ID from `larder project list --deleted`";
+    let mut matches: Vec<Project> = server.list("/api/projects?deleted=true")?;
+    matches.retain(|project| project.id == name || project.name == name);
+    let project = match &matches[..] {
+        [only] => only,
+        [] => {
+            return Err(
+                Error::not_found(format!("{name} is not a deleted project")).with_hint(hint)
+            );
+        }
+        several => {
+            let message = format!("{} deleted projects are named {name}", several.len());
+            return Err(Error::invalid(message).with_hint(hint));
+        }
+    };
+
+    let question = format!("Permanently remove the project {name}? This cannot be undone. [y/N] ");
+    if prompt::is_interactive() && !prompt::confirm(&question)? {
+        return Ok(ExitCode::FAILURE);
+    }
+
+    let request = StoreRequest::PurgeProject {
+        id: project.id.clone(),
+    };
+    progress::send_request(store, request.into())
+        .map_err(|error| explain_full_disk(error, store, "run this command again"))?;
+    let freed_bytes = collect_garbage(store)?;
+    context.print(
+        &format_purged(name, freed_bytes),
+        &json!({ "id": project.id, "freed_bytes": freed_bytes }),
+    );
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Parses a project's history retention: a number of days, or `default` for the server's setting.

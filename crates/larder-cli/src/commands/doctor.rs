@@ -3,7 +3,7 @@
 //! The problems of a server's drive come from that server's list, and are only shown here.
 
 use crate::backup::{size_and_cost, summary};
-use crate::commands::serve::command_prefix;
+use crate::command_prefix::command_prefix;
 use crate::commands::status::servers::{self, ServerState};
 use crate::context::CliContext;
 use crate::escape;

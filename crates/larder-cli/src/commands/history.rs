@@ -6,10 +6,10 @@
 
 use crate::api::api_server::{ApiServer, ServerOption};
 use crate::api::undo::format_problems;
-use crate::commands::store::{collect_garbage, explain_full_disk};
 use crate::context::CliContext;
 use crate::output::{self, Table, count, size};
 use crate::project_path::{ProjectPath, is_local_path};
+use crate::purge::{collect_garbage, explain_full_disk, format_purged};
 use crate::version_times::VersionsAt;
 use crate::{escape, progress, prompt, target};
 use clap::Args;
@@ -81,10 +81,6 @@ pub struct DeletedArgs {
     /// applies to all projects
     #[arg(long, conflicts_with_all = ["limit", "after"])]
     purge: bool,
-    /// With --purge, permanently remove all deleted projects instead, including the private
-    /// projects of removed users
-    #[arg(long, requires = "purge", conflicts_with = "path")]
-    projects: bool,
 }
 
 /// Restore one file or folder from its history
@@ -153,9 +149,6 @@ impl VersionsArgs {
 impl DeletedArgs {
     /// Lists one page of deleted entries, or purges them with `--purge`.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        if self.projects {
-            return purge_projects(context);
-        }
         if self.purge {
             return purge(context, self.path);
         }
@@ -533,25 +526,6 @@ fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Permanently removes all deleted projects, and frees their space.
-fn purge_projects(context: &CliContext) -> Result<ExitCode> {
-    let store = context.store()?;
-    let question = "Permanently remove all deleted projects? This cannot be undone. [y/N] ";
-    if prompt::is_interactive() && !prompt::confirm(question)? {
-        return Ok(ExitCode::FAILURE);
-    }
-
-    let response = progress::send_request(&store, StoreRequest::PurgeProjects.into())
-        .map_err(|error| explain_full_disk(error, &store, "run this command again"))?;
-    let purged: u64 = client::decode(&response)?;
-    let freed_bytes = collect_garbage(&store)?;
-    context.print(
-        &format_purged(&count(purged, "project"), freed_bytes),
-        &json!({ "purged": purged, "freed_bytes": freed_bytes }),
-    );
-    Ok(ExitCode::SUCCESS)
-}
-
 /// Permanently removes the earlier versions of a file. On the server, also frees their space. Exits
 /// with status 1 if versions remain because they belong to other files that once had this path.
 fn purge_versions(context: &CliContext, history: PathHistory) -> Result<ExitCode> {
@@ -589,17 +563,6 @@ fn purge_versions(context: &CliContext, history: PathHistory) -> Result<ExitCode
     } else {
         ExitCode::FAILURE
     })
-}
-
-fn format_purged(what: &str, freed_bytes: u64) -> String {
-    // Nothing may have been freed yet, because space at the end of the log is only reclaimed once
-    // the disk is nearly full.
-    let freed = if freed_bytes == 0 {
-        String::new()
-    } else {
-        format!(" and freed {}", size(freed_bytes))
-    };
-    format!("Permanently removed {what}{freed}")
 }
 
 /// Formats a table of versions. Only the server numbers versions and knows when they arrived.

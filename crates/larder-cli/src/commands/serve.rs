@@ -1,22 +1,21 @@
 //! Builds the plan for `larder up`, which `larder-daemon` then runs. `larder mount` and
 //! `larder publish` also use `base_plan`.
 
+use crate::command_prefix::command_prefix;
 use crate::context::CliContext;
 use crate::sync_state::own_files;
 use crate::{escape, prompt};
 use larder_core::{Error, Result};
 use larder_daemon::backup::start;
-use larder_daemon::config::options::{GlobalOptions, ServerOptions};
-use larder_daemon::config::{Config, StoreSettings};
+use larder_daemon::config::StoreSettings;
+use larder_daemon::config::options::ServerOptions;
 use larder_daemon::control::client;
 use larder_daemon::control::status::StatusResponse;
 use larder_daemon::drive::instance_lock;
 use larder_daemon::http_server;
 use larder_daemon::run::{DaemonPlan, MountPlan, run};
 use larder_device::origin_file::OriginFile;
-use larder_system::paths::{self, SERVICE_DATA};
-use larder_system::shell::shell_quote;
-use std::path::Path;
+use larder_system::paths::{self};
 use std::process::ExitCode;
 
 /// Serves the drive, and mounts it if `mount` is given.
@@ -125,24 +124,6 @@ pub fn base_plan(context: &CliContext, store: StoreSettings) -> DaemonPlan {
         admin_password: None,
         command_prefix,
         json: context.options.json,
-    }
-}
-
-/// Returns the prefix for suggested commands about this drive, such as `larder --data DIR`.
-pub fn command_prefix(store: &StoreSettings) -> String {
-    // Compare with the drive that a plain `larder` command would use, because the user may run a
-    // suggested command without the current options and environment variables.
-    let default_store = Config::load(&GlobalOptions::default())
-        .and_then(|config| config.store(&GlobalOptions::default()));
-    let is_default = default_store.is_ok_and(|default_store| default_store.data == store.data);
-    if store.data == Path::new(SERVICE_DATA) {
-        // The system service is managed as root.
-        "sudo larder".into()
-    } else if is_default {
-        "larder".into()
-    } else {
-        let data = store.data.display().to_string();
-        format!("larder --data {}", shell_quote(&data))
     }
 }
 

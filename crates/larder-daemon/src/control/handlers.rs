@@ -295,7 +295,9 @@ impl RequestHandler {
                 let path = path.map(DrivePath::parse).transpose()?;
                 encode(store::purge(&self.opened, project, path.as_ref()))
             }
-            StoreRequest::PurgeProjects => encode(self.opened.services()?.purge_deleted_projects()),
+            StoreRequest::PurgeProject { id } => {
+                encode(self.opened.services()?.purge_deleted_project(&id))
+            }
             StoreRequest::Gc { accept_clock } => {
                 let report = self.opened.collect_garbage(accept_clock, progress)?;
                 encode(Ok(GcResponse::from(report)))

@@ -292,8 +292,11 @@ pub enum StoreRequest {
         /// The path to purge, or `None` for all projects.
         path: Option<Vec<u8>>,
     },
-    /// Permanently remove all deleted projects.
-    PurgeProjects,
+    /// Permanently remove a deleted project.
+    PurgeProject {
+        /// The project's ID.
+        id: String,
+    },
     /// Purge old history and collect garbage.
     Gc {
         /// Trust the clock even if it is far ahead.

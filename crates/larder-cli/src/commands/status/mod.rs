@@ -7,8 +7,8 @@ mod line;
 pub mod servers;
 mod text;
 
+use crate::command_prefix::command_prefix;
 use crate::commands::push::add_device_problems;
-use crate::commands::serve::command_prefix;
 use crate::context::CliContext;
 use crate::systemd::{SERVICE, Unit};
 use crate::transfer_text::MAX_ROWS;
