@@ -60,6 +60,8 @@ const CONTENDER_TERMS: &str = "\
 | from the server | – | – | a file that was uploaded, over the same mount |
 | rclone bisync | the folder is equal | Basic | larder's WebDAV, defaults |
 | nextcloudcmd | the folder is equal | Basic | larder's API for Nextcloud, defaults |
+| syncthing | the file is on the second device, after fsync | device certificates (TLS) | two instances, \
+no server; defaults, without discovery, relays, NAT traversal, reporting and upgrades |
 | larder --plain | as `larder send`: verified, durable (fsync) | the code | without end-to-end encryption |
 | croc | in the page cache | the code | local relay, `--no-compress`, `--no-local` |
 | wormhole | in the page cache | the code | magic-wormhole with local servers, `--no-listen` |

@@ -51,11 +51,11 @@ larder-bench report
   --only NAME     only this contender, in webdav, mount, home, tree, sync and send; may be repeated
   --work NAME     only this work: put, get, tls, small, locks, propfind, copy, sequential, files, random,
                   crowd, read, held, line, git, push, fetch, publish, auth, watchers, schedules,
-                  pages, changed, unchanged, watched, flushes, cores; in growth, where --only does the
-                  same: writes, cold, mounted, restore, tail, bulk, takeover; in home: grep, cp, tar,
-                  rsync, pin, fetch, sync-down, copy-down, sync-up, copy-up, one, sample, git, numpy,
-                  photos, listing, log, compile, tags, exif, sqlite, reverse, shuffled, rg, node; may
-                  be repeated or separated by commas
+                  pages, changed, unchanged, watched, flushes, devices, cores; in growth, where --only
+                  does the same: writes, cold, mounted, restore, tail, bulk, takeover; in home: grep,
+                  cp, tar, rsync, pin, fetch, sync-down, copy-down, sync-up, copy-up, one, sample, git,
+                  numpy, photos, listing, log, compile, tags, exif, sqlite, reverse, shuffled, rg, node;
+                  may be repeated or separated by commas
   --cutoff N      seconds after which home stops a contender, at least 3 times the limit (default 20)
   --names N       files in the folders of pages and publish (default 1000000), and of restore (300000)
   --disk SIZE     the disk of large (default --size)

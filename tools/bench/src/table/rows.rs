@@ -270,6 +270,18 @@ pub const ROWS: &[Row] = &[
         &[Goal::AtMost(4.0)],
     ),
     row(
+        "devices_first",
+        "two devices: first sync of {synced_files} files of 4 KiB and one of {size}",
+        "s",
+        &[],
+    ),
+    row(
+        "devices_change",
+        "two devices: a new file arrives, median; default delays (Syncthing: 10 s)",
+        "s",
+        &[],
+    ),
+    row(
         "copy_flushes",
         "`larder copy` of 1,000 files of 4 KiB, on the server",
         "flushes",

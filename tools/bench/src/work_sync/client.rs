@@ -14,7 +14,7 @@ use crate::machine::{fresh_seed, peak_mib, sleep, wait_until};
 use crate::options::Options;
 
 /// Timeout for a sync run, after which the client is killed.
-const RUN_TIMEOUT: Duration = Duration::from_secs(3600);
+pub const RUN_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Interval for polling a running client.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -132,15 +132,20 @@ impl Client {
         }
     }
 
+    /// Builds the `larder sync --watch` command for the two folders.
+    pub fn watch_command(&self, options: &Options) -> Command {
+        let mut command = self.larder_sync_command(options);
+        command.arg("--watch");
+        command
+    }
+
     /// Starts `larder sync --watch` and waits for the initial sync to finish.
     ///
     /// # Errors
     /// Fails if the initial sync does not finish in time.
     pub fn watch(&self, options: &Options) -> io::Result<Process> {
         let output = self.device.dir.join("output");
-        let mut command = self.command(options, false)?;
-        command.arg("--watch");
-        let process = Process::start(command, &output)?;
+        let process = Process::start(self.watch_command(options), &output)?;
         if wait_until(RUN_TIMEOUT, || {
             fs::metadata(&output).is_ok_and(|found| found.len() > 0)
         }) {

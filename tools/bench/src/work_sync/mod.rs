@@ -1,7 +1,9 @@
 //! Benchmarks folder sync with `larder sync`, `rclone bisync` and nextcloudcmd, each against its
-//! own Larder server.
+//! own Larder server. The `devices` workload compares Larder with Syncthing.
 
 mod client;
+mod devices;
+mod syncthing;
 
 use std::fs::{self, File};
 use std::io;
@@ -74,6 +76,11 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
                     table.fail(format!("sync: {contender}: a round stopped early: {error}"));
                 }
             }
+        }
+
+        if options.includes_workload("devices") {
+            eprintln!("sync: devices, round {} of {}", round + 1, options.rounds);
+            devices::run(options, table);
         }
     }
     Ok(())
