@@ -5,6 +5,7 @@ import { expect } from "@playwright/test";
 import { expectAccessible, expectNoFaults } from "./assertions.mjs";
 import { closeWithEscape, holdRequests } from "./browser.mjs";
 import { test } from "./fixtures.mjs";
+import { button } from "./locators.mjs";
 import { requirePrograms } from "./prerequisites.mjs";
 
 const ffmpeg = (options) =>
@@ -32,6 +33,12 @@ test.beforeEach(async ({ server }) => {
 });
 
 const tile = (page, name) => page.getByRole("option", { name, exact: true });
+
+/** Lists a folder in the user's private project. */
+async function namesIn(server, user, path) {
+  const { items } = await server.json(`/api/projects/private/entries?path=${path}`, user);
+  return items.map(({ name }) => name);
+}
 
 test("the gallery writes dates as the browser's region does", async ({ anna, openAs }) => {
   const page = await openAs(anna, "/p/home/Trip", { size: "phone", locale: "en-US" });
@@ -73,6 +80,39 @@ test("the Photos page steps through folders, and shows each photo's details", as
   await closeWithEscape(page);
   expectNoFaults(page);
 });
+
+for (const size of ["desktop", "phone"]) {
+  test(`on a ${size}, added photos stay private unless the user chooses a folder`, async ({
+    server,
+    anna,
+    openAs,
+  }) => {
+    const page = await openAs(anna, "/photos", { size });
+    async function addPhoto(name) {
+      const chooser = page.waitForEvent("filechooser");
+      if (size === "phone") await button(page, "Add").tap();
+      await page.getByRole(size === "phone" ? "menuitem" : "button", { name: "Add photos" }).click();
+      const buffer = ffmpeg("-frames:v 1 -f mjpeg");
+      await (await chooser).setFiles({ name, mimeType: "image/jpeg", buffer });
+      await expect(tile(page, name)).toBeVisible();
+    }
+
+    await expect(page.getByText("New photos go to private › Photos")).toBeVisible();
+    await addPhoto("mine.jpg");
+    expect(await namesIn(server, anna, "Photos")).toEqual(["mine.jpg"]);
+    await expectAccessible(page);
+
+    await button(page, "Change folder").click();
+    const picker = page.getByRole("dialog");
+    await picker.getByRole("button", { name: "Up" }).click();
+    await button(picker, "home").click();
+    await button(picker, "Use this folder").click();
+    await expect(page.getByText("New photos go to home")).toBeVisible();
+    await addPhoto("ours.jpg");
+    expect(await server.bytes("ours.jpg")).toBeDefined();
+    expectNoFaults(page);
+  });
+}
 
 test("a row shows an icon until its thumbnail arrives", async ({ server, anna, openAs }) => {
   const page = await openAs(anna, "/p/home", { hasWorker: false });

@@ -27,6 +27,8 @@ interface CollectionPageProps {
   title: string;
   /** Shown below the title. */
   subtitle?: JSX.Element;
+  /** Shown beside the title. */
+  actions?: JSX.Element;
   /** The empty state. */
   empty: { title: string; text?: string };
   /** Shows the entries in place of the list. */
@@ -69,7 +71,10 @@ export function CollectionPage(props: CollectionPageProps) {
   return (
     <>
       <header class="page-header">
-        <h1 class="truncate">{props.title}</h1>
+        <div class="bar">
+          <h1 class="grow truncate">{props.title}</h1>
+          {props.actions}
+        </div>
         <p class="small muted row wrap">{props.subtitle}</p>
       </header>
       <SelectionBar selection={selection} commands={commands} />

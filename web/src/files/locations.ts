@@ -12,8 +12,13 @@ function projectName(entry: Pick<PlacedEntry, "project">): string {
 
 /** Returns the path to an entry's folder, such as `home › Renovation`. */
 export function formatLocation(entry: Pick<PlacedEntry, "project" | "path">): string {
-  const folders = displayName(parentOf(entry.path)).split("/").filter(Boolean);
-  return [projectName(entry), ...folders].join(" › ");
+  return formatFolder(entry.project, parentOf(entry.path));
+}
+
+/** Returns a folder's path, starting with the name of its project. */
+export function formatFolder(project: string, path: string): string {
+  const folders = displayName(path).split("/").filter(Boolean);
+  return [projectName({ project }), ...folders].join(" › ");
 }
 
 /** Navigates to a folder, or opens a file in the viewer. */

@@ -1251,6 +1251,13 @@ export const features: FeatureTexts = {
   },
 
   photos: {
+    add: "Fotos hinzufügen",
+    destination: {
+      current: (folder) => `Neue Fotos landen in ${folder}`,
+      change: "Ordner ändern",
+      title: "Ordner für neue Fotos",
+      confirm: "Diesen Ordner verwenden",
+    },
     empty: {
       title: "Noch keine Fotos",
       text: "Hier erscheinen die Fotos und Videos aus all deinen Projekten.",

@@ -1243,6 +1243,13 @@ export const features = {
   },
 
   photos: {
+    add: "Add photos",
+    destination: {
+      current: (folder: string) => `New photos go to ${folder}`,
+      change: "Change folder",
+      title: "Folder for new photos",
+      confirm: "Use this folder",
+    },
     empty: { title: "No photos yet", text: "The photos and videos in all your projects appear here." },
   },
 

@@ -20,6 +20,9 @@ export async function loadProjects() {
 /** Returns true if the user can change the project's files. */
 export const isWritable = (project?: Project) => !!project && project.role !== "viewer" && !project.in_place;
 
+/** Returns the project that only the user can open. It is missing if it was deleted or has gained members. */
+export const privateProject = () => projects().find((project) => project.private);
+
 /** Finds a project by name or ID. */
 export function findProject(name: string): Project | undefined {
   return projects().find((project) => project.name === name || project.id === name);

@@ -2,14 +2,20 @@
 
 import { Show } from "solid-js";
 import { api } from "../api/client";
+import { Icon } from "../components/icon";
 import { CollectionPage } from "../files/collection-page";
 import { createFolder, type EntrySource, type FolderParams } from "../files/folder";
 import { isPicture } from "../files/kinds";
 import { coreTexts } from "../i18n";
 import { featureTexts } from "../i18n/features";
+import { isWritable, projects } from "../layout/projects";
+import { provideAddCommands } from "../layout/tab-bar";
 import { openFile, openFileName, viewerName } from "../viewer/open-file";
 import { Viewer } from "../viewer/viewer";
+import { createDestination } from "./destination";
 import { Gallery } from "./gallery";
+
+const texts = () => featureTexts().photos;
 
 const PARAMS: FolderParams = { project: "", path: "", sort: "taken_at", order: "desc" };
 
@@ -24,11 +30,37 @@ const allPhotos: EntrySource = {
 
 export default function PhotosPage() {
   const photos = createFolder(() => PARAMS, allPhotos);
+  const destination = createDestination();
+  const canAdd = () => projects().some(isWritable);
+  provideAddCommands(() =>
+    canAdd() ? [{ name: texts().add, icon: "upload", run: destination.addPhotos }] : [],
+  );
+
   return (
     <CollectionPage
       collection={photos}
       title={coreTexts().photos.title}
-      empty={featureTexts().photos.empty}
+      subtitle={
+        <Show when={destination.target()}>
+          {(target) => (
+            <>
+              <span class="truncate">{texts().destination.current(target().name)}</span>
+              <button class="link" onClick={() => destination.change()}>
+                {texts().destination.change}
+              </button>
+            </>
+          )}
+        </Show>
+      }
+      actions={
+        <Show when={canAdd()}>
+          <button class="btn cta desktop-only" onClick={destination.addPhotos}>
+            <Icon name="add" />
+            {texts().add}
+          </button>
+        </Show>
+      }
+      empty={texts().empty}
       onOpen={(entry) => openFile(viewerName(entry))}
       view={(props) => (
         <>

@@ -14,7 +14,9 @@ export interface Source {
   handles: FileSystemHandle[];
 }
 
-/** The folder that is currently shown, if the user may write to it. */
+type PickerKind = "files" | "folder" | "photos";
+
+/** The folder that the current page uploads to, if the user may write to it. */
 const [shownFolder, setShownFolder] = createSignal<Target>();
 export { setShownFolder, shownFolder };
 
@@ -50,16 +52,17 @@ export function sourceOf(transfer: DataTransfer): Source {
 }
 
 /** Opens a file or folder picker, and uploads the selection. */
-export function choose(target: Target, kind: "files" | "folder") {
+export function choose(target: Target, kind: PickerKind) {
   chooseSource(kind, (source) => attempt(() => add(source, target)));
 }
 
 /** Opens a file or folder picker. */
-export function chooseSource(kind: "files" | "folder", onChosen: (source: Source) => void) {
+export function chooseSource(kind: PickerKind, onChosen: (source: Source) => void) {
   const input = document.createElement("input");
   input.type = "file";
   input.multiple = true;
   input.webkitdirectory = kind === "folder";
+  if (kind === "photos") input.accept = "image/*,video/*";
   input.onchange = () => onChosen({ files: [...(input.files ?? [])], entries: [], handles: [] });
   input.click();
 }
