@@ -114,6 +114,67 @@ for (const size of ["desktop", "phone"]) {
   });
 }
 
+/** Opens the dialog that shares all photos. */
+async function shareAll(page, count) {
+  await tile(page, "c.jpg").waitFor();
+  await page.keyboard.press("Control+a");
+  await expect(page.getByRole("toolbar", { name: `${count} selected` })).toBeVisible();
+  await page.keyboard.press("s");
+  await page.getByLabel("Folder name").fill("Summer");
+}
+
+test("one link shares photos with equal names from several projects", async ({
+  server,
+  anna,
+  open,
+  openAs,
+}) => {
+  await server.send("PUT", "/dav/private/a.jpg", { by: anna, body: await server.bytes("Trip/b.jpg") });
+  const page = await openAs(anna, "/photos");
+  await expect(page.getByRole("option")).toHaveCount(6);
+  await shareAll(page, 6);
+  await expectAccessible(page);
+  await page.keyboard.press("Enter");
+
+  await expect(page.getByText("The copies are in private › Shared photos › Summer.")).toBeVisible();
+  await expect(page.getByRole("switch", { name: "Anyone with the link" })).toBeChecked();
+  expect(await namesIn(server, anna, "Shared photos")).toEqual(["Summer", ".nomedia"]);
+  const { items } = await server.json("/api/shares", anna);
+  expect(items.map(({ path }) => path)).toEqual(["Shared photos/Summer"]);
+
+  const guest = await open(items[0].link);
+  for (const name of ["a", "a (2)", "a (3)", "b", "c", "d"])
+    await expect(tile(guest, `${name}.jpg`)).toBeVisible();
+  expectNoFaults(page);
+});
+
+test("sharing photos leaves nothing behind if it fails or is canceled", async ({ server, anna, openAs }) => {
+  const page = await openAs(anna, "/photos", { hasWorker: false });
+  async function expectNothingLeft() {
+    await expect.poll(() => namesIn(server, anna, "")).toEqual([]);
+    await expect
+      .poll(async () => (await server.json("/api/projects/private/trash?recursive", anna)).items)
+      .toEqual([]);
+  }
+
+  // A link to the whole private project would also open the copies.
+  const added = await server.send("POST", "/api/projects/private/shares", { by: anna, body: { path: "" } });
+  await shareAll(page, 5);
+  await button(page, "Add link").click();
+  await expect(page.getByRole("alert")).toContainText("Another link opens");
+  await expectNothingLeft();
+  await server.send("DELETE", `/api/projects/private/shares/${(await added.json()).id}`, { by: anna });
+
+  const release = await holdRequests(page, /\/shares$/);
+  const linkRequest = page.waitForRequest(/\/shares$/);
+  await button(page, "Add link").click();
+  await linkRequest;
+  await closeWithEscape(page);
+  release();
+  await expectNothingLeft();
+  expect((await server.json("/api/shares", anna)).items).toEqual([]);
+});
+
 test("a row shows an icon until its thumbnail arrives", async ({ server, anna, openAs }) => {
   const page = await openAs(anna, "/p/home", { hasWorker: false });
   const release = await holdRequests(page, /thumb=/);

@@ -142,7 +142,7 @@ async function forEachProject(
   };
 }
 
-function moveOrCopyChange(op: "rename" | "copy", path: string, from: string, target: Target): Change {
+export function moveOrCopyChange(op: "rename" | "copy", path: string, from: string, target: Target): Change {
   const toProject = target.project === from ? undefined : target.project;
   return {
     op,

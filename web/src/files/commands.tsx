@@ -13,6 +13,7 @@ import { coreTexts } from "../i18n";
 import { moveOrCopy, remove } from "./changes";
 import type { Folder, FolderParams } from "./folder";
 import { FolderPicker } from "./folder-picker";
+import { isPicture } from "./kinds";
 import { NewFolderDialog } from "./new-folder";
 import { nameOf, parentOf, projectOf } from "./paths";
 import type { Selection } from "./selection";
@@ -48,6 +49,13 @@ export function createCommands(context: CommandContext) {
   function canShare(entry: Entry | FolderParams = folder.params()) {
     const found = findProject(projectOf(entry, project()));
     return context.canWrite() || (!!found?.in_place && found.role !== "viewer" && !folder.params().at);
+  }
+
+  /** Several photos can be shared as copies, by a user who could also share each of them. */
+  function canSharePhotos() {
+    const isShareable = (entry: Entry) =>
+      isPicture(entry) && (findProject(projectOf(entry, project()))?.role ?? "viewer") !== "viewer";
+    return selection.selected().size > 1 && !folder.params().at && selection.entries().every(isShareable);
   }
 
   /** Stars are private, so every member can set them. Guests have no projects. */
@@ -90,6 +98,13 @@ export function createCommands(context: CommandContext) {
       const isFolder = !("type" in entry) || entry.type === "folder";
       const shareTarget = { project: projectId, path: entry.path, name, isFolder };
       attempt(async () => (await shareDialog()).openShareDialog(shareTarget));
+    },
+    /** Shares the selected photos, or else the first selected entry or the current folder. */
+    shareSelection() {
+      const entries = selection.entries();
+      if (canSharePhotos())
+        attempt(async () => (await import("../photos/share")).sharePhotos(project(), entries));
+      else if (canShare(entries[0])) run.share(entries[0]);
     },
     send(entry: Entry) {
       attempt(async () => (await sendDialog()).openSendDialog(projectOf(entry, project()), entry));
@@ -138,6 +153,7 @@ export function createCommands(context: CommandContext) {
       readCommands.push({ name: texts().details, icon: "details", key: "I", run: context.showDetails });
     const available = [...readCommands];
     if (isSingle && canShare(entry)) available.push(...shareCommands);
+    if (!isSingle && canSharePhotos()) available.push({ ...shareCommands[0]!, run: run.shareSelection });
     if (isSingle && canStar(entry)) available.push(toggle);
     if (canShare(entry)) available.push(...(context.canWrite() ? writeCommands : [copy]));
     return isSingle
@@ -158,6 +174,7 @@ export function createCommands(context: CommandContext) {
     forEntry,
     addCommands,
     canShare,
+    canSharePhotos,
     canStar,
     canWrite: context.canWrite,
     rename: context.rename,

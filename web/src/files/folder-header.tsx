@@ -81,10 +81,10 @@ export function FolderHeader(props: FolderHeaderProps) {
         <Show when={props.commands.canShare()}>
           <button
             class="btn desktop-only"
-            // Disabled for several entries: a link covers only one, and sharing the whole folder instead
-            // would expose too much.
-            disabled={props.selection.selected().size > 1}
-            onClick={() => props.commands.share(props.selection.entries()[0])}
+            // Disabled for several entries other than photos: a link covers only one, and sharing the whole
+            // folder instead would expose too much.
+            disabled={props.selection.selected().size > 1 && !props.commands.canSharePhotos()}
+            onClick={() => props.commands.shareSelection()}
           >
             <Icon name="people" />
             {texts().share}

@@ -89,7 +89,7 @@ export function createListKeyboard({
     h: commands.openHistory,
     i: toggleDetails,
     n: ifWritable(commands.newFolder),
-    s: () => commands.canShare(selection.entries()[0]) && commands.share(selection.entries()[0]),
+    s: commands.shareSelection,
     u: ifWritable(commands.addFiles),
     v: () => (toggleView?.(), keepFocus()),
   };

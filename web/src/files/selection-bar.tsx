@@ -19,7 +19,16 @@ export function SelectionBar(props: { selection: Selection; commands: Commands }
         role="toolbar"
         aria-label={texts().selected(count())}
       >
-        <span class="strong grow">{texts().selected(count())}</span>
+        <span class="strong grow truncate">{texts().selected(count())}</span>
+        <Show when={props.commands.canSharePhotos()}>
+          <button
+            class="btn icon"
+            aria-label={coreTexts().files.commands.share}
+            onClick={() => props.commands.shareSelection()}
+          >
+            <Icon name="link" />
+          </button>
+        </Show>
         <button class="btn icon" aria-label={texts().download} onClick={() => props.commands.download()}>
           <Icon name="download" />
         </button>

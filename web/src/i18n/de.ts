@@ -1258,6 +1258,18 @@ export const features: FeatureTexts = {
       title: "Ordner für neue Fotos",
       confirm: "Diesen Ordner verwenden",
     },
+    share: {
+      title: (n) => `${formatNumber(n)} Fotos teilen`,
+      about: (folder) =>
+        `Die Fotos werden in einen neuen Ordner in ${folder} kopiert. Der Link öffnet nur diesen Ordner.`,
+      name: "Name des Ordners",
+      submit: "Link hinzufügen",
+      copied: (folder) => `Die Kopien liegen in ${folder}. Sie bleiben dort, bis du diesen Ordner löschst.`,
+      exposed: (folder) =>
+        `Ein anderer Link öffnet ${folder} und würde auch diese Fotos zeigen. Entferne ihn zuerst unter „Meine Links“.`,
+      noPrivateProject:
+        "Du hast kein privates Projekt für die Kopien. Kopiere die Fotos in einen Ordner und teile diesen.",
+    },
     empty: {
       title: "Noch keine Fotos",
       text: "Hier erscheinen die Fotos und Videos aus all deinen Projekten.",

@@ -1250,6 +1250,19 @@ export const features = {
       title: "Folder for new photos",
       confirm: "Use this folder",
     },
+    share: {
+      title: (n: number) => `Share ${formatNumber(n)} photos`,
+      about: (folder: string) =>
+        `The photos are copied to a new folder in ${folder}, and the link opens only that folder.`,
+      name: "Folder name",
+      submit: "Add link",
+      copied: (folder: string) =>
+        `The copies are in ${folder}. They stay there until you delete that folder.`,
+      exposed: (folder: string) =>
+        `Another link opens ${folder}, and would show these photos too. Remove it under “Links I shared” first.`,
+      noPrivateProject:
+        "You have no private project for the copies. Copy the photos to a folder, and share that folder.",
+    },
     empty: { title: "No photos yet", text: "The photos and videos in all your projects appear here." },
   },
 

@@ -25,6 +25,8 @@ export interface ShareTarget {
   isFolder: boolean;
   /** The link to show. The default is the first one without a download limit. */
   linkId?: string;
+  /** Shown below the title. */
+  note?: string;
 }
 
 export function openShareDialog(target: ShareTarget) {
@@ -108,6 +110,9 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
 
   return (
     <Dialog title={texts().title(props.name)} onClose={props.onClose}>
+      <Show when={props.note}>
+        <p class="muted">{props.note}</p>
+      </Show>
       <Members
         project={props.projectInfo}
         path={props.path}
