@@ -1,5 +1,6 @@
 // Images in the list, the gallery and the viewer, as well as text files, details and earlier versions.
 
+import { readFileSync } from "node:fs";
 import { crc32, deflateSync } from "node:zlib";
 import { expect } from "@playwright/test";
 import { expectAccessible, expectNoFaults } from "./assertions.mjs";
@@ -82,6 +83,40 @@ test("images appear in the list, the gallery and the viewer", async ({ openTrip 
   await page.keyboard.press("Escape");
   await expect(viewer).toHaveCount(0);
   await expect(gallery.getByRole("option", { name: "1.png" })).toHaveAttribute("aria-selected", "true");
+  expectNoFaults(page);
+});
+
+test("an earlier version can be opened and downloaded before it is restored", async ({
+  server,
+  openTrip,
+}) => {
+  // The image's first version is older than its current name.
+  await server.change([{ op: "rename", path: "Trip/1.png", to: "Trip/tall.png" }]);
+  await server.put("Trip/tall.png", png(600, 300, "#ffffff"));
+  const page = await openTrip("?open=notes.md");
+  const openVersion = () => page.getByRole("button", { name: /^Open the version/ });
+  const version = page.getByRole("dialog", { name: /^Version from/ });
+  await page.getByRole("dialog").getByRole("button", { name: "Details", exact: true }).click();
+  await openVersion().press("Enter");
+  await expect(version.getByText("first")).toBeVisible();
+  await expectAccessible(page);
+
+  const download = page.waitForEvent("download");
+  await version.getByRole("link", { name: "Download" }).click();
+  expect(readFileSync(await (await download).path(), "utf8")).toBe("first");
+  await page.keyboard.press("Escape");
+  await expect(openVersion()).toBeFocused();
+  expect(await server.text("Trip/notes.md")).toBe("second");
+
+  await openVersion().click();
+  await version.getByRole("button", { name: "Restore" }).click();
+  await expect.poll(() => server.text("Trip/notes.md")).toBe("first");
+  await expect(openVersion()).toHaveCount(2);
+
+  await page.getByRole("button", { name: "tall.png", exact: true }).click();
+  await expect(openVersion()).toHaveCount(1);
+  await openVersion().click();
+  await expect(version.getByRole("img", { name: "tall.png" })).toHaveJSProperty("naturalHeight", 2000);
   expectNoFaults(page);
 });
 

@@ -1,6 +1,8 @@
-// A file's version history. Restoring a version keeps the current content as an earlier version.
+// A file's version history. An earlier version can be opened before it is restored. Restoring
+// a version keeps the current content as an earlier version.
 
-import { For, Show, createResource } from "solid-js";
+import { For, Show, createEffect, createMemo, createResource, createSignal, on } from "solid-js";
+import { Portal } from "solid-js/web";
 import { api } from "../api/client";
 import type { Entry, Version } from "../api/types";
 import type { FolderParams } from "../files/folder";
@@ -13,6 +15,7 @@ import { attempt, showToast } from "../components/toasts";
 import { me } from "../session/session";
 import { featureTexts } from "../i18n/features";
 import { memberName, personName } from "../people/names";
+import { VersionViewer } from "../viewer/version-viewer";
 
 const texts = () => featureTexts().details.versions;
 
@@ -43,6 +46,11 @@ export function Versions(props: { folder: FolderParams; entry: Entry; canWrite: 
         current && (() => restoreVersion(current.number)),
       );
     });
+
+  const [opened, setOpened] = createSignal<Version>();
+  // The details move on to another file if someone deletes this one.
+  const id = createMemo(() => props.entry.id);
+  createEffect(on(id, () => setOpened(undefined)));
 
   const canPurge = () =>
     findProject(project())?.role === "owner" &&
@@ -77,6 +85,13 @@ export function Versions(props: { folder: FolderParams; entry: Entry; canWrite: 
                 </span>
                 <small class="muted">{formatSize(version.size)}</small>
                 <Show when={version.until} fallback={<small class="tag">{texts().now}</small>}>
+                  <button
+                    class="btn icon"
+                    aria-label={texts().open(formatDateTime(version.since))}
+                    onClick={() => setOpened(version)}
+                  >
+                    <Icon name="eye" />
+                  </button>
                   <Show when={props.canWrite}>
                     <button
                       class="btn icon"
@@ -105,6 +120,19 @@ export function Versions(props: { folder: FolderParams; entry: Entry; canWrite: 
           </li>
         </Show>
       </ul>
+      <Show when={opened()} keyed>
+        {(version) => (
+          <Portal>
+            <VersionViewer
+              folder={props.folder}
+              entry={props.entry}
+              version={version}
+              onRestore={props.canWrite ? () => restore(version) : undefined}
+              onClose={() => setOpened(undefined)}
+            />
+          </Portal>
+        )}
+      </Show>
     </section>
   );
 }

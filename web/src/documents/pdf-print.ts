@@ -44,6 +44,7 @@ export function createPdfPrinter(file: PDFDocumentProxy): () => Promise<void> {
       if (signal.aborted) return;
     }
     hideProgress();
+    document.querySelector(".pdf-sheets")?.remove();
     document.body.append(sheets);
     print();
   };

@@ -123,6 +123,8 @@ function Reader(props: { file: PDFDocumentProxy; ratio: number; name: string }) 
 
   function onShortcut(event: KeyboardEvent) {
     if (!(event.ctrlKey || event.metaKey) || !["f", "p"].includes(event.key)) return;
+    // An earlier version may be open on top of this file.
+    if (document.querySelector("dialog[open]")?.contains(reader) === false) return;
     event.preventDefault();
     if (event.key === "f") showSearch(true);
     else attempt(print);

@@ -696,6 +696,7 @@ export const features: FeatureTexts = {
       versions: "Versionen",
       now: "Jetzt",
       you: "Du",
+      open: (time) => `Version öffnen: ${time}`,
       restore: (time) => `Version wiederherstellen: ${time}`,
       restored: (time) => `Version wiederhergestellt: ${time}`,
       thinned: (n) =>
@@ -1709,6 +1710,8 @@ export const features: FeatureTexts = {
       remove: "Löschen",
       details: "Details",
       others: "Andere Dateien",
+      version: (time) => `Version: ${time}`,
+      restore: "Wiederherstellen",
     },
   },
 };

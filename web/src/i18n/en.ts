@@ -699,6 +699,7 @@ export const features = {
       versions: "Versions",
       now: "Now",
       you: "You",
+      open: (time: string) => `Open the version from ${time}`,
       restore: (time: string) => `Restore the version from ${time}`,
       restored: (time: string) => `Restored the version from ${time}`,
       thinned: (n: number) =>
@@ -1697,6 +1698,8 @@ export const features = {
       remove: "Delete",
       details: "Details",
       others: "Other files",
+      version: (time: string) => `Version from ${time}`,
+      restore: "Restore",
     },
   },
 };

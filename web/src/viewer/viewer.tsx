@@ -68,6 +68,9 @@ export function Viewer(props: ViewerProps) {
     });
 
   function onKeyDown(event: KeyboardEvent) {
+    // An earlier version is open on top of the file.
+    if (document.querySelector("dialog[open]")) return;
+
     // Text fields and media controls handle their own keys.
     const handlesOwnKeys =
       (event.target as Element).matches("video, audio, textarea, input") && event.key !== "Escape";
