@@ -69,9 +69,9 @@ test("a single file can be restored, and an owner can delete another permanently
   await page.setViewportSize({ width: 1280, height: 800 });
   await page.getByRole("button", { name: "Restore Wanted.txt" }).click();
   await expect(page.getByText("Restored “Wanted.txt”")).toBeVisible();
-  await page.getByRole("button", { name: "Delete Secret.txt forever" }).click();
-  await page.getByRole("dialog").getByRole("button", { name: "Delete forever" }).click();
-  await expect(page.getByText("Permanently deleted “Secret.txt”")).toBeVisible();
+  await page.getByRole("button", { name: "Purge Secret.txt" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Purge", exact: true }).click();
+  await expect(page.getByText("Purged “Secret.txt”")).toBeVisible();
   await expect(page.getByRole("region", { name: /by anna/ })).toHaveCount(0);
   expectNoFaults(page);
 });
@@ -106,7 +106,7 @@ test("deleted files show icons for their types, and the page states the retentio
   const group = page.getByRole("region", { name: "2 files deleted by finn" });
   await expect(group.locator("li", { hasText: "Plan.PDF" }).locator(".kind-pdf")).toBeVisible();
   await expect(group.locator("li", { hasText: "Costs.xlsx" }).locator(".kind-sheet")).toBeVisible();
-  await expect(page.getByText(/^Kept .*30 days, then permanently deleted$/)).toBeVisible();
+  await expect(page.getByText(/^Kept .*30 days, then purged$/)).toBeVisible();
   expectNoFaults(page);
 });
 
@@ -234,8 +234,8 @@ test("moved files are listed apart, and lead members to their new place", async 
   await expect(page.getByRole("region", { name: "1 file deleted by you" })).toBeVisible();
   await expectAccessible(page);
 
-  await moved.getByRole("button", { name: "Delete Oars.txt forever" }).click();
-  await page.getByRole("dialog").getByRole("button", { name: "Delete forever" }).click();
+  await moved.getByRole("button", { name: "Purge Oars.txt" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Purge", exact: true }).click();
   await expect(page.getByRole("region", { name: "1 file moved out by you" })).toBeVisible();
   await page.getByRole("link", { name: "Show Boats.txt in Rowing club" }).click();
   await expect(page).toHaveURL(/\/p\/Rowing%20club$/);

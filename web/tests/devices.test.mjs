@@ -30,7 +30,7 @@ test("an app password can be created and revoked @gate", async ({ server, openDe
   await expectAccessible(page);
 
   await dialog.getByText("Mac", { exact: true }).click();
-  await dialog.getByRole("button", { name: "Create app password" }).click();
+  await dialog.getByRole("button", { name: "Add app password" }).click();
   const way = dialog.locator("details[open]");
   await way.getByRole("button", { name: "Copy password" }).click();
   await expect(way.getByText("Copied")).toBeVisible();
@@ -60,8 +60,8 @@ test("a new computer appears automatically, and can exclude a folder", async ({
   await page.getByRole("link", { name: "Studio" }).click();
   await page.getByRole("button", { name: "Folders in home" }).click();
   const choice = page.getByRole("combobox", { name: "Videos on this device" });
-  await choice.selectOption("Hidden");
-  await expect(page.getByText("“Videos”: Hidden")).toBeVisible();
+  await choice.selectOption("Excluded");
+  await expect(page.getByText("“Videos”: Excluded")).toBeVisible();
   const rules = async () => (await server.json("/api/devices/Studio/rules", anna)).rules;
   await expect.poll(rules).toEqual([{ text: "exclude /Videos", path: "Videos", placement: "excluded" }]);
   await expect(page.getByRole("button", { name: "Pause" }), "it is offline").toBeDisabled();

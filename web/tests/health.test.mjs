@@ -101,9 +101,9 @@ test("the health page names large histories, and an owner can purge them and lim
   await histories.click();
   await page.getByRole("button", { name: "More for Disk.img" }).click();
   await page.getByRole("menuitem", { name: "Details and versions" }).click();
-  await page.getByRole("button", { name: "Delete earlier versions" }).click();
-  await page.getByRole("button", { name: "Delete forever" }).click();
-  await expect(page.getByText("Deleted 2 versions")).toBeVisible();
+  await page.getByRole("button", { name: "Purge earlier versions" }).click();
+  await page.getByRole("button", { name: "Purge", exact: true }).click();
+  await expect(page.getByText("Purged 2 versions")).toBeVisible();
 
   await page.getByRole("button", { name: "More for Disk.img" }).click();
   await page.getByRole("menuitem", { name: "Share" }).click();

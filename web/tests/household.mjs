@@ -160,7 +160,7 @@ export const pages = {
     act: async (page) => {
       await button(page, "More for Budget.xlsx").click();
       await page.getByRole("menuitem", { name: "Send" }).click();
-      await button(page, "Create link").click();
+      await button(page, "Add link").click();
     },
     shows: (page) => button(page, "Copy link"),
   },

@@ -65,16 +65,16 @@ test("a device pins, fetches and excludes folders as set on the page", async ({ 
   await button(page, "Folders in home").click();
   await button(page, "Folders in Trip").click();
   await expect.poll(() => stateOf(laptop, "Trip/map.bin")).toBe(away);
-  await choose(page, "Raw", "Hidden");
+  await choose(page, "Raw", "Excluded");
   await expect.poll(() => readdir(laptop.path("Trip"))).toEqual(["map.bin"]);
-  await choose(page, "Trip", "Always keep");
+  await choose(page, "Trip", "Pinned");
   await expect(page.getByText(/\+ 3(\.0)? MB, .*B free/)).toBeVisible();
   await expect.poll(() => stateOf(laptop, "Trip/map.bin")).toBe(here);
-  await expect(page.getByText("Kept files are ready offline")).toBeVisible();
+  await expect(page.getByText("Pinned files are ready offline")).toBeVisible();
   await expect.poll(() => readdir(laptop.path("Trip")), "the choice below it stays").toEqual(["map.bin"]);
   await expectAccessible(page);
 
-  await choose(page, "Raw", "When opened");
+  await choose(page, "Raw", "Online only");
   await expect.poll(() => stateOf(laptop, "Trip/Raw/one.bin")).toBe(away);
   await readFile(laptop.path("Trip/Raw/one.bin"));
   await expect.poll(() => stateOf(laptop, "Trip/Raw/one.bin")).toBe(here);
@@ -221,7 +221,7 @@ test("lists show which computer pins a file, and which one must be online", asyn
   page,
 }) => {
   await button(page, "Folders in home").click();
-  await choose(page, "Trip", "Always keep");
+  await choose(page, "Trip", "Pinned");
   await expect.poll(() => stateOf(laptop, "Trip/map.bin")).toBe(here);
 
   const studio = await addDevice("Studio");
@@ -229,7 +229,7 @@ test("lists show which computer pins a file, and which one must be online", asyn
   await studio.ask("publish", studio.folder, "home/Footage");
   await expect.poll(() => stateOf(laptop, "Footage/footage.bin")).toBe(away);
   await page.goto(`${server.url}/p/home`);
-  const kept = (name) => page.getByRole("row", { name }).getByRole("img", { name: "Always kept on Laptop" });
+  const kept = (name) => page.getByRole("row", { name }).getByRole("img", { name: "Pinned on Laptop" });
   await expect(kept(/Trip/)).toBeVisible();
   await expect(kept(/Videos/)).toHaveCount(0);
   await expectAccessible(page);

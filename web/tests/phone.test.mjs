@@ -148,7 +148,7 @@ test("a login link works for one phone, and the page detects its use", async ({
 test("the page warns about a loopback URL, and logs in a Nextcloud app", async ({ server, anna, openAs }) => {
   const page = await openAs(anna, "/phone", { scheme: "dark" });
   await expect(page.getByText("127.0.0.1 only works on this computer")).toBeVisible();
-  await page.getByRole("button", { name: "Create app password" }).click();
+  await page.getByRole("button", { name: "Add app password" }).click();
   const code = page.getByRole("img", { name: "In the Nextcloud app" });
   const [, user, password, address] = /^nc:\/\/login\/user:(.*)&password:(.*)&server:(.*)$/.exec(
     await scan(code),

@@ -110,15 +110,15 @@ test("members see the links of others and of parent folders, and an owner revoke
 
   const page = await openAs(anna, "/p/home/Site%20photos");
   const revoke = async (path) => {
-    await page.getByRole("button", { name: `Revoke: ${path}`, exact: true }).press("Enter");
-    await page.getByRole("button", { name: "Revoke", exact: true }).press("Enter");
+    await page.getByRole("button", { name: `Remove: ${path}`, exact: true }).press("Enter");
+    await page.getByRole("button", { name: "Remove", exact: true }).press("Enter");
   };
   const others = await openShare(page);
   await page.getByRole("switch", { checked: true }).click();
   await expect(page.getByRole("switch")).not.toBeChecked();
   await expect(others.getByRole("listitem")).toHaveCount(2);
   await revoke("Site photos/front.txt");
-  await expect(others.getByRole("listitem")).toHaveText([/Site photos.*Created by admin/]);
+  await expect(others.getByRole("listitem")).toHaveText([/Site photos.*Added by admin/]);
   expect((await fetch(`${server.url}/s/${token}`)).status).toBe(404);
   await closeWithEscape(page);
 
@@ -136,7 +136,7 @@ test("members see the links of others and of parent folders, and an owner revoke
 async function send(page, name) {
   await page.getByRole("button", { name: `More for ${name}` }).click();
   await page.getByRole("menuitem", { name: "Send" }).click();
-  await page.getByRole("button", { name: "Create link" }).click();
+  await page.getByRole("button", { name: "Add link" }).click();
   await expect(page.getByText("Link copied. It works for one download")).toBeVisible();
   await expect(page.locator("[aria-label='Copy link']:focus")).toBeVisible();
   await expectAccessible(page);
@@ -264,7 +264,7 @@ test("the link to a deleted file can be revoked", async ({ server, openAs }) => 
   await server.send("DELETE", "/dav/home/draft.txt");
   const page = await openAs(by, "/links");
   await expect(page.getByText("Deleted item from home")).toBeVisible();
-  await page.getByRole("button", { name: "Revoke" }).click();
+  await page.getByRole("button", { name: "Remove" }).click();
   await expect(page.getByText("No links yet")).toBeVisible();
   await expect.poll(async () => (await server.json("/api/shares", by)).items).toEqual([]);
   expectNoFaults(page);

@@ -117,7 +117,7 @@ export const core: CoreTexts = {
       items: (n) => (n === 1 ? "1 Element" : `${formatNumber(n)} Elemente`),
     },
     location: {
-      kept: (device) => `Soll immer auf ${device} bleiben`,
+      kept: (device) => `Angeheftet auf ${device}`,
       on: (device) => `Auf ${device}`,
       seen: (time) => `, zuletzt da: ${time}`,
     },
@@ -325,7 +325,7 @@ export const features: FeatureTexts = {
       "sessions-ended": "hat sich überall abgemeldet",
       "identity-linked": "hat eine Anmeldung beim Anbieter verknüpft",
       "identity-unlinked": "hat eine Anmeldung beim Anbieter gelöst",
-      "log-in-link-made": "hat einen Link gemacht, der ein Telefon anmeldet",
+      "log-in-link-made": "hat einen Link hinzugefügt, der ein Telefon anmeldet",
       "log-in-link-used": "hat ein Telefon mit einem Link angemeldet",
       "passkey-added": "hat einen Passkey hinzugefügt",
       "passkey-renamed": "hat einen Passkey umbenannt",
@@ -352,11 +352,11 @@ export const features: FeatureTexts = {
       "member-set": (user) => `hat ${user} eine Rolle in einem Projekt gegeben`,
       "member-removed": (user) => `hat ${user} aus einem Projekt entfernt`,
       "member-joined": "ist einem Projekt beigetreten",
-      "invite-made": "hat eine Einladung gemacht",
+      "invite-made": "hat eine Einladung hinzugefügt",
       "invite-removed": "hat eine Einladung entfernt",
-      "share-made": "hat einen Link geteilt",
+      "share-made": "hat einen Link hinzugefügt",
       "share-changed": "hat einen Link geändert",
-      "share-removed": "hat einen Link beendet",
+      "share-removed": "hat einen Link entfernt",
       "share-refused": "hatte das falsche Passwort eines Links",
       "schedule-made": "hat einen Zeitplan angelegt",
       "schedule-enabled": "hat einen Zeitplan eingeschaltet",
@@ -400,7 +400,7 @@ export const features: FeatureTexts = {
       measured: (time) => `Gemessen: ${time}. Gleiche Daten zählen einmal.`,
       offloaded: (size) => ` ${size} davon liegen nur im Backup.`,
       histories: "Dateien mit dem größten Verlauf",
-      historiesNote: "Frühere Versionen einer Datei kannst du in ihren Details löschen.",
+      historiesNote: "Frühere Versionen einer Datei kannst du in ihren Details endgültig löschen.",
       versions: (n) => (n === 1 ? "1 frühere Version" : `${formatNumber(n)} frühere Versionen`),
     },
     auditLog: {
@@ -473,7 +473,7 @@ export const features: FeatureTexts = {
       space: (project) => `Platz von ${project}`,
       quota: "Platz in GB, leer ohne Grenze",
       save: "Speichern",
-      purged: (time) => `Gelöscht, endgültig weg ${time}`,
+      purged: (time) => `Gelöscht, endgültige Löschung ${time}`,
       restore: "Wiederherstellen",
       restored: (project) => `${project} wiederhergestellt`,
     },
@@ -588,8 +588,9 @@ export const features: FeatureTexts = {
   deleted: {
     page: {
       title: "Gelöschte Dateien",
-      retention: (days) => `Bleiben ${days} Tage, dann endgültig weg`,
-      defaultRetention: "Bleiben so lange wie der Verlauf ihres Projekts, meist 30 Tage, dann endgültig weg",
+      retention: (days) => `Bleiben ${days} Tage, dann endgültig gelöscht`,
+      defaultRetention:
+        "Bleiben so lange wie der Verlauf ihres Projekts, meist 30 Tage, dann endgültig gelöscht",
       who: "Gelöscht von",
       anyone: "Alle",
       you: "Du",
@@ -686,7 +687,7 @@ export const features: FeatureTexts = {
       location: "Wo es ist",
       server: "Auf dem Server",
       part: "Teilweise auf dem Server",
-      kept: "soll immer bleiben",
+      kept: "angeheftet",
       online: "online",
       seen: (time) => `zuletzt da: ${time}`,
       changed: (time) => `Geändert: ${time}`,
@@ -701,12 +702,13 @@ export const features: FeatureTexts = {
       restored: (time) => `Version wiederhergestellt: ${time}`,
       thinned: (n) =>
         `${n === 1 ? "1 Version wurde" : `${formatNumber(n)} Versionen wurden`} aus Platzgründen entfernt`,
-      purge: "Frühere Versionen löschen",
+      purge: "Frühere Versionen endgültig löschen",
       purgeTitle: "Frühere Versionen endgültig löschen?",
       purgeWarning: (name) =>
         `Die früheren Versionen von ${name} werden gelöscht. Das lässt sich nicht rückgängig machen.`,
       purgeButton: "Endgültig löschen",
-      purged: (n) => (n === 1 ? "1 Version gelöscht" : `${formatNumber(n)} Versionen gelöscht`),
+      purged: (n) =>
+        n === 1 ? "1 Version endgültig gelöscht" : `${formatNumber(n)} Versionen endgültig gelöscht`,
       kept: (n) =>
         `. Behalten: ${formatNumber(n)} von anderen Dateien, die so hießen. Siehe Gelöschte Dateien.`,
     },
@@ -741,8 +743,8 @@ export const features: FeatureTexts = {
       address: "Adresse",
       name: "Name",
       password: "Passwort",
-      create: "Passwort dafür machen",
-      once: "Nur jetzt zu sehen. Es steht in der Liste der App-Passwörter, wo du es beenden kannst.",
+      create: "App-Passwort hinzufügen",
+      once: "Nur jetzt zu sehen. Es steht in der Liste der App-Passwörter, wo du es entfernen kannst.",
       here: (name) => `„${name}“ kommt jetzt an deine Dateien`,
     },
     problemsCard: {
@@ -788,7 +790,7 @@ export const features: FeatureTexts = {
       pause: "Pausieren",
       resume: "Fortsetzen",
       free: "Platz schaffen",
-      freeing: "Platz wird geschaffen. Was es immer behält und was noch nicht gesendet ist, bleibt.",
+      freeing: "Platz wird geschaffen. Was angeheftet ist und was noch nicht gesendet ist, bleibt.",
     },
     page: {
       title: "Geräte",
@@ -797,7 +799,8 @@ export const features: FeatureTexts = {
       devicesNote: "Sie zeigen deine Dateien als Ordner und holen sie, wenn du sie öffnest.",
       noDevice: "Noch kein Computer.",
       apps: "App-Passwörter",
-      appsNote: "Für Telefone und Programme. Jedes hat ein eigenes Passwort, das du einzeln beenden kannst.",
+      appsNote:
+        "Für Telefone und Programme. Jedes hat ein eigenes Passwort, das du einzeln entfernen kannst.",
       noApp: "Noch kein App-Passwort.",
       created: (time) => `seit ${time}`,
       expires: (time) => `endet ${time}`,
@@ -810,9 +813,9 @@ export const features: FeatureTexts = {
       title: "Was dieses Gerät behält",
       space: (kept, free) => `${kept} belegt · ${free} frei`,
       note: "Änderungen gelten, sobald es online ist.",
-      pinned: "Immer behalten",
-      "on-demand": "Beim Öffnen",
-      excluded: "Ausgeblendet",
+      pinned: "Angeheftet",
+      "on-demand": "Nur online",
+      excluded: "Ausgeschlossen",
       atLeast: (size) => `über ${size}`,
       free: (size) => `, ${size} frei`,
       choice: (folder) => `${folder} auf diesem Gerät`,
@@ -878,8 +881,8 @@ export const features: FeatureTexts = {
       seen: (time) => `Offline, zuletzt da: ${time}`,
       paused: "Pausiert",
       sent: "Alles ist gesendet",
-      pinsComplete: "Behaltene Dateien sind offline bereit",
-      pinsMissing: "Behaltene Dateien fehlen noch",
+      pinsComplete: "Angeheftete Dateien sind offline bereit",
+      pinsMissing: "Angeheftete Dateien fehlen noch",
       unsent: (n) =>
         `${n === 1 ? "1 Änderung ist" : `${formatNumber(n)} Änderungen sind`} noch nicht gesendet`,
       conflicts: (n) => `${n === 1 ? "1 Datei" : `${formatNumber(n)} Dateien`} an zwei Orten geändert`,
@@ -912,7 +915,7 @@ export const features: FeatureTexts = {
         save: "Gespeichert",
         read: "Geöffnet",
         fetch: "Angefordert",
-        pin: "Immer behalten",
+        pin: "Angeheftet",
         sync: "Synchronisierter Ordner",
         publish: "Veröffentlichter Ordner",
         peer: "Für ein Gerät in der Nähe",
@@ -1169,7 +1172,7 @@ export const features: FeatureTexts = {
       remove: "Entfernen",
       removeTitle: (user) => `${user} entfernen?`,
       removeText: (user, project) =>
-        `${user} verliert den Zugriff auf alles in „${project}“. Links dieser Person werden widerrufen, ihre Dateien bleiben.`,
+        `${user} verliert den Zugriff auf alles in „${project}“. Links dieser Person werden entfernt, ihre Dateien bleiben.`,
       removed: (user) => `${user} entfernt`,
       project: "Projekt",
       inPlaceNote:
@@ -1192,7 +1195,7 @@ export const features: FeatureTexts = {
       leaveRow: "Dieses Projekt verlassen",
       leaveTitle: (project) => `„${project}“ verlassen?`,
       leaveText:
-        "Du verlierst den Zugriff auf die Dateien, und deine Links werden widerrufen. Ein Besitzer kann dich wieder hinzufügen.",
+        "Du verlierst den Zugriff auf die Dateien, und deine Links werden entfernt. Ein Besitzer kann dich wieder hinzufügen.",
       delete: "Löschen",
       deleteRow: "Dieses Projekt löschen",
       deleteTitle: (project) => `„${project}“ löschen?`,
@@ -1215,7 +1218,8 @@ export const features: FeatureTexts = {
       days: "Verlauf in Tagen (leer für die Vorgabe des Servers)",
       daysNote:
         "So lange bleiben frühere Versionen und gelöschte Dateien erhalten. Eine Kürzung gilt nach 7 Tagen.",
-      pending: (day) => `Der ältere Verlauf wird gelöscht (${day}), wenn du die Kürzung nicht zurücknimmst.`,
+      pending: (day) =>
+        `Der ältere Verlauf wird endgültig gelöscht (${day}), wenn du die Kürzung nicht zurücknimmst.`,
       peers: "Geräte der Mitglieder dürfen voneinander laden",
       peersNote:
         "Jedes Mitglied im selben Netz kann dann herausfinden, welche Dateien die anderen geöffnet haben, sowie die Namen und Adressen ihrer Geräte.",
@@ -1242,7 +1246,7 @@ export const features: FeatureTexts = {
       ended: "Der Code gilt nicht mehr.",
       app: "In der App von Nextcloud",
       appNote: "Sie kann neue Fotos selbst senden",
-      create: "Passwort dafür machen",
+      create: "App-Passwort hinzufügen",
       appScan:
         "Wähle in der App „Anmelden“ und scanne das. Es gilt, bis du „Telefon“ unter Geräte entfernst.",
       phone: "Telefon",
@@ -1591,12 +1595,12 @@ export const features: FeatureTexts = {
       days: (n) => (n === 1 ? "In 1 Tag" : n === 365 ? "In einem Jahr" : `In ${n} Tagen`),
     },
     linksCard: {
-      byYou: "Von dir erstellt",
-      by: (name) => `Erstellt von ${name}`,
+      byYou: "Von dir hinzugefügt",
+      by: (name) => `Hinzugefügt von ${name}`,
       upload: "Nur Hochladen",
       both: "Erlaubt Hochladen",
       inactive: "Gilt zurzeit nicht",
-      revokeTitle: "Link widerrufen?",
+      revokeTitle: "Link entfernen?",
       revokeText: (name) =>
         `Der Link zu „${name}“ gilt dann für niemanden mehr. Das lässt sich nicht rückgängig machen.`,
     },
@@ -1607,8 +1611,8 @@ export const features: FeatureTexts = {
       gone: "Gelöschtes Element",
       from: (project) => `aus ${project}`,
       goneHint: "Wird es wiederhergestellt, funktioniert der Link wieder.",
-      revoke: "Widerrufen",
-      revoked: "Link widerrufen.",
+      revoke: "Entfernen",
+      revoked: "Link entfernt.",
       never: "Noch hat ihn niemand geöffnet",
       opened: (n, last) => `${n === 1 ? "Einmal" : `${n}-mal`} geöffnet, zuletzt ${last}`,
       expires: (end) => `Endet ${end}`,
@@ -1621,11 +1625,12 @@ export const features: FeatureTexts = {
     },
     sendDialog: {
       title: (name) => `„${name}“ senden`,
-      about: (days) => `Erstelle einen Link, der ${days} Tage lang für einen Download gilt, auch ohne Konto.`,
-      create: "Link erstellen",
+      about: (days) =>
+        `Füge einen Link hinzu, der ${days} Tage lang für einen Download gilt, auch ohne Konto.`,
+      create: "Link hinzufügen",
       copied: "Link kopiert.",
       ready: (end) => `Er gilt für einen Download, bis ${end}.`,
-      revoke: "Unter „Meine Links“ kannst du ihn widerrufen.",
+      revoke: "Unter „Meine Links“ kannst du ihn entfernen.",
       link: "Link",
     },
     shareDialog: {
