@@ -12,7 +12,6 @@ import { choose, shownFolder } from "../uploads/add";
 import { coreTexts } from "../i18n";
 import { moveOrCopy, remove } from "./changes";
 import type { Folder, FolderParams } from "./folder";
-import { FolderPicker } from "./folder-picker";
 import { isPicture } from "./kinds";
 import { NewFolderDialog } from "./new-folder";
 import { nameOf, parentOf, projectOf } from "./paths";
@@ -76,19 +75,22 @@ export function createCommands(context: CommandContext) {
       const [title, button] =
         op === "copy" ? [texts().copying, texts().copyHere] : [texts().moving, texts().moveHere];
       const sources = entries.map((item) => ({ project: projectOf(item, project()), path: item.path }));
-      openDialog((close) => (
-        <FolderPicker
-          title={title(texts().what(entries.length, entries[0]!.name))}
-          confirmLabel={button}
-          start={{ ...sources[0]!, path: parentOf(sources[0]!.path) }}
-          moved={op === "rename" ? sources : undefined}
-          onClose={close}
-          onChoose={(target) => {
-            selection.clear();
-            attempt(() => moveOrCopy(op, project(), entries, target));
-          }}
-        />
-      ));
+      attempt(async () => {
+        const { FolderPicker } = await import("./folder-picker");
+        openDialog((close) => (
+          <FolderPicker
+            title={title(texts().what(entries.length, entries[0]!.name))}
+            confirmLabel={button}
+            start={{ ...sources[0]!, path: parentOf(sources[0]!.path) }}
+            moved={op === "rename" ? sources : undefined}
+            onClose={close}
+            onChoose={(target) => {
+              selection.clear();
+              attempt(() => moveOrCopy(op, project(), entries, target));
+            }}
+          />
+        ));
+      });
     },
     /** Shares an entry, or by default the current folder. */
     share(entry: Entry | FolderParams = folder.params()) {
