@@ -15,7 +15,7 @@ import type { Component } from "solid-js";
 import { Dynamic } from "solid-js/web";
 import { isGuest, route, navigate, folderUrl } from "./router";
 import type { Problem } from "./api/client";
-import { recoverDrafts } from "./documents/stored-drafts";
+import { draftKeys } from "./documents/stored-drafts";
 import { FilesPage } from "./files/files-page";
 import { Shell } from "./layout/shell";
 import { handleGlobalShortcut } from "./layout/global-shortcuts";
@@ -122,4 +122,8 @@ function Page() {
       </Show>
     </Show>
   );
+}
+
+async function recoverDrafts() {
+  if (draftKeys().length > 0) (await import("./documents/draft")).saveStoredDrafts();
 }

@@ -2,12 +2,14 @@
 
 import { createSignal } from "solid-js";
 import { language, coreTexts } from "./i18n";
+import { cachedFormatter, day, formatDate, formatNumber, formatSize, locale } from "./i18n/locale";
+
+export { formatDate, formatNumber, formatSize, locale };
 
 const texts = () => coreTexts().format.relative;
 
 const unitNames = () => coreTexts().format.units;
 
-const SIZE_UNITS = ["B", "KB", "MB", "GB", "TB", "PB"];
 const minute = 60_000;
 
 // Ticks once a minute, so that “just now” does not go stale.
@@ -15,42 +17,6 @@ const [now, setNow] = createSignal(Date.now());
 
 export function startClock() {
   setInterval(() => setNow(Date.now()), minute);
-}
-
-/**
- * Prefers the browser's regional variant of the language, which decides between 12:00 and 12 PM, for example.
- */
-export function locale(): string {
-  return navigator.languages.find((known) => known.startsWith(language())) ?? language();
-}
-
-const formatters = new Map<string, Intl.NumberFormat | Intl.DateTimeFormat>();
-
-/** Returns a cached formatter. `toLocaleString` creates one per call, and every row needs several. */
-function cachedFormatter<Options, Format extends Intl.NumberFormat | Intl.DateTimeFormat>(
-  Formatter: new (locale: string, options: Options) => Format,
-  options: NoInfer<Options>,
-): Format {
-  const key = locale() + JSON.stringify(options);
-  if (!formatters.has(key)) formatters.set(key, new Formatter(locale(), options));
-  return formatters.get(key) as Format;
-}
-
-/** Returns a number with separators, such as `1,204`. */
-export function formatNumber(value: number): string {
-  return cachedFormatter(Intl.NumberFormat, {}).format(value);
-}
-
-/** Returns a size such as `2.1 MB`, in powers of 1,000. */
-export function formatSize(bytes: number): string {
-  let unit = 0;
-  while (bytes >= 999.5 && unit < SIZE_UNITS.length - 1) {
-    bytes /= 1000;
-    unit += 1;
-  }
-  const digits = unit > 0 && bytes < 9.95 ? 1 : 0;
-  const text = cachedFormatter(Intl.NumberFormat, { maximumFractionDigits: digits }).format(bytes);
-  return `${text} ${SIZE_UNITS[unit]}`;
 }
 
 /** Returns a duration such as `1 min 40 s` or `2 days`. */
@@ -99,11 +65,6 @@ export function formatFilenameTime(time: string): string {
   return local.slice(0, 16).replace("T", " ").replace(":", ".");
 }
 
-/** Returns a date, such as `15 Dec`. */
-export function formatDate(time: string): string {
-  return day(new Date(time));
-}
-
 /** Returns a future date, such as `in 30 days, 21 Jan`. */
 export function formatFutureDate(time: string): string {
   const days = -daysAgo(new Date(time));
@@ -123,10 +84,4 @@ function daysAgo(at: Date): number {
 
 function formatClock(at: Date, second?: "2-digit"): string {
   return cachedFormatter(Intl.DateTimeFormat, { hour: "2-digit", minute: "2-digit", second }).format(at);
-}
-
-function day(at: Date): string {
-  const isThisYear = at.getFullYear() === new Date().getFullYear();
-  const year = isThisYear ? undefined : "numeric";
-  return cachedFormatter(Intl.DateTimeFormat, { day: "numeric", month: "short", year }).format(at);
 }

@@ -7,7 +7,7 @@ import { batch, createSignal } from "solid-js";
 import { Problem, fetchContent, api } from "../api/client";
 import { refresh } from "../api/events";
 import type { Entry } from "../api/types";
-import { applyChanges } from "../files/changes";
+import { applyChanges } from "../files/apply-changes";
 import { nameOf } from "../files/paths";
 import { confirm } from "../components/confirm";
 import { showToast } from "../components/toasts";

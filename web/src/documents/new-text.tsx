@@ -1,6 +1,7 @@
 // Prompts for the name of a new text file, then opens it.
 
-import { applyChanges, checkName } from "../files/changes";
+import { applyChanges } from "../files/apply-changes";
+import { checkName } from "../files/changes";
 import type { FolderParams } from "../files/folder";
 import { joinPath } from "../files/paths";
 import { Dialog, openDialog } from "../components/dialog";

@@ -7,7 +7,3 @@ import { me } from "../session/session";
 export const draftPrefix = () => `draft/${me()?.user}${basePath}:`;
 
 export const draftKeys = () => Object.keys(localStorage).filter((key) => key.startsWith(draftPrefix()));
-
-export async function recoverDrafts() {
-  if (draftKeys().length > 0) (await import("./draft")).saveStoredDrafts();
-}

@@ -1,50 +1,19 @@
 // File operations. Each one shows a toast that can undo it.
 
-import { api, Problem } from "../api/client";
-import { refresh, refreshNow } from "../api/events";
-import type { Entry, Schemas } from "../api/types";
+import { api } from "../api/client";
+import { refresh } from "../api/events";
+import type { Entry } from "../api/types";
 import { showToast, type Undo } from "../components/toasts";
 import { coreTexts } from "../i18n";
+import { applyChanges, itemProblem, type Change, type Result, type Target } from "./apply-changes";
 import { joinPath, nameOf, parentOf, projectOf } from "./paths";
 
 const texts = () => coreTexts().files.changes;
 const projectMoves = () => import("../sharing/moves");
 
-/** The maximum number of changes per request. */
-const MAX_BATCH_SIZE = 1000;
-
-/** A destination folder, possibly in another project. */
-export interface Target {
-  project: string;
-  path: string;
-  /** The display name. */
-  name: string;
-}
-
-export interface Change {
-  op: "add" | "mkdir" | "rename" | "copy" | "delete" | "undo_move";
-  path: string;
-  /** For `add`: the content in base64. */
-  content?: string;
-  to?: string;
-  to_project?: string;
-  on_conflict?: "fail" | "keep_both" | "replace";
-  /** Also creates missing parent folders. */
-  parents?: boolean;
-  /** For `delete`: fails if the file, or anything in the folder, has changed since the token was read. */
-  if_change_token?: number | null;
-}
-
-type Result = Schemas["FileResult"];
-
 /** Returns the change that deletes an item, unless it has changes that the user has not seen. */
 export function deletion({ path, change_token }: Entry | Result): Change {
   return { op: "delete", path: path!, if_change_token: change_token };
-}
-
-/** Explains why one item of a batch failed. */
-function itemProblem({ code, message }: { code: string; message: string }): Problem {
-  return Problem.from(409, { code, detail: message });
 }
 
 /** Returns a typed name, or throws if the server would take it for a path. */
@@ -151,21 +120,4 @@ export function moveOrCopyChange(op: "rename" | "copy", path: string, from: stri
     to_project: toProject,
     on_conflict: "keep_both",
   };
-}
-
-/** Applies changes in order. If any fail, throws the first error after applying the others. */
-export async function applyChanges(project: string, deltas: Change[]): Promise<Result[]> {
-  const results: Result[] = [];
-  for (let index = 0; index < deltas.length; index += MAX_BATCH_SIZE) {
-    const body = { deltas: deltas.slice(index, index + MAX_BATCH_SIZE) };
-    results.push(
-      ...(await api.post("/api/projects/{project}/changes", { params: { project }, body })).results,
-    );
-  }
-  refresh();
-  // No event reloads a list for a change deep inside a folder, but a second try needs the new token.
-  if (results.some((result) => result.problem?.code === "conflict")) refreshNow();
-  const problem = results.find((result) => result.problem)?.problem;
-  if (problem) throw itemProblem(problem);
-  return results;
 }

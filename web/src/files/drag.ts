@@ -7,7 +7,8 @@ import type { Entry } from "../api/types";
 import { findProject, isWritable } from "../layout/projects";
 import { attempt } from "../components/toasts";
 import { hasFiles } from "../uploads/add";
-import { moveOrCopy, type Target } from "./changes";
+import type { Target } from "./apply-changes";
+import { moveOrCopy } from "./changes";
 import { projectOf } from "./paths";
 
 /** The dragged entries come from this page, so they need not be serialized into the event. */

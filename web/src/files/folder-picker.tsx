@@ -5,7 +5,7 @@ import { findProject, isWritable, projects } from "../layout/projects";
 import { Dialog } from "../components/dialog";
 import { Icon } from "../components/icon";
 import { coreTexts } from "../i18n";
-import type { Target } from "./changes";
+import type { Target } from "./apply-changes";
 import { listSubfolders } from "./subfolders";
 import { NewFolderDialog } from "./new-folder";
 import { nameOf, parentOf, displayName } from "./paths";

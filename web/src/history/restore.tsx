@@ -3,7 +3,8 @@
 import { api, Problem } from "../api/client";
 import type { Schemas } from "../api/types";
 import { refresh } from "../api/events";
-import { applyChanges, deletion } from "../files/changes";
+import { applyChanges } from "../files/apply-changes";
+import { deletion } from "../files/changes";
 import { joinPath, parentOf } from "../files/paths";
 import { showHint, showToast, undoLast } from "../components/toasts";
 import { featureTexts } from "../i18n/features";

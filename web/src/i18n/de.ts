@@ -1,6 +1,6 @@
 // The German catalog.
 
-import { formatDate, formatNumber, formatSize } from "../format";
+import { formatDate, formatNumber, formatSize } from "./locale";
 import type { CoreTexts, FeatureTexts } from ".";
 
 export const name = "Deutsch";

@@ -1,7 +1,7 @@
 // The English catalog. It defines the keys and parameters that every other catalog must have.
 
 import type { ProblemParams, Schemas } from "../api/types";
-import { formatDate, formatNumber, formatSize } from "../format";
+import { formatDate, formatNumber, formatSize } from "./locale";
 
 /** The name in the language picker. */
 export const name = "English";

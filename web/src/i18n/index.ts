@@ -3,18 +3,14 @@
 
 import { batch, createSignal } from "solid-js";
 import type * as en from "./en";
+import { setLanguage, type Language } from "./locale";
+
+export { DEFAULT_LANGUAGE, language, type Language } from "./locale";
 
 export type CoreTexts = typeof en.core;
 export type FeatureTexts = typeof en.features;
 
-/** A two-letter ISO 639-1 code, which is also the name of the catalog file. */
-export type Language = string;
-
-export const DEFAULT_LANGUAGE: Language = "en";
-
-const [language, setLanguage] = createSignal(DEFAULT_LANGUAGE);
 const [core, setCore] = createSignal<CoreTexts>();
-export { language };
 
 /** Returns the texts that are available everywhere. */
 export function coreTexts(): CoreTexts {

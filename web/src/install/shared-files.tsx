@@ -2,7 +2,7 @@
 
 import { createEffect, createRoot } from "solid-js";
 import { navigate, folderUrl } from "../router";
-import type { Target } from "../files/changes";
+import type { Target } from "../files/apply-changes";
 import { FolderPicker } from "../files/folder-picker";
 import { nameOf, displayName } from "../files/paths";
 import { findProject, projects } from "../layout/projects";

@@ -3,7 +3,7 @@
 
 import { createEffect, createSignal, onCleanup } from "solid-js";
 import { openDialog } from "../components/dialog";
-import type { Target } from "../files/changes";
+import type { Target } from "../files/apply-changes";
 import { FolderPicker } from "../files/folder-picker";
 import { formatFolder } from "../files/locations";
 import { featureTexts } from "../i18n/features";

@@ -1,8 +1,7 @@
 // Presents the selected files as one sequence of bytes: a single file, or several files concatenated. The bytes
 // stay on disk until they are read.
 
-import type { Source } from "../uploads/add";
-import { walk, type WalkedFile } from "../uploads/walk";
+import { walk, type Source, type WalkedFile } from "../uploads/walk";
 import { featureTexts } from "../i18n/features";
 import type { Field } from "./keys";
 import type { OfferedFile } from "./messages";

@@ -3,7 +3,7 @@
 import { Match, Show, Switch, createSignal } from "solid-js";
 import { api, type Problem } from "../api/client";
 import type { Link, Project } from "../api/types";
-import { applyChanges } from "../files/changes";
+import { applyChanges } from "../files/apply-changes";
 import { stemLength } from "../files/paths";
 import { formatDateTime } from "../format";
 import { isWritable, projects } from "../layout/projects";

@@ -6,7 +6,7 @@ import { bytesToHex } from "@noble/hashes/utils.js";
 import { createEffect, createSignal, on } from "solid-js";
 import type { Schemas } from "../api/types";
 import { featureTexts } from "../i18n/features";
-import type { Source } from "../uploads/add";
+import type { Source } from "../uploads/walk";
 import type { RoomClient } from "./client";
 import { offerFields, readContent, withBytes, type Content } from "./content";
 import { canGoDirect, isFinished, type PartRequest, type Transfer } from "./messages";

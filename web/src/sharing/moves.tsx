@@ -5,7 +5,7 @@ import { api, type Problem } from "../api/client";
 import type { Entry, MoveEffects } from "../api/types";
 import { confirm } from "../components/confirm";
 import { Icon } from "../components/icon";
-import { applyChanges, type Target } from "../files/changes";
+import { applyChanges, type Target } from "../files/apply-changes";
 import { displayName, projectOf } from "../files/paths";
 import { coreTexts, language } from "../i18n";
 import { featureTexts } from "../i18n/features";

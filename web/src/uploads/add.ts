@@ -1,18 +1,9 @@
 // Accepts files and folders that the user drops, pastes or picks. The upload queue is loaded on demand.
 
 import { createSignal } from "solid-js";
-import type { Target } from "../files/changes";
+import type { Target } from "../files/apply-changes";
 import { attempt } from "../components/toasts";
-
-/** Files and folders that have not been read yet. */
-export interface Source {
-  /** Files from a file picker. If a folder was picked, they have a `webkitRelativePath`. */
-  files: File[];
-  /** Dropped files and folders. */
-  entries: FileSystemEntry[];
-  /** Handles for the dropped items, if the browser can reopen them after a reload. */
-  handles: FileSystemHandle[];
-}
+import type { Source } from "./walk";
 
 type PickerKind = "files" | "folder" | "photos";
 

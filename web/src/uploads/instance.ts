@@ -3,7 +3,7 @@
 import { api } from "../api/client";
 import { refresh } from "../api/events";
 import { showError } from "../components/toasts";
-import { applyChanges } from "../files/changes";
+import { applyChanges } from "../files/apply-changes";
 import { me } from "../session/session";
 import { uploadBundle } from "./bundle";
 import { createBatchStore } from "./interrupted";

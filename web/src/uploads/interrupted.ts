@@ -1,6 +1,6 @@
 // Saves unfinished batches in IndexedDB, so that they can be resumed after a reload.
 
-import type { Target } from "../files/changes";
+import type { Target } from "../files/apply-changes";
 
 export interface InterruptedBatch {
   id: string;

@@ -4,16 +4,15 @@
 import { createSignal } from "solid-js";
 import { Problem } from "../api/client";
 import type { Entry } from "../api/types";
-import type { Target } from "../files/changes";
+import type { Target } from "../files/apply-changes";
 import { joinPath, nameOf, parentOf } from "../files/paths";
-import type { Source } from "./add";
 import { MAX_BUNDLE_FILES, canBundle } from "./bundle";
 import { findFreePath, isIdentical, type Lookup } from "./compare";
 import type { BatchStore, InterruptedBatch } from "./interrupted";
 import type { Retry } from "./retry";
 import { createSpeedEstimator } from "./speed";
 import { connectionsFor, type Upload } from "./tus";
-import { walk, type WalkedFile } from "./walk";
+import { walk, type Source, type WalkedFile } from "./walk";
 
 /** Browsers open six connections per server. One stays free for the page's own requests. */
 const MAX_CONNECTIONS = 5;

@@ -1,8 +1,17 @@
 // Recursively lists the files that the user has added.
 
 import { joinPath } from "../files/paths";
-import type { Source } from "./add";
 import { withCaptureTime } from "./exif";
+
+/** Files and folders that have not been read yet. */
+export interface Source {
+  /** Files from a file picker. If a folder was picked, they have a `webkitRelativePath`. */
+  files: File[];
+  /** Dropped files and folders. */
+  entries: FileSystemEntry[];
+  /** Handles for the dropped items, if the browser can reopen them after a reload. */
+  handles: FileSystemHandle[];
+}
 
 export interface WalkedFile {
   /** Relative to the target folder. */
