@@ -97,7 +97,7 @@ pub(crate) struct CallOptions {
 }
 
 /// A request to the server. The default is a GET without a body.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct ApiRequest<'a> {
     pub(crate) method: Method,
     /// Relative to `/api/v1/`, or the full URL path if it starts with a slash.
@@ -606,7 +606,30 @@ impl ApiClient {
     }
 
     /// Sends a request that has passed the gate.
+    ///
+    /// A GET may be the first request to find that an address has stopped working, for example when a
+    /// laptop leaves its network. It is then repeated once at another address, unless it has already
+    /// used up its time.
     async fn send_admitted(&self, request: ApiRequest<'_>) -> Result<ResponseHead> {
+        if request.method != Method::GET {
+            return self.send_to_current_address(request).await;
+        }
+
+        let repetition = request.clone();
+        let address = self.address();
+        match self.send_to_current_address(request).await {
+            Err(error) if !error.is_timeout() => {
+                self.choose_address().await;
+                if self.address() == address {
+                    return Err(error);
+                }
+                Box::pin(self.send_to_current_address(repetition)).await
+            }
+            result => result,
+        }
+    }
+
+    async fn send_to_current_address(&self, request: ApiRequest<'_>) -> Result<ResponseHead> {
         let ApiRequest {
             method,
             path,

@@ -68,6 +68,35 @@ fn a_lookup_that_meets_a_closing_connection_is_repeated() {
 }
 
 #[test]
+fn the_lookup_that_finds_an_address_dead_is_repeated_at_another() {
+    let [(first, first_address), (second, second_address)] = [listen(), listen()];
+    let urls = [first_address, second_address].map(|address| format!("http://{address}"));
+    let client = ApiClient::new(&urls[0], &Credentials::Token("t"), Vec::new());
+    let client = client.expect("a client starts");
+    client.set_addresses(&urls);
+    let origin = HttpOrigin::new(client, "home");
+
+    // The first address answers the probe and one lookup, and is then gone.
+    let first_server = std::thread::spawn(move || {
+        for _ in 0..2 {
+            respond(&mut accept(&first), "200 OK", JSON);
+        }
+    });
+    lookup(&origin).expect("the first address works");
+    first_server.join().expect("the requests are as expected");
+
+    // The first probe of the second address was abandoned, so a new listener takes its place.
+    drop(second);
+    let second = TcpListener::bind(second_address).expect("the port is free");
+    std::thread::spawn(move || {
+        for _ in 0..2 {
+            respond(&mut accept(&second), "200 OK", JSON);
+        }
+    });
+    lookup(&origin).expect("the second address works");
+}
+
+#[test]
 fn a_strangers_certificate_is_transient_only_for_a_device() {
     for (credentials, kind) in [
         (Credentials::Token("t"), ErrorKind::Unavailable),
