@@ -1,30 +1,20 @@
 //! Hexadecimal encoding and decoding.
 
-const DIGITS: &[u8; 16] = b"0123456789abcdef";
+use data_encoding::HEXLOWER_PERMISSIVE;
 
 /// Returns bytes as lowercase hexadecimal digits.
 pub fn encode(bytes: &[u8]) -> String {
-    let mut digits = String::with_capacity(2 * bytes.len());
-    encode_into(bytes, &mut digits);
-    digits
+    HEXLOWER_PERMISSIVE.encode(bytes)
 }
 
 /// Appends bytes to `out` as lowercase hexadecimal digits.
 pub fn encode_into(bytes: &[u8], out: &mut String) {
-    for byte in bytes {
-        out.push(char::from(DIGITS[usize::from(byte >> 4)]));
-        out.push(char::from(DIGITS[usize::from(byte & 15)]));
-    }
+    HEXLOWER_PERMISSIVE.encode_append(bytes, out);
 }
 
 /// Decodes a hexadecimal string. Returns `None` if the string is not valid hex.
 pub fn decode(digits: &str) -> Option<Vec<u8>> {
-    let value = |digit: u8| char::from(digit).to_digit(16).map(|value| value as u8);
-    let byte = |pair: &[u8]| match pair {
-        [high, low] => Some(value(*high)? * 16 + value(*low)?),
-        _ => None,
-    };
-    digits.as_bytes().chunks(2).map(byte).collect()
+    HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok()
 }
 
 #[cfg(test)]

@@ -1,40 +1,30 @@
 //! Percent-encoding for URLs. Source: RFC 3986 § 2.
 
 use crate::{Error, Result};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 use std::borrow::Cow;
 
-/// Appends `plain` to `out` as a path segment or query value, encoding everything except unreserved
-/// characters. Source: RFC 3986 § 2.3.
+/// Everything except the unreserved characters. Source: RFC 3986 § 2.3.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~');
+
+/// Appends `plain` to `out` as a path segment or query value.
 pub fn encode(plain: &[u8], out: &mut Vec<u8>) {
-    const HEX: &[u8; 16] = b"0123456789ABCDEF";
-    let is_unreserved =
-        |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
-    // Most file names need no encoding, and listings encode many of them.
-    if plain.iter().all(is_unreserved) {
-        out.extend_from_slice(plain);
-        return;
-    }
-    for byte in plain {
-        if is_unreserved(byte) {
-            out.push(*byte);
-        } else {
-            out.extend_from_slice(&[
-                b'%',
-                HEX[usize::from(byte >> 4)],
-                HEX[usize::from(byte & 15)],
-            ]);
-        }
+    for part in percent_encode(plain, ESCAPED) {
+        out.extend_from_slice(part.as_bytes());
     }
 }
 
 /// Like [`encode`], but returns a new string.
 pub fn encoded(plain: &str) -> String {
-    let mut out = Vec::with_capacity(plain.len());
-    encode(plain.as_bytes(), &mut out);
-    String::from_utf8(out).expect("encoded text is ASCII")
+    utf8_percent_encode(plain, ESCAPED).collect()
 }
 
-/// Decodes escapes such as `%41` (`A`). All other bytes are left unchanged.
+/// Decodes escapes such as `%41` (`A`). All other bytes are left unchanged. Unlike the
+/// `percent-encoding` crate, this rejects a malformed escape.
 ///
 /// # Errors
 /// `Invalid` if a `%` is not followed by two hexadecimal digits.
