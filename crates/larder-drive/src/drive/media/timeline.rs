@@ -1,7 +1,7 @@
 //! An in-memory index of a project's photos and videos by date. The first query scans all nodes,
 //! and later queries apply the change feed.
 
-use super::{Media, is_media_name, media_content, still_reading_error};
+use super::{Media, MediaInfo, is_media_name, media_content, still_reading_error};
 use crate::events::changes_after;
 use crate::indexing::{EvictableIndex, INDEXING_TIMEOUT, IndexMemory, lock_index};
 use larder_core::name::MAX_PATH_DEPTH;
@@ -16,6 +16,20 @@ use std::time::Instant;
 
 /// The approximate memory that one file or folder takes in the index, in bytes.
 const ENTRY_BYTES: usize = 64;
+/// A file with this name keeps its folder and all subfolders out of galleries. Source: Android,
+/// `MediaStore.MEDIA_IGNORE_FILENAME`.
+const NO_MEDIA: &str = ".nomedia";
+/// The folders in which Synology, QNAP and Windows keep thumbnails, snapshots and deleted files.
+const SYSTEM_FOLDERS: [&str; 6] = [
+    "@eaDir",
+    "#recycle",
+    "#snapshot",
+    "@Recycle",
+    "@Recently-Snapshot",
+    "$RECYCLE.BIN",
+];
+/// An image without a date is an icon if neither side is longer than this many pixels.
+const MAX_ICON_PIXELS: u32 = 256;
 
 /// The dates and ids of files, oldest first.
 pub type DatedFiles = Arc<[(Timestamp, NodeId)]>;
@@ -66,7 +80,8 @@ impl Timeline {
     }
 
     /// Returns the photos and videos that are neither hidden nor in a hidden folder. This excludes
-    /// Finder's `._a.jpg`, applications' caches and the trash.
+    /// Finder's `._a.jpg`, applications' caches and the trash. Icons, a NAS's thumbnails and folders
+    /// with a `.nomedia` file are left out too.
     ///
     /// # Errors
     /// `Unavailable` while the index is being built; `Unsupported` above about a million files;
@@ -128,9 +143,10 @@ impl Timeline {
         };
         for change in &changes {
             match change {
-                CatalogChange::Linked { node, .. } | CatalogChange::Unlinked { node, .. } => {
+                CatalogChange::Linked { node, name, .. }
+                | CatalogChange::Unlinked { node, name, .. } => {
                     ids.insert(*node);
-                    if state.folders.contains_key(node) {
+                    if state.folders.contains_key(node) || name.as_bytes() == NO_MEDIA.as_bytes() {
                         state.folders.clear();
                         state.listed = None;
                     }
@@ -163,6 +179,9 @@ impl Timeline {
 
         self.media.read_missing(&files)?;
         for file in files {
+            if self.media.get(&file)?.is_some_and(|info| is_icon(&info)) {
+                continue;
+            }
             if let Some(folder) = self.folder_of(&file)? {
                 let date = self.media.date(&file)?;
                 state.files.insert(file.id, IndexedFile { date, folder });
@@ -202,15 +221,19 @@ impl Timeline {
     fn is_listed(&self, mut folder: NodeId, known: &mut HashMap<NodeId, bool>) -> Result<bool> {
         let mut visited = Vec::new();
         let is_listed = loop {
-            if folder == NodeId::ROOT {
-                break true;
-            }
             if let Some(is_listed) = known.get(&folder) {
                 break *is_listed;
             }
 
             stop::check()?;
             visited.push(folder);
+            if existing(self.catalog.lookup(folder, &Name::new(NO_MEDIA)?))?.is_some() {
+                break false;
+            }
+            if folder == NodeId::ROOT {
+                break true;
+            }
+
             let Some(node) = existing(self.catalog.node(folder))? else {
                 break false;
             };
@@ -233,7 +256,16 @@ impl Timeline {
 }
 
 fn is_hidden(name: &Name) -> bool {
-    name.as_bytes().starts_with(b".")
+    let name = name.as_bytes();
+    name.starts_with(b".")
+        || SYSTEM_FOLDERS
+            .iter()
+            .any(|folder| name == folder.as_bytes())
+}
+
+fn is_icon(info: &MediaInfo) -> bool {
+    let is_tiny = |(width, height): (u32, u32)| width.max(height) <= MAX_ICON_PIXELS;
+    info.taken_at.is_none() && info.dimensions.is_some_and(is_tiny)
 }
 
 impl EvictableIndex for Timeline {

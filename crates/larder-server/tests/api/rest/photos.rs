@@ -192,6 +192,39 @@ fn the_timeline_counts_no_photos_below_hidden_or_deleted_folders() {
 }
 
 #[test]
+fn the_timeline_leaves_out_icons_thumbnails_and_nomedia_folders() {
+    let world = World::new();
+    let ed = caller(&world, "ed");
+    let total = || ok(&world, &ed, "GET /api/photos", Value::Null)["total"].clone();
+    let gif = |side: u16| {
+        [
+            &b"GIF89a"[..],
+            &side.to_le_bytes(),
+            &side.to_le_bytes(),
+            &[0; 32],
+        ]
+        .concat()
+    };
+    world.put(ROOT, "icon.gif", &gif(256));
+    world.put(ROOT, "drawing.gif", &gif(257));
+    world.put(world.folder(ROOT, "@eaDir").id, "thumb.jpg", &photo(1961));
+    let music = world.folder(ROOT, "Music").id;
+    world.put(world.folder(music, "Album").id, "cover.jpg", &photo(1962));
+    assert_eq!(total(), 2);
+
+    for (folder, count) in [(music, 1), (ROOT, 0)] {
+        world.put(folder, ".nomedia", b"");
+        assert_eq!(total(), count);
+        world.commit(vec![Op::Unlink {
+            parent: folder,
+            name: name(".nomedia"),
+            mode: Unlink::Tree,
+        }]);
+        assert_eq!(total(), 2);
+    }
+}
+
+#[test]
 fn an_old_photo_is_recent_when_it_arrives() {
     let world = World::new();
     let ed = caller(&world, "ed");
