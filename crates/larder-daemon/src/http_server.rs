@@ -72,8 +72,17 @@ pub struct HttpServer {
     pub metrics: Arc<Metrics>,
     /// The health monitor.
     pub health: Arc<Health>,
-    /// The password generated for the first user, if this start generated one.
-    pub generated_password: Option<String>,
+    /// The first user's name and password, if this start has generated that password.
+    pub generated_login: Option<(String, String)>,
+}
+
+/// The admin whom a server creates on its first start.
+#[derive(Default)]
+pub struct FirstUser {
+    /// The user's name. With `None`, it is `admin`.
+    pub name: Option<String>,
+    /// The user's password. With `None`, one is generated.
+    pub password: Option<String>,
 }
 
 /// Binds a server's address without listening, so that it is reserved before the drive is opened or
@@ -97,8 +106,8 @@ pub fn reserve(address: SocketAddr) -> Result<TcpSocket> {
 
 impl HttpServer {
     /// Starts listening on `socket`, which must come from [`reserve`], and assembles the services
-    /// for the drive in `metrics`. On first start, creates the user `admin` with `admin_password`
-    /// or a generated password. `command_prefix` starts the commands that the server suggests.
+    /// for the drive in `metrics`. On first start, creates `first_user`. `command_prefix` starts
+    /// the commands that the server suggests.
     ///
     /// # Errors
     /// `Conflict` if another process has started listening on the address in the meantime, and
@@ -107,7 +116,7 @@ impl HttpServer {
         http: &ServerSettings,
         socket: TcpSocket,
         metrics: Metrics,
-        admin_password: Option<String>,
+        first_user: FirstUser,
         notifier: Option<Arc<Notifier>>,
         command_prefix: &str,
     ) -> Result<Self> {
@@ -142,7 +151,13 @@ impl HttpServer {
         if let Err(error) = services.cipher() {
             tracing::warn!(%error, "cannot load the server's key");
         }
-        let generated_password = services.accounts().ensure_admin(admin_password)?;
+        let name = first_user
+            .name
+            .unwrap_or_else(|| larder_services::ADMIN.to_owned());
+        let password = services
+            .accounts()
+            .ensure_first_user(&name, first_user.password)?;
+        let generated_login = password.map(|password| (name, password));
 
         let limiter = limiter(http, drive, &services)?;
         metrics.opened.limit_backup(&limiter);
@@ -238,7 +253,7 @@ impl HttpServer {
             counters,
             metrics,
             health,
-            generated_password,
+            generated_login,
         })
     }
 }

@@ -44,7 +44,7 @@
 //!     mount: None,
 //!     own_files: config.own_files(&common, &ServerOptions::default()),
 //!     may_vacate: false,
-//!     admin_password: None,
+//!     first_user: Default::default(),
 //!     command_prefix: "larder".to_owned(),
 //!     json: false,
 //! };

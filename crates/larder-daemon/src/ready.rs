@@ -18,8 +18,8 @@ use std::process::{Command, Stdio};
 /// The information shown when a process becomes ready.
 #[derive(Debug, Default)]
 pub struct Ready {
-    /// Password that was generated for the first user.
-    pub generated_password: Option<String>,
+    /// The first user's name and password, if that password was just generated.
+    pub generated_login: Option<(String, String)>,
     /// URL at which files are served.
     pub url: Option<String>,
     /// The server's public URL, if one is configured.
@@ -87,7 +87,7 @@ impl Ready {
         }
         sd_notify::ready(&self.systemd_status());
 
-        let is_first_start = self.generated_password.is_some();
+        let is_first_start = self.generated_login.is_some();
         if let Some(app_url) = self.app_url()
             && is_first_start
             && !as_json
@@ -106,8 +106,7 @@ impl Ready {
         if let Some(url) = self.app_url() {
             lines.push(format!("Browser  {url}/"));
         }
-        if let Some(password) = &self.generated_password {
-            let user = larder_services::ADMIN;
+        if let Some((user, password)) = &self.generated_login {
             lines.push(format!(
                 "User     {user}, password {password} (shown only once)"
             ));
@@ -296,12 +295,12 @@ impl Ready {
     fn json(&self) -> serde_json::Value {
         // Paths that are not UTF-8 cannot be serialized to JSON directly.
         let display = |path: &PathBuf| path.display().to_string();
-        let is_first_start = self.generated_password.is_some();
+        let (user, password) = self.generated_login.clone().unzip();
         json!({
             "ready": true,
             "pid": std::process::id(),
-            "user": is_first_start.then_some(larder_services::ADMIN),
-            "password": self.generated_password,
+            "user": user,
+            "password": password,
             "app": self.app_url(),
             "url": self.url,
             "public_url": self.public_url,

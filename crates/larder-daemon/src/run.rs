@@ -74,8 +74,8 @@ pub struct DaemonPlan {
     pub own_files: OwnFiles,
     /// Whether the process obeys a request to vacate the drive while it only runs folders.
     pub may_vacate: bool,
-    /// Password for the first user. With `None`, one is generated.
-    pub admin_password: Option<String>,
+    /// The user to create on the first start of a server.
+    pub first_user: http_server::FirstUser,
     /// The prefix for commands that target this drive, such as `larder --data DIR`.
     pub command_prefix: String,
     /// Print the startup message as JSON.
@@ -194,7 +194,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
                 http,
                 socket,
                 metrics,
-                plan.admin_password,
+                plan.first_user,
                 notifier.clone(),
                 &ready.command_prefix,
             )?;
@@ -212,7 +212,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
                 .shown_folders
                 .start(&services, &opened.settings, http);
 
-            ready.generated_password = http_server.generated_password.take();
+            ready.generated_login = http_server.generated_login.take();
             ready.url = Some(http_server.address.dav_url());
             ready.is_local_only = http.listen.ip().is_loopback();
             ready.public_url = http.public_url.as_ref().map(ToString::to_string);

@@ -6,7 +6,7 @@ use crate::projects::{RESTORE_WINDOW_NS, validate_name};
 use crate::records::{
     Account, AuditEvent, BY_KEY, Precondition, ProjectRecord, RecordChanges, Versioned,
 };
-use crate::{ADMIN, Caller, SERVER, Services};
+use crate::{Caller, SERVER, Services};
 use larder_core::{ProjectNumber, Result, Role};
 use larder_drive::Drive;
 use larder_store::catalog::RecordRange;
@@ -62,7 +62,10 @@ impl Services {
         let ProjectRecord { number, name, .. } = project;
         let drive = self.drives.open(number)?;
         self.hosts.enable_hosted_fetching(number, &drive)?;
-        let name = match self.access.own_project(number, ADMIN)? {
+        let name = match self
+            .access
+            .own_project(number, &self.accounts.default_user()?)?
+        {
             Some(own) => own.name.to_string(),
             None => name,
         };

@@ -398,3 +398,17 @@ fn share_list_covers_all_projects_that_the_user_can_edit() {
     server.stop();
     env.assert_no_panic();
 }
+
+#[test]
+fn the_first_user_chooses_a_login_name_and_stays_the_owner() {
+    let env = TestEnv::new().with_args(&["--admin-name", "zoe"]);
+    let server = env.start();
+    let mut zoe = Client::new(server.address(), "zoe", PASSWORD);
+    zoe.ok("PUT", "/dav/private/diary", &[], b"mine");
+
+    // Commands still act as the first user, although another admin sorts before her.
+    env.run(&["user", "add", "admin", "--admin"], 60).ok();
+    let found = env.run(&["search", "diary"], 60).ok();
+    assert!(found.stdout.contains("private/diary"), "{found}");
+    server.stop();
+}

@@ -20,7 +20,6 @@ use larder_device::credentials::RegisteredServer;
 use larder_drive::maintenance::TaskProgress;
 use larder_rest_api::RestCall;
 use larder_rest_proto::{ListPage, Project};
-use larder_services::ADMIN;
 use larder_system::paths::is_set_up;
 use larder_system::public_url::{is_loopback_url, unqualified_name_warning};
 use serde::de::{DeserializeOwned, Error as _};
@@ -40,18 +39,18 @@ pub struct ServerOption {
     /// Server to use, which this machine must be logged in to [default: the local drive, or else
     /// the server of the last login]
     #[arg(long, global = true, value_name = "URL")]
-    server: Option<String>,
+    pub(super) server: Option<String>,
     /// Authenticator or recovery code, if the server asks for your password and your account uses
     /// two-factor authentication
     #[arg(long, global = true, value_name = "CODE")]
-    code: Option<String>,
+    pub(super) code: Option<String>,
 }
 
 /// The server whose users and projects a command manages.
 pub struct ApiServer {
     location: ServerLocation,
-    /// The user on whose behalf local requests are made.
-    user: String,
+    /// The user on whose behalf local requests are made, or `None` for the owner of the server.
+    user: Option<String>,
     /// The user's password, if it was read before a request needed it.
     password: OnceCell<String>,
     /// The user's two-factor code. Servers accept each code only once.
@@ -206,7 +205,7 @@ impl ServerOption {
     fn api_server(&self, location: ServerLocation) -> ApiServer {
         ApiServer {
             location,
-            user: ADMIN.to_owned(),
+            user: None,
             password: OnceCell::new(),
             code: Cell::new(self.code.clone()),
             session: OnceCell::new(),
@@ -289,7 +288,10 @@ impl ApiServer {
                 "{url}: this machine is logged in as {logged_in_user}, not as {user}"
             )));
         }
-        Ok(Self { user, ..self })
+        Ok(Self {
+            user: Some(user),
+            ..self
+        })
     }
 
     /// Authenticates every request with the user's password, because an admin's devices do not have

@@ -12,7 +12,7 @@ use larder_daemon::config::options::ServerOptions;
 use larder_daemon::control::client;
 use larder_daemon::control::status::StatusResponse;
 use larder_daemon::drive::instance_lock;
-use larder_daemon::http_server;
+use larder_daemon::http_server::{self, FirstUser};
 use larder_daemon::run::{DaemonPlan, MountPlan, run};
 use larder_device::origin_file::OriginFile;
 use larder_system::paths::{self};
@@ -27,6 +27,7 @@ pub fn serve(
     context: &CliContext,
     options: &ServerOptions,
     mount: Option<MountPlan>,
+    first_user: FirstUser,
 ) -> Result<ExitCode> {
     let store = context.store()?;
     let http = context.config.server_for(&store.data, options)?;
@@ -51,7 +52,7 @@ pub fn serve(
             return Err(instance_lock::mounts_unsupported_error());
         }
         let plan = DaemonPlan {
-            admin_password: admin_password(),
+            first_user,
             http: Some(http),
             ..base_plan(context, store)
         };
@@ -92,7 +93,7 @@ pub fn serve(
             ..store
         };
         run(DaemonPlan {
-            admin_password: admin_password(),
+            first_user,
             http: Some(http),
             mount,
             ..base_plan(context, store)
@@ -121,18 +122,8 @@ pub fn base_plan(context: &CliContext, store: StoreSettings) -> DaemonPlan {
         mount: None,
         own_files: own_files(context),
         may_vacate: false,
-        admin_password: None,
+        first_user: FirstUser::default(),
         command_prefix,
         json: context.options.json,
     }
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "only the program itself reads the environment"
-)]
-fn admin_password() -> Option<String> {
-    std::env::var("LARDER_ADMIN_PASSWORD")
-        .ok()
-        .filter(|password| !password.is_empty())
 }

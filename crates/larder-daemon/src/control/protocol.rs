@@ -239,8 +239,8 @@ pub enum ControlRequest {
     Rest {
         /// The call to make.
         call: RestCall,
-        /// The user to act on behalf of, or empty for none.
-        user: String,
+        /// The user to act on behalf of, or `None` for the owner of the server.
+        user: Option<String>,
     },
     /// Make a REST API call that only needs the open drive, and therefore also works on a mirror.
     RestOnDrive {

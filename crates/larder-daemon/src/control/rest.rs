@@ -19,10 +19,14 @@ impl RequestHandler {
     pub fn call(
         &self,
         call: &RestCall,
-        user: String,
+        user: Option<String>,
         progress: &dyn Fn(TaskProgress),
     ) -> Result<Value> {
         let services = self.opened().services()?;
+        let user = match user {
+            Some(user) => user,
+            None => services.accounts().default_user()?,
+        };
         let response = report_phases(progress, || call.run(&services, Caller::operator(user)))?;
         if call.method != "GET" {
             // The call may have removed a user or a device.

@@ -10,7 +10,6 @@ use larder_core::name_text::sanitize_for_display;
 use larder_policy::bursts::{BURST_FILES, OLD_AFTER_DAYS};
 use larder_policy::debounce::Transition;
 use larder_rest_api::ServerProblem;
-use larder_services::ADMIN;
 use larder_store::catalog::Author;
 use larder_system::actor::host_name;
 use larder_system::shell::shell_quote;
@@ -29,8 +28,8 @@ pub(super) struct Message {
 pub(super) struct BurstProject {
     pub id: String,
     pub name: String,
-    /// True if [`ADMIN`] may change the project's files. `larder undo` runs as that user.
-    pub is_writable: bool,
+    /// The user as whom `larder undo` runs, if that user may not change the project's files yet.
+    pub missing_member: Option<String>,
 }
 
 impl Message {
@@ -110,9 +109,9 @@ impl Message {
             display(&project.name)
         );
 
-        if !project.is_writable {
+        if let Some(user) = &project.missing_member {
             body += &format!(
-                "  {larder} project member add {} {ADMIN} --role editor\n",
+                "  {larder} project member add {} {user} --role editor\n",
                 project.id
             );
         }
@@ -149,7 +148,7 @@ mod tests {
         let project = BurstProject {
             id: "1f".into(),
             name: "a\n.\nb".into(),
-            is_writable: false,
+            missing_member: Some("admin".into()),
         };
         let author = Author {
             user: Some("-ben".into()),

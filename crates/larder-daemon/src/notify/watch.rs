@@ -10,7 +10,7 @@ use larder_policy::Tick;
 use larder_policy::bursts::BurstDetector;
 use larder_policy::debounce::Debouncer;
 use larder_rest_api::{ProblemCode, ServerProblem};
-use larder_services::{ADMIN, Caller, ProjectAction, Services};
+use larder_services::{Caller, ProjectAction, Services};
 use larder_store::catalog::Author;
 use larder_system::clock::tick;
 use parking_lot::Mutex;
@@ -91,14 +91,15 @@ async fn announce_bursts(
 
 fn find_project(services: &Services, number: ProjectNumber) -> Result<BurstProject> {
     let project = services.records().project(number)?.record;
+    let user = services.accounts().default_user()?;
     let access =
         services
             .access()
-            .check(&Caller::operator(ADMIN), &project.id, ProjectAction::Write);
+            .check(&Caller::operator(&user), &project.id, ProjectAction::Write);
     Ok(BurstProject {
         id: project.id,
         name: project.name,
-        is_writable: access.is_ok(),
+        missing_member: access.is_err().then_some(user),
     })
 }
 

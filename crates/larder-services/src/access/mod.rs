@@ -227,7 +227,7 @@ impl Access {
             return Ok(());
         }
         let error = Error::denied(format!("{user} can only be added by invitation"));
-        Err(error.with_hint("create an invitation with `larder invite create`"))
+        Err(error.with_hint("create an invitation with `larder project invite add`"))
     }
 
     /// Checks that the caller may perform `action` in a project, and opens it. `project` is the ID

@@ -26,20 +26,38 @@ impl Accounts {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn owner(&self) -> Result<Option<String>> {
-        let first_user = larder_core::existing(self.records.user(crate::ADMIN))?;
-        if first_user.is_some_and(|user| user.record.is_active_admin()) {
-            return Ok(Some(crate::ADMIN.to_owned()));
+        // In most drives, this saves reading all accounts. Development builds assigned no serials.
+        let admin = larder_core::existing(self.records.user(crate::ADMIN))?;
+        if let Some(admin) = admin.map(|stored| stored.record)
+            && admin.is_active_admin()
+            && matches!(admin.serial, None | Some(0))
+        {
+            return Ok(Some(admin.name));
         }
 
+        let mut admins = Vec::new();
         let mut after = None;
         loop {
             let page = self.list(after.as_ref(), larder_store::catalog::PAGE_SIZE)?;
-            let admin = page.items.into_iter().find(Account::is_active_admin);
-            if admin.is_some() || page.next.is_none() {
-                return Ok(admin.map(|admin| admin.name));
-            }
+            admins.extend(page.items.into_iter().filter(Account::is_active_admin));
             after = page.next;
+            if after.is_none() {
+                break;
+            }
         }
+        let first_user = admins.iter().find(|admin| admin.serial == Some(0));
+        Ok(first_user
+            .or(admins.first())
+            .map(|admin| admin.name.clone()))
+    }
+
+    /// Returns the user as whom commands on the server's machine act by default: the
+    /// [owner](Accounts::owner), or [`ADMIN`](crate::ADMIN) in a drive without users.
+    ///
+    /// # Errors
+    /// Same as [`Accounts::owner`].
+    pub fn default_user(&self) -> Result<String> {
+        Ok(self.owner()?.unwrap_or_else(|| crate::ADMIN.to_owned()))
     }
 
     /// Returns a page of the active users whose user name or display name has a word that begins

@@ -21,7 +21,7 @@ use larder_core::{Error, ProjectNumber, Result, Role};
 use larder_rest_proto::{NewUser, UserChange};
 use std::sync::Arc;
 
-/// The name of the user created on first start.
+/// The name of the user created on first start, unless the operator chooses another.
 pub const ADMIN: &str = "admin";
 /// Maximum length of an email address, in bytes. Source: RFC 5321 § 4.5.3.1.3, without the angle
 /// brackets.
@@ -97,22 +97,27 @@ impl Accounts {
         })
     }
 
-    /// Creates the user `admin` if there is no admin. Returns the password if it was generated
-    /// here.
+    /// Like [`Accounts::ensure_first_user`], with the name [`ADMIN`].
+    pub fn ensure_admin(&self, preset: Option<String>) -> Result<Option<String>> {
+        self.ensure_first_user(ADMIN, preset)
+    }
+
+    /// Creates the admin `name` if there is no admin. Returns the password if it was generated here.
     ///
     /// # Errors
-    /// `Invalid` if the preset password is too short or easy to guess; catalog errors.
-    pub fn ensure_admin(&self, preset: Option<String>) -> Result<Option<String>> {
+    /// `Invalid` for a bad name, or if the preset password is too short or easy to guess; catalog
+    /// errors.
+    pub fn ensure_first_user(&self, name: &str, preset: Option<String>) -> Result<Option<String>> {
         if self.has_admin()? {
             return Ok(None);
         }
 
         let is_generated = preset.is_none();
         let password = preset.unwrap_or_else(|| generate_password(self.random));
-        let hash = hash(&password, &[ADMIN], self.random)?;
+        let hash = hash(&password, &[name], self.random)?;
         let mut account = Account {
             has_initial_password: is_generated,
-            ..new_account(ADMIN, ServerRole::Admin, hash)
+            ..new_account(name, ServerRole::Admin, hash)
         };
 
         let is_added = retry(|| {
@@ -123,7 +128,7 @@ impl Accounts {
                 return Ok(false);
             }
             inserted?;
-            changes.audit(home_event(&Caller::operator(ADMIN), "user-added", ADMIN));
+            changes.audit(home_event(&Caller::operator(name), "user-added", name));
             self.records.commit(changes)?;
             Ok(true)
         })?;
@@ -264,8 +269,8 @@ impl Accounts {
         Err(Error::exists(message))
     }
 
-    /// Checks the name of a user who signs up. `admin` is reserved: commands on the server's
-    /// machine act on behalf of this user by default.
+    /// Checks the name of a user who signs up. `admin` is reserved, because people would take
+    /// that user for the operator.
     ///
     /// # Errors
     /// `Invalid` for a bad name; `Exists` if it is taken; catalog errors.

@@ -12,6 +12,7 @@ use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::config::options::{MountOptions, ServerOptions};
 use larder_daemon::drive::mounts::parse_options;
+use larder_daemon::http_server::FirstUser;
 use larder_daemon::run::MountPlan;
 use larder_daemon::{background, sd_notify};
 use larder_system::{paths, source};
@@ -31,6 +32,10 @@ pub struct UpArgs {
     /// Serve the drive without mounting it
     #[arg(long, conflicts_with_all = ["dir", "options"])]
     no_mount: bool,
+    /// Login name of the first user, who becomes an admin. Only the first start of a drive uses
+    /// this [default: $LARDER_ADMIN_NAME, or else admin]
+    #[arg(long, value_name = "NAME")]
+    admin_name: Option<String>,
     #[command(flatten)]
     server: ServerOptions,
     #[command(flatten)]
@@ -43,8 +48,13 @@ impl UpArgs {
         if self.service {
             return service::hand_over(context, &self.server).map(|()| ExitCode::SUCCESS);
         }
+
+        let first_user = FirstUser {
+            name: self.admin_name.or_else(|| variable("LARDER_ADMIN_NAME")),
+            password: variable("LARDER_ADMIN_PASSWORD"),
+        };
         if self.no_mount {
-            return serve(context, &self.server, None);
+            return serve(context, &self.server, None, first_user);
         }
         let no_home = || Error::invalid("DIR is required: this user has no home directory");
         let dir = match self.dir {
@@ -67,6 +77,15 @@ impl UpArgs {
             options: self.mount.options,
             is_optional: true,
         };
-        serve(context, &self.server, Some(mount))
+        serve(context, &self.server, Some(mount), first_user)
     }
+}
+
+/// Returns the value of an environment variable, unless it is empty.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the program itself reads the environment"
+)]
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
